@@ -12,8 +12,12 @@ fn main() -> io::Result<()> {
     if embedded.exists() {
         fs::remove_dir_all(&embedded)?;
     }
-    copy("terraform", &embedded, |name| name == "modules" || name.ends_with(".tf"))?;
-    copy("packer", &embedded, |name| name == "files" || name == "requirements.txt" || name.ends_with(".sh"))
+    copy("terraform", &embedded, |name| {
+        name == "modules" || name.ends_with(".tf")
+    })?;
+    copy("packer", &embedded, |name| {
+        name == "files" || name == "requirements.txt" || name.ends_with(".sh")
+    })
 }
 
 /// Copies the chosen entries of a top-level directory of the repository.
@@ -31,7 +35,11 @@ fn copy(directory: &str, embedded: &Path, is_chosen: fn(&str) -> bool) -> io::Re
 
 fn copy_tree(from: &Path, into: &Path) -> io::Result<()> {
     let name = from.file_name().unwrap_or_default().to_string_lossy();
-    if name.starts_with(['.', '_']) || name == "tests" || name.contains(".tfstate") || name.contains(".tfvars") {
+    if name.starts_with(['.', '_'])
+        || name == "tests"
+        || name.contains(".tfstate")
+        || name.contains(".tfvars")
+    {
         return Ok(());
     }
     let to = into.join(&*name);

@@ -34,7 +34,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
+    fs::write(
+        out.join("descriptors.bin"),
+        prost::Message::encode_to_vec(&descriptors),
+    )?;
     fs::write(out.join("methods.rs"), methods(&descriptors)?)?;
     fs::write(out.join("skew.rs"), skew(&descriptors))?;
     fs::write(out.join("wire.rs"), messages(&descriptors))?;
@@ -56,38 +59,66 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn messages(descriptors: &FileDescriptorSet) -> String {
     let mut list = String::new();
     for file in &descriptors.file {
-        let Some(package) = file.package().strip_prefix("millgrid.") else { continue };
+        let Some(package) = file.package().strip_prefix("millgrid.") else {
+            continue;
+        };
         let module = package.replace('.', "::");
-        list.extend(file.message_type.iter().map(|message| format!("crate::{module}::{},\n", message.name())));
+        list.extend(
+            file.message_type
+                .iter()
+                .map(|message| format!("crate::{module}::{},\n", message.name())),
+        );
     }
     format!("messages! {{\n{list}}}")
 }
 
 /// The implementations of `Unary` and the rows of `src/methods.rs`.
 fn methods(descriptors: &FileDescriptorSet) -> Result<String, String> {
-    let (calls, answers) = (variants(descriptors, "CallRequest"), variants(descriptors, "CallResponse"));
+    let (calls, answers) = (
+        variants(descriptors, "CallRequest"),
+        variants(descriptors, "CallResponse"),
+    );
     let (mut rows, mut unary) = (String::new(), String::new());
-    let public = descriptors.file.iter().filter(|file| file.package() == "millgrid.v1");
+    let public = descriptors
+        .file
+        .iter()
+        .filter(|file| file.package() == "millgrid.v1");
     for service in public.flat_map(|file| &file.service) {
-        for method in service.method.iter().filter(|method| !method.server_streaming()) {
+        for method in service
+            .method
+            .iter()
+            .filter(|method| !method.server_streaming())
+        {
             let (input, output) = (method.input_type(), method.output_type());
             let path = format!("/millgrid.v1.{}/{}", service.name(), method.name());
-            let [request, response] = [input, output].map(|name| name.replace(".millgrid.v1.", "crate::v1::"));
-            unary +=
-                &format!("impl Unary for {request} {{ const PATH: &str = {path:?}; type Answer = {response}; }}\n");
-            let Some(call) = calls.get(input) else { continue };
-            let answer = answers.get(output).ok_or_else(|| format!("{output} has no number in CallResponse"))?;
+            let [request, response] =
+                [input, output].map(|name| name.replace(".millgrid.v1.", "crate::v1::"));
+            unary += &format!(
+                "impl Unary for {request} {{ const PATH: &str = {path:?}; type Answer = {response}; }}\n"
+            );
+            let Some(call) = calls.get(input) else {
+                continue;
+            };
+            let answer = answers
+                .get(output)
+                .ok_or_else(|| format!("{output} has no number in CallResponse"))?;
             rows += &format!("{path:?} {call} -> {answer};\n");
         }
     }
-    let numbers: String =
-        fields(descriptors, "CallRequest").map(|(field, call)| format!("{} {call} ", field.number())).collect();
-    Ok(format!("{unary}methods! {{\n{rows}[{}] [{numbers}] }}", answers.into_values().collect::<Vec<_>>().join(" ")))
+    let numbers: String = fields(descriptors, "CallRequest")
+        .map(|(field, call)| format!("{} {call} ", field.number()))
+        .collect();
+    Ok(format!(
+        "{unary}methods! {{\n{rows}[{}] [{numbers}] }}",
+        answers.into_values().collect::<Vec<_>>().join(" ")
+    ))
 }
 
 /// The Rust names of the variants in a message's `oneof`, by the type that each carries.
 fn variants<'a>(descriptors: &'a FileDescriptorSet, name: &str) -> BTreeMap<&'a str, String> {
-    fields(descriptors, name).map(|(field, variant)| (field.type_name(), variant)).collect()
+    fields(descriptors, name)
+        .map(|(field, variant)| (field.type_name(), variant))
+        .collect()
 }
 
 /// The fields of a message's `oneof`, each with the Rust name of its variant.
@@ -96,17 +127,26 @@ fn fields<'a>(
     name: &str,
 ) -> impl Iterator<Item = (&'a FieldDescriptorProto, String)> {
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
-    let fields = messages.filter(move |message| message.name() == name).flat_map(|message| &message.field);
+    let fields = messages
+        .filter(move |message| message.name() == name)
+        .flat_map(|message| &message.field);
     let capital = |word: &str| word[..1].to_uppercase() + &word[1..];
     fields.map(move |field| (field, field.name().split('_').map(capital).collect()))
 }
 
 /// The table of `src/skew.rs`.
 fn skew(descriptors: &FileDescriptorSet) -> String {
-    let file = descriptors.file.iter().find(|file| file.name() == "millgrid/v1/spec.proto").expect("it was compiled");
+    let file = descriptors
+        .file
+        .iter()
+        .find(|file| file.name() == "millgrid/v1/spec.proto")
+        .expect("it was compiled");
     let mut fields = new_fields(file, ".millgrid.v1.JobSpec");
     fields.sort_by_key(|(path, rules, _)| (Reverse(*rules), path.contains('.')));
-    let rows: Vec<_> = fields.iter().map(|(path, rules, test)| format!("({path:?}, {rules}, |one| {test})")).collect();
+    let rows: Vec<_> = fields
+        .iter()
+        .map(|(path, rules, test)| format!("({path:?}, {rules}, |one| {test})"))
+        .collect();
     format!("&[{}]", rows.join(",\n"))
 }
 
@@ -114,19 +154,35 @@ fn skew(descriptors: &FileDescriptorSet) -> String {
 fn new_fields(file: &FileDescriptorProto, message: &str) -> Vec<(String, u32, String)> {
     let mut found = Vec::new();
     let name = message.trim_start_matches(".millgrid.v1.");
-    let Some(at) = file.message_type.iter().position(|one| one.name() == name) else { return found };
+    let Some(at) = file.message_type.iter().position(|one| one.name() == name) else {
+        return found;
+    };
     for (field, position) in file.message_type[at].field.iter().zip(0_i32..) {
         let name = field.name();
         // In descriptor.proto, 4 is the number of a file's messages and 2 that of a message's fields.
-        let mut places = file.source_code_info.iter().flat_map(|source| &source.location);
-        let place = places.find(|place| place.path == [4, at as i32, 2, position]).expect("a field has a place");
+        let mut places = file
+            .source_code_info
+            .iter()
+            .flat_map(|source| &source.location);
+        let place = places
+            .find(|place| place.path == [4, at as i32, 2, position])
+            .expect("a field has a place");
         if let Some(comment) = &place.trailing_comments {
-            let rules = comment.trim().trim_start_matches("Since rules ").trim_end_matches('.').parse::<u32>();
-            let rules = rules.unwrap_or_else(|_| panic!("the comment behind `{name}` isn't `Since rules N.`"));
+            let rules = comment
+                .trim()
+                .trim_start_matches("Since rules ")
+                .trim_end_matches('.')
+                .parse::<u32>();
+            let rules = rules
+                .unwrap_or_else(|_| panic!("the comment behind `{name}` isn't `Since rules N.`"));
             found.push((name.to_owned(), rules, format!("is_set(&one.{name})")));
         }
         for (path, rules, test) in new_fields(file, field.type_name()) {
-            found.push((format!("{name}.{path}"), rules, format!("one.{name}.iter().any(|one| {test})")));
+            found.push((
+                format!("{name}.{path}"),
+                rules,
+                format!("one.{name}.iter().any(|one| {test})"),
+            ));
         }
     }
     found

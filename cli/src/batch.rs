@@ -23,7 +23,9 @@ mod spec;
 mod status;
 mod submit;
 
-pub use self::{address::Address, environment::command_variables, http::Gateway, names::DefinitionRef};
+pub use self::{
+    address::Address, environment::command_variables, http::Gateway, names::DefinitionRef,
+};
 
 /// The context of one API call.
 struct Call {

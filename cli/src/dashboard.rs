@@ -39,6 +39,10 @@ pub struct Server {
 impl Server {
     /// A server that makes its calls to `grid`.
     pub fn new(grid: client::Grid, session: Session, access: Arc<Access>) -> Self {
-        Self { grid, session, access }
+        Self {
+            grid,
+            session,
+            access,
+        }
     }
 }

@@ -173,7 +173,10 @@ enum Command {
 }
 
 /// The grid of the default state directory.
-pub const DEFAULT_GRID: DevGrid = DevGrid { is_stopped: default_is_stopped, s3_access };
+pub const DEFAULT_GRID: DevGrid = DevGrid {
+    is_stopped: default_is_stopped,
+    s3_access,
+};
 
 /// Whether the default local grid was stopped, and not started again.
 fn default_is_stopped() -> bool {
@@ -185,7 +188,10 @@ fn default_is_stopped() -> bool {
 fn s3_access() -> Option<millgrid_aws::Access> {
     let state = State::existing(None).ok()?;
     let record = state.started().ok()?;
-    let dev_s3::Credentials { access_key, secret_key } = state.s3_credentials().ok()?;
+    let dev_s3::Credentials {
+        access_key,
+        secret_key,
+    } = state.s3_credentials().ok()?;
     Some(millgrid_aws::Access {
         endpoint: Some(record.s3_url()),
         region: Some(settings::REGION.to_owned()),
@@ -196,13 +202,17 @@ fn s3_access() -> Option<millgrid_aws::Access> {
 
 /// Runs the command; the result is the process's exit code. What failed has been reported on stderr.
 pub async fn run(args: Args, json: bool) -> u8 {
-    let Err(failure) = dispatch(args, json).await else { return 0 };
+    let Err(failure) = dispatch(args, json).await else {
+        return 0;
+    };
     failure.report(json);
     failure.exit_code()
 }
 
 async fn dispatch(args: Args, json: bool) -> Result<(), DevError> {
-    let Some(command) = args.command else { return start::run(args.start).await };
+    let Some(command) = args.command else {
+        return start::run(args.start).await;
+    };
     match command {
         Command::Status(state) => status::print(&State::existing(state.state)?, json),
         Command::Down(state) => stop::down(&State::existing(state.state)?).await,
@@ -215,17 +225,40 @@ async fn dispatch(args: Args, json: bool) -> Result<(), DevError> {
             };
             status::print_env(&state, &owner)
         }
-        Command::Kill { process, agent_only } => {
-            control::kill(&State::existing(process.state.state)?, &process.name, agent_only).await
+        Command::Kill {
+            process,
+            agent_only,
+        } => {
+            control::kill(
+                &State::existing(process.state.state)?,
+                &process.name,
+                agent_only,
+            )
+            .await
         }
-        Command::Lose(process) => control::lose(&State::existing(process.state.state)?, &process.name).await,
-        Command::Restart(process) => control::restart(&State::existing(process.state.state)?, &process.name).await,
-        Command::Pause(process) => control::pause(&State::existing(process.state.state)?, &process.name).await,
-        Command::Resume(process) => control::resume(&State::existing(process.state.state)?, &process.name).await,
-        Command::Spot { name, notice, state } => spot::give(&State::existing(state.state)?, &name, notice),
-        Command::Machine { state, verb, pool, name } => {
-            machines::obey(&State::existing(state.state)?, verb, &pool, &name).await
+        Command::Lose(process) => {
+            control::lose(&State::existing(process.state.state)?, &process.name).await
         }
+        Command::Restart(process) => {
+            control::restart(&State::existing(process.state.state)?, &process.name).await
+        }
+        Command::Pause(process) => {
+            control::pause(&State::existing(process.state.state)?, &process.name).await
+        }
+        Command::Resume(process) => {
+            control::resume(&State::existing(process.state.state)?, &process.name).await
+        }
+        Command::Spot {
+            name,
+            notice,
+            state,
+        } => spot::give(&State::existing(state.state)?, &name, notice),
+        Command::Machine {
+            state,
+            verb,
+            pool,
+            name,
+        } => machines::obey(&State::existing(state.state)?, verb, &pool, &name).await,
         Command::S3Server(server) => s3_server::run(server).await,
     }
 }

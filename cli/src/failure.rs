@@ -59,7 +59,12 @@ struct Body<'a> {
 impl Failure {
     /// A usage error; `option` is the flag without its dashes, `command` for what tasks run, or empty.
     pub fn usage(option: &str, message: impl fmt::Display) -> Self {
-        Self::new(Code::InvalidArgument, ErrorReason::Usage, message.to_string()).of_option(option)
+        Self::new(
+            Code::InvalidArgument,
+            ErrorReason::Usage,
+            message.to_string(),
+        )
+        .of_option(option)
     }
 
     /// A local failure that is not a usage error.
@@ -89,40 +94,70 @@ impl Failure {
 
     /// A request that conflicts with the current state.
     pub fn conflict(message: impl Into<String>) -> Self {
-        Self::new(Code::FailedPrecondition, ErrorReason::Conflict, message.into())
+        Self::new(
+            Code::FailedPrecondition,
+            ErrorReason::Conflict,
+            message.into(),
+        )
     }
 
     /// A job that no pool could ever run.
     pub fn infeasible(message: impl Into<String>) -> Self {
-        Self::new(Code::FailedPrecondition, ErrorReason::Infeasible, message.into())
+        Self::new(
+            Code::FailedPrecondition,
+            ErrorReason::Infeasible,
+            message.into(),
+        )
     }
 
     /// A file that can't be read or written: usage, since its name was given.
     pub fn file(what: &str, path: &Path, error: &io::Error) -> Self {
         let (why, hint) = match error.kind() {
-            io::ErrorKind::NotFound => {
-                ("there is no such file".to_owned(), "check the path, and that its directory exists")
+            io::ErrorKind::NotFound => (
+                "there is no such file".to_owned(),
+                "check the path, and that its directory exists",
+            ),
+            io::ErrorKind::PermissionDenied => (
+                "permission denied".to_owned(),
+                "check its owner and mode with `ls -ld`",
+            ),
+            io::ErrorKind::IsADirectory => {
+                ("it is a directory".to_owned(), "pass the path of a file")
             }
-            io::ErrorKind::PermissionDenied => {
-                ("permission denied".to_owned(), "check its owner and mode with `ls -ld`")
-            }
-            io::ErrorKind::IsADirectory => ("it is a directory".to_owned(), "pass the path of a file"),
-            io::ErrorKind::StorageFull => ("the disk is full".to_owned(), "free some space, or use another disk"),
+            io::ErrorKind::StorageFull => (
+                "the disk is full".to_owned(),
+                "free some space, or use another disk",
+            ),
             _ => (error.to_string(), "check the path"),
         };
-        Self::new(Code::InvalidArgument, ErrorReason::File, format!("can't {what} `{}`: {why}", path.display()))
-            .hint(hint)
+        Self::new(
+            Code::InvalidArgument,
+            ErrorReason::File,
+            format!("can't {what} `{}`: {why}", path.display()),
+        )
+        .hint(hint)
     }
 
     /// A failure with any code and reason.
     pub fn new(code: Code, reason: ErrorReason, message: String) -> Self {
         let (option, hint) = (String::new(), String::new());
-        Self::Local(Box::new(LocalError { code, reason, option, message, excerpt: Vec::new(), hint }))
+        Self::Local(Box::new(LocalError {
+            code,
+            reason,
+            option,
+            message,
+            excerpt: Vec::new(),
+            hint,
+        }))
     }
 
     /// The flag at fault without its dashes, `command`, or nothing.
     pub fn option(&self) -> &str {
-        if let Self::Local(local) = self { &local.option } else { "" }
+        if let Self::Local(local) = self {
+            &local.option
+        } else {
+            ""
+        }
     }
 
     /// Names a position in a file as the cause, instead of a flag.
@@ -136,8 +171,13 @@ impl Failure {
     /// Calls the flags in the message and the hint by other names.
     pub fn rename_flags(mut self, names: &BTreeMap<String, String>) -> Self {
         let rename = |part: &str| {
-            let end = part.find(|letter| !matches!(letter, 'a'..='z' | '-')).unwrap_or(part.len());
-            names.get(&part[..end]).map_or_else(|| format!("--{part}"), |name| format!("{name}{}", &part[end..]))
+            let end = part
+                .find(|letter| !matches!(letter, 'a'..='z' | '-'))
+                .unwrap_or(part.len());
+            names.get(&part[..end]).map_or_else(
+                || format!("--{part}"),
+                |name| format!("{name}{}", &part[end..]),
+            )
         };
         if let Self::Local(local) = &mut self {
             for text in [&mut local.message, &mut local.hint] {
@@ -218,7 +258,9 @@ impl Failure {
             Some(ErrorReason::NothingToRetry | ErrorReason::TaskNotFound) => {
                 "`millgrid show JOB --tasks` lists its tasks and their states"
             }
-            Some(ErrorReason::Publishing) => "`millgrid wait JOB` returns once its outputs are published",
+            Some(ErrorReason::Publishing) => {
+                "`millgrid wait JOB` returns once its outputs are published"
+            }
             Some(ErrorReason::QueueNotFound) => "list them with `millgrid queue ls`",
             _ => "",
         });
@@ -288,7 +330,9 @@ fn exit_code(code: Code, reason: &str) -> u8 {
         Code::Unavailable | Code::ResourceExhausted => 5,
         Code::AlreadyExists | Code::Aborted | Code::FailedPrecondition => 6,
         Code::DeadlineExceeded => 124,
-        Code::Cancelled | Code::Unknown | Code::Internal | Code::Unimplemented | Code::DataLoss => 1,
+        Code::Cancelled | Code::Unknown | Code::Internal | Code::Unimplemented | Code::DataLoss => {
+            1
+        }
     }
 }
 
@@ -321,7 +365,9 @@ impl fmt::Display for Failure {
             Self::Local(local) => match local.option.as_str() {
                 "" => f.write_str(&local.message),
                 "command" => write!(f, "the command: {}", local.message),
-                option if local.message.contains(&format!("--{option}")) => f.write_str(&local.message),
+                option if local.message.contains(&format!("--{option}")) => {
+                    f.write_str(&local.message)
+                }
                 option => write!(f, "--{option}: {}", local.message),
             },
             Self::Grid(error) => error.fmt(f),
@@ -337,8 +383,10 @@ impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         match error {
             // Bad client settings are a usage error.
-            client::Error::Settings { field, problem } => Self::usage("", format!("{field}: {problem}"))
-                .hint("`millgrid config explain` shows where this setting comes from"),
+            client::Error::Settings { field, problem } => {
+                Self::usage("", format!("{field}: {problem}"))
+                    .hint("`millgrid config explain` shows where this setting comes from")
+            }
             other => Self::Grid(other),
         }
     }
@@ -380,13 +428,25 @@ mod tests {
             assert_eq!(exit_code(code, "ANY"), expected, "{code:?}");
         }
         assert_eq!(exit_code(Code::FailedPrecondition, "INFEASIBLE"), 7);
-        assert_eq!(Failure::Interrupted { hint: String::new() }.exit_code(), 130);
-        assert_eq!(Failure::from(io::Error::from(io::ErrorKind::BrokenPipe)).exit_code(), 0);
+        assert_eq!(
+            Failure::Interrupted {
+                hint: String::new()
+            }
+            .exit_code(),
+            130
+        );
+        assert_eq!(
+            Failure::from(io::Error::from(io::ErrorKind::BrokenPipe)).exit_code(),
+            0
+        );
     }
 
     #[test]
     fn usage_names_its_flag_once() {
         assert_eq!(Failure::usage("in", "no").to_string(), "--in: no");
-        assert_eq!(Failure::usage("in", "no `--in` here").to_string(), "no `--in` here");
+        assert_eq!(
+            Failure::usage("in", "no `--in` here").to_string(),
+            "no `--in` here"
+        );
     }
 }

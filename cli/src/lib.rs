@@ -34,8 +34,9 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     commands::{
-        cancel, cluster, completions, cp, doctor, explain, job, license, login, logs, ls, man, pool, queue, retry,
-        role, run, schema, secret, show, submit, support, token, version, wait, worker,
+        cancel, cluster, completions, cp, doctor, explain, job, license, login, logs, ls, man,
+        pool, queue, retry, role, run, schema, secret, show, submit, support, token, version, wait,
+        worker,
     },
     connection::{context::Context, globals::Globals},
     failure::Failure,
@@ -180,18 +181,26 @@ enum Verb {
 /// Runs the program.
 pub fn main() -> ExitCode {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().collect();
-    if let Some(code) = slurm::called(&arguments).or_else(|| commands::task::rsh::called(&arguments, dev::DEFAULT_GRID))
+    if let Some(code) = slurm::called(&arguments)
+        .or_else(|| commands::task::rsh::called(&arguments, dev::DEFAULT_GRID))
     {
         return code;
     }
     let mut command = Cli::command();
-    let parsed = command.try_get_matches_from_mut(&arguments).and_then(|matches| {
-        let mut cli = Cli::from_arg_matches(&matches)?;
-        let flags = matches.ids().filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine));
-        cli.globals.flags = flags.map(ToString::to_string).collect();
-        Ok(cli)
-    });
-    let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let parsed = command
+        .try_get_matches_from_mut(&arguments)
+        .and_then(|matches| {
+            let mut cli = Cli::from_arg_matches(&matches)?;
+            let flags = matches
+                .ids()
+                .filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine));
+            cli.globals.flags = flags.map(ToString::to_string).collect();
+            Ok(cli)
+        });
+    let words: Vec<String> = arguments
+        .iter()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
     let mut cli = match parsed {
         Ok(cli) => cli,
         Err(error) => return report_usage(&error, &command, &words),
@@ -205,15 +214,20 @@ pub fn main() -> ExitCode {
         log(&cli.globals);
     }
     let mut json = is_json(cli.globals.output);
-    ExitCode::from(block_on(dispatch(cli, &mut json)).unwrap_or_else(|failure| {
-        failure.report(json, &failure::usage::verb_of(&command, &words).0);
-        failure.exit_code()
-    }))
+    ExitCode::from(
+        block_on(dispatch(cli, &mut json)).unwrap_or_else(|failure| {
+            failure.report(json, &failure::usage::verb_of(&command, &words).0);
+            failure.exit_code()
+        }),
+    )
 }
 
 /// Runs a command to its end, on threads that nobody waits for afterwards.
 fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build();
     let runtime = runtime.map_err(|error| {
         Failure::local(format!("can't start threads: {error}"))
             .hint("end some of your processes, or raise `ulimit -u` and `ulimit -n`")
@@ -234,16 +248,30 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Aws(args) => return installer::run(args, &globals).await,
         // `context` selects the configuration, so it must work without one.
         Verb::Context(args) => return commands::context::run(args, &globals).map(|()| 0),
-        Verb::Completions(args) => return completions::run(&args, &mut Cli::command()).await.map(|()| 0),
+        Verb::Completions(args) => {
+            return completions::run(&args, &mut Cli::command())
+                .await
+                .map(|()| 0);
+        }
         Verb::Schema(args) => return schema::run(&args).map(|()| 0),
         Verb::Man(args) => return man::run(&args, Cli::command()).map(|()| 0),
         other => other,
     };
     let context = Context::new(globals, dev::DEFAULT_GRID)?;
     *json = is_json(context.config.output);
-    if !matches!(verb, Verb::Login(_) | Verb::Logout | Verb::Slurm(_) | Verb::Cp(_) | Verb::Config(_) | Verb::Version) {
+    if !matches!(
+        verb,
+        Verb::Login(_)
+            | Verb::Logout
+            | Verb::Slurm(_)
+            | Verb::Cp(_)
+            | Verb::Config(_)
+            | Verb::Version
+    ) {
         renew_certificate(&context).await;
-        installer::cost_reminders().iter().for_each(|reminder| context.done(reminder));
+        installer::cost_reminders()
+            .iter()
+            .for_each(|reminder| context.done(reminder));
     }
     // The verbs that return have exit codes of their own.
     let done = match verb {
@@ -283,7 +311,12 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Doctor(args) => return doctor::run(args, &context).await,
         Verb::Config(args) => commands::config::run(&args, &context),
         Verb::SupportBundle => support::run(&context).await,
-        Verb::Dev(_) | Verb::Aws(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {
+        Verb::Dev(_)
+        | Verb::Aws(_)
+        | Verb::Context(_)
+        | Verb::Completions(_)
+        | Verb::Schema(_)
+        | Verb::Man(_) => {
             unreachable!("they were dealt with above")
         }
         Verb::Version => version::run(context.output),
@@ -294,7 +327,11 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
 /// Renews the user's certificate if it is due. The first admin of a grid on AWS has its CA, and needs no call for that.
 async fn renew_certificate(context: &Context) {
     let config = &context.config;
-    if let Some(Err(failure)) = config.cert.as_ref().map(|cert| installer::renew_admin(&config.context, cert)) {
+    if let Some(Err(failure)) = config
+        .cert
+        .as_ref()
+        .map(|cert| installer::renew_admin(&config.context, cert))
+    {
         context.note(&format!("your certificate can't be renewed: {failure}"));
     }
     context.renew().await;
@@ -302,7 +339,10 @@ async fn renew_certificate(context: &Context) {
 
 /// Help goes to stdout; a mistake becomes one line and a hint.
 fn report_usage(error: &clap::Error, command: &clap::Command, words: &[String]) -> ExitCode {
-    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
+    if matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
+    ) {
         // A closed stdout is no error.
         let _ = error.print();
         return ExitCode::SUCCESS;

@@ -49,8 +49,11 @@ pub trait Handler: Send + Sync + 'static {
     const MAX_SIGNED_IN: usize;
 
     /// Answers a request whose `Host` and `Origin` have been checked.
-    fn respond(self: Arc<Self>, request: Request, connection: Arc<Connection>)
-    -> impl Future<Output = Response> + Send;
+    fn respond(
+        self: Arc<Self>,
+        request: Request,
+        connection: Arc<Connection>,
+    ) -> impl Future<Output = Response> + Send;
 }
 
 /// Listens on 127.0.0.1; with port 0, on any free port.
@@ -71,7 +74,11 @@ pub async fn serve<H: Handler>(listener: TcpListener, handler: H) {
     let (handler, connections) = (Arc::new(handler), Connections::new(H::MAX_SIGNED_IN));
     loop {
         if let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve_connection(stream, connections.admit().await, Arc::clone(&handler)));
+            tokio::spawn(serve_connection(
+                stream,
+                connections.admit().await,
+                Arc::clone(&handler),
+            ));
         } else {
             connections.evict_oldest().await;
             sleep(ACCEPT_PAUSE).await;
@@ -83,13 +90,22 @@ pub async fn serve<H: Handler>(listener: TcpListener, handler: H) {
 pub fn response(status: StatusCode, media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response.headers_mut().insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     response
 }
 
 /// Serves one connection until it is closed, upgraded or evicted.
-async fn serve_connection<H: Handler>(stream: TcpStream, connection: Arc<Connection>, handler: Arc<H>) {
+async fn serve_connection<H: Handler>(
+    stream: TcpStream,
+    connection: Arc<Connection>,
+    handler: Arc<H>,
+) {
     // Nagle's algorithm would delay the second of two small writes.
     let _ = stream.set_nodelay(true);
     let own = Arc::clone(&connection);
@@ -103,7 +119,10 @@ async fn serve_connection<H: Handler>(stream: TcpStream, connection: Arc<Connect
         }
     });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(MAX_HEADER_BYTES);
     tokio::select! {
         // A broken connection concerns nobody else.
         _ = builder.serve_connection(TokioIo::new(stream), service).with_upgrades() => {}

@@ -31,18 +31,32 @@ use crate::{
 };
 
 /// The commands, by name.
-pub const NAMES: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "sinfo", "scontrol"];
+pub const NAMES: [&str; 7] = [
+    "sbatch", "srun", "squeue", "sacct", "scancel", "sinfo", "scontrol",
+];
 
 /// The output of `--version`. Tools infer features from it, so it names the Slurm release that is imitated.
-const VERSION: &str = concat!("slurm-wlm 22.05.8 (as millgrid ", env!("CARGO_PKG_VERSION"), " speaks it)");
+const VERSION: &str = concat!(
+    "slurm-wlm 22.05.8 (as millgrid ",
+    env!("CARGO_PKG_VERSION"),
+    " speaks it)"
+);
 
 /// Runs the command of Slurm that this program was called as; `None` under its own name.
 pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
     let program = Path::new(arguments.first()?).file_name()?.to_str()?;
-    let name = NAMES.into_iter().chain(accounts::NAMES).find(|name| *name == program)?;
-    let words = arguments[1..].iter().map(|word| word.to_str().map(str::to_owned)).collect::<Option<Vec<_>>>();
+    let name = NAMES
+        .into_iter()
+        .chain(accounts::NAMES)
+        .find(|name| *name == program)?;
+    let words = arguments[1..]
+        .iter()
+        .map(|word| word.to_str().map(str::to_owned))
+        .collect::<Option<Vec<_>>>();
     let ended = match words {
-        Some(words) if words == ["--version"] || words == ["-V"] => crate::view::output::line(VERSION).map(|()| 0),
+        Some(words) if words == ["--version"] || words == ["-V"] => {
+            crate::view::output::line(VERSION).map(|()| 0)
+        }
         Some(words) if accounts::NAMES.contains(&name) => accounts::run(name, &words),
         Some(words) => run(name, words),
         None => Err(Failure::usage("", "an argument is not UTF-8 text")),
@@ -77,9 +91,13 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
         control::SYNTAX,
     ];
     // To squeue and sinfo `-h` means no header.
-    let wants_help =
-        words == ["--help"] || words == ["--usage"] || (words == ["-h"] && !["squeue", "sinfo"].contains(&name));
-    if let Some(syntax) = all.iter().find(|syntax| wants_help && syntax.program == name) {
+    let wants_help = words == ["--help"]
+        || words == ["--usage"]
+        || (words == ["-h"] && !["squeue", "sinfo"].contains(&name));
+    if let Some(syntax) = all
+        .iter()
+        .find(|syntax| wants_help && syntax.program == name)
+    {
         return crate::view::output::lines(syntax.help().lines()).map(|()| 0);
     }
     // A step may replace this process by its program, so it runs before any thread is started.
@@ -112,7 +130,11 @@ fn globals() -> Result<Globals, Failure> {
     let parser = Globals::augment_args(clap::Command::new("slurm").no_binary_name(true));
     let matches = parser.try_get_matches_from(Vec::<OsString>::new());
     let globals = matches.and_then(|matches| Globals::from_arg_matches(&matches));
-    let globals = globals.map_err(|error| Failure::usage("", crate::failure::usage::of(&error).0))?;
+    let globals =
+        globals.map_err(|error| Failure::usage("", crate::failure::usage::of(&error).0))?;
     // Slurm's commands have formats of their own.
-    Ok(Globals { output: None, ..globals })
+    Ok(Globals {
+        output: None,
+        ..globals
+    })
 }

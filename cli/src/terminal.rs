@@ -26,8 +26,13 @@ pub fn size() -> Option<Size> {
     if !io::stdout().is_terminal() || is_dumb() {
         return None;
     }
-    let size = ratatui::crossterm::terminal::window_size().ok().filter(|size| size.columns > 0 && size.rows > 0)?;
-    Some(Size { columns: size.columns.into(), lines: size.rows.into() })
+    let size = ratatui::crossterm::terminal::window_size()
+        .ok()
+        .filter(|size| size.columns > 0 && size.rows > 0)?;
+    Some(Size {
+        columns: size.columns.into(),
+        lines: size.rows.into(),
+    })
 }
 
 /// Whether the terminal understands no escape sequences.
@@ -40,7 +45,10 @@ pub fn cut(text: &str, columns: usize) -> String {
     if text.width() <= columns {
         return text.to_owned();
     }
-    columns.checked_sub(1).map(|room| format!("{}…", text.unicode_truncate(room).0)).unwrap_or_default()
+    columns
+        .checked_sub(1)
+        .map(|room| format!("{}…", text.unicode_truncate(room).0))
+        .unwrap_or_default()
 }
 
 /// Writes exactly one line to stderr, with control characters replaced. Unlike `eprintln!` it doesn't panic when the
@@ -75,7 +83,17 @@ fn is_control(letter: char) -> bool {
 /// A name in one line: every control character is shown as a question mark in a box.
 pub fn one_line(text: &str) -> Cow<'_, str> {
     if text.contains(is_control) {
-        Cow::Owned(text.chars().map(|letter| if is_control(letter) { '\u{fffd}' } else { letter }).collect())
+        Cow::Owned(
+            text.chars()
+                .map(|letter| {
+                    if is_control(letter) {
+                        '\u{fffd}'
+                    } else {
+                        letter
+                    }
+                })
+                .collect(),
+        )
     } else {
         Cow::Borrowed(text)
     }
@@ -84,7 +102,11 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
 /// As [`one_line`], but newlines and tabs stay.
 pub fn many_lines(text: &str) -> Cow<'_, str> {
     let is_replaced = |letter| is_control(letter) && letter != '\n' && letter != '\t';
-    if text.contains(is_replaced) { Cow::Owned(text.replace(is_replaced, "\u{fffd}")) } else { Cow::Borrowed(text) }
+    if text.contains(is_replaced) {
+        Cow::Owned(text.replace(is_replaced, "\u{fffd}"))
+    } else {
+        Cow::Borrowed(text)
+    }
 }
 
 /// The same JSON value, with `\u` escapes for the control characters that JSON lets through: DEL, C1, line separators and

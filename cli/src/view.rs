@@ -85,7 +85,11 @@ pub fn mib(bytes: u64) -> String {
 
 /// `a=1,b=2`.
 pub fn pairs(labels: &std::collections::BTreeMap<String, String>) -> String {
-    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+    labels
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// A dash for an unknown value.

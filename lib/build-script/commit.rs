@@ -10,13 +10,20 @@ const DIGITS: usize = 8;
 
 pub(crate) fn main() {
     println!("cargo::rerun-if-env-changed=MILLGRID_COMMIT");
-    let given = env::var("MILLGRID_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let mut commit = given.or_else(ask_git).unwrap_or_else(|| "unknown".to_owned());
+    let given = env::var("MILLGRID_COMMIT")
+        .ok()
+        .filter(|commit| !commit.is_empty());
+    let mut commit = given
+        .or_else(ask_git)
+        .unwrap_or_else(|| "unknown".to_owned());
     if commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         commit.truncate(DIGITS);
     }
     println!("cargo::rustc-env=BUILD_COMMIT={commit}");
-    println!("cargo::rustc-env=BUILD_RELEASE={} ({commit})", env!("CARGO_PKG_VERSION"));
+    println!(
+        "cargo::rustc-env=BUILD_RELEASE={} ({commit})",
+        env!("CARGO_PKG_VERSION")
+    );
 }
 
 fn ask_git() -> Option<String> {
@@ -25,7 +32,9 @@ fn ask_git() -> Option<String> {
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         // Cargo would rerun the script in every build for a path that doesn't exist.
-        if let Some(path) = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists()) {
+        if let Some(path) =
+            git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists())
+        {
             println!("cargo::rerun-if-changed={path}");
         }
     }
@@ -33,6 +42,10 @@ fn ask_git() -> Option<String> {
 }
 
 fn git(arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
+    let output = Command::new("git")
+        .args(arguments)
+        .output()
+        .ok()
+        .filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

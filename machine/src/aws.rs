@@ -9,15 +9,29 @@ use millgrid_aws::Access;
 /// The timeout of one try of a call.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The error codes with which the services that are called here ask a caller to slow down.
-const THROTTLING: [&str; 5] =
-    ["Throttling", "ThrottlingException", "RequestLimitExceeded", "RequestThrottled", "TooManyRequestsException"];
+const THROTTLING: [&str; 5] = [
+    "Throttling",
+    "ThrottlingException",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "TooManyRequestsException",
+];
 /// The error codes for a missing permission.
-const DENIED: [&str; 3] = ["UnauthorizedOperation", "AccessDenied", "AccessDeniedException"];
+const DENIED: [&str; 3] = [
+    "UnauthorizedOperation",
+    "AccessDenied",
+    "AccessDeniedException",
+];
 
 /// The SDK's configuration for an instance in this region.
 pub async fn config(region: &str) -> SdkConfig {
     let region = Some(region.to_owned());
-    millgrid_aws::load(Access { region, attempt_timeout: Some(TIMEOUT), ..Access::default() }).await
+    millgrid_aws::load(Access {
+        region,
+        attempt_timeout: Some(TIMEOUT),
+        ..Access::default()
+    })
+    .await
 }
 
 /// A call to AWS that failed after the SDK's own retries.
@@ -39,7 +53,9 @@ impl AwsError {
         error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>,
     ) -> Self {
         let code = error.code().unwrap_or_default();
-        let status = error.raw_response().map(|response| response.status().as_u16());
+        let status = error
+            .raw_response()
+            .map(|response| response.status().as_u16());
         let mut reason = match (error.message(), status) {
             (_, None) => format!("AWS can't be reached: {}", millgrid_aws::root_cause(error)),
             (_, Some(status)) if code.is_empty() => {
@@ -51,8 +67,14 @@ impl AwsError {
         if DENIED.contains(&code) {
             reason = format!("{reason}; allow {action} to the machine's role");
         }
-        let is_transient = is_throttling(code) || status.is_none_or(|status| status == 429 || status >= 500);
-        Self { action, reason, code: code.to_owned(), is_transient }
+        let is_transient =
+            is_throttling(code) || status.is_none_or(|status| status == 429 || status >= 500);
+        Self {
+            action,
+            reason,
+            code: code.to_owned(),
+            is_transient,
+        }
     }
 
     /// AWS's error code; empty if there was no answer.

@@ -23,8 +23,17 @@ pub struct BootLog {
 impl BootLog {
     /// The stream in the user data's `log_group`, if there is one. The rest of the user data may be invalid.
     pub fn new(config: &SdkConfig, instance: &str, user_data: &str) -> Option<Self> {
-        let group = user_data.parse::<Table>().ok()?.get("log_group")?.as_str()?.to_owned();
-        Some(Self { client: Client::new(config), group, stream: format!("{instance}/prepare") })
+        let group = user_data
+            .parse::<Table>()
+            .ok()?
+            .get("log_group")?
+            .as_str()?
+            .to_owned();
+        Some(Self {
+            client: Client::new(config),
+            group,
+            stream: format!("{instance}/prepare"),
+        })
     }
 
     /// Sends a message. A failure is only logged: the message is on the console too.
@@ -37,15 +46,37 @@ impl BootLog {
     }
 
     async fn put(&self, message: &str) -> Result<(), AwsError> {
-        let Self { client, group, stream } = self;
-        let created = client.create_log_stream().log_group_name(group).log_stream_name(stream).send().await;
+        let Self {
+            client,
+            group,
+            stream,
+        } = self;
+        let created = client
+            .create_log_stream()
+            .log_group_name(group)
+            .log_stream_name(stream)
+            .send()
+            .await;
         match created.map_err(|error| AwsError::new("logs:CreateLogStream", &error)) {
             Err(error) if error.code() != "ResourceAlreadyExistsException" => return Err(error),
             _ => {}
         }
-        let now_ms = DateTime::from(SystemTime::now()).to_millis().unwrap_or_default();
-        let event = InputLogEvent::builder().timestamp(now_ms).message(message).build().expect("both fields are set");
-        let put = client.put_log_events().log_group_name(group).log_stream_name(stream).log_events(event);
-        put.send().await.map(drop).map_err(|error| AwsError::new("logs:PutLogEvents", &error))
+        let now_ms = DateTime::from(SystemTime::now())
+            .to_millis()
+            .unwrap_or_default();
+        let event = InputLogEvent::builder()
+            .timestamp(now_ms)
+            .message(message)
+            .build()
+            .expect("both fields are set");
+        let put = client
+            .put_log_events()
+            .log_group_name(group)
+            .log_stream_name(stream)
+            .log_events(event);
+        put.send()
+            .await
+            .map(drop)
+            .map_err(|error| AwsError::new("logs:PutLogEvents", &error))
     }
 }

@@ -43,7 +43,12 @@ pub fn complete(told: &UserData, facts: &InstanceIdentity, host: &Host) -> Table
             add("peer_address", format!("{}:{PEERS}", facts.address));
         }
         Role::Worker => {
-            add("state_dir", told.scratch.as_ref().map_or_else(|| STATE.to_owned(), |scratch| path(&scratch.mount)));
+            add(
+                "state_dir",
+                told.scratch
+                    .as_ref()
+                    .map_or_else(|| STATE.to_owned(), |scratch| path(&scratch.mount)),
+            );
             if told.files.contains_key(TASKS_USE_ROLE) {
                 add("sandbox_network", "shared".to_owned());
             } else if host.at(METADATA_RULES).exists() {
@@ -56,13 +61,19 @@ pub fn complete(told: &UserData, facts: &InstanceIdentity, host: &Host) -> Table
                 append(&mut config, "sandbox_writable", path(&efs.mount));
             }
             add_mounts(&mut config, told, host);
-            let labels = config.entry("labels").or_insert_with(|| Value::Table(Table::new()));
+            let labels = config
+                .entry("labels")
+                .or_insert_with(|| Value::Table(Table::new()));
             // Another kind of value is for the worker to refuse.
             if let Value::Table(labels) = labels {
-                for (label, value) in
-                    [("zone", &facts.zone), ("instance_type", &facts.instance_type), ("lifecycle", &facts.lifecycle)]
-                {
-                    labels.entry(label).or_insert_with(|| Value::String(value.clone()));
+                for (label, value) in [
+                    ("zone", &facts.zone),
+                    ("instance_type", &facts.instance_type),
+                    ("lifecycle", &facts.lifecycle),
+                ] {
+                    labels
+                        .entry(label)
+                        .or_insert_with(|| Value::String(value.clone()));
                 }
             }
         }
@@ -78,7 +89,10 @@ fn add_mounts(config: &mut Table, told: &UserData, host: &Host) {
         _ => Vec::new(),
     };
     let mut add = |name: &str, directory: &str| {
-        if given.iter().all(|entry| entry.trim().split('=').next() != Some(name)) {
+        if given
+            .iter()
+            .all(|entry| entry.trim().split('=').next() != Some(name))
+        {
             append(config, "mounts", format!("{name}={directory}"));
         }
     };
@@ -130,12 +144,29 @@ mod tests {
 
     #[test]
     fn tasks_get_the_aws_cli_and_their_owners_credentials_on_the_usual_image() {
-        let worker = |rest: &str| completed(&format!("role = 'worker'\n{rest}"), &[AWS_CLI, METADATA_RULES]);
-        assert_eq!(worker("")["mounts"], Value::from(vec!["aws-cli=/opt/aws-cli"]));
-        assert_eq!(worker("config.mounts = 'a=/a'")["mounts"], Value::from("a=/a,aws-cli=/opt/aws-cli"));
-        assert_eq!(worker("config.mounts = ['aws-cli=/own']")["mounts"], Value::from(vec!["aws-cli=/own"]));
+        let worker = |rest: &str| {
+            completed(
+                &format!("role = 'worker'\n{rest}"),
+                &[AWS_CLI, METADATA_RULES],
+            )
+        };
+        assert_eq!(
+            worker("")["mounts"],
+            Value::from(vec!["aws-cli=/opt/aws-cli"])
+        );
+        assert_eq!(
+            worker("config.mounts = 'a=/a'")["mounts"],
+            Value::from("a=/a,aws-cli=/opt/aws-cli")
+        );
+        assert_eq!(
+            worker("config.mounts = ['aws-cli=/own']")["mounts"],
+            Value::from(vec!["aws-cli=/own"])
+        );
         assert_eq!(worker("")["task_credentials"], Value::from("owner"));
-        assert_eq!(worker("files.tasks-use-role = ''").get("task_credentials"), None);
+        assert_eq!(
+            worker("files.tasks-use-role = ''").get("task_credentials"),
+            None
+        );
     }
 
     #[test]

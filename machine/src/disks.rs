@@ -65,7 +65,9 @@ pub enum DeviceError {
         volume: String,
     },
     /// The RAID array of the instance stores has not appeared.
-    #[error("`mdadm` joined the instance stores, but no RAID array appeared; the kernel needs `raid0`")]
+    #[error(
+        "`mdadm` joined the instance stores, but no RAID array appeared; the kernel needs `raid0`"
+    )]
     NotJoined,
     /// A device or its sysfs folder can't be read.
     #[error("can't read {path}: {error}")]
@@ -95,7 +97,9 @@ pub async fn of_volume(host: &Host, volume: &str) -> Result<Disk, DeviceError> {
             return Ok(disk);
         }
         if since.elapsed() >= DEVICE_TIMEOUT {
-            return Err(DeviceError::Absent { volume: volume.to_owned() });
+            return Err(DeviceError::Absent {
+                volume: volume.to_owned(),
+            });
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -118,16 +122,29 @@ fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, DeviceError> {
     let entries = match fs::read_dir(&folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(DeviceError::Unreadable { path: folder, error }),
+        Err(error) => {
+            return Err(DeviceError::Unreadable {
+                path: folder,
+                error,
+            });
+        }
     };
     let known = entries.flatten().filter(|entry| {
         // Devices come and go while they are looked at.
         fs::read_to_string(entry.path().join(fact)).is_ok_and(|text| text.trim() == value)
     });
     let disk = |entry: fs::DirEntry| {
-        let holders = fs::read_dir(entry.path().join("holders")).into_iter().flatten().flatten();
-        let array = holders.map(|holder| holder.file_name().to_string_lossy().into_owned()).next();
-        Disk { name: entry.file_name().to_string_lossy().into_owned(), array }
+        let holders = fs::read_dir(entry.path().join("holders"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let array = holders
+            .map(|holder| holder.file_name().to_string_lossy().into_owned())
+            .next();
+        Disk {
+            name: entry.file_name().to_string_lossy().into_owned(),
+            array,
+        }
     };
     let mut disks: Vec<Disk> = known.map(disk).collect();
     disks.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -136,7 +153,10 @@ fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, DeviceError> {
 
 /// The content of a device. It is blank only if `blkid` finds nothing and it [was never written](is_blank).
 pub async fn content(path: PathBuf) -> Result<Content, DeviceError> {
-    let said = Call::new("blkid", ["-p", "-o", "export"]).with([&path]).ask().await?;
+    let said = Call::new("blkid", ["-p", "-o", "export"])
+        .with([&path])
+        .ask()
+        .await?;
     if said.code != Some(NOTHING) {
         return Ok(read(&said.output));
     }
@@ -146,15 +166,21 @@ pub async fn content(path: PathBuf) -> Result<Content, DeviceError> {
     });
     match blank.await.expect("it doesn't panic") {
         Ok(true) => Ok(Content::Blank),
-        Ok(false) => Ok(Content::Other("data in a form that `blkid` doesn't know".to_owned())),
+        Ok(false) => Ok(Content::Other(
+            "data in a form that `blkid` doesn't know".to_owned(),
+        )),
         Err(error) => Err(DeviceError::Unreadable { path, error }),
     }
 }
 
 /// Reads lines `KEY=VALUE`.
 fn read(output: &str) -> Content {
-    let value =
-        |key: &str| output.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).map(str::to_owned);
+    let value = |key: &str| {
+        output
+            .lines()
+            .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+            .map(str::to_owned)
+    };
     match (value("TYPE"), value("USAGE"), value("PTTYPE")) {
         (Some(kind), Some(usage), _) if usage == "filesystem" => Content::FileSystem(kind),
         (Some(kind), ..) if kind == "linux_raid_member" => Content::ArrayMember,
@@ -181,8 +207,11 @@ fn is_blank(path: &std::path::Path) -> io::Result<bool> {
 /// In 4,096 random bytes each value comes 16 times on average, and 64 times with a probability below 1e-16.
 fn is_noise(block: &[u8]) -> bool {
     let mut counts = [0_usize; 256];
-    block.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-    counts.iter().all(|count| (count * 64) < block.len()) && counts.iter().filter(|count| **count > 0).count() > 240
+    block
+        .iter()
+        .for_each(|byte| counts[usize::from(*byte)] += 1);
+    counts.iter().all(|count| (count * 64) < block.len())
+        && counts.iter().filter(|count| **count > 0).count() > 240
 }
 
 #[cfg(test)]
@@ -194,7 +223,10 @@ mod tests {
     fn a_new_encrypted_volume_is_blank_until_one_sector_is_written() {
         let device = tempfile::NamedTempFile::new().unwrap();
         let mut bytes = vec![0; 4 << 20];
-        File::open("/dev/urandom").unwrap().read_exact(&mut bytes).unwrap();
+        File::open("/dev/urandom")
+            .unwrap()
+            .read_exact(&mut bytes)
+            .unwrap();
         for blank in [true, false] {
             fs::write(&device, &bytes).unwrap();
             assert_eq!(is_blank(device.path()).unwrap(), blank);
@@ -210,8 +242,16 @@ mod tests {
         for (name, fact, text) in [
             ("nvme0n1", "device/serial", "vol0b\n"),
             ("nvme2n1", "device/serial", "vol0a\n"),
-            ("nvme3n1", "device/model", "Amazon EC2 NVMe Instance Storage\n"),
-            ("nvme1n1", "device/model", "Amazon EC2 NVMe Instance Storage        \n"),
+            (
+                "nvme3n1",
+                "device/model",
+                "Amazon EC2 NVMe Instance Storage\n",
+            ),
+            (
+                "nvme1n1",
+                "device/model",
+                "Amazon EC2 NVMe Instance Storage        \n",
+            ),
             ("nvme2n1", "device/model", "Amazon Elastic Block Store\n"),
             ("nvme1n1", "holders/md127/dev", "9:127\n"),
         ] {
@@ -219,9 +259,18 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let disk = |name: &str, array: Option<&str>| Disk { name: name.to_owned(), array: array.map(str::to_owned) };
-        assert_eq!(attached(&host, "vol-0a").unwrap(), Some(disk("nvme2n1", None)));
-        assert_eq!(instance_stores(&host).unwrap(), [disk("nvme1n1", Some("md127")), disk("nvme3n1", None)]);
+        let disk = |name: &str, array: Option<&str>| Disk {
+            name: name.to_owned(),
+            array: array.map(str::to_owned),
+        };
+        assert_eq!(
+            attached(&host, "vol-0a").unwrap(),
+            Some(disk("nvme2n1", None))
+        );
+        assert_eq!(
+            instance_stores(&host).unwrap(),
+            [disk("nvme1n1", Some("md127")), disk("nvme3n1", None)]
+        );
     }
 
     #[test]
@@ -232,9 +281,18 @@ mod tests {
                 Content::FileSystem("ext4".to_owned()),
             ),
             ("TYPE=linux_raid_member\nUSAGE=raid\n", Content::ArrayMember),
-            ("TYPE=LVM2_member\nUSAGE=raid\n", Content::Other("LVM2_member".to_owned())),
-            ("PTUUID=1\nPTTYPE=gpt\n", Content::Other("a partition table (gpt)".to_owned())),
-            ("", Content::Other("content that `blkid` can't identify".to_owned())),
+            (
+                "TYPE=LVM2_member\nUSAGE=raid\n",
+                Content::Other("LVM2_member".to_owned()),
+            ),
+            (
+                "PTUUID=1\nPTTYPE=gpt\n",
+                Content::Other("a partition table (gpt)".to_owned()),
+            ),
+            (
+                "",
+                Content::Other("content that `blkid` can't identify".to_owned()),
+            ),
         ] {
             assert_eq!(read(output), expected, "{output}");
         }
@@ -252,7 +310,11 @@ mod tests {
                 file.seek(SeekFrom::Start(at)).unwrap();
                 io::Write::write_all(&mut file, b"x").unwrap();
             }
-            assert_eq!(content(path.clone()).await.unwrap() == Content::Blank, blank, "{at:?}");
+            assert_eq!(
+                content(path.clone()).await.unwrap() == Content::Blank,
+                blank,
+                "{at:?}"
+            );
         }
     }
 }

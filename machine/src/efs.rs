@@ -21,7 +21,9 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum EfsError {
     /// The mount failed, although EFS reports nothing wrong.
-    #[error("{0}; check that the security groups let this machine reach the mount target on port 2049")]
+    #[error(
+        "{0}; check that the security groups let this machine reach the mount target on port 2049"
+    )]
     Refused(MountError),
     /// The mount by name failed, and there is no address to fall back to.
     #[error("{mount}; {target}")]
@@ -59,7 +61,12 @@ pub enum TargetError {
 }
 
 /// Mounts a file system, unless something is mounted at its mount point.
-pub async fn mount(config: &SdkConfig, host: &Host, efs: &Efs, facts: &InstanceIdentity) -> Result<(), EfsError> {
+pub async fn mount(
+    config: &SdkConfig,
+    host: &Host,
+    efs: &Efs,
+    facts: &InstanceIdentity,
+) -> Result<(), EfsError> {
     let failed = match mounts::efs(host, efs, &facts.region, None).await {
         Ok(()) => return Ok(()),
         Err(error @ MountError::NoPlace { .. }) => return Err(EfsError::Local(error)),
@@ -67,36 +74,64 @@ pub async fn mount(config: &SdkConfig, host: &Host, efs: &Efs, facts: &InstanceI
     };
     let address = match find_target(&Client::new(config), efs, &facts.zone).await {
         Ok(address) => address,
-        Err(target) => return Err(EfsError::NoTarget { mount: Box::new(failed), target }),
+        Err(target) => {
+            return Err(EfsError::NoTarget {
+                mount: Box::new(failed),
+                target,
+            });
+        }
     };
     tracing::warn!("{failed}; trying the mount target's address, {address}");
-    mounts::efs(host, efs, &facts.region, Some(&address)).await.map_err(EfsError::Refused)
+    mounts::efs(host, efs, &facts.region, Some(&address))
+        .await
+        .map_err(EfsError::Refused)
 }
 
 /// Checks the file system and its access point, and returns the address of the zone's mount target.
 async fn find_target(client: &Client, efs: &Efs, zone: &str) -> Result<String, TargetError> {
     let id = &efs.file_system;
-    let answer = client.describe_file_systems().file_system_id(id).send().await;
-    let answer = answer.map_err(|error| AwsError::new("elasticfilesystem:DescribeFileSystems", &error))?;
+    let answer = client
+        .describe_file_systems()
+        .file_system_id(id)
+        .send()
+        .await;
+    let answer =
+        answer.map_err(|error| AwsError::new("elasticfilesystem:DescribeFileSystems", &error))?;
     for file_system in answer.file_systems() {
         check_state(id, file_system.life_cycle_state())?;
     }
     if let Some(point) = &efs.access_point {
-        let answer = client.describe_access_points().access_point_id(point).send().await;
-        let answer = answer.map_err(|error| AwsError::new("elasticfilesystem:DescribeAccessPoints", &error))?;
+        let answer = client
+            .describe_access_points()
+            .access_point_id(point)
+            .send()
+            .await;
+        let answer = answer
+            .map_err(|error| AwsError::new("elasticfilesystem:DescribeAccessPoints", &error))?;
         for found in answer.access_points() {
             if found.file_system_id() != Some(id.as_str()) {
                 return Err(TargetError::ForeignAccessPoint(point.clone()));
             }
-            found.life_cycle_state().map_or(Ok(()), |state| check_state(point, state))?;
+            found
+                .life_cycle_state()
+                .map_or(Ok(()), |state| check_state(point, state))?;
         }
     }
-    let targets =
-        client.describe_mount_targets().file_system_id(id).into_paginator().items().send().try_collect().await;
+    let targets = client
+        .describe_mount_targets()
+        .file_system_id(id)
+        .into_paginator()
+        .items()
+        .send()
+        .try_collect()
+        .await;
     let targets: Vec<MountTargetDescription> =
         targets.map_err(|error| AwsError::new("elasticfilesystem:DescribeMountTargets", &error))?;
     let none = || TargetError::NoneInZone(zone.to_owned());
-    let target = targets.iter().find(|target| target.availability_zone_name() == Some(zone)).ok_or_else(none)?;
+    let target = targets
+        .iter()
+        .find(|target| target.availability_zone_name() == Some(zone))
+        .ok_or_else(none)?;
     check_state(target.mount_target_id(), target.life_cycle_state())?;
     target.ip_address().map(str::to_owned).ok_or_else(none)
 }
@@ -104,6 +139,9 @@ async fn find_target(client: &Client, efs: &Efs, zone: &str) -> Result<String, T
 fn check_state(id: &str, state: &LifeCycleState) -> Result<(), TargetError> {
     match state {
         LifeCycleState::Available | LifeCycleState::Updating => Ok(()),
-        _ => Err(TargetError::Unavailable { id: id.to_owned(), state: state.as_str().to_owned() }),
+        _ => Err(TargetError::Unavailable {
+            id: id.to_owned(),
+            state: state.as_str().to_owned(),
+        }),
     }
 }

@@ -39,24 +39,42 @@ impl Account {
         accounts.lines().find_map(|line| {
             let mut fields = line.split(':');
             (fields.next()? == name).then_some(())?;
-            Some(Self { user: fields.nth(1)?.parse().ok()?, group: fields.next()?.parse().ok()? })
+            Some(Self {
+                user: fields.nth(1)?.parse().ok()?,
+                group: fields.next()?.parse().ok()?,
+            })
         })
     }
 
     /// Gives a folder to this user.
     pub fn take(self, path: &Path) -> Result<(), WriteError> {
         let taken = fs::metadata(path).and_then(|folder| {
-            if folder.uid() == self.user { Ok(()) } else { chown(path, Some(self.user), Some(self.group)) }
+            if folder.uid() == self.user {
+                Ok(())
+            } else {
+                chown(path, Some(self.user), Some(self.group))
+            }
         });
-        taken.map_err(|error| WriteError { path: path.to_owned(), error })
+        taken.map_err(|error| WriteError {
+            path: path.to_owned(),
+            error,
+        })
     }
 }
 
 /// Ensures that a file below `/etc/millgrid` has this content, mode and owner; returns whether it was written.
-pub fn put(host: &Host, name: &str, content: &str, mode: u32, owner: Option<Account>) -> Result<bool, WriteError> {
+pub fn put(
+    host: &Host,
+    name: &str,
+    content: &str,
+    mode: u32,
+    owner: Option<Account>,
+) -> Result<bool, WriteError> {
     let path = host.at(FOLDER).join(name);
     let right = |file: &fs::Metadata| {
-        file.is_file() && file.mode() & 0o7777 == mode && owner.is_none_or(|owner| file.uid() == owner.user)
+        file.is_file()
+            && file.mode() & 0o7777 == mode
+            && owner.is_none_or(|owner| file.uid() == owner.user)
     };
     if fs::symlink_metadata(&path).is_ok_and(|file| right(&file))
         && fs::read(&path).is_ok_and(|old| old == content.as_bytes())
@@ -76,7 +94,13 @@ pub fn remove(host: &Host, name: &str) -> Result<(), WriteError> {
 
 /// Removes whatever file is at a path, if there is one.
 pub fn unlink(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    fs::remove_file(path).or_else(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 /// The content of a file; none if there is none.
@@ -90,7 +114,11 @@ fn write(path: &Path, content: &str, mode: u32, owner: Option<Account>) -> io::R
     let new = path.with_added_extension("new");
     // A temporary file left by a crash may have another mode.
     unlink(&new)?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(SECRET).open(&new)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(SECRET)
+        .open(&new)?;
     if let Some(owner) = owner {
         std::os::unix::fs::fchown(&file, Some(owner.user), Some(owner.group))?;
     }
@@ -115,7 +143,10 @@ mod tests {
         assert!(!put(&host, "secrets/db", "x", SECRET, None).unwrap());
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         fs::write(root.path().join("etc/millgrid/secrets/db.new"), "left").unwrap();
-        assert!(put(&host, "secrets/db", "x", SECRET, None).unwrap(), "others could read it");
+        assert!(
+            put(&host, "secrets/db", "x", SECRET, None).unwrap(),
+            "others could read it"
+        );
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, SECRET);
         assert!(put(&host, "secrets/db", "y", SECRET, None).unwrap());
         assert_eq!(read(&host, "secrets/db").as_deref(), Some("y"));
@@ -130,8 +161,17 @@ mod tests {
         let host = Host::new(root.path().to_owned());
         assert_eq!(Account::find(&host, "millgrid"), None);
         fs::create_dir(root.path().join("etc")).unwrap();
-        fs::write(root.path().join("etc/passwd"), "root:x:0:0::/root:/bin/sh\nmillgrid:x:998:997::/:/bin/false\n")
-            .unwrap();
-        assert_eq!(Account::find(&host, "millgrid"), Some(Account { user: 998, group: 997 }));
+        fs::write(
+            root.path().join("etc/passwd"),
+            "root:x:0:0::/root:/bin/sh\nmillgrid:x:998:997::/:/bin/false\n",
+        )
+        .unwrap();
+        assert_eq!(
+            Account::find(&host, "millgrid"),
+            Some(Account {
+                user: 998,
+                group: 997
+            })
+        );
     }
 }

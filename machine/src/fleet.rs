@@ -49,7 +49,12 @@ enum Verb {
 /// Does what a coordinator asks for. After a failure that says nothing about capacity, it prints `retry`.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let result = tokio::time::timeout(TIMEOUT, dispatch(options)).await;
-    let result = result.with_context(|| format!("the group's service hasn't answered within {} s", TIMEOUT.as_secs()));
+    let result = result.with_context(|| {
+        format!(
+            "the group's service hasn't answered within {} s",
+            TIMEOUT.as_secs()
+        )
+    });
     result.and_then(|result| result).inspect_err(|error| {
         if is_transient(error) {
             println!("retry");
@@ -58,10 +63,18 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 }
 
 fn is_transient(error: &anyhow::Error) -> bool {
-    error.is::<Elapsed>() || error.downcast_ref().is_some_and(AwsError::is_transient) || error.is::<TransientError>()
+    error.is::<Elapsed>()
+        || error.downcast_ref().is_some_and(AwsError::is_transient)
+        || error.is::<TransientError>()
 }
 
-async fn dispatch(Options { verb, pool, machines }: Options) -> anyhow::Result<()> {
+async fn dispatch(
+    Options {
+        verb,
+        pool,
+        machines,
+    }: Options,
+) -> anyhow::Result<()> {
     let group = match variable("MACHINE_GROUP") {
         Some(group) => group,
         // A worker that joins after its machine was forgotten has no group. If its machine still runs, `list` reveals it.
@@ -69,15 +82,32 @@ async fn dispatch(Options { verb, pool, machines }: Options) -> anyhow::Result<(
         None => bail!("pool `{pool}` has no group; name it with `pool set --group`"),
     };
     let workers = variable("MACHINE_WORKER").unwrap_or_default();
-    let workers = workers.split_whitespace().filter(|worker| *worker != UNKNOWN).map(str::to_owned).collect();
+    let workers = workers
+        .split_whitespace()
+        .filter(|worker| *worker != UNKNOWN)
+        .map(str::to_owned)
+        .collect();
     let cluster_id = variable("CLUSTER_ID").unwrap_or_default();
-    let order = Order { cluster_id, pool, machines, workers, zone: variable("ZONE") };
-    let aws = || millgrid_aws::load(Access { attempt_timeout: Some(CALL_TIMEOUT), ..Access::default() });
+    let order = Order {
+        cluster_id,
+        pool,
+        machines,
+        workers,
+        zone: variable("ZONE"),
+    };
+    let aws = || {
+        millgrid_aws::load(Access {
+            attempt_timeout: Some(CALL_TIMEOUT),
+            ..Access::default()
+        })
+    };
     // The name of an Auto Scaling group can't contain a colon.
     match group.split_once(':') {
         None => carry_out(auto_scaling::Group::new(aws().await, group), verb, &order).await,
         Some(("ecs", name)) => carry_out(ecs::Tasks::new(aws().await, name)?, verb, &order).await,
-        Some(("kubernetes", name)) => carry_out(kubernetes::Pods::connect(name).await?, verb, &order).await,
+        Some(("kubernetes", name)) => {
+            carry_out(kubernetes::Pods::connect(name).await?, verb, &order).await
+        }
         Some(_) => bail!(
             "invalid group `{group}`; expected an Auto Scaling group's name, `ecs:CLUSTER/FAMILY` or `kubernetes:TEMPLATE`"
         ),
@@ -87,20 +117,33 @@ async fn dispatch(Options { verb, pool, machines }: Options) -> anyhow::Result<(
 async fn carry_out(backend: impl Backend, verb: Verb, order: &Order) -> anyhow::Result<()> {
     match verb {
         Verb::Start => {
-            ensure!(!order.machines.is_empty(), "`start` needs the name of a machine");
+            ensure!(
+                !order.machines.is_empty(),
+                "`start` needs the name of a machine"
+            );
             report(order, backend.start(order).await?)?;
         }
         Verb::Stop => backend.stop(order).await?,
         Verb::List => {
-            let Listing { workers, zones, trouble } = backend.list(order).await?;
-            workers.iter().for_each(|worker| println!("worker {worker}"));
+            let Listing {
+                workers,
+                zones,
+                trouble,
+            } = backend.list(order).await?;
+            workers
+                .iter()
+                .for_each(|worker| println!("worker {worker}"));
             zones.iter().for_each(|zone| println!("zone {zone}"));
-            trouble.iter().for_each(|reason| println!("trouble {}", reason.replace('\n', " ")));
+            trouble
+                .iter()
+                .for_each(|reason| println!("trouble {}", reason.replace('\n', " ")));
         }
         Verb::Publish => backend.publish().await?,
         Verb::Prices => {
             let Prices { hourly, currency } = backend.prices().await?;
-            hourly.iter().for_each(|(instance_type, price)| println!("price {instance_type} {price:.6}"));
+            hourly
+                .iter()
+                .for_each(|(instance_type, price)| println!("price {instance_type} {price:.6}"));
             println!("currency {currency}");
         }
     }
@@ -108,7 +151,11 @@ async fn carry_out(backend: impl Backend, verb: Verb, order: &Order) -> anyhow::
 }
 
 fn report(order: &Order, started: Started) -> anyhow::Result<()> {
-    for (machine, worker) in order.machines.iter().filter_map(|machine| started.workers.get_key_value(machine)) {
+    for (machine, worker) in order
+        .machines
+        .iter()
+        .filter_map(|machine| started.workers.get_key_value(machine))
+    {
         match (order.machines.len(), worker.as_str()) {
             (1, "") => {}
             (1, _) => println!("worker {worker}"),
@@ -120,5 +167,7 @@ fn report(order: &Order, started: Started) -> anyhow::Result<()> {
 }
 
 fn variable(name: &str) -> Option<String> {
-    env::var(format!("MILLGRID_{name}")).ok().filter(|value| !value.is_empty())
+    env::var(format!("MILLGRID_{name}"))
+        .ok()
+        .filter(|value| !value.is_empty())
 }

@@ -86,7 +86,12 @@ impl Transition {
 impl Hooks {
     /// A client for this instance's hooks; makes no call to Auto Scaling yet.
     pub async fn new(instance: String, region: &str) -> Self {
-        Self { client: Client::new(&aws::config(region).await), instance, beat_at: None, leave_tried_at: None }
+        Self {
+            client: Client::new(&aws::config(region).await),
+            instance,
+            beat_at: None,
+            leave_tried_at: None,
+        }
     }
 
     /// Completes the life cycle actions if a hook holds the machine; returns where the machine was before.
@@ -94,8 +99,13 @@ impl Hooks {
         let (group, place) = self.look(passage).await?;
         if place == LifeCycle::Held {
             for hook in self.of(&group, passage).await? {
-                let call = self.client.complete_lifecycle_action().auto_scaling_group_name(&group);
-                let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
+                let call = self
+                    .client
+                    .complete_lifecycle_action()
+                    .auto_scaling_group_name(&group);
+                let call = call
+                    .instance_id(&self.instance)
+                    .lifecycle_hook_name(&hook.name);
                 let done = call.lifecycle_action_result(CONTINUE).send().await;
                 done.map_err(|error| AwsError::new("autoscaling:CompleteLifecycleAction", &error))?;
                 tracing::info!("completed the lifecycle hook {} of {group}", hook.name);
@@ -109,7 +119,10 @@ impl Hooks {
         let metadata = Metadata::new();
         loop {
             sleep(period).await;
-            if metadata.find(TARGET_STATE).await.is_ok_and(|target| target.as_deref() == Some(TERMINATED))
+            if metadata
+                .find(TARGET_STATE)
+                .await
+                .is_ok_and(|target| target.as_deref() == Some(TERMINATED))
                 && let Err(error) = self.release(Transition::Out).await
             {
                 tracing::warn!("{error}");
@@ -128,9 +141,16 @@ impl Hooks {
         }
         let mut patience = DEFAULT_HEARTBEAT_TIMEOUT;
         for hook in self.of(&group, passage).await? {
-            let call = self.client.record_lifecycle_action_heartbeat().auto_scaling_group_name(&group);
-            let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
-            call.send().await.map_err(|error| AwsError::new("autoscaling:RecordLifecycleActionHeartbeat", &error))?;
+            let call = self
+                .client
+                .record_lifecycle_action_heartbeat()
+                .auto_scaling_group_name(&group);
+            let call = call
+                .instance_id(&self.instance)
+                .lifecycle_hook_name(&hook.name);
+            call.send().await.map_err(|error| {
+                AwsError::new("autoscaling:RecordLifecycleActionHeartbeat", &error)
+            })?;
             patience = patience.min(hook.patience);
         }
         self.beat_at = Some(Instant::now() + patience / SHARE);
@@ -139,7 +159,10 @@ impl Hooks {
 
     /// Terminates this machine and lowers its group's desired capacity; returns whether this call did. May be called often.
     pub async fn leave_group(&mut self) -> Result<bool, AwsError> {
-        if self.leave_tried_at.is_some_and(|at| at.elapsed() < LEAVE_INTERVAL) {
+        if self
+            .leave_tried_at
+            .is_some_and(|at| at.elapsed() < LEAVE_INTERVAL)
+        {
             return Ok(false);
         }
         self.leave_tried_at = Some(Instant::now());
@@ -148,29 +171,61 @@ impl Hooks {
         }
         // A repeat without a new look could lower the capacity twice.
         let once = Builder::default().retry_config(RetryConfig::disabled());
-        let call = self.client.terminate_instance_in_auto_scaling_group().instance_id(&self.instance);
-        let answer = call.should_decrement_desired_capacity(true).customize().config_override(once).send().await;
-        answer.map(|_| true).map_err(|error| AwsError::new("autoscaling:TerminateInstanceInAutoScalingGroup", &error))
+        let call = self
+            .client
+            .terminate_instance_in_auto_scaling_group()
+            .instance_id(&self.instance);
+        let answer = call
+            .should_decrement_desired_capacity(true)
+            .customize()
+            .config_override(once)
+            .send()
+            .await;
+        answer.map(|_| true).map_err(|error| {
+            AwsError::new("autoscaling:TerminateInstanceInAutoScalingGroup", &error)
+        })
     }
 
     /// The machine's group, and where it is. Outside of any group nothing holds it.
     async fn look(&self, passage: Transition) -> Result<(String, LifeCycle), AwsError> {
-        let asked = self.client.describe_auto_scaling_instances().instance_ids(&self.instance).send().await;
-        let answer = asked.map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingInstances", &error))?;
+        let asked = self
+            .client
+            .describe_auto_scaling_instances()
+            .instance_ids(&self.instance)
+            .send()
+            .await;
+        let answer = asked
+            .map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingInstances", &error))?;
         let found = answer.auto_scaling_instances().first();
         Ok(found.map_or((String::new(), LifeCycle::Behind), |found| {
-            let group = found.auto_scaling_group_name().unwrap_or_default().to_owned();
-            (group, passage.place(found.lifecycle_state().unwrap_or_default()))
+            let group = found
+                .auto_scaling_group_name()
+                .unwrap_or_default()
+                .to_owned();
+            (
+                group,
+                passage.place(found.lifecycle_state().unwrap_or_default()),
+            )
         }))
     }
 
     async fn of(&self, group: &str, passage: Transition) -> Result<Vec<Hook>, AwsError> {
-        let asked = self.client.describe_lifecycle_hooks().auto_scaling_group_name(group).send().await;
-        let answer = asked.map_err(|error| AwsError::new("autoscaling:DescribeLifecycleHooks", &error))?;
-        let own =
-            answer.lifecycle_hooks().iter().filter(|hook| hook.lifecycle_transition() == Some(passage.transition()));
+        let asked = self
+            .client
+            .describe_lifecycle_hooks()
+            .auto_scaling_group_name(group)
+            .send()
+            .await;
+        let answer =
+            asked.map_err(|error| AwsError::new("autoscaling:DescribeLifecycleHooks", &error))?;
+        let own = answer
+            .lifecycle_hooks()
+            .iter()
+            .filter(|hook| hook.lifecycle_transition() == Some(passage.transition()));
         let read = own.filter_map(|hook| {
-            let patience = hook.heartbeat_timeout().and_then(|seconds| u64::try_from(seconds).ok());
+            let patience = hook
+                .heartbeat_timeout()
+                .and_then(|seconds| u64::try_from(seconds).ok());
             Some(Hook {
                 name: hook.lifecycle_hook_name()?.to_owned(),
                 patience: patience.map_or(DEFAULT_HEARTBEAT_TIMEOUT, Duration::from_secs),

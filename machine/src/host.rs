@@ -75,12 +75,18 @@ impl Host {
 impl Call {
     /// A call of a program that is on the path.
     pub fn new<const N: usize>(program: &'static str, arguments: [&str; N]) -> Self {
-        Self { program, arguments: arguments.map(str::to_owned).to_vec() }
+        Self {
+            program,
+            arguments: arguments.map(str::to_owned).to_vec(),
+        }
     }
 
     /// Appends arguments.
     pub fn with(mut self, more: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
-        self.arguments.extend(more.into_iter().map(|argument| argument.as_ref().display().to_string()));
+        self.arguments.extend(
+            more.into_iter()
+                .map(|argument| argument.as_ref().display().to_string()),
+        );
         self
     }
 
@@ -91,8 +97,16 @@ impl Call {
         if said.code == Some(0) {
             return Ok(());
         }
-        let lines: Vec<&str> = said.error.lines().chain(said.output.lines()).filter(|line| !line.is_empty()).collect();
-        Err(Failed::Refused { call: self.clone(), message: lines.last().copied().unwrap_or("no reason").to_owned() })
+        let lines: Vec<&str> = said
+            .error
+            .lines()
+            .chain(said.output.lines())
+            .filter(|line| !line.is_empty())
+            .collect();
+        Err(Failed::Refused {
+            call: self.clone(),
+            message: lines.last().copied().unwrap_or("no reason").to_owned(),
+        })
     }
 
     /// Runs the program and returns its output, whatever its exit code.
@@ -100,17 +114,33 @@ impl Call {
         let mut command = Command::new(self.program);
         // The `sbin` folders aren't on every user's PATH.
         let path = format!("{}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default());
-        command.args(&self.arguments).env("PATH", path).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
-        let ended = timeout(PROGRAM_TIMEOUT, command.output()).await.map_err(|_| Failed::Slow(self.clone()))?;
-        let ended = ended.map_err(|error| Failed::NotStarted { program: self.program, error })?;
+        command
+            .args(&self.arguments)
+            .env("PATH", path)
+            .env("LC_ALL", "C")
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        let ended = timeout(PROGRAM_TIMEOUT, command.output())
+            .await
+            .map_err(|_| Failed::Slow(self.clone()))?;
+        let ended = ended.map_err(|error| Failed::NotStarted {
+            program: self.program,
+            error,
+        })?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(ProgramOutput { code: ended.status.code(), output: text(&ended.stdout), error: text(&ended.stderr) })
+        Ok(ProgramOutput {
+            code: ended.status.code(),
+            output: text(&ended.stdout),
+            error: text(&ended.stderr),
+        })
     }
 }
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.program)?;
-        self.arguments.iter().try_for_each(|argument| write!(f, " {argument}"))
+        self.arguments
+            .iter()
+            .try_for_each(|argument| write!(f, " {argument}"))
     }
 }

@@ -64,7 +64,11 @@ struct Config {
 
 /// Runs rounds until SIGTERM.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let read = || anyhow::Ok(serde_json::from_slice::<Config>(&fs::read(&options.config)?)?);
+    let read = || {
+        anyhow::Ok(serde_json::from_slice::<Config>(&fs::read(
+            &options.config,
+        )?)?)
+    };
     let config = read().with_context(|| format!("can't read {}", options.config.display()))?;
     let client = crate::fleet::kubernetes::client().await?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -78,8 +82,12 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 async fn keep(client: &kube::Client, config: &Config) {
     let mut logged = None;
     loop {
-        let result = timeout(ROUND_TIMEOUT, round(client, config)).await.context("timed out");
-        let result = result.and_then(|result| result).map_err(|error| format!("{error:#}"));
+        let result = timeout(ROUND_TIMEOUT, round(client, config))
+            .await
+            .context("timed out");
+        let result = result
+            .and_then(|result| result)
+            .map_err(|error| format!("{error:#}"));
         match &result {
             _ if logged.as_ref() == Some(&result) => {}
             Ok(()) => info!("certificates and tokens are up to date"),
@@ -89,7 +97,12 @@ async fn keep(client: &kube::Client, config: &Config) {
                 let _ = fs::remove_file(config.directory.join(READY));
             }
         }
-        sleep(if result.is_ok() { INTERVAL } else { RETRY_DELAY }).await;
+        sleep(if result.is_ok() {
+            INTERVAL
+        } else {
+            RETRY_DELAY
+        })
+        .await;
         logged = Some(result);
     }
 }
@@ -102,7 +115,8 @@ async fn round(client: &kube::Client, config: &Config) -> anyhow::Result<()> {
         // This changes nothing if any of them belongs to a cluster.
         millgrid(config, &["cluster", "bootstrap", "--endpoint", endpoints]).await?;
     }
-    accepted.context("the coordinators aren't ready; if this lasts, see their pods' events and logs")?;
+    accepted
+        .context("the coordinators aren't ready; if this lasts, see their pods' events and logs")?;
     tokens::update(client, config, &ca).await?;
     Ok(fs::write(config.directory.join(READY), "")?)
 }
@@ -110,10 +124,22 @@ async fn round(client: &kube::Client, config: &Config) -> anyhow::Result<()> {
 /// Runs `millgrid` in the private directory, and returns its output. The pod's variables name the admin's files.
 async fn millgrid(config: &Config, arguments: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new("millgrid");
-    command.args(arguments).current_dir(&config.directory).env("MILLGRID_ENDPOINT", &config.endpoint);
-    let output = command.kill_on_drop(true).output().await.context("can't run `millgrid`")?;
+    command
+        .args(arguments)
+        .current_dir(&config.directory)
+        .env("MILLGRID_ENDPOINT", &config.endpoint);
+    let output = command
+        .kill_on_drop(true)
+        .output()
+        .await
+        .context("can't run `millgrid`")?;
     let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`millgrid {}` failed: {}", arguments.join(" "), complaint.trim());
+    ensure!(
+        output.status.success(),
+        "`millgrid {}` failed: {}",
+        arguments.join(" "),
+        complaint.trim()
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -124,5 +150,9 @@ fn fingerprint(inputs: &serde_json::Value) -> String {
 
 /// An input that changes once in each [`RENEWAL_INTERVAL`].
 fn renewal_period() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / RENEWAL_INTERVAL.as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+        / RENEWAL_INTERVAL.as_secs()
 }

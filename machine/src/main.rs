@@ -69,17 +69,28 @@ enum Command {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let options = Options::parse();
-    let filter = EnvFilter::try_from_env(LOG).unwrap_or_else(|_| EnvFilter::new("millgrid_machine=info,warn"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
+    let filter = EnvFilter::try_from_env(LOG)
+        .unwrap_or_else(|_| EnvFilter::new("millgrid_machine=info,warn"));
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .init();
     let ended = match options.command {
         Command::Prepare(options) => prepare::run(options).await.map_err(|error| {
-            let code = if matches!(error, PrepareError::Wrong(_)) { WRONG } else { FAILED };
+            let code = if matches!(error, PrepareError::Wrong(_)) {
+                WRONG
+            } else {
+                FAILED
+            };
             (code, error.to_string())
         }),
-        Command::Watch(options) => watch::run(options).await.map_err(|error| (FAILED, error.to_string())),
-        Command::KubernetesAdmin(options) => {
-            kubernetes_admin::run(options).await.map_err(|error| (FAILED, format!("{error:#}")))
-        }
+        Command::Watch(options) => watch::run(options)
+            .await
+            .map_err(|error| (FAILED, error.to_string())),
+        Command::KubernetesAdmin(options) => kubernetes_admin::run(options)
+            .await
+            .map_err(|error| (FAILED, format!("{error:#}"))),
         Command::Fleet(options) => {
             // The last line on standard error is what `explain` shows.
             return match fleet::run(options).await {

@@ -62,7 +62,9 @@ impl Metadata {
     /// The service of this machine. Nothing is asked yet.
     pub fn new() -> Self {
         let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
-        Self { client: Client::builder().configure(&config).build() }
+        Self {
+            client: Client::builder().configure(&config).build(),
+        }
     }
 
     /// Reads this instance's identity and placement.
@@ -88,14 +90,25 @@ impl Metadata {
     }
 
     async fn get(&self, name: &str) -> Result<String, MetadataError> {
-        self.find(name).await?.ok_or_else(|| MetadataError::Missing { path: name.to_owned() })
+        self.find(name)
+            .await?
+            .ok_or_else(|| MetadataError::Missing {
+                path: name.to_owned(),
+            })
     }
 
     async fn ask(&self, path: &str) -> Result<Option<String>, MetadataError> {
         match self.client.get(path).await {
             Ok(answer) => Ok(Some(answer.into())),
-            Err(ImdsError::ErrorResponse(answer)) if answer.response().status().as_u16() == NOT_FOUND => Ok(None),
-            Err(error) => Err(MetadataError::Failed { path: path.to_owned(), why: millgrid_aws::root_cause(&error) }),
+            Err(ImdsError::ErrorResponse(answer))
+                if answer.response().status().as_u16() == NOT_FOUND =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(MetadataError::Failed {
+                path: path.to_owned(),
+                why: millgrid_aws::root_cause(&error),
+            }),
         }
     }
 }

@@ -23,7 +23,10 @@ pub async fn publish(config: &SdkConfig, group: &str) -> anyhow::Result<()> {
         ("CapacityReservation", reservation(needed, present)),
         ("BacklogPerInstance", queued as f64 / present.max(1) as f64),
     ];
-    let dimension = Dimension::builder().name("AutoScalingGroupName").value(group).build();
+    let dimension = Dimension::builder()
+        .name("AutoScalingGroupName")
+        .value(group)
+        .build();
     let data = values.map(|(name, value)| {
         MetricDatum::builder()
             .metric_name(name)
@@ -36,14 +39,18 @@ pub async fn publish(config: &SdkConfig, group: &str) -> anyhow::Result<()> {
         .put_metric_data()
         .namespace(NAMESPACE)
         .set_metric_data(Some(data.into()));
-    let answer = tokio::time::timeout(TIMEOUT, put.send()).await.context("CloudWatch timed out")?;
+    let answer = tokio::time::timeout(TIMEOUT, put.send())
+        .await
+        .context("CloudWatch timed out")?;
     answer.map_err(|error| AwsError::new("cloudwatch:PutMetricData", &error))?;
     Ok(())
 }
 
 fn figure(name: &str) -> anyhow::Result<u64> {
     let variable = format!("MILLGRID_POOL_{name}");
-    let value = env::var(&variable).ok().and_then(|value| value.parse().ok());
+    let value = env::var(&variable)
+        .ok()
+        .and_then(|value| value.parse().ok());
     value.with_context(|| format!("`publish` needs a whole number in {variable}"))
 }
 
@@ -62,7 +69,8 @@ mod tests {
 
     #[test]
     fn the_reservation_is_above_100_only_when_machines_lack() {
-        let values = [(0, 0), (5, 0), (6, 2), (2, 2), (1, 4)].map(|(needed, present)| reservation(needed, present));
+        let values = [(0, 0), (5, 0), (6, 2), (2, 2), (1, 4)]
+            .map(|(needed, present)| reservation(needed, present));
         assert_eq!(values, [100.0, 200.0, 300.0, 100.0, 25.0]);
     }
 }

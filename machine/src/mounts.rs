@@ -34,7 +34,9 @@ pub enum MountError {
     #[error("something else is mounted at {0}; unmount it, or give another path")]
     Taken(PathBuf),
     /// The device holds data that formatting would destroy.
-    #[error("{device} isn't blank and has no file system: {content}; wipe it if you do not need the data")]
+    #[error(
+        "{device} isn't blank and has no file system: {content}; wipe it if you do not need the data"
+    )]
     Occupied {
         /// The device.
         device: PathBuf,
@@ -58,22 +60,49 @@ pub enum MountError {
 }
 
 /// Mounts a device, and formats it before if it is blank.
-pub async fn device(host: &Host, device: &Path, format: Format, mount: &Path) -> Result<(), MountError> {
+pub async fn device(
+    host: &Host,
+    device: &Path,
+    format: Format,
+    mount: &Path,
+) -> Result<(), MountError> {
     let place = prepare(host, mount)?;
     if let Some(mounted) = find(&table()?, &place) {
-        let number =
-            fs::metadata(device).map_err(|error| MountError::NoPlace { path: device.to_owned(), error })?.rdev();
-        let number = format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
-        return if mounted == number { Ok(()) } else { Err(MountError::Taken(place)) };
+        let number = fs::metadata(device)
+            .map_err(|error| MountError::NoPlace {
+                path: device.to_owned(),
+                error,
+            })?
+            .rdev();
+        let number = format!(
+            "{}:{}",
+            rustix::fs::major(number),
+            rustix::fs::minor(number)
+        );
+        return if mounted == number {
+            Ok(())
+        } else {
+            Err(MountError::Taken(place))
+        };
     }
-    for call in calls(disks::content(device.to_owned()).await?, device, format, &place)? {
+    for call in calls(
+        disks::content(device.to_owned()).await?,
+        device,
+        format,
+        &place,
+    )? {
         call.run().await?;
     }
     Ok(())
 }
 
 /// The commands that mount a device with this content.
-fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Result<Vec<Call>, MountError> {
+fn calls(
+    content: Content,
+    device: &Path,
+    format: Format,
+    place: &Path,
+) -> Result<Vec<Call>, MountError> {
     let make = match format {
         // No room is kept for root: coordinators have a reserve of their own.
         Format::Ext4 => Call::new("mkfs.ext4", ["-q", "-m", "0"]),
@@ -83,15 +112,21 @@ fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Resul
     match &content {
         Content::Blank => Ok(vec![make.with([device]), mount]),
         Content::FileSystem(_) => Ok(vec![mount]),
-        Content::ArrayMember | Content::Other(_) => {
-            Err(MountError::Occupied { device: device.to_owned(), content: content.to_string() })
-        }
+        Content::ArrayMember | Content::Other(_) => Err(MountError::Occupied {
+            device: device.to_owned(),
+            content: content.to_string(),
+        }),
     }
 }
 
 /// Mounts an Elastic File System, where nothing is mounted yet. Without the `address` of a mount target it uses the
 /// file system's name, which leads to the one in the machine's own zone.
-pub async fn efs(host: &Host, efs: &Efs, region: &str, address: Option<&str>) -> Result<(), MountError> {
+pub async fn efs(
+    host: &Host,
+    efs: &Efs,
+    region: &str,
+    address: Option<&str>,
+) -> Result<(), MountError> {
     let place = prepare(host, &efs.mount)?;
     if find(&table()?, &place).is_none() {
         efs_call(efs, region, address, &place).run().await?;
@@ -104,7 +139,9 @@ fn efs_call(efs: &Efs, region: &str, address: Option<&str>, place: &Path) -> Cal
     match &efs.access_point {
         // Access points need TLS and IAM, which the kernel's NFS client lacks; `amazon-efs-utils` provides them.
         Some(point) => {
-            let target = address.map(|address| format!(",mounttargetip={address}")).unwrap_or_default();
+            let target = address
+                .map(|address| format!(",mounttargetip={address}"))
+                .unwrap_or_default();
             let options = format!("tls,iam,accesspoint={point}{target}");
             Call::new("mount", ["-t", "efs", "-o", &options, &format!("{id}:/")]).with([place])
         }
@@ -124,12 +161,19 @@ fn prepare(host: &Host, mount: &Path) -> Result<PathBuf, MountError> {
 }
 
 fn table() -> Result<String, MountError> {
-    fs::read_to_string(TABLE).map_err(|error| MountError::NoPlace { path: TABLE.into(), error })
+    fs::read_to_string(TABLE).map_err(|error| MountError::NoPlace {
+        path: TABLE.into(),
+        error,
+    })
 }
 
 /// The `MAJOR:MINOR` of the device mounted at a path, from proc_pid_mountinfo(5). The latest mount wins.
 fn find<'a>(table: &'a str, place: &Path) -> Option<&'a str> {
-    let place = place.display().to_string().replace('\\', "\\134").replace(' ', "\\040");
+    let place = place
+        .display()
+        .to_string()
+        .replace('\\', "\\134")
+        .replace(' ', "\\040");
     table.lines().rev().find_map(|line| {
         let fields: Vec<&str> = line.split(' ').take(5).collect();
         (*fields.get(4)? == place).then_some(fields[2])
@@ -142,18 +186,51 @@ mod tests {
     use super::*;
 
     fn check(content: Content, format: Format, expected: &[&str]) {
-        let calls = calls(content, Path::new("/dev/nvme1n1"), format, Path::new("/var/lib/millgrid"));
-        assert_eq!(calls.unwrap().iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+        let calls = calls(
+            content,
+            Path::new("/dev/nvme1n1"),
+            format,
+            Path::new("/var/lib/millgrid"),
+        );
+        assert_eq!(
+            calls
+                .unwrap()
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
+            expected
+        );
     }
 
     #[test]
     fn only_a_blank_device_is_formatted() {
         let mount = "mount -o noatime,nodev,nosuid /dev/nvme1n1 /var/lib/millgrid";
-        check(Content::Blank, Format::Ext4, &["mkfs.ext4 -q -m 0 /dev/nvme1n1", mount]);
-        check(Content::Blank, Format::Xfs, &["mkfs.xfs -q /dev/nvme1n1", mount]);
-        check(Content::FileSystem("xfs".to_owned()), Format::Ext4, &[mount]);
-        for content in [Content::Other("a partition table (gpt)".to_owned()), Content::ArrayMember] {
-            calls(content, Path::new("/dev/nvme1n1"), Format::Ext4, Path::new("/x")).unwrap_err();
+        check(
+            Content::Blank,
+            Format::Ext4,
+            &["mkfs.ext4 -q -m 0 /dev/nvme1n1", mount],
+        );
+        check(
+            Content::Blank,
+            Format::Xfs,
+            &["mkfs.xfs -q /dev/nvme1n1", mount],
+        );
+        check(
+            Content::FileSystem("xfs".to_owned()),
+            Format::Ext4,
+            &[mount],
+        );
+        for content in [
+            Content::Other("a partition table (gpt)".to_owned()),
+            Content::ArrayMember,
+        ] {
+            calls(
+                content,
+                Path::new("/dev/nvme1n1"),
+                Format::Ext4,
+                Path::new("/x"),
+            )
+            .unwrap_err();
         }
     }
 
@@ -161,15 +238,28 @@ mod tests {
     fn efs_is_mounted_as_aws_recommends() {
         let check = |access_point: Option<&str>, region: &str, expected: &str| {
             let access_point = access_point.map(str::to_owned);
-            let efs = Efs { file_system: "fs-0a1b".to_owned(), access_point, mount: "/efs".into() };
-            assert_eq!(efs_call(&efs, region, None, Path::new("/efs")).to_string(), expected);
+            let efs = Efs {
+                file_system: "fs-0a1b".to_owned(),
+                access_point,
+                mount: "/efs".into(),
+            };
+            assert_eq!(
+                efs_call(&efs, region, None, Path::new("/efs")).to_string(),
+                expected
+            );
         };
         let options = "nfsvers=4.1,rsize=1048576,wsize=1048576,hard,timeo=600,retrans=2,noresvport";
-        let expected = format!("mount -t nfs4 -o {options} fs-0a1b.efs.eu-central-1.amazonaws.com:/ /efs");
+        let expected =
+            format!("mount -t nfs4 -o {options} fs-0a1b.efs.eu-central-1.amazonaws.com:/ /efs");
         check(None, "eu-central-1", &expected);
-        let expected = format!("mount -t nfs4 -o {options} fs-0a1b.efs.cn-north-1.amazonaws.com.cn:/ /efs");
+        let expected =
+            format!("mount -t nfs4 -o {options} fs-0a1b.efs.cn-north-1.amazonaws.com.cn:/ /efs");
         check(None, "cn-north-1", &expected);
-        check(Some("fsap-2c"), "eu-central-1", "mount -t efs -o tls,iam,accesspoint=fsap-2c fs-0a1b:/ /efs");
+        check(
+            Some("fsap-2c"),
+            "eu-central-1",
+            "mount -t efs -o tls,iam,accesspoint=fsap-2c fs-0a1b:/ /efs",
+        );
     }
 
     #[test]
@@ -179,6 +269,9 @@ mod tests {
                      31 22 0:44 / /efs rw shared:9 master:2 - nfs4 127.0.0.1:/ rw,vers=4.1\n\
                      32 31 259:4 / /efs rw - ext4 /dev/nvme2n1 rw\n";
         let found = |place: &str| find(table, Path::new(place));
-        assert_eq!([found("/a b"), found("/efs"), found("/a")], [Some("259:3"), Some("259:4"), None]);
+        assert_eq!(
+            [found("/a b"), found("/efs"), found("/a")],
+            [Some("259:3"), Some("259:4"), None]
+        );
     }
 }

@@ -111,9 +111,19 @@ pub async fn run(options: Options) -> Result<(), PrepareError> {
         Ok(told) => told,
         Err(error) => return Err(retries.give_up(error.into()).await),
     };
-    let patience = WaitTiming { limit: Duration::from_secs(options.patience), pause: retries.period };
+    let patience = WaitTiming {
+        limit: Duration::from_secs(options.patience),
+        pause: retries.period,
+    };
     let hooks = Hooks::new(facts.instance.clone(), &facts.region).await;
-    let mut machine = Preparation { aws, host, facts, told, patience, failed_searches: 0 };
+    let mut machine = Preparation {
+        aws,
+        host,
+        facts,
+        told,
+        patience,
+        failed_searches: 0,
+    };
     // `watch` starts only on a prepared machine, and a hook would hold this one until its timeout.
     tokio::select! {
         never = hooks.release_when_terminated(retries.period) => match never {},
@@ -159,8 +169,17 @@ struct Retries {
 
 impl Retries {
     fn new(options: &Options) -> Self {
-        let (limit, period) = (Duration::from_secs(options.retry_for), Duration::from_millis(options.period));
-        Self { began: Instant::now(), limit, period, backoff: 1, log: None }
+        let (limit, period) = (
+            Duration::from_secs(options.retry_for),
+            Duration::from_millis(options.period),
+        );
+        Self {
+            began: Instant::now(),
+            limit,
+            period,
+            backoff: 1,
+            log: None,
+        }
     }
 
     /// Pauses before the next try, or returns the error if the time is up. Every error is worth a retry: a permission or a
@@ -178,7 +197,8 @@ impl Retries {
     }
 
     async fn give_up(&self, error: PrepareError) -> PrepareError {
-        self.report(&format!("this machine can't be prepared: {error}")).await;
+        self.report(&format!("this machine can't be prepared: {error}"))
+            .await;
         error
     }
 
@@ -203,7 +223,10 @@ struct Preparation {
 impl Preparation {
     async fn prepare_with(&mut self, retries: &mut Retries) -> Result<(), PrepareError> {
         while let Err(error) = self.prepare().await {
-            self.failed_searches += u32::from(matches!(error, PrepareError::NoVolume(VolumeError::Failing(_))));
+            self.failed_searches += u32::from(matches!(
+                error,
+                PrepareError::NoVolume(VolumeError::Failing(_))
+            ));
             retries.wait(error).await?;
         }
         Ok(())
@@ -220,7 +243,11 @@ impl Preparation {
 
     async fn mount(&self) -> Result<(), PrepareError> {
         if let Some(volume) = &self.told.volume {
-            let purpose = Purpose { tag: SLOT, value: volume.slot.clone(), ends_with_machine: false };
+            let purpose = Purpose {
+                tag: SLOT,
+                value: volume.slot.clone(),
+                ends_with_machine: false,
+            };
             let new = NewVolume {
                 size_gib: volume.size_gib,
                 kind: volume.kind.clone(),
@@ -241,9 +268,28 @@ impl Preparation {
                 Some(device) => Some(device),
                 None if wanted.size_gib == 0 => None,
                 None => {
-                    let purpose = Purpose { tag: SCRATCH, value: self.facts.instance.clone(), ends_with_machine: true };
-                    let (size_gib, kind, tags) = (wanted.size_gib, SCRATCH_KIND.to_owned(), wanted.tags.clone());
-                    Some(self.volume(&purpose, NewVolume { size_gib, kind, tags, ..NewVolume::default() }).await?)
+                    let purpose = Purpose {
+                        tag: SCRATCH,
+                        value: self.facts.instance.clone(),
+                        ends_with_machine: true,
+                    };
+                    let (size_gib, kind, tags) = (
+                        wanted.size_gib,
+                        SCRATCH_KIND.to_owned(),
+                        wanted.tags.clone(),
+                    );
+                    Some(
+                        self.volume(
+                            &purpose,
+                            NewVolume {
+                                size_gib,
+                                kind,
+                                tags,
+                                ..NewVolume::default()
+                            },
+                        )
+                        .await?,
+                    )
                 }
             };
             if let Some(device) = device {
@@ -270,15 +316,30 @@ impl Preparation {
         let ec2 = Ec2::new(&self.aws);
         // The token is fixed for one boot, so that a rerun creates no second volume.
         let boot = std::fs::read_to_string(BOOT).unwrap_or_default();
-        let token =
-            format!("{}-{}-{}", self.facts.instance, boot.split('-').next().unwrap_or_default(), self.failed_searches);
-        let new = NewVolume { zone: self.facts.zone.clone(), token, ..new };
-        let volume = volumes::settle(&ec2, &self.facts.instance, purpose, &new, self.patience).await?;
+        let token = format!(
+            "{}-{}-{}",
+            self.facts.instance,
+            boot.split('-').next().unwrap_or_default(),
+            self.failed_searches
+        );
+        let new = NewVolume {
+            zone: self.facts.zone.clone(),
+            token,
+            ..new
+        };
+        let volume =
+            volumes::settle(&ec2, &self.facts.instance, purpose, &new, self.patience).await?;
         if purpose.ends_with_machine {
             volumes::delete_orphans(&ec2, &new.zone).await;
         }
         let disk = disks::of_volume(&self.host, &volume).await?;
-        files::put(&self.host, &note, &format!("{} {volume}\n", purpose.value), PUBLIC, None)?;
+        files::put(
+            &self.host,
+            &note,
+            &format!("{} {volume}\n", purpose.value),
+            PUBLIC,
+            None,
+        )?;
         Ok(disk.path(&self.host))
     }
 
@@ -287,13 +348,25 @@ impl Preparation {
         for (name, content) in &told.files {
             files::put(host, name, content, PUBLIC, None)?;
         }
-        secrets::install(&self.aws, (host, &self.facts.instance), &told.secrets, self.owner()).await?;
+        secrets::install(
+            &self.aws,
+            (host, &self.facts.instance),
+            &told.secrets,
+            self.owner(),
+        )
+        .await?;
         for role in Role::ALL.into_iter().filter(|role| *role != told.role) {
             files::remove(host, role.config_file())?;
         }
         // The configuration comes last, since its presence lets the program start.
         let config = config::complete(told, &self.facts, host);
-        files::put(host, told.role.config_file(), &config.to_string(), PUBLIC, None)?;
+        files::put(
+            host,
+            told.role.config_file(),
+            &config.to_string(),
+            PUBLIC,
+            None,
+        )?;
         Ok(())
     }
 

@@ -43,7 +43,10 @@ pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, MountError> 
             Step::Join(call) => call.run().await?,
             Step::Occupied(index) => {
                 let content = format!("{}, and can't be joined with the others", contents[index]);
-                return Err(MountError::Occupied { device: paths[index].clone(), content });
+                return Err(MountError::Occupied {
+                    device: paths[index].clone(),
+                    content,
+                });
             }
         }
     }
@@ -58,13 +61,26 @@ fn next(disks: &[Disk], paths: &[PathBuf], contents: &[Content]) -> Step {
     match disks {
         [] => Step::Nothing,
         [one] => Step::Use(one.name.clone()),
-        _ if contents.iter().all(|content| *content == Content::ArrayMember) => {
+        _ if contents
+            .iter()
+            .all(|content| *content == Content::ArrayMember) =>
+        {
             Step::Join(Call::new("mdadm", ["--assemble", ARRAY]).with(paths))
         }
-        _ => match contents.iter().position(|content| *content != Content::Blank) {
+        _ => match contents
+            .iter()
+            .position(|content| *content != Content::Blank)
+        {
             Some(index) => Step::Occupied(index),
             None => {
-                let create = ["--create", ARRAY, "--run", "--level=0", "--raid-devices", &count];
+                let create = [
+                    "--create",
+                    ARRAY,
+                    "--run",
+                    "--level=0",
+                    "--raid-devices",
+                    &count,
+                ];
                 Step::Join(Call::new("mdadm", create).with(paths))
             }
         },
@@ -76,9 +92,15 @@ mod tests {
     use super::*;
 
     fn check(contents: &[Content], array: Option<&str>, expected: &str) {
-        let disk = |index: usize| Disk { name: format!("nvme{index}n1"), array: array.map(str::to_owned) };
+        let disk = |index: usize| Disk {
+            name: format!("nvme{index}n1"),
+            array: array.map(str::to_owned),
+        };
         let disks: Vec<Disk> = (1..=contents.len()).map(disk).collect();
-        let paths: Vec<PathBuf> = disks.iter().map(|disk| format!("/dev/{}", disk.name).into()).collect();
+        let paths: Vec<PathBuf> = disks
+            .iter()
+            .map(|disk| format!("/dev/{}", disk.name).into())
+            .collect();
         let step = match next(&disks, &paths, contents) {
             Step::Nothing => "nothing".to_owned(),
             Step::Use(name) => format!("use {name}"),
@@ -99,7 +121,15 @@ mod tests {
         check(&[Content::Blank, ext4()], None, "occupied 1");
         // After a reboot, whether the system has joined them by itself or not.
         let assemble = "mdadm --assemble /dev/md/millgrid /dev/nvme1n1 /dev/nvme2n1";
-        check(&[Content::ArrayMember, Content::ArrayMember], None, assemble);
-        check(&[Content::ArrayMember, Content::ArrayMember], Some("md127"), "use md127");
+        check(
+            &[Content::ArrayMember, Content::ArrayMember],
+            None,
+            assemble,
+        );
+        check(
+            &[Content::ArrayMember, Content::ArrayMember],
+            Some("md127"),
+            "use md127",
+        );
     }
 }

@@ -43,8 +43,10 @@ pub async fn install(
     if sources.is_empty() {
         return Ok(());
     }
-    let record: String =
-        sources.iter().map(|(name, source)| [instance, " ", name, " ", source, "\n"].concat()).collect();
+    let record: String = sources
+        .iter()
+        .map(|(name, source)| [instance, " ", name, " ", source, "\n"].concat())
+        .collect();
     let is_installed = files::read(host, RECORD).is_some_and(|text| text == record)
         && sources.keys().all(|name| files::read(host, name).is_some());
     let values = match read_all(config, sources).await {
@@ -55,7 +57,10 @@ pub async fn install(
         }
         Err(error) => return Err(error),
     };
-    if values.iter().any(|(name, value)| files::read(host, name).as_ref() != Some(value)) {
+    if values
+        .iter()
+        .any(|(name, value)| files::read(host, name).as_ref() != Some(value))
+    {
         files::remove(host, RECORD)?;
     }
     for (name, value) in values {
@@ -73,10 +78,23 @@ async fn read_all<'a>(
     let mut values = Vec::new();
     for (file, source) in sources {
         let name = parameter(source).expect("the user data was validated");
-        let answer = client.get_parameter().name(name).with_decryption(true).send().await.map_err(|error| {
-            SecretError::Unreadable { name: name.to_owned(), error: AwsError::new("ssm:GetParameter", &error) }
-        })?;
-        values.push((file.as_str(), answer.parameter.and_then(|parameter| parameter.value).unwrap_or_default()));
+        let answer = client
+            .get_parameter()
+            .name(name)
+            .with_decryption(true)
+            .send()
+            .await
+            .map_err(|error| SecretError::Unreadable {
+                name: name.to_owned(),
+                error: AwsError::new("ssm:GetParameter", &error),
+            })?;
+        values.push((
+            file.as_str(),
+            answer
+                .parameter
+                .and_then(|parameter| parameter.value)
+                .unwrap_or_default(),
+        ));
     }
     Ok(values)
 }

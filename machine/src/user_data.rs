@@ -135,34 +135,77 @@ impl UserData {
             return Err(UserDataError::Long(text.len()));
         }
         let told: Self = millgrid_config::from_toml(Path::new("user data"), text)?;
-        let wrong =
-            |key: String, value: &str, way_out| Err(UserDataError::Value { key, value: value.to_owned(), way_out });
-        if let Some(group) = told.log_group.as_ref().filter(|group| !is_name(&group.replace('#', "-"))) {
-            return wrong("log_group".to_owned(), group, "give the name of a log group, such as /millgrid/lab/workers");
+        let wrong = |key: String, value: &str, way_out| {
+            Err(UserDataError::Value {
+                key,
+                value: value.to_owned(),
+                way_out,
+            })
+        };
+        if let Some(group) = told
+            .log_group
+            .as_ref()
+            .filter(|group| !is_name(&group.replace('#', "-")))
+        {
+            return wrong(
+                "log_group".to_owned(),
+                group,
+                "give the name of a log group, such as /millgrid/lab/workers",
+            );
         }
-        let tags =
-            told.volume.iter().map(|volume| &volume.tags).chain(told.scratch.iter().map(|scratch| &scratch.tags));
-        if let Some(key) = tags.flat_map(BTreeMap::keys).find(|key| [SLOT, SCRATCH, USED].contains(&key.as_str())) {
-            return wrong("a volume's tag".to_owned(), key, "`prepare` sets this tag itself; remove it");
+        let tags = told
+            .volume
+            .iter()
+            .map(|volume| &volume.tags)
+            .chain(told.scratch.iter().map(|scratch| &scratch.tags));
+        if let Some(key) = tags
+            .flat_map(BTreeMap::keys)
+            .find(|key| [SLOT, SCRATCH, USED].contains(&key.as_str()))
+        {
+            return wrong(
+                "a volume's tag".to_owned(),
+                key,
+                "`prepare` sets this tag itself; remove it",
+            );
         }
         let mut mounts: Vec<(String, &Path)> = Vec::new();
         if let Some(volume) = &told.volume {
             if !is_name(&volume.slot) {
-                return wrong("volume.slot".to_owned(), &volume.slot, "use letters, digits, `/`, `_`, `.` and `-`");
+                return wrong(
+                    "volume.slot".to_owned(),
+                    &volume.slot,
+                    "use letters, digits, `/`, `_`, `.` and `-`",
+                );
             }
             if volume.size_gib == 0 {
                 return wrong("volume.size_gib".to_owned(), "0", "give at least 1");
             }
             mounts.push(("volume.mount".to_owned(), &volume.mount));
         }
-        mounts.extend(told.scratch.iter().map(|scratch| ("scratch.mount".to_owned(), &*scratch.mount)));
+        mounts.extend(
+            told.scratch
+                .iter()
+                .map(|scratch| ("scratch.mount".to_owned(), &*scratch.mount)),
+        );
         for (index, efs) in told.efs.iter().enumerate() {
             // These ids become arguments of `mount`.
             if !is_id(&efs.file_system, "fs-") {
-                return wrong(format!("efs[{index}].file_system"), &efs.file_system, "give an id such as fs-0123abcd");
+                return wrong(
+                    format!("efs[{index}].file_system"),
+                    &efs.file_system,
+                    "give an id such as fs-0123abcd",
+                );
             }
-            if let Some(point) = efs.access_point.as_ref().filter(|point| !is_id(point, "fsap-")) {
-                return wrong(format!("efs[{index}].access_point"), point, "give an id such as fsap-0123abcd");
+            if let Some(point) = efs
+                .access_point
+                .as_ref()
+                .filter(|point| !is_id(point, "fsap-"))
+            {
+                return wrong(
+                    format!("efs[{index}].access_point"),
+                    point,
+                    "give an id such as fsap-0123abcd",
+                );
             }
             mounts.push((format!("efs[{index}].mount"), &efs.mount));
         }
@@ -172,24 +215,50 @@ impl UserData {
                 return wrong(key.clone(), &value, "give an absolute path without `..`");
             }
             if mounts[..index].iter().any(|(_, other)| other == mount) {
-                return wrong(key.clone(), &value, "something else is mounted there; give another path");
+                return wrong(
+                    key.clone(),
+                    &value,
+                    "something else is mounted there; give another path",
+                );
             }
         }
         for name in told.files.keys().chain(told.secrets.keys()) {
-            let inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+            let inside = Path::new(name)
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)));
             if !inside || !is_name(name) || name.ends_with('/') {
-                return wrong("a file's name".to_owned(), name, "give a path below /etc/millgrid");
+                return wrong(
+                    "a file's name".to_owned(),
+                    name,
+                    "give a path below /etc/millgrid",
+                );
             }
             if Role::ALL.iter().any(|role| role.config_file() == name) {
-                return wrong("a file's name".to_owned(), name, "put its settings under [config]");
+                return wrong(
+                    "a file's name".to_owned(),
+                    name,
+                    "put its settings under [config]",
+                );
             }
         }
-        if let Some(name) = told.files.keys().find(|name| told.secrets.contains_key(*name)) {
-            return wrong("a file's name".to_owned(), name, "it is in [files] and in [secrets]; leave one out");
+        if let Some(name) = told
+            .files
+            .keys()
+            .find(|name| told.secrets.contains_key(*name))
+        {
+            return wrong(
+                "a file's name".to_owned(),
+                name,
+                "it is in [files] and in [secrets]; leave one out",
+            );
         }
         for (name, source) in &told.secrets {
             if parameter(source).is_none() {
-                return wrong(format!("secrets.{name}"), source, "give a parameter such as ssm:/lab/c1/key");
+                return wrong(
+                    format!("secrets.{name}"),
+                    source,
+                    "give a parameter such as ssm:/lab/c1/key",
+                );
             }
         }
         Ok(told)
@@ -220,8 +289,9 @@ fn is_name(text: &str) -> bool {
 }
 
 fn is_id(text: &str, beginning: &str) -> bool {
-    text.strip_prefix(beginning)
-        .is_some_and(|rest| (1..=40).contains(&rest.len()) && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    text.strip_prefix(beginning).is_some_and(|rest| {
+        (1..=40).contains(&rest.len()) && rest.bytes().all(|byte| byte.is_ascii_hexdigit())
+    })
 }
 
 fn is_place(path: &Path) -> bool {
@@ -259,7 +329,10 @@ name = "c1"
     fn the_contracts_keys_are_read() {
         let told = UserData::parse(FULL_EXAMPLE).unwrap();
         let volume = told.volume.unwrap();
-        assert_eq!((told.role, volume.kind.as_str(), volume.iops), (Role::Coordinator, "gp3", None));
+        assert_eq!(
+            (told.role, volume.kind.as_str(), volume.iops),
+            (Role::Coordinator, "gp3", None)
+        );
         assert_eq!(told.scratch.unwrap().size_gib, 0);
         assert_eq!(told.config["name"].as_str(), Some("c1"));
         assert_eq!(UserData::parse("role = \"worker\"").unwrap().efs, []);
@@ -268,19 +341,39 @@ name = "c1"
     #[test]
     fn what_cannot_be_followed_is_named() {
         for (from, to, named) in [
-            ("role = \"coordinator\"", "role = \"king\"", "invalid `role`: expected `worker` or `coordinator`"),
+            (
+                "role = \"coordinator\"",
+                "role = \"king\"",
+                "invalid `role`: expected `worker` or `coordinator`",
+            ),
             ("role = \"coordinator\"", "", "role"),
             ("slot = \"lab/c1\"", "slot = \"lab c1\"", "volume.slot"),
-            ("role = \"coordinator\"", "role = \"coordinator\"\nlog_group = \"a b\"", "log_group"),
-            ("size_gib = 50", "size_gib = 50\ntags = { \"millgrid:used\" = \"true\" }", "millgrid:used"),
+            (
+                "role = \"coordinator\"",
+                "role = \"coordinator\"\nlog_group = \"a b\"",
+                "log_group",
+            ),
+            (
+                "size_gib = 50",
+                "size_gib = 50\ntags = { \"millgrid:used\" = \"true\" }",
+                "millgrid:used",
+            ),
             ("size_gib = 50", "size_gib = 0", "volume.size_gib"),
-            ("size_gib = 50", "size_gib = 50\nsize = 1", "unknown key `volume.size`"),
+            (
+                "size_gib = 50",
+                "size_gib = 50\nsize = 1",
+                "unknown key `volume.size`",
+            ),
             ("\"/var/lib/millgrid\"", "\"var/lib\"", "volume.mount"),
             ("\"/var/lib/millgrid\"", "\"/\"", "volume.mount"),
             ("\"/var/lib/millgrid\"", "\"/var/../etc\"", "volume.mount"),
             ("\"/scratch\"", "\"/efs\"", "efs[0].mount"),
             ("fs-0123456789abcdef0", "fs-0 -o x", "efs[0].file_system"),
-            ("mount = \"/efs\"", "mount = \"/efs\"\naccess_point = \"fs-1\"", "efs[0].access_point"),
+            (
+                "mount = \"/efs\"",
+                "mount = \"/efs\"\naccess_point = \"fs-1\"",
+                "efs[0].access_point",
+            ),
             ("\"ca.pem\" = ", "\"../passwd\" = ", "../passwd"),
             ("\"ca.pem\" = ", "\"/etc/passwd\" = ", "/etc/passwd"),
             ("\"ca.pem\" = ", "\"coordinator.toml\" = ", "[config]"),
@@ -289,7 +382,9 @@ name = "c1"
             ("ssm:/lab/c1/key", "ssm:/lab/\\\"}", "secrets.c1.key"),
         ] {
             assert!(FULL_EXAMPLE.contains(from), "{from}");
-            let problem = UserData::parse(&FULL_EXAMPLE.replacen(from, to, 1)).unwrap_err().to_string();
+            let problem = UserData::parse(&FULL_EXAMPLE.replacen(from, to, 1))
+                .unwrap_err()
+                .to_string();
             assert!(problem.contains(named), "{to}: {problem}");
         }
         UserData::parse(&format!("{FULL_EXAMPLE}\n#{}", "x".repeat(MAX_BYTES))).unwrap_err();

@@ -93,7 +93,9 @@ pub enum VolumeError {
     )]
     Failing(String),
     /// All device names are taken.
-    #[error("this machine has no free device name for another volume: /dev/sdf to /dev/sdp are taken; detach one")]
+    #[error(
+        "this machine has no free device name for another volume: /dev/sdf to /dev/sdp are taken; detach one"
+    )]
     Full,
 }
 
@@ -105,11 +107,22 @@ pub async fn settle(
     new: &NewVolume,
     patience: WaitTiming,
 ) -> Result<String, VolumeError> {
-    let mut search = Search { ec2, me, purpose, new, made: Vec::new(), devices_tried: 0 };
+    let mut search = Search {
+        ec2,
+        me,
+        purpose,
+        new,
+        made: Vec::new(),
+        devices_tried: 0,
+    };
     let (since, mut said, mut backoff) = (Instant::now(), String::new(), 1);
     loop {
         let progress = search.advance().await;
-        backoff = if progress.is_ok() { 1 } else { (2 * backoff).min(MAX_BACKOFF) };
+        backoff = if progress.is_ok() {
+            1
+        } else {
+            (2 * backoff).min(MAX_BACKOFF)
+        };
         let reason = match progress {
             Ok(Progress::Found(volume)) => return Ok(volume),
             Ok(Progress::Waits(reason)) => reason,
@@ -122,7 +135,12 @@ pub async fn settle(
         }
         if since.elapsed() >= patience.limit {
             let (tag, value) = (purpose.tag, purpose.value.clone());
-            return Err(VolumeError::Late { tag, value, limit: patience.limit, reason });
+            return Err(VolumeError::Late {
+                tag,
+                value,
+                limit: patience.limit,
+                reason,
+            });
         }
         sleep(patience.pause * backoff).await;
     }
@@ -150,21 +168,34 @@ impl Search<'_> {
     /// Reads the state from EC2 and takes the next step.
     async fn advance(&mut self) -> Result<Progress, VolumeError> {
         let (ec2, me, purpose) = (self.ec2, self.me, self.purpose);
-        let mut volumes = ec2.volumes(&self.new.zone, purpose.tag, &purpose.value).await?;
-        let unlisted = self
-            .made
-            .last()
-            .filter(|(id, at)| at.elapsed() < UNLISTED && volumes.iter().all(|volume| volume.id != *id));
-        let made = unlisted.map(|(id, _)| Volume { id: id.clone(), state: VolumeState::Creating, ..Volume::default() });
+        let mut volumes = ec2
+            .volumes(&self.new.zone, purpose.tag, &purpose.value)
+            .await?;
+        let unlisted = self.made.last().filter(|(id, at)| {
+            at.elapsed() < UNLISTED && volumes.iter().all(|volume| volume.id != *id)
+        });
+        let made = unlisted.map(|(id, _)| Volume {
+            id: id.clone(),
+            state: VolumeState::Creating,
+            ..Volume::default()
+        });
         volumes.extend(made);
-        let holders = volumes.iter().filter_map(|volume| Some(volume.attachment.as_ref()?.instance.as_str()));
+        let holders = volumes
+            .iter()
+            .filter_map(|volume| Some(volume.attachment.as_ref()?.instance.as_str()));
         let asked: BTreeSet<&str> = holders.chain([me]).collect();
-        let instances = ec2.instances(&asked.into_iter().collect::<Vec<_>>()).await?;
+        let instances = ec2
+            .instances(&asked.into_iter().collect::<Vec<_>>())
+            .await?;
         let reason = match next(&volumes, &instances, me, purpose.ends_with_machine) {
             Step::Use(volume) => return Ok(Progress::Found(volume)),
             Step::Wait(reason) => reason,
             Step::Ambiguous(volumes) => {
-                return Err(VolumeError::Ambiguous { tag: purpose.tag, value: purpose.value.clone(), volumes });
+                return Err(VolumeError::Ambiguous {
+                    tag: purpose.tag,
+                    value: purpose.value.clone(),
+                    volumes,
+                });
             }
             Step::Create => {
                 if let Some((last, _)) = self.made.get(MAX_CREATED_VOLUMES - 1) {
@@ -173,7 +204,13 @@ impl Search<'_> {
                 // The token is the same for the same try, even after a restart, so that a lost response creates no
                 // second volume.
                 let token = format!("{}-{}", self.new.token, self.made.len());
-                let id = ec2.create_volume(&NewVolume { token, tags: self.tags(), ..self.new.clone() }).await?;
+                let id = ec2
+                    .create_volume(&NewVolume {
+                        token,
+                        tags: self.tags(),
+                        ..self.new.clone()
+                    })
+                    .await?;
                 self.made.push((id.clone(), Instant::now()));
                 format!("made {id}")
             }
@@ -186,10 +223,17 @@ impl Search<'_> {
                 format!("detaching {volume} from {instance}, which is stopped")
             }
             Step::Attach(volume) => {
-                let taken = instances.get(me).map(|instance| instance.devices.as_slice()).unwrap_or_default();
-                let free: Vec<String> =
-                    DEVICES.map(|letter| format!("/dev/sd{letter}")).filter(|device| !taken.contains(device)).collect();
-                let device = free.get(self.devices_tried % free.len().max(1)).ok_or(VolumeError::Full)?;
+                let taken = instances
+                    .get(me)
+                    .map(|instance| instance.devices.as_slice())
+                    .unwrap_or_default();
+                let free: Vec<String> = DEVICES
+                    .map(|letter| format!("/dev/sd{letter}"))
+                    .filter(|device| !taken.contains(device))
+                    .collect();
+                let device = free
+                    .get(self.devices_tried % free.len().max(1))
+                    .ok_or(VolumeError::Full)?;
                 self.devices_tried += 1;
                 ec2.attach_volume(&volume, me, device).await?;
                 format!("attaching {volume} as {device}")
@@ -204,7 +248,8 @@ impl Search<'_> {
 
     fn tags(&self) -> BTreeMap<String, String> {
         let mut tags = self.new.tags.clone();
-        tags.entry(NAME.to_owned()).or_insert_with(|| format!("millgrid {}", self.purpose.value));
+        tags.entry(NAME.to_owned())
+            .or_insert_with(|| format!("millgrid {}", self.purpose.value));
         tags.insert(self.purpose.tag.to_owned(), self.purpose.value.clone());
         tags
     }

@@ -54,7 +54,9 @@ pub enum WatchError {
     #[error(transparent)]
     NoMetadata(#[from] MetadataError),
     /// Neither a worker nor a coordinator is configured.
-    #[error("there is neither worker.toml nor coordinator.toml in /etc/millgrid; run `millgrid-machine prepare` first")]
+    #[error(
+        "there is neither worker.toml nor coordinator.toml in /etc/millgrid; run `millgrid-machine prepare` first"
+    )]
     NotPrepared,
     /// The worker's configuration is of no use.
     #[error(transparent)]
@@ -83,7 +85,9 @@ pub async fn run(options: Options) -> Result<(), WatchError> {
     let metadata = Metadata::new();
     let facts = metadata.facts().await?;
     let host = Host::new(options.root);
-    let role = Role::ALL.into_iter().find(|role| files::read(&host, role.config_file()).is_some());
+    let role = Role::ALL
+        .into_iter()
+        .find(|role| files::read(&host, role.config_file()).is_some());
     let mut occupant = match role.ok_or(WatchError::NotPrepared)? {
         Role::Worker => Occupant::Worker(Worker::open(&host, Duration::from_secs(options.drain))?),
         Role::Coordinator => Occupant::Coordinator { stopped: false },
@@ -116,12 +120,19 @@ pub async fn run(options: Options) -> Result<(), WatchError> {
                 && worker.time_without_session().as_secs() >= options.leave_after
                 && hooks.leave_group().await?
             {
-                tracing::warn!("terminating this machine: its worker has had no session for {} s", options.leave_after);
+                tracing::warn!(
+                    "terminating this machine: its worker has had no session for {} s",
+                    options.leave_after
+                );
             }
             anyhow::Ok(())
         };
         // An error must not end this program: the next round tries again.
-        let problem = round.await.err().map(|error| error.to_string()).unwrap_or_default();
+        let problem = round
+            .await
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default();
         if !problem.is_empty() && problem != said {
             tracing::warn!("{problem}");
         }
@@ -131,7 +142,10 @@ pub async fn run(options: Options) -> Result<(), WatchError> {
 }
 
 async fn read(metadata: &Metadata) -> anyhow::Result<End> {
-    let (action, target) = (metadata.find("spot/instance-action").await?, metadata.find(TARGET_STATE).await?);
+    let (action, target) = (
+        metadata.find("spot/instance-action").await?,
+        metadata.find(TARGET_STATE).await?,
+    );
     Ok(end(action.as_deref(), target.as_deref())?)
 }
 
@@ -139,9 +153,15 @@ fn end(action: Option<&str>, target: Option<&str>) -> Result<End, serde_json::Er
     if let Some(action) = action {
         let action: InstanceAction = serde_json::from_str(action)?;
         let time = DateTime::from_str(&action.time, Format::DateTimeWithOffset);
-        return time.map(|time| End::At(time.secs())).map_err(serde::de::Error::custom);
+        return time
+            .map(|time| End::At(time.secs()))
+            .map_err(serde::de::Error::custom);
     }
-    Ok(if target == Some(TERMINATED) { End::Wanted } else { End::Unknown })
+    Ok(if target == Some(TERMINATED) {
+        End::Wanted
+    } else {
+        End::Unknown
+    })
 }
 
 /// The program that has to finish before the machine ends.
@@ -178,8 +198,14 @@ mod tests {
         assert_eq!(end(None, None).unwrap(), End::Unknown);
         assert_eq!(end(None, Some("InService")).unwrap(), End::Unknown);
         assert_eq!(end(None, Some(TERMINATED)).unwrap(), End::Wanted);
-        assert_eq!(end(Some(notice), Some("InService")).unwrap(), End::At(1_795_372_800));
-        assert_eq!(end(Some(notice), Some(TERMINATED)).unwrap(), End::At(1_795_372_800));
+        assert_eq!(
+            end(Some(notice), Some("InService")).unwrap(),
+            End::At(1_795_372_800)
+        );
+        assert_eq!(
+            end(Some(notice), Some(TERMINATED)).unwrap(),
+            End::At(1_795_372_800)
+        );
         end(Some("<html>"), None).unwrap_err();
         end(Some(r#"{"action": "terminate", "time": "soon"}"#), None).unwrap_err();
     }

@@ -11,7 +11,10 @@ pub const PROJECT_PATH: &str = ".";
 
 /// The prefix of one owner's archives. The name is hashed, because it may contain any character.
 pub fn prefix_of(owner: &str) -> String {
-    format!("{PREFIX}{}/", &blake3::hash(owner.as_bytes()).to_hex()[..32])
+    format!(
+        "{PREFIX}{}/",
+        &blake3::hash(owner.as_bytes()).to_hex()[..32]
+    )
 }
 
 /// An archive's key, below the grid's own prefix. It includes the size, which S3 doesn't list for unfinished uploads.
@@ -27,7 +30,9 @@ pub fn size_in(key: &str) -> Option<u64> {
 impl JobSpec {
     /// The archive that is unpacked into the task's directory itself.
     pub fn project(&self) -> Option<&Archive> {
-        self.archives.iter().find(|archive| archive.path == PROJECT_PATH)
+        self.archives
+            .iter()
+            .find(|archive| archive.path == PROJECT_PATH)
     }
 }
 
@@ -38,7 +43,10 @@ mod tests {
     #[test]
     fn a_key_is_stable_and_names_its_owner_and_size() {
         let of_nobody = key("", &[0xab; 2], 512);
-        assert_eq!(of_nobody, "archives/af1349b9f5f9a1a6a0404dea36dcc949/abab-512");
+        assert_eq!(
+            of_nobody,
+            "archives/af1349b9f5f9a1a6a0404dea36dcc949/abab-512"
+        );
         assert_eq!(size_in(&of_nobody), Some(512));
         assert!(!key("ann/x", &[1], 1).starts_with(&prefix_of("ann")));
     }

@@ -12,10 +12,15 @@ impl Budget {
 
 /// An amount and its currency, which may be empty: `12.50 USD`. Below 0.01 it has as many decimals as show two digits.
 pub fn money(nanos: u64, currency: &str) -> String {
-    let decimals = nanos.checked_ilog10().filter(|power| *power < 7).map_or(2, |power| (10 - power).min(9));
+    let decimals = nanos
+        .checked_ilog10()
+        .filter(|power| *power < 7)
+        .map_or(2, |power| (10 - power).min(9));
     let (step, scale) = (10_u64.pow(9 - decimals), 10_u64.pow(decimals));
     let (rounded, width) = (nanos.saturating_add(step / 2) / step, decimals as usize);
-    format!("{}.{:0width$} {currency}", rounded / scale, rounded % scale).trim_end().to_owned()
+    format!("{}.{:0width$} {currency}", rounded / scale, rounded % scale)
+        .trim_end()
+        .to_owned()
 }
 
 #[cfg(test)]

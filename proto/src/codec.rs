@@ -50,7 +50,9 @@ impl<S, R: Wire> Decoder for WireCodec<S, R> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
-        R::from_bytes(buffer.copy_to_bytes(buffer.remaining())).map(Some).map_err(undecodable)
+        R::from_bytes(buffer.copy_to_bytes(buffer.remaining()))
+            .map(Some)
+            .map_err(undecodable)
     }
 }
 

@@ -18,12 +18,15 @@ impl Constraint {
 
     /// Whether the constraint holds for a worker; `value_of` looks up its labels.
     pub fn holds<'w>(&self, value_of: impl Fn(&str) -> Option<&'w str>) -> bool {
-        let is_accepted = |value: &str| self.values.is_empty() || self.values.iter().any(|one| one == value);
+        let is_accepted =
+            |value: &str| self.values.is_empty() || self.values.iter().any(|one| one == value);
         self.labels().filter_map(value_of).any(is_accepted) != self.negated
     }
 
     /// The labels of which one must match.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(&self.label).chain(&self.or_labels).map(String::as_str)
+        std::iter::once(&self.label)
+            .chain(&self.or_labels)
+            .map(String::as_str)
     }
 }

@@ -24,9 +24,15 @@ pub enum Unreadable {
 impl std::fmt::Display for Unreadable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Version(version) => write!(f, "entry of format {version}, but this release reads {VERSION} alone"),
+            Self::Version(version) => write!(
+                f,
+                "entry of format {version}, but this release reads {VERSION} alone"
+            ),
             Self::Malformed => write!(f, "entry that can't be decoded"),
-            Self::Unknown => write!(f, "entry with a command or a field that this release doesn't know"),
+            Self::Unknown => write!(
+                f,
+                "entry with a command or a field that this release doesn't know"
+            ),
         }
     }
 }
@@ -64,10 +70,23 @@ mod tests {
     use crate::internal::{Command, Mark, PutBlob, command};
 
     fn entry() -> Entry {
-        let put = command::Command::PutBlob(PutBlob { data: Bytes::from_static(b"rows"), ..PutBlob::default() });
+        let put = command::Command::PutBlob(PutBlob {
+            data: Bytes::from_static(b"rows"),
+            ..PutBlob::default()
+        });
         let mark = command::Command::Mark(Mark::default());
-        let commands = [put, mark].map(|command| Command { command: Some(command) }).to_vec();
-        Entry { proposer: 1, sequence: 2, time_ms: 3, wall_ms: -4, commands }
+        let commands = [put, mark]
+            .map(|command| Command {
+                command: Some(command),
+            })
+            .to_vec();
+        Entry {
+            proposer: 1,
+            sequence: 2,
+            time_ms: 3,
+            wall_ms: -4,
+            commands,
+        }
     }
 
     #[test]
@@ -82,7 +101,10 @@ mod tests {
         assert_eq!(decode(&bytes.clone().into()), Err(Unreadable::Unknown));
         bytes[0] = 9;
         assert_eq!(decode(&bytes.into()), Err(Unreadable::Version(9)));
-        let unknown_command = Entry { commands: vec![Command { command: None }], ..entry() };
+        let unknown_command = Entry {
+            commands: vec![Command { command: None }],
+            ..entry()
+        };
         assert_eq!(decode(&encode(&unknown_command)), Err(Unreadable::Unknown));
         assert_eq!(decode(&Bytes::new()), Err(Unreadable::Malformed));
     }

@@ -21,8 +21,15 @@ impl Folders {
     /// Whether this access is allowed for an object, or for all objects below a prefix.
     pub fn allow(&self, wanted: Use, url: &str) -> bool {
         // Amazon takes `..` literally, but other stores and proxies follow it.
-        let stays = |rest: &str| decoded(rest).split(|byte| b"/\\".contains(byte)).all(|part| part != b"..");
-        !self.limited || self.open_to(wanted).any(|folder| url.strip_prefix(folder).is_some_and(stays))
+        let stays = |rest: &str| {
+            decoded(rest)
+                .split(|byte| b"/\\".contains(byte))
+                .all(|part| part != b"..")
+        };
+        !self.limited
+            || self
+                .open_to(wanted)
+                .any(|folder| url.strip_prefix(folder).is_some_and(stays))
     }
 
     /// The sentence that goes with a refusal.
@@ -42,7 +49,12 @@ mod tests {
     #[test]
     fn no_spelling_leads_out_of_a_folder() {
         let (read, write) = (vec!["s3://ref/".to_owned()], vec!["s3://b/ann/".to_owned()]);
-        let folders = Folders { limited: true, read, write, ..Folders::default() };
+        let folders = Folders {
+            limited: true,
+            read,
+            write,
+            ..Folders::default()
+        };
         for (url, expected) in [
             ("s3://b/ann/x..y", [true, true]),
             ("s3://b/ann/", [true, true]),
@@ -54,7 +66,11 @@ mod tests {
             ("s3://b/ann/..\\bob/x", [false, false]),
             ("s3://b/ann/%2e%2E%2fbob/x", [false, false]),
         ] {
-            assert_eq!([Use::Read, Use::Write].map(|wanted| folders.allow(wanted, url)), expected, "{url}");
+            assert_eq!(
+                [Use::Read, Use::Write].map(|wanted| folders.allow(wanted, url)),
+                expected,
+                "{url}"
+            );
         }
     }
 }

@@ -19,7 +19,15 @@ const PREFIX: &str = "urn:millgrid:grant:";
 /// The URI of a grant.
 pub fn to_uri(grant: &Grant) -> String {
     let bytes = grant.encode_to_vec();
-    PREFIX.chars().chain(bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(digit)).collect()
+    PREFIX
+        .chars()
+        .chain(
+            bytes
+                .iter()
+                .flat_map(|byte| [byte >> 4, byte & 15])
+                .map(digit),
+        )
+        .collect()
 }
 
 fn digit(value: u8) -> char {
@@ -46,13 +54,21 @@ mod tests {
 
     #[test]
     fn a_grant_has_one_uri() {
-        let grant = Grant { source: "token:0a1b".to_owned(), groups: vec!["staff".to_owned()], ..Grant::default() };
+        let grant = Grant {
+            source: "token:0a1b".to_owned(),
+            groups: vec!["staff".to_owned()],
+            ..Grant::default()
+        };
         let uri = to_uri(&grant);
         assert!(is_one(&uri) && from_uri(&uri) == Some(grant));
         assert_eq!(from_uri(&to_uri(&Grant::default())), Some(Grant::default()));
-        for other in
-            ["", "urn:millgrid:grant:0", "urn:millgrid:grant:+1", "urn:millgrid:grant:ff", "URN:millgrid:grant:"]
-        {
+        for other in [
+            "",
+            "urn:millgrid:grant:0",
+            "urn:millgrid:grant:+1",
+            "urn:millgrid:grant:ff",
+            "URN:millgrid:grant:",
+        ] {
             assert_eq!(from_uri(other), None, "{other}");
         }
         assert_eq!(from_uri(&uri.to_uppercase()), None);

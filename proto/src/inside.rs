@@ -23,7 +23,11 @@ pub fn read_attempt(text: &str) -> Option<AttemptKey> {
     let job_id = numbers.next()?.parse().ok()?;
     let ordinal = numbers.next()?.parse().ok()?;
     let attempt = numbers.next()?.parse().ok()?;
-    let key = AttemptKey { job_id, ordinal, attempt };
+    let key = AttemptKey {
+        job_id,
+        ordinal,
+        attempt,
+    };
     (attempt_text(&key) == text).then_some(key)
 }
 
@@ -33,10 +37,22 @@ mod tests {
 
     #[test]
     fn an_attempt_has_one_text() {
-        let key = AttemptKey { job_id: 41, ordinal: 7, attempt: 2 };
+        let key = AttemptKey {
+            job_id: 41,
+            ordinal: 7,
+            attempt: 2,
+        };
         assert_eq!(attempt_text(&key), "41.7.2");
         assert_eq!(read_attempt("41.7.2"), Some(key));
-        for other in ["", "41.7", "41.7.2.1", "41.07.2", "+41.7.2", "41.7.99999999999", "41.7.-1"] {
+        for other in [
+            "",
+            "41.7",
+            "41.7.2.1",
+            "41.07.2",
+            "+41.7.2",
+            "41.7.99999999999",
+            "41.7.-1",
+        ] {
             assert_eq!(read_attempt(other), None, "{other}");
         }
     }

@@ -40,12 +40,20 @@ pub fn check_certified(labels: &BTreeMap<String, String>) -> Result<(), String> 
     let most = limits::LABELS / 2;
     let texts = || labels.keys().chain(labels.values());
     if labels.len() > most || texts().map(String::len).sum::<usize>() > CERTIFIED_BYTES {
-        return Err(format!("a certificate holds at most {most} labels of {CERTIFIED_BYTES} bytes in all"));
+        return Err(format!(
+            "a certificate holds at most {most} labels of {CERTIFIED_BYTES} bytes in all"
+        ));
     }
     if texts().any(|text| text.len() > limits::LABEL_BYTES || text.contains(char::is_control)) {
-        return Err(format!("a label has more than {} bytes, or control characters", limits::LABEL_BYTES));
+        return Err(format!(
+            "a label has more than {} bytes, or control characters",
+            limits::LABEL_BYTES
+        ));
     }
-    match ["", "pool", "machine"].into_iter().find(|name| labels.contains_key(*name)) {
+    match ["", "pool", "machine"]
+        .into_iter()
+        .find(|name| labels.contains_key(*name))
+    {
         Some(name) => Err(format!("a certificate can't have a label called `{name}`")),
         None => Ok(()),
     }

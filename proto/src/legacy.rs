@@ -18,7 +18,8 @@ pub const FIRST_BUILD_LABEL: &str = "millgrid/first-build";
 
 /// Sent as `Renew.full_disk`, the one way to pause grants that a worker can also undo, while a keeper of the first
 /// build finishes its tasks.
-pub const OLD_KEEPER: &str = "upgrading: takes new tasks when those started by the previous release have ended";
+pub const OLD_KEEPER: &str =
+    "upgrading: takes new tasks when those started by the previous release have ended";
 
 /// A worker's release, as far as it affects the tasks that the worker can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -52,7 +53,12 @@ struct Marker {
 
 /// Marks an encoded spec as written in today's syntax, although the grid's rules are still at version 2 or below.
 pub fn mark_current(encoded: &mut Vec<u8>) {
-    encoded.extend(Marker { has_current_syntax: true }.encode_to_vec());
+    encoded.extend(
+        Marker {
+            has_current_syntax: true,
+        }
+        .encode_to_vec(),
+    );
 }
 
 /// Whether [`mark_current`] was applied to an encoded spec.
@@ -62,7 +68,8 @@ pub fn is_marked_current(encoded: &[u8]) -> bool {
 
 /// Whether the legacy syntax would give the spec another meaning.
 pub fn is_ambiguous(spec: &JobSpec) -> bool {
-    has_row_values_in_globs(spec) || templates(&mut spec.clone()).any(|text| !template::is_unambiguous(text))
+    has_row_values_in_globs(spec)
+        || templates(&mut spec.clone()).any(|text| !template::is_unambiguous(text))
 }
 
 /// Rewrites a spec from the legacy syntax to today's. A template that today's syntax can't express stays as it is.
@@ -92,19 +99,38 @@ pub fn worker_constraint(spec: &JobSpec) -> Option<Constraint> {
         || spec.outputs.iter().any(|output| output.stream)
         || spec.inputs.iter().any(|input| may_be_web(&input.source))
         || has_row_values_in_globs(spec);
-    let is_wanted = is_too_new && spec.image.is_none() && spec.constraints.len() < limits::CONSTRAINTS;
-    is_wanted.then(|| Constraint { label: FIRST_BUILD_LABEL.to_owned(), negated: true, ..Constraint::default() })
+    let is_wanted =
+        is_too_new && spec.image.is_none() && spec.constraints.len() < limits::CONSTRAINTS;
+    is_wanted.then(|| Constraint {
+        label: FIRST_BUILD_LABEL.to_owned(),
+        negated: true,
+        ..Constraint::default()
+    })
 }
 
 fn has_row_values_in_globs(spec: &JobSpec) -> bool {
-    let mut names = spec.outputs.iter().flat_map(|output| template::placeholders(&output.glob));
+    let mut names = spec
+        .outputs
+        .iter()
+        .flat_map(|output| template::placeholders(&output.glob));
     names.any(|name| !matches!(name, "index" | "job" | "attempt"))
 }
 
 fn templates(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
-    let inputs = spec.inputs.iter_mut().flat_map(|input| [&mut input.source, &mut input.path]);
-    let outputs = spec.outputs.iter_mut().flat_map(|output| [&mut output.glob, &mut output.prefix]);
-    spec.command.iter_mut().chain(spec.env.values_mut()).chain(inputs).chain(outputs).chain([&mut spec.name])
+    let inputs = spec
+        .inputs
+        .iter_mut()
+        .flat_map(|input| [&mut input.source, &mut input.path]);
+    let outputs = spec
+        .outputs
+        .iter_mut()
+        .flat_map(|output| [&mut output.glob, &mut output.prefix]);
+    spec.command
+        .iter_mut()
+        .chain(spec.env.values_mut())
+        .chain(inputs)
+        .chain(outputs)
+        .chain([&mut spec.name])
 }
 
 #[cfg(test)]
@@ -114,7 +140,10 @@ mod tests {
 
     #[test]
     fn the_marker_is_invisible_in_the_spec() {
-        let spec = JobSpec { command: vec!["{{a b}}".to_owned()], ..JobSpec::default() };
+        let spec = JobSpec {
+            command: vec!["{{a b}}".to_owned()],
+            ..JobSpec::default()
+        };
         let mut encoded = spec.encode_to_vec();
         assert!(is_ambiguous(&spec) && !is_marked_current(&encoded));
         mark_current(&mut encoded);
@@ -125,11 +154,19 @@ mod tests {
     #[test]
     fn only_jobs_with_later_features_avoid_the_first_build() {
         let input = |source: &str| JobSpec {
-            inputs: vec![Input { source: source.to_owned(), path: "in".to_owned(), jobs_back: 0 }],
+            inputs: vec![Input {
+                source: source.to_owned(),
+                path: "in".to_owned(),
+                jobs_back: 0,
+            }],
             ..JobSpec::default()
         };
         let output = |glob: &str, stream| JobSpec {
-            outputs: vec![Output { glob: glob.to_owned(), stream, ..Output::default() }],
+            outputs: vec![Output {
+                glob: glob.to_owned(),
+                stream,
+                ..Output::default()
+            }],
             ..JobSpec::default()
         };
         for (spec, expected) in [
@@ -140,11 +177,41 @@ mod tests {
             (input("{line}"), true),
             (output("{line}.txt", false), true),
             (output("*", true), true),
-            (JobSpec { takes_input: true, ..JobSpec::default() }, true),
-            (JobSpec { secrets: [("A".to_owned(), "file:a".to_owned())].into(), ..JobSpec::default() }, true),
-            (JobSpec { checkpoint: Some(Default::default()), ..JobSpec::default() }, true),
-            (JobSpec { requeue_exit: 85, ..JobSpec::default() }, true),
-            (JobSpec { reuse: true, ..JobSpec::default() }, true),
+            (
+                JobSpec {
+                    takes_input: true,
+                    ..JobSpec::default()
+                },
+                true,
+            ),
+            (
+                JobSpec {
+                    secrets: [("A".to_owned(), "file:a".to_owned())].into(),
+                    ..JobSpec::default()
+                },
+                true,
+            ),
+            (
+                JobSpec {
+                    checkpoint: Some(Default::default()),
+                    ..JobSpec::default()
+                },
+                true,
+            ),
+            (
+                JobSpec {
+                    requeue_exit: 85,
+                    ..JobSpec::default()
+                },
+                true,
+            ),
+            (
+                JobSpec {
+                    reuse: true,
+                    ..JobSpec::default()
+                },
+                true,
+            ),
         ] {
             assert_eq!(worker_constraint(&spec).is_some(), expected, "{spec:?}");
         }

@@ -22,7 +22,10 @@ pub fn fingerprint(source: &str, job: u64, index: u64, row: impl FnOnce() -> Str
     let row = if uses_row { row() } else { String::new() };
     // FNV-1a: unlike the standard library's hasher, it is the same in every release.
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    filled.bytes().chain(row.bytes()).fold(0xcbf2_9ce4_8422_2325, mix)
+    filled
+        .bytes()
+        .chain(row.bytes())
+        .fold(0xcbf2_9ce4_8422_2325, mix)
 }
 
 #[cfg(test)]
@@ -33,7 +36,10 @@ mod tests {
     fn a_fingerprint_depends_on_what_the_source_uses() {
         let of = |source, job, index, row: &str| fingerprint(source, job, index, || row.to_owned());
         assert_eq!(of("s3://b/{index}", 1, 7, "a"), of("s3://b/7", 2, 0, "b"));
-        assert_ne!(of("s3://b/{index}", 1, 7, ""), of("s3://b/{index}", 1, 8, ""));
+        assert_ne!(
+            of("s3://b/{index}", 1, 7, ""),
+            of("s3://b/{index}", 1, 8, "")
+        );
         assert_eq!(of("{line}", 1, 7, "a"), of("{line}", 2, 8, "a"));
         assert_ne!(of("{line}", 1, 7, "a"), of("{line}", 1, 7, "b"));
     }

@@ -84,18 +84,34 @@ mod tests {
 
     #[test]
     fn a_method_reads_and_writes_the_messages_of_its_service() {
-        let method = Method::at("/millgrid.v1.JobService/HoldJob").expect("the method and its message are valid");
-        let asked = HoldJobRequest { job_id: 7, ..HoldJobRequest::default() };
+        let method = Method::at("/millgrid.v1.JobService/HoldJob")
+            .expect("the method and its message are valid");
+        let asked = HoldJobRequest {
+            job_id: 7,
+            ..HoldJobRequest::default()
+        };
         assert_eq!(
-            method.decode(asked.encode_to_vec().into()).expect("the method and its message are valid"),
+            method
+                .decode(asked.encode_to_vec().into())
+                .expect("the method and its message are valid"),
             Request::HoldJob(asked)
         );
-        let job = Job { id: 7, ..Job::default() };
+        let job = Job {
+            id: 7,
+            ..Job::default()
+        };
         let answer = Response::Job(job.clone());
         assert_eq!(encode_answer(&answer), job.encode_to_vec());
-        assert_eq!(method.answer_bytes(&answer), Some(job.encode_to_vec().len()));
+        assert_eq!(
+            method.answer_bytes(&answer),
+            Some(job.encode_to_vec().len())
+        );
         assert_eq!(Method::GetQueue.answer_bytes(&answer), None);
-        for path in ["JobService/WatchJobs", "JobService/Admit", "QueueService/HoldJob"] {
+        for path in [
+            "JobService/WatchJobs",
+            "JobService/Admit",
+            "QueueService/HoldJob",
+        ] {
             assert_eq!(Method::at(&format!("/millgrid.v1.{path}")), None);
         }
     }

@@ -16,7 +16,9 @@ const MAX_NAME_BYTES: usize = 64;
 pub fn is_name(text: &str) -> bool {
     text.len() <= MAX_NAME_BYTES
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 impl Mount {
@@ -28,7 +30,8 @@ impl Mount {
         if self.source.is_empty() {
             return Ok(None);
         }
-        if self.source.contains(char::is_control) || self.source.split('/').any(|part| part == "..") {
+        if self.source.contains(char::is_control) || self.source.split('/').any(|part| part == "..")
+        {
             return Err("a mount's source can't contain `..` or control characters");
         }
         let mut labels = match self.source.split('/').next().unwrap_or_default() {
@@ -36,10 +39,15 @@ impl Mount {
             name if is_name(name) => vec![format!("{LABEL_PREFIX}{name}")],
             _ => Vec::new(),
         };
-        let label =
-            labels.pop().ok_or("a mount's source must be NAME, NAME/PATH or an absolute path other than `/`")?;
+        let label = labels
+            .pop()
+            .ok_or("a mount's source must be NAME, NAME/PATH or an absolute path other than `/`")?;
         labels.push(UNKNOWN_LABEL.to_owned());
-        Ok(Some(Constraint { label, or_labels: labels, ..Constraint::default() }))
+        Ok(Some(Constraint {
+            label,
+            or_labels: labels,
+            ..Constraint::default()
+        }))
     }
 }
 
@@ -68,8 +76,19 @@ mod tests {
             ("*", None),
             ("data/../etc", None),
         ] {
-            let found = Mount { source: source.into(), ..Mount::default() }.constraint().ok();
-            assert_eq!(found.map(|one| one.map(|one| one.text()).unwrap_or_default()).as_deref(), expected, "{source}");
+            let found = Mount {
+                source: source.into(),
+                ..Mount::default()
+            }
+            .constraint()
+            .ok();
+            assert_eq!(
+                found
+                    .map(|one| one.map(|one| one.text()).unwrap_or_default())
+                    .as_deref(),
+                expected,
+                "{source}"
+            );
         }
     }
 }

@@ -15,7 +15,12 @@ pub fn objects(
     etags: Option<&[u8]>,
 ) -> Result<Vec<OutputObject>, DecodeError> {
     let manifest = Manifest::decode(manifest)?;
-    let mut etags = etags.map(Published::decode).transpose()?.unwrap_or_default().etags.into_iter();
+    let mut etags = etags
+        .map(Published::decode)
+        .transpose()?
+        .unwrap_or_default()
+        .etags
+        .into_iter();
     let object = |entry: ManifestEntry| OutputObject {
         index: stored.index,
         attempt: stored.attempt,
@@ -31,16 +36,29 @@ pub fn objects(
 pub fn fingerprint(entry: &ManifestEntry) -> u64 {
     // FNV-1a.
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    entry.bucket.bytes().chain([b'/']).chain(entry.key.bytes()).fold(0xcbf2_9ce4_8422_2325, mix)
+    entry
+        .bucket
+        .bytes()
+        .chain([b'/'])
+        .chain(entry.key.bytes())
+        .fold(0xcbf2_9ce4_8422_2325, mix)
 }
 
 /// The fingerprints that stand for a stored manifest. Where there are too many, paths without digits go first, since
 /// names that differ from task to task usually have some. Then the lowest count, so that all tasks choose alike.
 pub fn sample_fingerprints(entries: &[ManifestEntry]) -> Vec<u64> {
-    let has_digit = |entry: &ManifestEntry| entry.path.contains(|letter: char| letter.is_ascii_digit());
-    let mut ranked: Vec<(bool, u64)> = entries.iter().map(|entry| (has_digit(entry), fingerprint(entry))).collect();
+    let has_digit =
+        |entry: &ManifestEntry| entry.path.contains(|letter: char| letter.is_ascii_digit());
+    let mut ranked: Vec<(bool, u64)> = entries
+        .iter()
+        .map(|entry| (has_digit(entry), fingerprint(entry)))
+        .collect();
     ranked.sort_unstable();
-    ranked.into_iter().take(limits::MANIFEST_ENTRIES).map(|(_, fingerprint)| fingerprint).collect()
+    ranked
+        .into_iter()
+        .take(limits::MANIFEST_ENTRIES)
+        .map(|(_, fingerprint)| fingerprint)
+        .collect()
 }
 
 #[cfg(test)]
@@ -57,9 +75,20 @@ mod tests {
             size: 3,
             ..ManifestEntry::default()
         };
-        let manifest = Manifest { entries: vec![entry("x"), entry("y")], ..Manifest::default() }.encode_to_vec();
-        let etags = Published { etags: vec!["1".into(), "2".into()] }.encode_to_vec();
-        let stored = StoredManifest { index: 7, attempt: 2, ..StoredManifest::default() };
+        let manifest = Manifest {
+            entries: vec![entry("x"), entry("y")],
+            ..Manifest::default()
+        }
+        .encode_to_vec();
+        let etags = Published {
+            etags: vec!["1".into(), "2".into()],
+        }
+        .encode_to_vec();
+        let stored = StoredManifest {
+            index: 7,
+            attempt: 2,
+            ..StoredManifest::default()
+        };
         let found = objects(&stored, &manifest, Some(&etags)).unwrap();
         let of = |object: &OutputObject| (object.index, object.url.clone(), object.etag.clone());
         assert_eq!(of(&found[1]), (7, "s3://b/k/y".to_owned(), "2".to_owned()));
@@ -69,9 +98,18 @@ mod tests {
 
     #[test]
     fn a_sample_is_bounded_and_has_the_name_that_all_tasks_share() {
-        let entry = |key: String| ManifestEntry { path: key.clone(), key, ..ManifestEntry::default() };
-        let names = (0..10_000).map(|number| format!("part-{number}")).chain(["summary".to_owned()]);
+        let entry = |key: String| ManifestEntry {
+            path: key.clone(),
+            key,
+            ..ManifestEntry::default()
+        };
+        let names = (0..10_000)
+            .map(|number| format!("part-{number}"))
+            .chain(["summary".to_owned()]);
         let sample = sample_fingerprints(&names.map(entry).collect::<Vec<_>>());
-        assert_eq!((sample.len(), sample[0]), (256, fingerprint(&entry("summary".to_owned()))));
+        assert_eq!(
+            (sample.len(), sample[0]),
+            (256, fingerprint(&entry("summary".to_owned())))
+        );
     }
 }

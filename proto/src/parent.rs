@@ -23,11 +23,26 @@ mod tests {
 
     #[test]
     fn the_parent_is_found_behind_whatever_else_there_is() {
-        let parent = Some(ParentTask { job_id: 5, index: 3, attempt: 1 });
-        let spec =
-            JobSpec { command: vec!["true".to_owned()], script: vec![1; 1_000].into(), parent, ..JobSpec::default() };
+        let parent = Some(ParentTask {
+            job_id: 5,
+            index: 3,
+            attempt: 1,
+        });
+        let spec = JobSpec {
+            command: vec!["true".to_owned()],
+            script: vec![1; 1_000].into(),
+            parent,
+            ..JobSpec::default()
+        };
         assert_eq!(of(&spec.encode_to_vec()), parent);
-        assert_eq!(of(&JobSpec { parent: None, ..spec }.encode_to_vec()), None);
+        assert_eq!(
+            of(&JobSpec {
+                parent: None,
+                ..spec
+            }
+            .encode_to_vec()),
+            None
+        );
         assert_eq!(of(b"\xff"), None);
     }
 }

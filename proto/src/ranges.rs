@@ -51,13 +51,22 @@ impl std::fmt::Display for Malformed {
         match self {
             Self::Empty => write!(f, "the array is empty; give at least one index, e.g. `0-9`"),
             Self::TooManyTasks(count) => {
-                write!(f, "the array has {count} tasks, {MAX_ARRAY_TASKS} at most; split it into several jobs")
+                write!(
+                    f,
+                    "the array has {count} tasks, {MAX_ARRAY_TASKS} at most; split it into several jobs"
+                )
             }
             Self::TooManyRanges(count) => {
-                write!(f, "the array has {count} ranges, {MAX_ARRAY_RANGES} at most; join neighbours, e.g. `0-9`")
+                write!(
+                    f,
+                    "the array has {count} ranges, {MAX_ARRAY_RANGES} at most; join neighbours, e.g. `0-9`"
+                )
             }
             Self::Backwards { first, last } => {
-                write!(f, "the range {first}-{last} runs backwards; write `{last}-{first}`")
+                write!(
+                    f,
+                    "the range {first}-{last} runs backwards; write `{last}-{first}`"
+                )
             }
             Self::IndexTooHigh(index) => write!(f, "the index {index} is above {MAX_INDEX}"),
             Self::Repeated(index) => write!(f, "the index {index} occurs more than once"),
@@ -80,7 +89,11 @@ impl IndexRange {
 
     /// The number of indexes; 0 if the range runs backwards.
     pub fn count(&self) -> u64 {
-        if self.last < self.first { 0 } else { (self.last - self.first) / self.stride() + 1 }
+        if self.last < self.first {
+            0
+        } else {
+            (self.last - self.first) / self.stride() + 1
+        }
     }
 
     /// The position of `index` in this range.
@@ -93,7 +106,11 @@ impl IndexRange {
 impl OrdinalRange {
     /// A range of consecutive ordinals.
     pub fn run(first: u32, count: u32) -> Self {
-        Self { first, count, step: 0 }
+        Self {
+            first,
+            count,
+            step: 0,
+        }
     }
 
     /// The distance between neighbouring ordinals, at least 1.
@@ -144,7 +161,10 @@ pub fn validate_within(effort: &mut Effort, ranges: &[IndexRange]) -> Result<u64
     let mut total = 0u64;
     for range in ranges {
         if range.last < range.first {
-            return Err(Malformed::Backwards { first: range.first, last: range.last });
+            return Err(Malformed::Backwards {
+                first: range.first,
+                last: range.last,
+            });
         }
         if range.last > MAX_INDEX {
             return Err(Malformed::IndexTooHigh(range.last));
@@ -158,7 +178,8 @@ pub fn validate_within(effort: &mut Effort, ranges: &[IndexRange]) -> Result<u64
         return Err(Malformed::TooManyTasks(total));
     }
     if ranges.len() > 1
-        && let Some(index) = first_repeated(effort, ranges.iter().filter_map(Progression::of).collect())?
+        && let Some(index) =
+            first_repeated(effort, ranges.iter().filter_map(Progression::of).collect())?
     {
         return Err(Malformed::Repeated(index));
     }
@@ -166,7 +187,10 @@ pub fn validate_within(effort: &mut Effort, ranges: &[IndexRange]) -> Result<u64
 }
 
 /// A number that occurs in two of the progressions, if there is any.
-fn first_repeated(effort: &mut Effort, mut rows: Vec<Progression>) -> Result<Option<u64>, Malformed> {
+fn first_repeated(
+    effort: &mut Effort,
+    mut rows: Vec<Progression>,
+) -> Result<Option<u64>, Malformed> {
     rows.sort_by_key(|row| row.first);
     // Earlier progressions that reach the current one's first number, and so may intersect it.
     let mut open: Vec<Progression> = Vec::new();
@@ -229,15 +253,26 @@ impl From<Malformed> for Unselected {
 }
 
 /// The ordinals of the selected indexes that the array has, as ranges sorted by their start, with no task twice.
-pub fn select(ranges: &[IndexRange], selection: &[IndexRange]) -> Result<Vec<OrdinalRange>, Unselected> {
+pub fn select(
+    ranges: &[IndexRange],
+    selection: &[IndexRange],
+) -> Result<Vec<OrdinalRange>, Unselected> {
     let mut effort = Effort::of_a_request();
     let array = RangeIndex::of(ranges);
     let (mut runs, mut rows) = (Vec::new(), Vec::new());
     for wanted in selection {
         let missing = Unselected::Missing(wanted.first);
-        let Some(wanted) = Progression::of(wanted) else { return Err(missing) };
+        let Some(wanted) = Progression::of(wanted) else {
+            return Err(missing);
+        };
         let before = runs.len() + rows.len();
-        array.meet(&mut effort, &wanted, |row| if row.step == 1 { runs.push(row) } else { rows.push(row) })?;
+        array.meet(&mut effort, &wanted, |row| {
+            if row.step == 1 {
+                runs.push(row)
+            } else {
+                rows.push(row)
+            }
+        })?;
         if runs.len() + rows.len() == before {
             return Err(missing);
         }
@@ -268,23 +303,35 @@ pub fn without_steps(selection: &[OrdinalRange]) -> Option<Vec<OrdinalRange>> {
     if stepped.map(|range| u64::from(range.count)).sum::<u64>() > SINGLES {
         return None;
     }
-    let row = |range: &OrdinalRange| Progression::new(range.first.into(), range.end() - 1, range.stride().into());
+    let row = |range: &OrdinalRange| {
+        Progression::new(range.first.into(), range.end() - 1, range.stride().into())
+    };
     let mut runs = Vec::new();
     for row in selection.iter().filter(|range| range.count > 0).map(row) {
-        if row.step == 1 { runs.push(row) } else { runs.extend(singles(row)) }
+        if row.step == 1 {
+            runs.push(row)
+        } else {
+            runs.extend(singles(row))
+        }
     }
     join(&mut runs);
     Some(runs.iter().map(ordinals).collect())
 }
 
 fn singles(row: Progression) -> impl Iterator<Item = Progression> {
-    (0..row.count()).map(move |at| row.first + at * row.step).map(|at| Progression::new(at, at, 1))
+    (0..row.count())
+        .map(move |at| row.first + at * row.step)
+        .map(|at| Progression::new(at, at, 1))
 }
 
 fn ordinals(row: &Progression) -> OrdinalRange {
     // The casts are lossless: an array has fewer than 2^32 tasks.
     let step = if row.step == 1 { 0 } else { row.step as u32 };
-    OrdinalRange { first: row.first as u32, count: row.count() as u32, step }
+    OrdinalRange {
+        first: row.first as u32,
+        count: row.count() as u32,
+        step,
+    }
 }
 
 /// Sorts runs of consecutive numbers, and merges runs that touch or overlap.
@@ -318,7 +365,11 @@ impl RangeIndex {
         let mut tasks = 0;
         let mut places = Vec::with_capacity(ranges.len());
         for row in ranges.iter().filter_map(Progression::of) {
-            places.push(PlacedRange { row, before: tasks, reach: 0 });
+            places.push(PlacedRange {
+                row,
+                before: tasks,
+                reach: 0,
+            });
             tasks += row.count();
         }
         places.sort_by_key(|place| place.row.first);
@@ -337,15 +388,25 @@ impl RangeIndex {
         wanted: &Progression,
         mut tell: impl FnMut(Progression),
     ) -> Result<(), Malformed> {
-        let begun = self.places.partition_point(|place| place.row.first <= wanted.last);
-        for place in self.places[..begun].iter().rev().take_while(|place| place.reach >= wanted.first) {
+        let begun = self
+            .places
+            .partition_point(|place| place.row.first <= wanted.last);
+        for place in self.places[..begun]
+            .iter()
+            .rev()
+            .take_while(|place| place.reach >= wanted.first)
+        {
             let row = &place.row;
             effort.spend(if row.is_hard_to_meet(wanted) { HARD } else { 1 })?;
             if let Some(common) = row.common(wanted) {
                 effort.spend(FOUND)?;
                 let ordinal = |index: u64| place.before + (index - row.first) / row.step;
                 let step = (common.step / row.step).max(1);
-                tell(Progression::new(ordinal(common.first), ordinal(common.last), step));
+                tell(Progression::new(
+                    ordinal(common.first),
+                    ordinal(common.last),
+                    step,
+                ));
             }
         }
         Ok(())
@@ -364,7 +425,9 @@ mod tests {
     fn ordinals_and_indexes_are_inverse() {
         let ranges = [range(10, 30, 10), range(0, 3, 0), range(7, 7, 1)];
         assert_eq!(validate(&ranges), Ok(8));
-        let indexes: Vec<u64> = (0..8).filter_map(|ordinal| index_of(&ranges, ordinal)).collect();
+        let indexes: Vec<u64> = (0..8)
+            .filter_map(|ordinal| index_of(&ranges, ordinal))
+            .collect();
         assert_eq!(indexes, [10, 20, 30, 0, 1, 2, 3, 7]);
         for (ordinal, index) in indexes.iter().enumerate() {
             assert_eq!(ordinal_of(&ranges, *index), Some(ordinal as u32));
@@ -376,11 +439,23 @@ mod tests {
     #[test]
     fn malformed_ranges_are_named() {
         assert_eq!(validate(&[]), Err(Malformed::Empty));
-        assert_eq!(validate(&[range(5, 4, 1)]), Err(Malformed::Backwards { first: 5, last: 4 }));
-        assert_eq!(validate(&[range(0, 9, 1), range(9, 9, 1)]), Err(Malformed::Repeated(9)));
-        assert_eq!(validate(&[range(0, 90, 10), range(5, 95, 15)]), Err(Malformed::Repeated(20)));
+        assert_eq!(
+            validate(&[range(5, 4, 1)]),
+            Err(Malformed::Backwards { first: 5, last: 4 })
+        );
+        assert_eq!(
+            validate(&[range(0, 9, 1), range(9, 9, 1)]),
+            Err(Malformed::Repeated(9))
+        );
+        assert_eq!(
+            validate(&[range(0, 90, 10), range(5, 95, 15)]),
+            Err(Malformed::Repeated(20))
+        );
         assert_eq!(validate(&[range(0, 90, 10), range(5, 95, 10)]), Ok(20));
-        assert_eq!(validate(&[range(0, MAX_ARRAY_TASKS, 1)]), Err(Malformed::TooManyTasks(MAX_ARRAY_TASKS + 1)));
+        assert_eq!(
+            validate(&[range(0, MAX_ARRAY_TASKS, 1)]),
+            Err(Malformed::TooManyTasks(MAX_ARRAY_TASKS + 1))
+        );
     }
 
     #[test]
@@ -388,21 +463,42 @@ mod tests {
         let ranges = [range(0, 99, 1), range(200, 300, 50)];
         let runs = select(&ranges, &[range(90, 250, 1), range(5, 5, 1)]).expect("all exist");
         assert_eq!(runs, [OrdinalRange::run(5, 1), OrdinalRange::run(90, 12)]);
-        assert_eq!(select(&ranges, &[range(150, 150, 1)]), Err(Unselected::Missing(150)));
-        assert_eq!(select(&ranges, &[range(400, 500, 1)]), Err(Unselected::Missing(400)));
-        assert_eq!(select(&ranges, &[range(9, 5, 1)]), Err(Unselected::Missing(9)));
+        assert_eq!(
+            select(&ranges, &[range(150, 150, 1)]),
+            Err(Unselected::Missing(150))
+        );
+        assert_eq!(
+            select(&ranges, &[range(400, 500, 1)]),
+            Err(Unselected::Missing(400))
+        );
+        assert_eq!(
+            select(&ranges, &[range(9, 5, 1)]),
+            Err(Unselected::Missing(9))
+        );
     }
 
     #[test]
     fn a_selection_with_steps_costs_what_is_written_and_not_what_is_named() {
         let ends = [range(0, 0, 1), range(MAX_INDEX, MAX_INDEX, 1)];
-        assert_eq!(select(&ends, &[range(0, MAX_INDEX, 2)]), Ok(vec![OrdinalRange::run(0, 1)]));
+        assert_eq!(
+            select(&ends, &[range(0, MAX_INDEX, 2)]),
+            Ok(vec![OrdinalRange::run(0, 1)])
+        );
         let stepped = |first, count, step| OrdinalRange { first, count, step };
         let long = [range(0, 2_999_999, 1)];
-        assert_eq!(select(&long, &[range(0, 2_999_999, 2)]), Ok(vec![stepped(0, 1_500_000, 2)]));
+        assert_eq!(
+            select(&long, &[range(0, 2_999_999, 2)]),
+            Ok(vec![stepped(0, 1_500_000, 2)])
+        );
         let wide = [range(7, 7 + 99 * 1_000_000, 1_000_000)];
-        assert_eq!(select(&wide, &[range(7, MAX_INDEX, 3_000_000)]), Ok(vec![stepped(0, 34, 3)]));
-        assert_eq!(select(&wide, &[range(0, MAX_INDEX, 1)]), Ok(vec![OrdinalRange::run(0, 100)]));
+        assert_eq!(
+            select(&wide, &[range(7, MAX_INDEX, 3_000_000)]),
+            Ok(vec![stepped(0, 34, 3)])
+        );
+        assert_eq!(
+            select(&wide, &[range(0, MAX_INDEX, 1)]),
+            Ok(vec![OrdinalRange::run(0, 100)])
+        );
     }
 
     #[test]
@@ -410,9 +506,19 @@ mod tests {
         let array = [range(100, 199, 1)];
         let stepped = |first, count, step| OrdinalRange { first, count, step };
         let select = |selection: &[IndexRange]| select(&array, selection).expect("all exist");
-        assert_eq!(select(&[range(100, 199, 2), range(100, 199, 2)]), [stepped(0, 50, 2)]);
-        assert_eq!(select(&[range(101, 199, 2), range(100, 199, 2)]), [stepped(0, 50, 2), stepped(1, 50, 2)]);
-        let in_one = [OrdinalRange::run(0, 1), OrdinalRange::run(2, 3), OrdinalRange::run(6, 1)];
+        assert_eq!(
+            select(&[range(100, 199, 2), range(100, 199, 2)]),
+            [stepped(0, 50, 2)]
+        );
+        assert_eq!(
+            select(&[range(101, 199, 2), range(100, 199, 2)]),
+            [stepped(0, 50, 2), stepped(1, 50, 2)]
+        );
+        let in_one = [
+            OrdinalRange::run(0, 1),
+            OrdinalRange::run(2, 3),
+            OrdinalRange::run(6, 1),
+        ];
         assert_eq!(select(&[range(100, 106, 2), range(100, 106, 3)]), in_one);
     }
 
@@ -420,7 +526,14 @@ mod tests {
     fn those_who_know_no_steps_get_the_same_tasks() {
         let stepped = |first, count, step| OrdinalRange { first, count, step };
         let alike = without_steps(&[OrdinalRange::run(9, 2), stepped(0, 5, 2), stepped(1, 2, 2)]);
-        assert_eq!(alike, Some(vec![OrdinalRange::run(0, 5), OrdinalRange::run(6, 1), OrdinalRange::run(8, 3)]));
+        assert_eq!(
+            alike,
+            Some(vec![
+                OrdinalRange::run(0, 5),
+                OrdinalRange::run(6, 1),
+                OrdinalRange::run(8, 3)
+            ])
+        );
         assert_eq!(without_steps(&[stepped(0, 1_500_000, 2)]), None);
     }
 
@@ -431,29 +544,53 @@ mod tests {
             let begun = std::time::Instant::now();
             let accepted = work();
             let took = begun.elapsed();
-            println!("{what}: {took:?}, {}", if accepted { "accepted" } else { "refused" });
+            println!(
+                "{what}: {took:?}, {}",
+                if accepted { "accepted" } else { "refused" }
+            );
             // The limit is generous: it only catches a cost that grows with the length of a range.
             assert!(took.as_millis() < 1_000, "{what}: {took:?}");
             accepted
         };
         let interleaved = |count: u64, step: u64| -> Vec<IndexRange> {
-            (0..count).map(|first| range(first, first + 5_000 * step, step)).collect()
+            (0..count)
+                .map(|first| range(first, first + 5_000 * step, step))
+                .collect()
         };
-        assert!(timed("a thousand that interleave", &|| validate(&interleaved(1_000, 1_000)).is_ok()));
-        assert!(!timed("ten thousand that interleave", &|| validate(&interleaved(10_000, 10_000)).is_ok()));
+        assert!(timed("a thousand that interleave", &|| validate(
+            &interleaved(1_000, 1_000)
+        )
+        .is_ok()));
+        assert!(!timed("ten thousand that interleave", &|| validate(
+            &interleaved(10_000, 10_000)
+        )
+        .is_ok()));
         // These ranges interleave without sharing an index, which takes the expensive comparison to find out.
         let mixed = |count: u64| -> Vec<IndexRange> {
-            (0..count).map(|at| range(at, MAX_INDEX, count * ((1 << 30) + 2 * at + 1))).collect()
+            (0..count)
+                .map(|at| range(at, MAX_INDEX, count * ((1 << 30) + 2 * at + 1)))
+                .collect()
         };
         assert!(timed("steps that differ", &|| validate(&mixed(170)).is_ok()));
         assert!(!timed("thousands of them", &|| validate(&mixed(10_000)).is_ok()));
         let singles: Vec<IndexRange> = (0..10_000).map(|at| range(3 * at, 3 * at, 1)).collect();
         assert!(timed("ten thousand single ones", &|| validate(&singles).is_ok()));
-        assert!(timed("of which each is selected", &|| select(&singles, &singles).is_ok()));
+        assert!(timed("of which each is selected", &|| select(
+            &singles, &singles
+        )
+        .is_ok()));
         let all = vec![range(0, MAX_INDEX, 1); 10_000];
-        assert!(!timed("or all, ten thousand times", &|| select(&singles, &all).is_ok()));
+        assert!(!timed("or all, ten thousand times", &|| select(
+            &singles, &all
+        )
+        .is_ok()));
         let long = [range(0, MAX_ARRAY_TASKS - 1, 1)];
-        let steps: Vec<IndexRange> = (0..10_000).map(|at| range(at, MAX_ARRAY_TASKS - 1, 10_007)).collect();
-        assert!(!timed("a long one by ten thousand steps", &|| select(&long, &steps).is_ok()));
+        let steps: Vec<IndexRange> = (0..10_000)
+            .map(|at| range(at, MAX_ARRAY_TASKS - 1, 10_007))
+            .collect();
+        assert!(!timed("a long one by ten thousand steps", &|| select(
+            &long, &steps
+        )
+        .is_ok()));
     }
 }

@@ -6,8 +6,13 @@
 /// Whether an object, or all that begins with a prefix, is among the grid's own objects. Both are written as
 /// `s3://bucket/key`; a grid without a place of its own (an empty `grid_prefix`) has no objects.
 pub fn is_reserved(grid_prefix: &str, url: &str) -> bool {
-    let (Some((own_bucket, own_key)), Some((bucket, key))) = (split(grid_prefix), split(url)) else { return false };
-    if !bucket.eq_ignore_ascii_case(own_bucket) && !decoded(bucket).eq_ignore_ascii_case(own_bucket.as_bytes()) {
+    let (Some((own_bucket, own_key)), Some((bucket, key))) = (split(grid_prefix), split(url))
+    else {
+        return false;
+    };
+    if !bucket.eq_ignore_ascii_case(own_bucket)
+        && !decoded(bucket).eq_ignore_ascii_case(own_bucket.as_bytes())
+    {
         return false;
     }
     if key.starts_with(own_key) {
@@ -18,7 +23,9 @@ pub fn is_reserved(grid_prefix: &str, url: &str) -> bool {
 }
 
 fn split(url: &str) -> Option<(&str, &str)> {
-    let location = url.strip_prefix("s3://").filter(|location| !location.is_empty())?;
+    let location = url
+        .strip_prefix("s3://")
+        .filter(|location| !location.is_empty())?;
     Some(location.split_once('/').unwrap_or((location, "")))
 }
 

@@ -13,6 +13,11 @@ pub fn owner_prefix(area: &str, owner: &str) -> String {
 }
 
 /// One job's prefix. A result is at `INDEX/PATH` below it, and a failed attempt's file at `INDEX/ATTEMPT/PATH`.
-pub fn job_prefix(area: &str, owner: &str, cluster_id: &str, job: impl std::fmt::Display) -> String {
+pub fn job_prefix(
+    area: &str,
+    owner: &str,
+    cluster_id: &str,
+    job: impl std::fmt::Display,
+) -> String {
     format!("{}{cluster_id}/{job}/", owner_prefix(area, owner))
 }

@@ -16,13 +16,23 @@ impl<'a> Source<'a> {
     /// Parses a reference; `None` if it is malformed.
     pub fn parse(text: &'a str) -> Option<Self> {
         let letters = |text: &str, more: &[u8]| {
-            text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte) || more.contains(&byte))
+            text.bytes().all(|byte| {
+                byte.is_ascii_alphanumeric() || b"_.-".contains(&byte) || more.contains(&byte)
+            })
         };
         match text.split_once(':')? {
-            ("file", name) if (1..=255).contains(&name.len()) && !name.starts_with('.') && letters(name, b"") => {
+            ("file", name)
+                if (1..=255).contains(&name.len())
+                    && !name.starts_with('.')
+                    && letters(name, b"") =>
+            {
                 Some(Self::File(name))
             }
-            ("ssm", name) if (2..=1_011).contains(&name.len()) && name.starts_with('/') && letters(name, b"/") => {
+            ("ssm", name)
+                if (2..=1_011).contains(&name.len())
+                    && name.starts_with('/')
+                    && letters(name, b"/") =>
+            {
                 Some(Self::Parameter(name))
             }
             _ => None,
@@ -33,7 +43,9 @@ impl<'a> Source<'a> {
 /// Whether a variable can have this name.
 pub fn is_variable(name: &str) -> bool {
     let mut letters = name.bytes();
-    let first = letters.next().is_some_and(|letter| letter.is_ascii_alphabetic() || letter == b'_');
+    let first = letters
+        .next()
+        .is_some_and(|letter| letter.is_ascii_alphabetic() || letter == b'_');
     first && letters.all(|letter| letter.is_ascii_alphanumeric() || letter == b'_')
 }
 
@@ -43,13 +55,22 @@ mod tests {
 
     #[test]
     fn a_file_has_a_name_and_no_path() {
-        assert_eq!(Source::parse("file:db-1.txt"), Some(Source::File("db-1.txt")));
-        assert_eq!(Source::parse("ssm:/lab/db"), Some(Source::Parameter("/lab/db")));
+        assert_eq!(
+            Source::parse("file:db-1.txt"),
+            Some(Source::File("db-1.txt"))
+        );
+        assert_eq!(
+            Source::parse("ssm:/lab/db"),
+            Some(Source::Parameter("/lab/db"))
+        );
         for wrong in [
-            "", "file:", "file:a/b", "file:..", "file:.x", "file:a\n", "ssm:", "ssm:/", "ssm:lab", "ssm:/a b", "s3://x",
+            "", "file:", "file:a/b", "file:..", "file:.x", "file:a\n", "ssm:", "ssm:/", "ssm:lab",
+            "ssm:/a b", "s3://x",
         ] {
             assert_eq!(Source::parse(wrong), None, "{wrong}");
         }
-        assert!(is_variable("_A1") && !is_variable("1A") && !is_variable("") && !is_variable("A=B"));
+        assert!(
+            is_variable("_A1") && !is_variable("1A") && !is_variable("") && !is_variable("A=B")
+        );
     }
 }

@@ -44,9 +44,16 @@ pub fn bytes(text: &str) -> Result<u64, Malformed> {
         _ => return Err(Malformed::Unit),
     };
     let (value, scale) = decimal(digits).ok_or(Malformed::Number)?;
-    match value.checked_mul(1 << shift).ok_or(Malformed::TooLarge)?.div_ceil(scale) {
+    match value
+        .checked_mul(1 << shift)
+        .ok_or(Malformed::TooLarge)?
+        .div_ceil(scale)
+    {
         0 => Err(Malformed::Zero),
-        bytes => u64::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_BYTES).ok_or(Malformed::TooLarge),
+        bytes => u64::try_from(bytes)
+            .ok()
+            .filter(|bytes| *bytes <= MAX_BYTES)
+            .ok_or(Malformed::TooLarge),
     }
 }
 
@@ -60,7 +67,10 @@ pub fn decimal(text: &str) -> Option<(u128, u128)> {
         return None;
     }
     let scale = 10u128.pow(fraction.len() as u32);
-    Some((whole.parse::<u128>().ok()? * scale + fraction.parse::<u128>().ok()?, scale))
+    Some((
+        whole.parse::<u128>().ok()? * scale + fraction.parse::<u128>().ok()?,
+        scale,
+    ))
 }
 
 #[cfg(test)]
@@ -70,7 +80,10 @@ mod tests {
     #[test]
     fn every_case_of_the_table_holds() {
         let mut cases = 0;
-        for line in include_str!("sizes/cases.tsv").lines().filter(|line| !line.starts_with('#')) {
+        for line in include_str!("sizes/cases.tsv")
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+        {
             let (text, expected) = line.split_once('\t').expect(line);
             assert_eq!(bytes(text).ok(), expected.parse().ok(), "{text:?}");
             cases += 1;

@@ -30,29 +30,42 @@ impl NewField {
 
     /// The newest field that a job uses; `None` if every release would run the job as it is written.
     pub fn of(spec: &JobSpec) -> Option<Self> {
-        NEWEST_FIRST.iter().find_map(|&(name, rules, is_used)| is_used(spec).then_some(Self { name, rules }))
+        NEWEST_FIRST
+            .iter()
+            .find_map(|&(name, rules, is_used)| is_used(spec).then_some(Self { name, rules }))
     }
 
     /// A field of a retry that older releases don't know.
     pub fn of_retry(retry: &RetryJobRequest) -> Option<Self> {
-        let name = retry.change.as_ref().map(|_| "change").or(retry.time_limit.map(|_| "time_limit"))?;
+        let name = retry
+            .change
+            .as_ref()
+            .map(|_| "change")
+            .or(retry.time_limit.map(|_| "time_limit"))?;
         Some(Self { name, rules: 9 })
     }
 
     /// A field of a job's change that older releases don't know.
     pub fn of_change(change: &SetJobRequest) -> Option<Self> {
-        change.max_cost_nanos.map(|_| Self { name: "max_cost_nanos", rules: 9 })
+        change.max_cost_nanos.map(|_| Self {
+            name: "max_cost_nanos",
+            rules: 9,
+        })
     }
 
     /// A field of a cancel that older releases don't know.
     pub fn of_cancel(cancel: &CancelJobRequest) -> Option<Self> {
-        cancel.only_unstarted.then_some(Self { name: "only_unstarted", rules: 9 })
+        cancel.only_unstarted.then_some(Self {
+            name: "only_unstarted",
+            rules: 9,
+        })
     }
 
     /// The message of a refusal; `None` if a grid that follows these rules knows the field.
     pub fn problem(self, followed: u32) -> Option<String> {
         let Self { name, rules } = self;
-        (followed < rules).then(|| format!("the grid follows rules {followed}, and `{name}` needs {rules}"))
+        (followed < rules)
+            .then(|| format!("the grid follows rules {followed}, and `{name}` needs {rules}"))
     }
 }
 

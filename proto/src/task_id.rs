@@ -13,13 +13,20 @@ const STRIDE: u64 = 10_000_379;
 
 /// The text of a task's number. A task whose index is too large for one is named `JOB_INDEX`, as Slurm also accepts.
 pub fn text(job: u64, index: u64) -> String {
-    let number = job.checked_mul(STRIDE).and_then(|first| first.checked_add(BASE)?.checked_add(index));
-    number.filter(|_| index < STRIDE).map_or_else(|| format!("{job}_{index}"), |number| number.to_string())
+    let number = job
+        .checked_mul(STRIDE)
+        .and_then(|first| first.checked_add(BASE)?.checked_add(index));
+    number
+        .filter(|_| index < STRIDE)
+        .map_or_else(|| format!("{job}_{index}"), |number| number.to_string())
 }
 
 /// The job and the index that a number stands for; `None` for the id of a job.
 pub fn decode(number: u64) -> Option<(u64, u64)> {
-    number.checked_sub(BASE).map(|rest| (rest / STRIDE, rest % STRIDE)).filter(|(job, _)| *job > 0)
+    number
+        .checked_sub(BASE)
+        .map(|rest| (rest / STRIDE, rest % STRIDE))
+        .filter(|(job, _)| *job > 0)
 }
 
 #[cfg(test)]

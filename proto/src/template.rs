@@ -23,7 +23,10 @@ pub fn expand(text: &str, value: impl FnMut(&str) -> Option<String>) -> Result<S
 }
 
 /// As [`expand`], by the rules of the log before version 3: there `{{` and `}}` stood for single braces anywhere.
-pub fn expand_halving(text: &str, value: impl FnMut(&str) -> Option<String>) -> Result<String, String> {
+pub fn expand_halving(
+    text: &str,
+    value: impl FnMut(&str) -> Option<String>,
+) -> Result<String, String> {
     join(text, halved_pieces(text), value)
 }
 
@@ -77,15 +80,25 @@ pub fn literal(text: &str) -> Cow<'_, str> {
             begin = from;
         }
     }
-    if begin == 0 { Cow::Borrowed(text) } else { Cow::Owned(escaped + &text[begin..]) }
+    if begin == 0 {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(escaped + &text[begin..])
+    }
 }
 
-fn join(text: &str, pieces: Vec<Piece<'_>>, mut value: impl FnMut(&str) -> Option<String>) -> Result<String, String> {
+fn join(
+    text: &str,
+    pieces: Vec<Piece<'_>>,
+    mut value: impl FnMut(&str) -> Option<String>,
+) -> Result<String, String> {
     let mut expanded = String::with_capacity(text.len());
     for piece in pieces {
         match piece {
             Piece::Literal(literal) => expanded.push_str(literal),
-            Piece::Placeholder(name) => expanded.push_str(&value(name).ok_or_else(|| name.to_owned())?),
+            Piece::Placeholder(name) => {
+                expanded.push_str(&value(name).ok_or_else(|| name.to_owned())?)
+            }
         }
     }
     Ok(expanded)
@@ -119,7 +132,10 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
 fn halved_pieces(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let (mut rest, mut literal_end) = (text, 0);
-    while let Some(brace) = rest[literal_end..].find(['{', '}']).map(|found| found + literal_end) {
+    while let Some(brace) = rest[literal_end..]
+        .find(['{', '}'])
+        .map(|found| found + literal_end)
+    {
         let after = &rest[brace + 1..];
         let doubled = after.starts_with(&rest[brace..=brace]);
         if doubled {
@@ -144,7 +160,9 @@ fn next_brace(text: &str, from: usize) -> Option<usize> {
 /// The name in `{{name}}`, if that begins with this byte.
 fn doubled_at(text: &str, brace: usize) -> Option<&str> {
     let name = text[brace + 1..].strip_prefix('{').and_then(name_in)?;
-    text[brace + name.len() + 3..].starts_with('}').then_some(name)
+    text[brace + name.len() + 3..]
+        .starts_with('}')
+        .then_some(name)
 }
 
 /// The name of the placeholder that begins with this byte, if one does.

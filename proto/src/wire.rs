@@ -86,13 +86,24 @@ mod tests {
 
     #[test]
     fn the_inherent_methods_agree_with_those_of_prost() {
-        let spec = JobSpec { queue: "long".to_owned(), ..JobSpec::default() };
-        let job = Job { id: 300, spec: Some(spec.into()), ..Job::default() };
+        let spec = JobSpec {
+            queue: "long".to_owned(),
+            ..JobSpec::default()
+        };
+        let job = Job {
+            id: 300,
+            spec: Some(spec.into()),
+            ..Job::default()
+        };
         let bytes = job.encode_to_vec();
         assert_eq!(bytes, Message::encode_to_vec(&job));
         assert_eq!(job.encoded_len(), bytes.len());
         let (start, rest) = bytes.split_at(2);
-        assert_eq!(Job::decode(start.chain(rest)), Ok(job), "a buffer in two pieces is read whole");
+        assert_eq!(
+            Job::decode(start.chain(rest)),
+            Ok(job),
+            "a buffer in two pieces is read whole"
+        );
         assert!(Job::decode(&bytes[..bytes.len() - 1]).is_err());
     }
 }

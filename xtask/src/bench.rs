@@ -16,7 +16,15 @@ use crate::{
 };
 
 /// The Python peers, and the libraries that the measured functions use. Pandas imports pyarrow where it is installed.
-const PYTHON_PACKAGES: [&str; 7] = ["ray", "dask", "distributed", "numpy", "pandas", "pyarrow", "scikit-learn"];
+const PYTHON_PACKAGES: [&str; 7] = [
+    "ray",
+    "dask",
+    "distributed",
+    "numpy",
+    "pandas",
+    "pyarrow",
+    "scikit-learn",
+];
 
 /// The programs that `peers` needs, each with its Debian package.
 const PEERS: [(&str, &str); 7] = [
@@ -51,19 +59,41 @@ pub struct Options {
 }
 
 /// Replaces this process by the measuring one.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    options: &Options,
+) -> anyhow::Result<ExitCode> {
     let name = options.name.as_deref().unwrap_or_default();
-    ensure!(options.chart.is_none() || name.starts_with("peers"), "only `bench peers` draws a chart");
-    let is_comparable = !["pools", "python", "peers"].iter().any(|group| name.starts_with(group));
-    ensure!(options.against.is_none() || is_comparable, "`--against` doesn't work with `pools`, `python` and `peers`");
-    let other = options.against.as_ref().map(|commit| Commit::find(workspace, interrupt, commit)).transpose()?;
+    ensure!(
+        options.chart.is_none() || name.starts_with("peers"),
+        "only `bench peers` draws a chart"
+    );
+    let is_comparable = !["pools", "python", "peers"]
+        .iter()
+        .any(|group| name.starts_with(group));
+    ensure!(
+        options.against.is_none() || is_comparable,
+        "`--against` doesn't work with `pools`, `python` and `peers`"
+    );
+    let other = options
+        .against
+        .as_ref()
+        .map(|commit| Commit::find(workspace, interrupt, commit))
+        .transpose()?;
     if name == "pools" {
-        ensure!(options.output == "table", "`bench pools` prints a table alone");
+        ensure!(
+            options.output == "table",
+            "`bench pools` prints a table alone"
+        );
         let mut compare = workspace.built("pool-sim", interrupt)?;
-        compare.arg("compare").arg(workspace.root.join("tests/bench/traces"));
+        compare
+            .arg("compare")
+            .arg(workspace.root.join("tests/bench/traces"));
         return process::replace(compare);
     }
-    let python = || Environment::with_package(workspace, "python-bench", &PYTHON_PACKAGES, interrupt);
+    let python =
+        || Environment::with_package(workspace, "python-bench", &PYTHON_PACKAGES, interrupt);
     workspace.build(BINARIES.into_iter().chain(["bench"]), interrupt)?;
     let mut bench = Command::new(workspace.program("bench"));
     if name.starts_with("python") {
@@ -73,12 +103,23 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     } else if name.starts_with("peers") {
         tools::apt(&PEERS, interrupt)?;
         bench.env("BENCH_PYTHON", python()?.python);
-        bench.args(options.chart.iter().flat_map(|file| ["--chart".as_ref(), file.as_os_str()]));
+        bench.args(
+            options
+                .chart
+                .iter()
+                .flat_map(|file| ["--chart".as_ref(), file.as_os_str()]),
+        );
     }
     if let Some(other) = other {
-        bench.arg("--against").arg(other.build(workspace, interrupt)?).arg(format!("--rounds={}", options.rounds));
+        bench
+            .arg("--against")
+            .arg(other.build(workspace, interrupt)?)
+            .arg(format!("--rounds={}", options.rounds));
     }
-    bench.args(&options.name).args(["-o", &options.output]).env("MILLGRID_PROGRAM", workspace.program("millgrid"));
+    bench
+        .args(&options.name)
+        .args(["-o", &options.output])
+        .env("MILLGRID_PROGRAM", workspace.program("millgrid"));
     // Cargo's library path would slow down every process that is started, including those of the baselines.
     bench.env_remove("PYTHONPATH").env_remove("LD_LIBRARY_PATH");
     process::replace(bench)

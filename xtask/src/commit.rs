@@ -35,24 +35,44 @@ impl Commit {
     /// Resolves a hash, tag or branch.
     pub fn find(workspace: &Workspace, interrupt: &Interrupt, name: &str) -> anyhow::Result<Self> {
         let revision = format!("{name}^{{commit}}");
-        let id = process::output(git(workspace).args(["rev-parse", "--verify", "--short=8", &revision]), interrupt)
-            .with_context(|| {
-                format!("can't find the commit `{name}`; a shallow clone needs `git fetch --unshallow`")
-            })?;
+        let id = process::output(
+            git(workspace).args(["rev-parse", "--verify", "--short=8", &revision]),
+            interrupt,
+        )
+        .with_context(|| {
+            format!("can't find the commit `{name}`; a shallow clone needs `git fetch --unshallow`")
+        })?;
         let id = id.trim().to_owned();
-        Ok(Self { cache: workspace.target.join("commits").join(&id), id })
+        Ok(Self {
+            cache: workspace.target.join("commits").join(&id),
+            id,
+        })
     }
 
     /// Unpacks the sources, replacing an earlier copy, and returns their directory.
     pub fn unpack(&self, workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
         let (source, archive) = (self.cache.join("source"), self.cache.join("source.tar"));
         if source.exists() {
-            fs::remove_dir_all(&source).with_context(|| format!("can't remove {}", source.display()))?;
+            fs::remove_dir_all(&source)
+                .with_context(|| format!("can't remove {}", source.display()))?;
         }
-        fs::create_dir_all(&source).with_context(|| format!("can't create {}", source.display()))?;
-        process::output(git(workspace).args(["archive", "--output"]).arg(&archive).arg(&self.id), interrupt)?;
+        fs::create_dir_all(&source)
+            .with_context(|| format!("can't create {}", source.display()))?;
+        process::output(
+            git(workspace)
+                .args(["archive", "--output"])
+                .arg(&archive)
+                .arg(&self.id),
+            interrupt,
+        )?;
         // `-m` dates the files now. With the commit's date, Cargo would take another commit's crates for up to date.
-        process::output(Command::new("tar").arg("-xmf").arg(&archive).current_dir(&source), interrupt)?;
+        process::output(
+            Command::new("tar")
+                .arg("-xmf")
+                .arg(&archive)
+                .current_dir(&source),
+            interrupt,
+        )?;
         fs::remove_file(&archive)?;
         Ok(source)
     }
@@ -62,20 +82,37 @@ impl Commit {
     /// A release build uses the commit's own settings, and any other is unoptimized. All commits share one target
     /// directory, and with it the dependencies that they have in common.
     pub fn build(&self, workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
-        let subdirectory = workspace.programs().strip_prefix(&workspace.target)?.to_owned();
+        let subdirectory = workspace
+            .programs()
+            .strip_prefix(&workspace.target)?
+            .to_owned();
         let toolchain = workspace.output(&["--version"])?;
         tools::cached(self.cache.join(&subdirectory), &toolchain, |programs| {
-            let (source, target) = (self.unpack(workspace, interrupt)?, self.cache.with_file_name("target"));
+            let (source, target) = (
+                self.unpack(workspace, interrupt)?,
+                self.cache.with_file_name("target"),
+            );
             if workspace.profile == Profile::Dev {
                 remove_optimization(&source)?;
             }
             let mut cargo = workspace.cargo_build(interrupt)?;
-            cargo.current_dir(&source).env_remove("RUSTC_WORKSPACE_WRAPPER").env("MILLGRID_COMMIT", &self.id);
-            cargo.args(BINARIES.iter().flat_map(|name| ["--bin", name])).arg("--target-dir").arg(&target);
-            ensure!(process::run_cargo(&mut cargo, interrupt)?, "the commit {} doesn't build", self.id);
+            cargo
+                .current_dir(&source)
+                .env_remove("RUSTC_WORKSPACE_WRAPPER")
+                .env("MILLGRID_COMMIT", &self.id);
+            cargo
+                .args(BINARIES.iter().flat_map(|name| ["--bin", name]))
+                .arg("--target-dir")
+                .arg(&target);
+            ensure!(
+                process::run_cargo(&mut cargo, interrupt)?,
+                "the commit {} doesn't build",
+                self.id
+            );
             for name in BINARIES {
                 let built = target.join(&subdirectory).join(name);
-                fs::copy(&built, programs.join(name)).with_context(|| format!("can't copy {}", built.display()))?;
+                fs::copy(&built, programs.join(name))
+                    .with_context(|| format!("can't copy {}", built.display()))?;
             }
             Ok(())
         })

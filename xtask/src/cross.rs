@@ -38,7 +38,11 @@ pub struct WithTarget<T: clap::Args> {
 
 impl Target {
     /// This machine's architecture.
-    pub const HOST: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
+    pub const HOST: Self = if cfg!(target_arch = "aarch64") {
+        Self::Arm64
+    } else {
+        Self::Amd64
+    };
 
     /// The name that Debian, OCI and `packer/` use.
     pub fn name(self) -> &'static str {
@@ -80,13 +84,19 @@ impl Target {
 /// Whether Rust's standard library for a target is installed.
 pub fn has_std(triple: &str, interrupt: &Interrupt) -> anyhow::Result<bool> {
     let mut rustc = Command::new("rustc");
-    let directory = process::output(rustc.args(["--print", "target-libdir", "--target", triple]), interrupt)?;
-    Ok(Path::new(directory.trim_end()).read_dir().is_ok_and(|mut files| files.next().is_some()))
+    let directory = process::output(
+        rustc.args(["--print", "target-libdir", "--target", triple]),
+        interrupt,
+    )?;
+    Ok(Path::new(directory.trim_end())
+        .read_dir()
+        .is_ok_and(|mut files| files.next().is_some()))
 }
 
 /// Installs `cargo-zigbuild` and Zig, and returns the command that takes the place of `cargo`.
 pub fn zig_cargo(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
-    let Environment { python } = Environment::with_requirements(workspace, "zig", REQUIREMENTS, interrupt)?;
+    let Environment { python } =
+        Environment::with_requirements(workspace, "zig", REQUIREMENTS, interrupt)?;
     let mut cargo = workspace.cargo_at(&python.with_file_name("cargo-zigbuild"));
     cargo.env("CARGO_ZIGBUILD_PYTHON_PATH", python);
     Ok(cargo)

@@ -15,19 +15,34 @@ use crate::{
 pub fn run(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<ExitCode> {
     workspace.build_binaries(interrupt)?;
     let mut generate = python(workspace, interrupt)?;
-    generate.arg("xtask/docs/generate.py").arg(workspace.programs());
-    ensure!(process::run(&mut generate, interrupt)?, "can't generate the reference pages");
+    generate
+        .arg("xtask/docs/generate.py")
+        .arg(workspace.programs());
+    ensure!(
+        process::run(&mut generate, interrupt)?,
+        "can't generate the reference pages"
+    );
     let (site, mut build) = (workspace.target.join("site"), python(workspace, interrupt)?);
     build.args(["-m", "mkdocs", "build", "--site-dir"]);
-    ensure!(process::run(build.arg(&site), interrupt)?, "can't build the manual; fix the warnings above");
-    println!("To read the manual, run `python3 -m http.server --bind 127.0.0.1 --directory {}`", site.display());
+    ensure!(
+        process::run(build.arg(&site), interrupt)?,
+        "can't build the manual; fix the warnings above"
+    );
+    println!(
+        "To read the manual, run `python3 -m http.server --bind 127.0.0.1 --directory {}`",
+        site.display()
+    );
     Ok(ExitCode::SUCCESS)
 }
 
 /// A Python with the pinned tools, in the repository's root.
 pub fn python(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
     let requirements = include_str!("../docs/requirements.txt");
-    let mut python = Environment::with_requirements(workspace, "docs", requirements, interrupt)?.command([]);
-    python.current_dir(&workspace.root).env("PYTHONDONTWRITEBYTECODE", "1").env_remove("PYTHONPATH");
+    let mut python =
+        Environment::with_requirements(workspace, "docs", requirements, interrupt)?.command([]);
+    python
+        .current_dir(&workspace.root)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env_remove("PYTHONPATH");
     Ok(python)
 }

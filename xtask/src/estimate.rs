@@ -14,9 +14,19 @@ pub struct Estimate {
 }
 
 /// `cargo xtask demo`.
-pub const DEMO: Estimate = Estimate { largest_dependency: "aws_sdk_ssm", dependencies: 6, members: 4, run: 1 };
+pub const DEMO: Estimate = Estimate {
+    largest_dependency: "aws_sdk_ssm",
+    dependencies: 6,
+    members: 4,
+    run: 1,
+};
 /// `cargo xtask test`.
-pub const TEST: Estimate = Estimate { largest_dependency: "aws_sdk_ec2", dependencies: 14, members: 8, run: 27 };
+pub const TEST: Estimate = Estimate {
+    largest_dependency: "aws_sdk_ec2",
+    dependencies: 14,
+    members: 8,
+    run: 27,
+};
 /// `cargo xtask test --quick`.
 pub const QUICK: Estimate = Estimate { run: 3, ..TEST };
 
@@ -25,9 +35,15 @@ impl Estimate {
     pub fn describe(&self, workspace: &Workspace) -> String {
         let prefix = format!("lib{}-", self.largest_dependency);
         let is_library = |name: &str| name.starts_with(&prefix) && name.ends_with(".rlib");
-        let mut files = fs::read_dir(workspace.programs().join("deps")).into_iter().flatten().flatten();
+        let mut files = fs::read_dir(workspace.programs().join("deps"))
+            .into_iter()
+            .flatten()
+            .flatten();
         let has_dependencies = files.any(|file| is_library(&file.file_name().to_string_lossy()));
-        self.sentence(has_dependencies, thread::available_parallelism().map_or(2, usize::from))
+        self.sentence(
+            has_dependencies,
+            thread::available_parallelism().map_or(2, usize::from),
+        )
     }
 
     fn sentence(&self, has_dependencies: bool, cores: usize) -> String {
@@ -41,7 +57,9 @@ impl Estimate {
             )
         } else {
             let minutes = with_build(self.dependencies + self.members);
-            format!("This takes about {minutes} minutes, because the first run compiles all dependencies.")
+            format!(
+                "This takes about {minutes} minutes, because the first run compiles all dependencies."
+            )
         }
     }
 }
@@ -52,10 +70,20 @@ mod tests {
 
     #[test]
     fn the_estimate_follows_the_cores_and_the_compiled_dependencies() {
-        let estimate = Estimate { largest_dependency: "", dependencies: 12, members: 6, run: 5 };
-        for (has_dependencies, cores, minutes) in [(false, 2, "23"), (false, 64, "11"), (true, 1, "5 to 17")] {
+        let estimate = Estimate {
+            largest_dependency: "",
+            dependencies: 12,
+            members: 6,
+            run: 5,
+        };
+        for (has_dependencies, cores, minutes) in
+            [(false, 2, "23"), (false, 64, "11"), (true, 1, "5 to 17")]
+        {
             let sentence = estimate.sentence(has_dependencies, cores);
-            assert!(sentence.contains(&format!("about {minutes} minutes")), "{sentence}");
+            assert!(
+                sentence.contains(&format!("about {minutes} minutes")),
+                "{sentence}"
+            );
         }
     }
 }

@@ -40,10 +40,17 @@ pub struct Options {
 }
 
 /// Runs the fuzzer. A finding gives exit code 1, and its input is kept.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    options: &Options,
+) -> anyhow::Result<ExitCode> {
     let folder = workspace.target.join("fuzz");
     let program = build(workspace, interrupt, &folder)?;
-    let listed = Command::new(&program).env("FUZZ_TARGET", "list").output().context("can't run the fuzzer")?;
+    let listed = Command::new(&program)
+        .env("FUZZ_TARGET", "list")
+        .output()
+        .context("can't run the fuzzer")?;
     let listed = String::from_utf8(listed.stdout)?;
     let names: Vec<&str> = listed.lines().collect();
     let names = match options.name.as_deref() {
@@ -53,7 +60,10 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
             return Ok(ExitCode::SUCCESS);
         }
         Some(name) if names.contains(&name) => vec![name],
-        Some(name) => bail!("there is no target `{name}`; there are: {}", names.join(", ")),
+        Some(name) => bail!(
+            "there is no target `{name}`; there are: {}",
+            names.join(", ")
+        ),
     };
     let mut found = Vec::new();
     for name in names {
@@ -65,19 +75,42 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     for name in &found {
         let kept = folder.join("found");
         println!("found: {name}; its input is in {}", kept.display());
-        println!("again: cargo xtask fuzz {name} --repeat {}/{name}-...", kept.display());
+        println!(
+            "again: cargo xtask fuzz {name} --repeat {}/{name}-...",
+            kept.display()
+        );
     }
-    Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if found.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Builds the fuzzer and all that it tests with the compiler's counters, in a folder of its own.
 fn build(workspace: &Workspace, interrupt: &Interrupt, folder: &Path) -> anyhow::Result<PathBuf> {
-    let version = Command::new("rustc").arg("-vV").output().context("can't run rustc")?;
+    let version = Command::new("rustc")
+        .arg("-vV")
+        .output()
+        .context("can't run rustc")?;
     let version = String::from_utf8(version.stdout)?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
+    let host = version
+        .lines()
+        .find_map(|line| line.strip_prefix("host: "))
+        .context("rustc names no host")?;
     // With an explicit `--target`, `RUSTFLAGS` doesn't apply to build scripts.
-    let mut build = workspace.cargo(["build", "--locked", "--package", "fuzz", "--features", "coverage"]);
-    build.args(["--target", host, "--target-dir"]).arg(folder).env("RUSTFLAGS", COVERAGE.join(" "));
+    let mut build = workspace.cargo([
+        "build",
+        "--locked",
+        "--package",
+        "fuzz",
+        "--features",
+        "coverage",
+    ]);
+    build
+        .args(["--target", host, "--target-dir"])
+        .arg(folder)
+        .env("RUSTFLAGS", COVERAGE.join(" "));
     // Checks stay on, but unoptimised parsers would try too few inputs a second.
     build.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
     if !process::run(&mut build, interrupt)? {
@@ -101,10 +134,18 @@ fn try_one(
     let mut fuzzer = Command::new(program);
     fuzzer.env("FUZZ_TARGET", name).env("FUZZ_CORPUS", &corpus);
     fuzzer.arg(format!("-artifact_prefix={}/{name}-", found.display()));
-    fuzzer.args([format!("-timeout={INPUT_TIMEOUT_S}"), format!("-rss_limit_mb={MAX_MEMORY_MIB}")]);
+    fuzzer.args([
+        format!("-timeout={INPUT_TIMEOUT_S}"),
+        format!("-rss_limit_mb={MAX_MEMORY_MIB}"),
+    ]);
     match &options.repeat {
         Some(input) => fuzzer.arg(input),
-        None => fuzzer.arg(format!("-max_total_time={}", (options.minutes * 60.0).ceil() as u64)).arg(&corpus),
+        None => fuzzer
+            .arg(format!(
+                "-max_total_time={}",
+                (options.minutes * 60.0).ceil() as u64
+            ))
+            .arg(&corpus),
     };
     process::run(&mut fuzzer, interrupt)
 }

@@ -34,7 +34,11 @@ use crate::{
 };
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", bin_name = "cargo xtask", about = "The project's own commands")]
+#[command(
+    name = "cargo xtask",
+    bin_name = "cargo xtask",
+    about = "The project's own commands"
+)]
 struct Options {
     #[command(subcommand)]
     command: Command,
@@ -107,9 +111,12 @@ enum Command {
 impl Command {
     fn profile(&self) -> Profile {
         match self {
-            Self::Install(_) | Self::Package(_) | Self::Wheel(_) | Self::Image(_) | Self::Bench(_) | Self::Prove(_) => {
-                Profile::Release
-            }
+            Self::Install(_)
+            | Self::Package(_)
+            | Self::Wheel(_)
+            | Self::Image(_)
+            | Self::Bench(_)
+            | Self::Prove(_) => Profile::Release,
             _ => Profile::Dev,
         }
     }
@@ -146,7 +153,10 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let workspace = Workspace { cross: command.target()?, ..Workspace::open(command.profile())? };
+    let workspace = Workspace {
+        cross: command.target()?,
+        ..Workspace::open(command.profile())?
+    };
     let interrupt = Interrupt::register()?;
     if let Some(target) = workspace.cross {
         target.require_std(&interrupt)?;
@@ -154,7 +164,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Demo(options) => demo::run(&workspace, &interrupt, &options),
         Command::Test(options) => test::run(&workspace, &interrupt, &options),
-        Command::Soak { only, filter } => test::soak(&workspace, &interrupt, &only, filter.as_deref()),
+        Command::Soak { only, filter } => {
+            test::soak(&workspace, &interrupt, &only, filter.as_deref())
+        }
         Command::Fix => fix(&workspace, &interrupt),
         Command::Docs => docs::run(&workspace, &interrupt),
         Command::Ui => ui::run(&workspace, &interrupt),
@@ -171,17 +183,26 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Fuzz(options) => fuzz::run(&workspace, &interrupt, &options),
         Command::AwsSmoke { arguments } => python::aws_smoke(&workspace, &interrupt, &arguments),
         Command::Wheel(WithTarget { options, .. }) => wheel::run(&workspace, &interrupt, &options),
-        Command::Package(WithTarget { options, .. }) => package::run(&workspace, &interrupt, &options),
+        Command::Package(WithTarget { options, .. }) => {
+            package::run(&workspace, &interrupt, &options)
+        }
         Command::Image(WithTarget { options, .. }) => image::run(&workspace, &interrupt, options),
         Command::UpgradeTest(options) => upgrade::run(&workspace, &interrupt, &options),
         Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
-        Command::Install(WithTarget { options, .. }) => install::run(&workspace, &interrupt, &options),
+        Command::Install(WithTarget { options, .. }) => {
+            install::run(&workspace, &interrupt, &options)
+        }
     }
 }
 
 fn fix(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<ExitCode> {
     process::output(&mut workspace.cargo(["fmt", "--all"]), interrupt)?;
-    let mut ruff = test::ruff::environment(workspace, interrupt)?.command(["-m", "ruff", "format", "--no-cache"]);
+    let mut ruff = test::ruff::environment(workspace, interrupt)?.command([
+        "-m",
+        "ruff",
+        "format",
+        "--no-cache",
+    ]);
     ruff.current_dir(&workspace.root);
     process::replace(ruff)
 }
@@ -193,24 +214,48 @@ mod tests {
     #[test]
     fn programs_that_ship_or_are_measured_are_optimised_and_the_others_have_checks() {
         let profile = |command: &str| Options::parse_from(["xtask", command]).command.profile();
-        assert_eq!(["install", "package", "wheel", "image", "bench", "prove"].map(profile), [Profile::Release; 6]);
-        assert_eq!(["demo", "test", "soak", "day", "simulate", "fuzz"].map(profile), [Profile::Dev; 6]);
+        assert_eq!(
+            ["install", "package", "wheel", "image", "bench", "prove"].map(profile),
+            [Profile::Release; 6]
+        );
+        assert_eq!(
+            ["demo", "test", "soak", "day", "simulate", "fuzz"].map(profile),
+            [Profile::Dev; 6]
+        );
     }
 
     #[test]
     fn a_target_has_its_own_directory_and_a_foreign_one_can_only_be_packed() -> anyhow::Result<()> {
-        let parse =
-            |command, target: &str| Options::try_parse_from(["xtask", command, "--target", target])?.command.target();
+        let parse = |command, target: &str| {
+            Options::try_parse_from(["xtask", command, "--target", target])?
+                .command
+                .target()
+        };
         for target in [Target::Amd64, Target::Arm64] {
             for command in ["package", "wheel", "image"] {
-                assert_eq!([parse(command, target.name())?, parse(command, &target.triple())?], [Some(target); 2]);
+                assert_eq!(
+                    [
+                        parse(command, target.name())?,
+                        parse(command, &target.triple())?
+                    ],
+                    [Some(target); 2]
+                );
             }
             for command in ["install", "bench", "prove"] {
-                assert_eq!(parse(command, target.name()).ok(), target.runs_here().then_some(Some(target)));
+                assert_eq!(
+                    parse(command, target.name()).ok(),
+                    target.runs_here().then_some(Some(target))
+                );
             }
         }
-        let workspace = Workspace { cross: Some(Target::Arm64), ..Workspace::open(Profile::Release)? };
-        assert_eq!(workspace.programs(), workspace.target.join("aarch64-unknown-linux-gnu/release"));
+        let workspace = Workspace {
+            cross: Some(Target::Arm64),
+            ..Workspace::open(Profile::Release)?
+        };
+        assert_eq!(
+            workspace.programs(),
+            workspace.target.join("aarch64-unknown-linux-gnu/release")
+        );
         Ok(())
     }
 }

@@ -41,7 +41,8 @@ pub struct Options {
 impl Options {
     /// Creates the output directory, and returns its absolute path.
     pub fn create_directory(&self) -> anyhow::Result<PathBuf> {
-        fs::create_dir_all(&self.into).with_context(|| format!("can't create {}", self.into.display()))?;
+        fs::create_dir_all(&self.into)
+            .with_context(|| format!("can't create {}", self.into.display()))?;
         Ok(env::current_dir()?.join(&self.into))
     }
 }
@@ -57,9 +58,19 @@ pub struct Release {
 }
 
 /// Builds the programs and packs them.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
-    ensure!(cfg!(target_os = "linux"), "`package` needs Linux; `cargo xtask wheel --target` packs the same programs");
-    ensure!(on_path("readelf").is_some(), "`package` needs `readelf`; install binutils");
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    options: &Options,
+) -> anyhow::Result<ExitCode> {
+    ensure!(
+        cfg!(target_os = "linux"),
+        "`package` needs Linux; `cargo xtask wheel --target` packs the same programs"
+    );
+    ensure!(
+        on_path("readelf").is_some(),
+        "`package` needs `readelf`; install binutils"
+    );
     let into = options.create_directory()?;
     workspace.build(programs(), interrupt)?;
     if workspace.architecture() != Target::HOST {
@@ -75,7 +86,10 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
 
 /// The same build for this machine's architecture, whose `millgrid` can run to write the completions and man pages.
 fn for_host(workspace: &Workspace) -> Workspace {
-    Workspace { cross: workspace.cross.and(Some(Target::HOST)), ..workspace.clone() }
+    Workspace {
+        cross: workspace.cross.and(Some(Target::HOST)),
+        ..workspace.clone()
+    }
 }
 
 /// Fails if the programs need a newer glibc than the machine image has.
@@ -95,59 +109,121 @@ pub fn programs() -> impl Iterator<Item = &'static str> {
 }
 
 /// Packs programs that are built already. `into` is an absolute path; a release of the same name in it is replaced.
-pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill: bool) -> anyhow::Result<Release> {
+pub fn make(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    into: &Path,
+    with_bill: bool,
+) -> anyhow::Result<Release> {
     let architecture = workspace.architecture().name();
     let name = format!("millgrid-{VERSION}-{architecture}");
     let prefix = into.join(&name);
     if prefix.exists() {
-        fs::remove_dir_all(&prefix).with_context(|| format!("can't replace {}", prefix.display()))?;
+        fs::remove_dir_all(&prefix)
+            .with_context(|| format!("can't replace {}", prefix.display()))?;
     }
     lay_out(workspace, interrupt, &prefix)?;
     let call = |program: &str, arguments: &[&str]| {
-        process::output(Command::new(program).args(arguments).current_dir(into), interrupt)
+        process::output(
+            Command::new(program).args(arguments).current_dir(into),
+            interrupt,
+        )
     };
     // The builder's umask must not keep users from the programs.
     call("chmod", &["-R", "u=rwX,go=rX", &name])?;
     let mut versions = Command::new("readelf");
-    versions.arg("--version-info").args(programs()).current_dir(prefix.join("bin"));
+    versions
+        .arg("--version-info")
+        .args(programs())
+        .current_dir(prefix.join("bin"));
     let versions = process::output(&mut versions, interrupt)?;
     let glibc_minor = newest_glibc(&versions)?;
 
     let (tarball, bill) = (format!("{name}.tar.gz"), format!("{name}.cdx.json"));
-    call("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", &tarball, &name])?;
+    call(
+        "tar",
+        &[
+            "--sort=name",
+            "--owner=0",
+            "--group=0",
+            "--numeric-owner",
+            "-czf",
+            &tarball,
+            &name,
+        ],
+    )?;
     let mut files = vec![tarball];
     if with_bill {
         fs::write(into.join(&bill), sbom::of_materials(workspace, interrupt)?)?;
         files.push(bill);
     }
     if on_path("dpkg-deb").is_some() {
-        let (folder, package) = (tempfile::tempdir_in(into)?, format!("millgrid_{VERSION}_{architecture}.deb"));
-        fs::write(place(folder.path(), "DEBIAN/control")?, control(architecture, glibc_minor, &versions))?;
-        let root = folder.path().to_str().context("the name of the folder isn't UTF-8")?;
+        let (folder, package) = (
+            tempfile::tempdir_in(into)?,
+            format!("millgrid_{VERSION}_{architecture}.deb"),
+        );
+        fs::write(
+            place(folder.path(), "DEBIAN/control")?,
+            control(architecture, glibc_minor, &versions),
+        )?;
+        let root = folder
+            .path()
+            .to_str()
+            .context("the name of the folder isn't UTF-8")?;
         call("cp", &["-a", &name, &format!("{root}/usr")])?;
         call("chmod", &["-R", "u=rwX,go=rX", root])?;
-        call("dpkg-deb", &["--root-owner-group", "-Zgzip", "-z6", "--build", root, &package])?;
+        call(
+            "dpkg-deb",
+            &[
+                "--root-owner-group",
+                "-Zgzip",
+                "-z6",
+                "--build",
+                root,
+                &package,
+            ],
+        )?;
         files.push(package);
     } else {
         eprintln!("note: no Debian package is made, since `dpkg-deb` isn't installed");
     }
     checksums::write(into, interrupt)?;
-    Ok(Release { name, files, glibc_minor })
+    Ok(Release {
+        name,
+        files,
+        glibc_minor,
+    })
 }
 
 fn lay_out(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyhow::Result<()> {
     let programs = programs().map(|name| (workspace.program(name), format!("bin/{name}")));
     let texts = ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md"];
-    let texts = texts.map(|name| (workspace.root.join(name), format!("share/doc/millgrid/{name}")));
-    let licenses = (workspace.root.join(ui::LICENSES), "share/doc/millgrid/dashboard-licenses.txt".to_owned());
+    let texts = texts.map(|name| {
+        (
+            workspace.root.join(name),
+            format!("share/doc/millgrid/{name}"),
+        )
+    });
+    let licenses = (
+        workspace.root.join(ui::LICENSES),
+        "share/doc/millgrid/dashboard-licenses.txt".to_owned(),
+    );
     for (from, to) in programs.chain(texts).chain([licenses]) {
-        fs::copy(&from, place(prefix, &to)?).with_context(|| format!("can't copy {}", from.display()))?;
+        fs::copy(&from, place(prefix, &to)?)
+            .with_context(|| format!("can't copy {}", from.display()))?;
     }
     let millgrid = || Command::new(for_host(workspace).program("millgrid"));
     for (shell, file) in COMPLETIONS {
-        fs::write(place(prefix, file)?, process::output(millgrid().args(["completions", shell]), interrupt)?)?;
+        fs::write(
+            place(prefix, file)?,
+            process::output(millgrid().args(["completions", shell]), interrupt)?,
+        )?;
     }
-    process::output(millgrid().arg("man").arg(prefix.join("share/man/man1")), interrupt).map(drop)
+    process::output(
+        millgrid().arg("man").arg(prefix.join("share/man/man1")),
+        interrupt,
+    )
+    .map(drop)
 }
 
 /// The path of a file below `root`; its folder is made.
@@ -160,16 +236,27 @@ pub fn place(root: &Path, file: &str) -> anyhow::Result<PathBuf> {
 
 /// The highest N of the symbol versions `GLIBC_2.N` that `readelf` lists.
 fn newest_glibc(listing: &str) -> anyhow::Result<u32> {
-    let minor = |rest: &str| rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok();
+    let minor = |rest: &str| {
+        rest.split(|letter: char| !letter.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    };
     match listing.split("GLIBC_2.").skip(1).filter_map(minor).max() {
         Some(minor) => Ok(minor),
-        None => bail!("the programs aren't linked with glibc; build the release on a system that has it"),
+        None => bail!(
+            "the programs aren't linked with glibc; build the release on a system that has it"
+        ),
     }
 }
 
 fn control(architecture: &str, glibc_minor: u32, symbol_versions: &str) -> String {
     // Zig links its own unwinder into the programs.
-    let libgcc = if symbol_versions.contains("libgcc_s.so") { ", libgcc-s1" } else { "" };
+    let libgcc = if symbol_versions.contains("libgcc_s.so") {
+        ", libgcc-s1"
+    } else {
+        ""
+    };
     format!(
         "Package: millgrid\nVersion: {VERSION}\nArchitecture: {architecture}\nMaintainer: The Millgrid authors\n\
          Section: science\nPriority: optional\nDepends: libc6 (>= 2.{glibc_minor}){libgcc}, ca-certificates\n\
@@ -183,7 +270,10 @@ mod tests {
 
     #[test]
     fn versions_of_glibc_are_compared_as_numbers() {
-        assert_eq!(newest_glibc("2 (GLIBC_2.2.5) Name: GLIBC_2.34 Name: GLIBC_2.9 GCC_4.2.0").ok(), Some(34));
+        assert_eq!(
+            newest_glibc("2 (GLIBC_2.2.5) Name: GLIBC_2.34 Name: GLIBC_2.9 GCC_4.2.0").ok(),
+            Some(34)
+        );
         assert!(newest_glibc("No version information found in this file.").is_err());
     }
 }

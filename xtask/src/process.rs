@@ -54,18 +54,26 @@ pub fn replace(mut command: Command) -> anyhow::Result<ExitCode> {
 /// Runs with the caller's own output; whether it succeeded.
 pub fn run(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<bool> {
     let group = Group::spawn(command.stdin(Stdio::null()))?;
-    group.wait(interrupt, None).map(|ended| ended == Ended::Success)
+    group
+        .wait(interrupt, None)
+        .map(|ended| ended == Ended::Success)
 }
 
 /// Like `run`, for a build. Cargo shows its bar on a terminal alone; elsewhere a line says now and then how far it is.
 pub fn run_cargo(build: &mut Command, interrupt: &Interrupt) -> anyhow::Result<bool> {
-    if io::stderr().is_terminal() { run(build, interrupt) } else { run_cargo_with_lines(build, interrupt) }
+    if io::stderr().is_terminal() {
+        run(build, interrupt)
+    } else {
+        run_cargo_with_lines(build, interrupt)
+    }
 }
 
 /// Like [`run_cargo`], but never with the bar, for a build beside which others print.
 pub fn run_cargo_with_lines(build: &mut Command, interrupt: &Interrupt) -> anyhow::Result<bool> {
     build.env("CARGO_TERM_COLOR", "never");
-    build.env("CARGO_TERM_PROGRESS_WHEN", "always").env("CARGO_TERM_PROGRESS_WIDTH", "80");
+    build
+        .env("CARGO_TERM_PROGRESS_WHEN", "always")
+        .env("CARGO_TERM_PROGRESS_WIDTH", "80");
     let mut group = Group::spawn(build.stdin(Stdio::null()).stderr(Stdio::piped()))?;
     let stderr = group.child.stderr.take().context("cargo has no stderr")?;
     let reader = thread::spawn(move || {
@@ -89,13 +97,19 @@ pub fn run_cargo_with_lines(build: &mut Command, interrupt: &Interrupt) -> anyho
         }
     });
     let ended = group.wait(interrupt, None)?;
-    reader.join().ok().context("cargo's output can't be shown")?;
+    reader
+        .join()
+        .ok()
+        .context("cargo's output can't be shown")?;
     Ok(ended == Ended::Success)
 }
 
 /// The counts in cargo's bar: `    Building [==>      ] 12/470: serde, syn`.
 fn progress(line: &str) -> Option<(&str, &str)> {
-    let (_, counts) = line.trim_start().strip_prefix("Building [")?.split_once("] ")?;
+    let (_, counts) = line
+        .trim_start()
+        .strip_prefix("Building [")?
+        .split_once("] ")?;
     counts.split(':').next()?.split_once('/')
 }
 
@@ -121,23 +135,36 @@ impl Captured {
 pub fn capture(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<Captured> {
     interrupt.check()?;
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-    command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+    command
+        .stdin(Stdio::null())
+        .stdout(stdout.try_clone()?)
+        .stderr(stderr.try_clone()?);
     let mut group = Group::spawn(command)?;
-    let code = group.status(interrupt, None)?.and_then(|status| status.code());
+    let code = group
+        .status(interrupt, None)?
+        .and_then(|status| status.code());
     let read = |file: &mut File| {
         let mut bytes = Vec::new();
         file.seek(io::SeekFrom::Start(0))?;
         file.read_to_end(&mut bytes)?;
         Ok::<_, io::Error>(String::from_utf8_lossy(&bytes).into_owned())
     };
-    Ok(Captured { code, stdout: read(&mut stdout)?, stderr: read(&mut stderr)? })
+    Ok(Captured {
+        code,
+        stdout: read(&mut stdout)?,
+        stderr: read(&mut stderr)?,
+    })
 }
 
 /// The standard output of a program that must succeed; the error has its standard error.
 pub fn output(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<String> {
     let captured = capture(command, interrupt)?;
     if captured.code != Some(0) {
-        bail!("`{}` failed: {}", command.get_program().display(), captured.stderr.trim());
+        bail!(
+            "`{}` failed: {}",
+            command.get_program().display(),
+            captured.stderr.trim()
+        );
     }
     Ok(captured.stdout)
 }
@@ -161,7 +188,10 @@ pub fn run_into(
     interrupt: &Interrupt,
 ) -> anyhow::Result<(Ended, String)> {
     let file = File::create(log).with_context(|| format!("can't write {}", log.display()))?;
-    command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+    command
+        .stdin(Stdio::null())
+        .stdout(file.try_clone()?)
+        .stderr(file);
     let ended = Group::spawn(command)?.wait(interrupt, Some(limit))?;
     let text = std::fs::read(log).with_context(|| format!("can't read {}", log.display()))?;
     Ok((ended, String::from_utf8_lossy(&text).into_owned()))
@@ -176,8 +206,14 @@ struct Group {
 impl Group {
     fn spawn(command: &mut Command) -> anyhow::Result<Self> {
         let program = command.get_program().to_owned();
-        let child = command.process_group(0).spawn().with_context(|| format!("can't run {}", program.display()))?;
-        Ok(Self { child, ended: false })
+        let child = command
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("can't run {}", program.display()))?;
+        Ok(Self {
+            child,
+            ended: false,
+        })
     }
 
     fn wait(mut self, interrupt: &Interrupt, limit: Option<Duration>) -> anyhow::Result<Ended> {
@@ -189,7 +225,11 @@ impl Group {
     }
 
     /// Waits for the exit status; `None` if `limit` passes first.
-    fn status(&mut self, interrupt: &Interrupt, limit: Option<Duration>) -> anyhow::Result<Option<ExitStatus>> {
+    fn status(
+        &mut self,
+        interrupt: &Interrupt,
+        limit: Option<Duration>,
+    ) -> anyhow::Result<Option<ExitStatus>> {
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait()? {
@@ -222,8 +262,14 @@ mod tests {
 
     #[test]
     fn the_bar_of_cargo_is_told_from_what_else_it_says() {
-        assert_eq!(progress("    Building [==>      ] 12/470: serde, syn(build)   "), Some(("12", "470")));
-        assert_eq!(progress("    Building [=======> ] 469/470"), Some(("469", "470")));
+        assert_eq!(
+            progress("    Building [==>      ] 12/470: serde, syn(build)   "),
+            Some(("12", "470"))
+        );
+        assert_eq!(
+            progress("    Building [=======> ] 469/470"),
+            Some(("469", "470"))
+        );
         assert_eq!(progress("   Compiling building v0.1.0 (/a/b)"), None);
     }
 }

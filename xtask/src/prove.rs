@@ -30,10 +30,20 @@ pub struct Options {
 }
 
 /// Runs both parts, and fails at the first broken guarantee.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    options: &Options,
+) -> anyhow::Result<ExitCode> {
     let is_root = rustix::process::geteuid().is_root();
-    ensure!(is_root || options.minutes == 0, "partitions need root; `--minutes 0` runs only the simulation");
-    workspace.build(BINARIES.into_iter().chain(["simulation", "proof"]), interrupt)?;
+    ensure!(
+        is_root || options.minutes == 0,
+        "partitions need root; `--minutes 0` runs only the simulation"
+    );
+    workspace.build(
+        BINARIES.into_iter().chain(["simulation", "proof"]),
+        interrupt,
+    )?;
     if options.simulated_hours > 0 {
         simulate(workspace, interrupt, options.simulated_hours)?;
     }
@@ -41,21 +51,47 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
         return Ok(ExitCode::SUCCESS);
     }
     println!("== real processes");
-    tools::apt(&[("ip", "iproute2"), ("flock", "util-linux"), ("pg_virtualenv", "postgresql")], interrupt)?;
+    tools::apt(
+        &[
+            ("ip", "iproute2"),
+            ("flock", "util-linux"),
+            ("pg_virtualenv", "postgresql"),
+        ],
+        interrupt,
+    )?;
     let python = Environment::with_package(workspace, "python-proof", &[], interrupt)?.python;
-    let seed = options.seed.unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
+    let seed = options
+        .seed
+        .unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
     // This script of Debian gives its command a temporary PostgreSQL server.
     let mut proof = Command::new("pg_virtualenv");
-    proof.env_remove("PGPORT").arg("-t").arg(workspace.program("proof")).arg("--accounting");
-    proof.args([format!("--seconds={}", options.minutes * 60), format!("--seed={seed}")]);
-    proof.arg("--python").arg(python).arg("--evidence").arg(workspace.target.join("xtask/proof"));
+    proof
+        .env_remove("PGPORT")
+        .arg("-t")
+        .arg(workspace.program("proof"))
+        .arg("--accounting");
+    proof.args([
+        format!("--seconds={}", options.minutes * 60),
+        format!("--seed={seed}"),
+    ]);
+    proof
+        .arg("--python")
+        .arg(python)
+        .arg("--evidence")
+        .arg(workspace.target.join("xtask/proof"));
     process::replace(proof)
 }
 
 fn simulate(workspace: &Workspace, interrupt: &Interrupt, hours: u64) -> anyhow::Result<()> {
-    let simulator = Simulator { workspace, interrupt };
+    let simulator = Simulator {
+        workspace,
+        interrupt,
+    };
     println!("== simulation");
-    print!("{}", simulator.run(&["--minutes", &(hours * 60).to_string()], 0)?);
+    print!(
+        "{}",
+        simulator.run(&["--minutes", &(hours * 60).to_string()], 0)?
+    );
     let plants = simulator.plants()?;
     for plant in &plants {
         println!("`{plant}` breaks {}", simulator.find(plant)?);

@@ -50,13 +50,35 @@ pub struct Options {
 }
 
 /// Runs the steps; the last line is the [`Tally`] of all.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
-    let only = if options.quick { steps::QUICK.map(str::to_owned).to_vec() } else { options.only.clone() };
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    options: &Options,
+) -> anyhow::Result<ExitCode> {
+    let only = if options.quick {
+        steps::QUICK.map(str::to_owned).to_vec()
+    } else {
+        options.only.clone()
+    };
     let steps = select(STEPS, &only, options.filter.is_some())?;
     if options.only.is_empty() && options.filter.is_none() {
-        println!("{}", if options.quick { estimate::QUICK } else { estimate::TEST }.describe(workspace));
+        println!(
+            "{}",
+            if options.quick {
+                estimate::QUICK
+            } else {
+                estimate::TEST
+            }
+            .describe(workspace)
+        );
     }
-    schedule::run(workspace, interrupt, "test", &steps, options.filter.as_deref())
+    schedule::run(
+        workspace,
+        interrupt,
+        "test",
+        &steps,
+        options.filter.as_deref(),
+    )
 }
 
 /// `cargo xtask soak`: the tests that are too slow or heavy for CI.
@@ -66,28 +88,53 @@ pub fn soak(
     only: &[String],
     filter: Option<&str>,
 ) -> anyhow::Result<ExitCode> {
-    schedule::run(workspace, interrupt, "soak", &select(SOAK, only, filter.is_some())?, filter)
+    schedule::run(
+        workspace,
+        interrupt,
+        "soak",
+        &select(SOAK, only, filter.is_some())?,
+        filter,
+    )
 }
 
 /// `cargo xtask day`: the test that is too long for every change (`tests/emulated-aws/day/`).
 pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::Result<ExitCode> {
     workspace.build(package::programs(), interrupt)?;
     let logs = workspace.cache("day");
-    let surroundings = StepContext { workspace, interrupt, step: "day", logs: &logs, filter: None, build: None };
+    let surroundings = StepContext {
+        workspace,
+        interrupt,
+        step: "day",
+        logs: &logs,
+        filter: None,
+        build: None,
+    };
     infrastructure::day(&surroundings, tasks)
 }
 
 /// The steps that `only` names, or all. With a filter, steps without named tests are left out.
-fn select(steps: &'static [Step], only: &[String], has_filter: bool) -> anyhow::Result<Vec<&'static Step>> {
+fn select(
+    steps: &'static [Step],
+    only: &[String],
+    has_filter: bool,
+) -> anyhow::Result<Vec<&'static Step>> {
     for name in only {
         if !steps.iter().any(|step| step.name == name) {
             let names: Vec<&str> = steps.iter().map(|step| step.name).collect();
             bail!("there is no step `{name}`; there are: {}", names.join(", "));
         }
     }
-    let named = steps.iter().filter(|step| only.is_empty() || only.iter().any(|name| name == step.name));
-    let selected: Vec<&Step> = named.filter(|step| !has_filter || step.takes_filter).collect();
-    ensure!(!selected.is_empty(), "a filter doesn't apply to {}; leave it out", only.join(", "));
+    let named = steps
+        .iter()
+        .filter(|step| only.is_empty() || only.iter().any(|name| name == step.name));
+    let selected: Vec<&Step> = named
+        .filter(|step| !has_filter || step.takes_filter)
+        .collect();
+    ensure!(
+        !selected.is_empty(),
+        "a filter doesn't apply to {}; leave it out",
+        only.join(", ")
+    );
     Ok(selected)
 }
 
@@ -104,9 +151,14 @@ mod tests {
     fn steps_are_selected_by_name_and_a_filter_leaves_out_the_lints() {
         let selected = |only: &[&str], has_filter| {
             let only: Vec<String> = only.iter().map(|name| (*name).to_owned()).collect();
-            select(STEPS, &only, has_filter).ok().map(|steps| steps.iter().map(|step| step.name).collect::<Vec<_>>())
+            select(STEPS, &only, has_filter)
+                .ok()
+                .map(|steps| steps.iter().map(|step| step.name).collect::<Vec<_>>())
         };
-        assert_eq!(selected(&[], false).map(|names| names.len()), Some(STEPS.len()));
+        assert_eq!(
+            selected(&[], false).map(|names| names.len()),
+            Some(STEPS.len())
+        );
         assert_eq!(selected(&steps::QUICK, false), Some(steps::QUICK.to_vec()));
         assert_eq!(selected(&steps::QUICK, true), Some(vec!["units"]));
         assert_eq!(selected(&["fmt"], true), None);

@@ -53,40 +53,100 @@ pub struct Source {
 pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
     let sources = sources(&workspace.root)?;
     for directory in words::directories().chain(modules::DIRECTORIES) {
-        let exists = sources.iter().any(|source| source.path.starts_with(directory));
-        ensure!(exists, "{directory} has no sources, so its rules would check nothing; update xtask/src/tidy/");
+        let exists = sources
+            .iter()
+            .any(|source| source.path.starts_with(directory));
+        ensure!(
+            exists,
+            "{directory} has no sources, so its rules would check nothing; update xtask/src/tidy/"
+        );
     }
     Ok(vec![
-        Finding { rule: "every crate imports only what its layer may", broken: layers::check(&workspace.packages) },
-        Finding { rule: "pure crates touch no clock, thread, file or socket", broken: words::impure(&sources) },
-        Finding { rule: "the parts of the coordinator's core import in no circle", broken: modules::circles(&sources) },
-        Finding { rule: "the parts of the coordinator's core own their fields", broken: modules::fields(&sources) },
-        Finding { rule: "the CLI's directories import only from lower layers", broken: modules::cli_layers(&sources) },
-        Finding { rule: "a release has no unoptimised crate", broken: profiles::unoptimised(&sources)? },
-        Finding { rule: "programs and tests share what they build on", broken: dependencies::unshared(workspace)? },
-        Finding { rule: "the dashboard's build is current", broken: dashboard::stale(&workspace.root)? },
-        Finding { rule: "nothing is left to do later", broken: words::unfinished(&sources) },
-        Finding { rule: "no file is longer than it can be read", broken: files::long(&sources) },
-        Finding { rule: "the README names the commands", broken: files::readme(&sources) },
-        Finding { rule: "lines have no trailing blanks and files end with a newline", broken: files::blanks(&sources) },
+        Finding {
+            rule: "every crate imports only what its layer may",
+            broken: layers::check(&workspace.packages),
+        },
+        Finding {
+            rule: "pure crates touch no clock, thread, file or socket",
+            broken: words::impure(&sources),
+        },
+        Finding {
+            rule: "the parts of the coordinator's core import in no circle",
+            broken: modules::circles(&sources),
+        },
+        Finding {
+            rule: "the parts of the coordinator's core own their fields",
+            broken: modules::fields(&sources),
+        },
+        Finding {
+            rule: "the CLI's directories import only from lower layers",
+            broken: modules::cli_layers(&sources),
+        },
+        Finding {
+            rule: "a release has no unoptimised crate",
+            broken: profiles::unoptimised(&sources)?,
+        },
+        Finding {
+            rule: "programs and tests share what they build on",
+            broken: dependencies::unshared(workspace)?,
+        },
+        Finding {
+            rule: "the dashboard's build is current",
+            broken: dashboard::stale(&workspace.root)?,
+        },
+        Finding {
+            rule: "nothing is left to do later",
+            broken: words::unfinished(&sources),
+        },
+        Finding {
+            rule: "no file is longer than it can be read",
+            broken: files::long(&sources),
+        },
+        Finding {
+            rule: "the README names the commands",
+            broken: files::readme(&sources),
+        },
+        Finding {
+            rule: "lines have no trailing blanks and files end with a newline",
+            broken: files::blanks(&sources),
+        },
     ])
 }
 
 /// The hand-written files, to which the rules apply.
 fn sources(root: &Path) -> anyhow::Result<Vec<Source>> {
     let written = |path: &Path| {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
-        matches!(extension, "rs" | "py" | "md" | "proto" | "toml" | "c" | "sh" | "txt" | "ts" | "tsx" | "css")
-            || name == "run"
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
+        let extension = path
+            .extension()
+            .and_then(|extension| extension.to_str())
+            .unwrap_or_default();
+        matches!(
+            extension,
+            "rs" | "py" | "md" | "proto" | "toml" | "c" | "sh" | "txt" | "ts" | "tsx" | "css"
+        ) || name == "run"
     };
     let skipped = |path: &Path| {
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        matches!(name, "target" | ".git" | "_generated" | ".venv" | "node_modules" | "test-results")
-            || [ui::DIST, ui::GENERATED].iter().any(|built| path == root.join(built))
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
+        matches!(
+            name,
+            "target" | ".git" | "_generated" | ".venv" | "node_modules" | "test-results"
+        ) || [ui::DIST, ui::GENERATED]
+            .iter()
+            .any(|built| path == root.join(built))
     };
     let mut sources = Vec::new();
-    for entry in WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(|entry| !skipped(entry.path())) {
+    for entry in WalkDir::new(root)
+        .sort_by_file_name()
+        .into_iter()
+        .filter_entry(|entry| !skipped(entry.path()))
+    {
         let entry = entry.context("can't walk the repository")?;
         if entry.file_type().is_file() && written(entry.path()) {
             sources.push(source(root, entry.path().to_owned())?);
@@ -96,7 +156,13 @@ fn sources(root: &Path) -> anyhow::Result<Vec<Source>> {
 }
 
 fn source(root: &Path, path: PathBuf) -> anyhow::Result<Source> {
-    let text = fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
-    let inside = path.strip_prefix(root).context("a file outside of the repository")?;
-    Ok(Source { path: inside.display().to_string(), text })
+    let text =
+        fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
+    let inside = path
+        .strip_prefix(root)
+        .context("a file outside of the repository")?;
+    Ok(Source {
+        path: inside.display().to_string(),
+        text,
+    })
 }

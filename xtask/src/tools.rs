@@ -57,40 +57,78 @@ pub fn cached(
 }
 
 /// Runs a shell script in a directory.
-pub fn script(directory: &Path, script: &str, arguments: &[&Path], interrupt: &Interrupt) -> anyhow::Result<()> {
+pub fn script(
+    directory: &Path,
+    script: &str,
+    arguments: &[&Path],
+    interrupt: &Interrupt,
+) -> anyhow::Result<()> {
     let mut shell = Command::new("sh");
-    process::output(shell.args(["-euc", script, "sh"]).args(arguments).current_dir(directory), interrupt).map(drop)
+    process::output(
+        shell
+            .args(["-euc", script, "sh"])
+            .args(arguments)
+            .current_dir(directory),
+        interrupt,
+    )
+    .map(drop)
 }
 
 /// Installs packages of conda-forge, and returns their prefix. `packages` are arguments of `micromamba create`.
-pub fn conda(workspace: &Workspace, name: &str, packages: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
-    let create =
-        format!(r#"micromamba create --quiet --yes --no-pyc --prefix "$PWD/env" --channel conda-forge {packages}"#);
+pub fn conda(
+    workspace: &Workspace,
+    name: &str,
+    packages: &str,
+    interrupt: &Interrupt,
+) -> anyhow::Result<PathBuf> {
+    let create = format!(
+        r#"micromamba create --quiet --yes --no-pyc --prefix "$PWD/env" --channel conda-forge {packages}"#
+    );
     let directory = cached(workspace.cache(name), &create, |directory| {
-        ensure!(on_path("micromamba").is_some(), "it comes from conda-forge; install `micromamba`");
+        ensure!(
+            on_path("micromamba").is_some(),
+            "it comes from conda-forge; install `micromamba`"
+        );
         script(directory, &create, &[], interrupt)
     });
     Ok(directory?.join("env"))
 }
 
 /// Unpacks a Debian package without installing it, which needs no root, and returns its directory.
-pub fn unpack(workspace: &Workspace, package: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+pub fn unpack(
+    workspace: &Workspace,
+    package: &str,
+    interrupt: &Interrupt,
+) -> anyhow::Result<PathBuf> {
     let unpack = format!("{UPDATE_LISTS}\n{UNPACK}");
-    cached(workspace.cache(package), &unpack, |directory| script(directory, &unpack, &[package.as_ref()], interrupt))
+    cached(workspace.cache(package), &unpack, |directory| {
+        script(directory, &unpack, &[package.as_ref()], interrupt)
+    })
 }
 
 /// The root file system of a minimal Debian. Tests share it, so they copy it and never change it.
 pub fn debian_root(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
     cached(workspace.cache("debian-root"), DEBOOTSTRAP, |directory| {
-        ensure!(rustix::process::geteuid().is_root(), "debootstrap needs root");
-        script(directory, DEBOOTSTRAP, &[&unpack(workspace, "debootstrap", interrupt)?], interrupt)
+        ensure!(
+            rustix::process::geteuid().is_root(),
+            "debootstrap needs root"
+        );
+        script(
+            directory,
+            DEBOOTSTRAP,
+            &[&unpack(workspace, "debootstrap", interrupt)?],
+            interrupt,
+        )
     })
 }
 
 /// Installs the Debian package of each `(program, package)` whose program is not on the PATH. That takes root and apt.
 pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> {
-    let mut missing: Vec<&str> =
-        needs.iter().filter(|(program, _)| on_path(program).is_none()).map(|(_, package)| *package).collect();
+    let mut missing: Vec<&str> = needs
+        .iter()
+        .filter(|(program, _)| on_path(program).is_none())
+        .map(|(_, package)| *package)
+        .collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -98,28 +136,55 @@ pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> 
     missing.dedup();
     let names = missing.join(" ");
     let can_install = rustix::process::geteuid().is_root() && on_path("apt-get").is_some();
-    ensure!(can_install, "missing packages; install them as root with `apt-get install {names}`");
+    ensure!(
+        can_install,
+        "missing packages; install them as root with `apt-get install {names}`"
+    );
     eprintln!("   installing {names}");
-    let install = [&["install", "--yes", "--no-install-recommends"], missing.as_slice()].concat();
+    let install = [
+        &["install", "--yes", "--no-install-recommends"],
+        missing.as_slice(),
+    ]
+    .concat();
     for arguments in [&["update"], install.as_slice()] {
         let mut apt = Command::new("apt-get");
-        apt.args(["-qq", "-o", "DPkg::Lock::Timeout=300"]).args(arguments).env("DEBIAN_FRONTEND", "noninteractive");
+        apt.args(["-qq", "-o", "DPkg::Lock::Timeout=300"])
+            .args(arguments)
+            .env("DEBIAN_FRONTEND", "noninteractive");
         process::output(&mut apt, interrupt).with_context(|| format!("can't install {names}"))?;
     }
     Ok(())
 }
 
 /// Compiles a program from crates.io into the target directory, unless it is there, and returns its path.
-pub fn cargo(workspace: &Workspace, name: &str, version: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+pub fn cargo(
+    workspace: &Workspace,
+    name: &str,
+    version: &str,
+    interrupt: &Interrupt,
+) -> anyhow::Result<PathBuf> {
     let root = workspace.cache(&format!("{name}-{version}"));
     let program = root.join("bin").join(name);
     if !program.exists() {
         eprintln!("   compiling {name} {version}");
         // These tools run for seconds, so optimising them would cost more time than it saves.
-        let mut install = workspace.cargo(["install", "--quiet", "--locked", "--debug", name, "--version", version]);
-        install.arg("--root").arg(&root).env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
+        let mut install = workspace.cargo([
+            "install",
+            "--quiet",
+            "--locked",
+            "--debug",
+            name,
+            "--version",
+            version,
+        ]);
+        install
+            .arg("--root")
+            .arg(&root)
+            .env("CARGO_PROFILE_DEV_DEBUG", "false")
+            .env("CARGO_INCREMENTAL", "0");
         install.env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false");
-        process::output(&mut install, interrupt).with_context(|| format!("can't install {name}"))?;
+        process::output(&mut install, interrupt)
+            .with_context(|| format!("can't install {name}"))?;
     }
     Ok(program)
 }
@@ -129,12 +194,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_filled_again_after_a_failure_or_a_change_of_its_recipe() -> anyhow::Result<()> {
+    fn a_directory_is_filled_again_after_a_failure_or_a_change_of_its_recipe() -> anyhow::Result<()>
+    {
         let cache = tempfile::tempdir()?;
         let files = |recipe: &str, fill: &str| -> Option<Vec<_>> {
             let fill = |directory: &Path| script(directory, fill, &[], &Interrupt::default());
             let directory = cached(cache.path().join("tool"), recipe, fill).ok()?;
-            Some(fs::read_dir(directory).ok()?.flatten().map(|file| file.file_name()).collect())
+            Some(
+                fs::read_dir(directory)
+                    .ok()?
+                    .flatten()
+                    .map(|file| file.file_name())
+                    .collect(),
+            )
         };
         assert_eq!(files("1", "touch a"), Some(vec!["a".into()]));
         assert_eq!(files("1", "touch b"), Some(vec!["a".into()]));

@@ -27,24 +27,40 @@ pub struct Options {
 }
 
 /// Runs the test. Everything that it builds stays in `target/commits/COMMIT` for the next run.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    options: &Options,
+) -> anyhow::Result<ExitCode> {
     let commit = Commit::find(workspace, interrupt, &options.commit)?;
     let old = match &options.programs {
         Some(directory) => directory.clone(),
         None => commit.build(workspace, interrupt)?,
     };
     for program in BINARIES {
-        ensure!(old.join(program).is_file(), "{} doesn't contain `{program}`", old.display());
+        ensure!(
+            old.join(program).is_file(),
+            "{} doesn't contain `{program}`",
+            old.display()
+        );
     }
 
     let environment = Environment::open(&commit.cache.join("python"), interrupt)?;
     let scripts = workspace.root.join("tests/upgrade");
     let mut script = environment.command(["-B"]);
     if options.fixture {
-        let archive = workspace.root.join(format!("tests/e2e/fixtures/{}.tar.gz", commit.id));
+        let archive = workspace
+            .root
+            .join(format!("tests/e2e/fixtures/{}.tar.gz", commit.id));
         script.args([scripts.join("fixture.py"), old, archive]);
     } else {
-        let package = format!("{}[s3]", commit.unpack(workspace, interrupt)?.join("python").display());
+        let package = format!(
+            "{}[s3]",
+            commit
+                .unpack(workspace, interrupt)?
+                .join("python")
+                .display()
+        );
         process::output(environment.pip(["install"]).arg(package), interrupt)?;
         workspace.build_binaries(interrupt)?;
         script.args([scripts.join("scenario.py"), old, workspace.programs()]);

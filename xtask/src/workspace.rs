@@ -89,7 +89,10 @@ impl Workspace {
         // The run-time variable comes first, because the repository may have moved since this program was compiled.
         let manifest = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
         let manifest = manifest.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")));
-        let root = manifest.parent().context("xtask has no folder above it")?.to_owned();
+        let root = manifest
+            .parent()
+            .context("xtask has no folder above it")?
+            .to_owned();
         let output = cargo_in(&root, &cargo_program())
             .args(["metadata", "--no-deps", "--locked", "--format-version", "1"])
             .stdin(Stdio::null())
@@ -99,11 +102,26 @@ impl Workspace {
         if !output.status.success() {
             bail!("`cargo metadata` failed");
         }
-        let metadata: Value = serde_json::from_slice(&output.stdout).context("`cargo metadata` is no JSON")?;
-        let target = metadata["target_directory"].as_str().context("`cargo metadata` names no target folder")?.into();
-        let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let has_clippy = || Command::new(CLIPPY).arg("--version").output().is_ok_and(|output| output.status.success());
-        let (is_linted, is_ci) = (profile == Profile::Dev && has_clippy(), env::var("CI").is_ok_and(|ci| ci == "true"));
+        let metadata: Value =
+            serde_json::from_slice(&output.stdout).context("`cargo metadata` is no JSON")?;
+        let target = metadata["target_directory"]
+            .as_str()
+            .context("`cargo metadata` names no target folder")?
+            .into();
+        let packages = metadata["packages"]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let has_clippy = || {
+            Command::new(CLIPPY)
+                .arg("--version")
+                .output()
+                .is_ok_and(|output| output.status.success())
+        };
+        let (is_linted, is_ci) = (
+            profile == Profile::Dev && has_clippy(),
+            env::var("CI").is_ok_and(|ci| ci == "true"),
+        );
         Ok(Self {
             root,
             target,
@@ -139,7 +157,11 @@ impl Workspace {
     /// Runs cargo, and returns its standard output.
     pub fn output(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = self.cargo([]);
-        let output = command.args(arguments).stdin(Stdio::null()).stderr(Stdio::inherit()).output();
+        let output = command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stderr(Stdio::inherit())
+            .output();
         let output = output.context("can't run cargo")?;
         if !output.status.success() {
             bail!("`cargo {}` failed", arguments.join(" "));
@@ -169,10 +191,12 @@ impl Workspace {
 
     /// The directory of the built programs.
     pub fn programs(&self) -> PathBuf {
-        self.target.join(self.cross.map(Target::triple).unwrap_or_default()).join(match self.profile {
-            Profile::Dev => "debug",
-            Profile::Release => "release",
-        })
+        self.target
+            .join(self.cross.map(Target::triple).unwrap_or_default())
+            .join(match self.profile {
+                Profile::Dev => "debug",
+                Profile::Release => "release",
+            })
     }
 
     /// The path of a built program.
@@ -192,13 +216,23 @@ impl Workspace {
     }
 
     /// Builds the programs of these names.
-    pub fn build<'a>(&self, programs: impl IntoIterator<Item = &'a str>, interrupt: &Interrupt) -> anyhow::Result<()> {
+    pub fn build<'a>(
+        &self,
+        programs: impl IntoIterator<Item = &'a str>,
+        interrupt: &Interrupt,
+    ) -> anyhow::Result<()> {
         let mut build = self.cargo_build(interrupt)?;
         for name in programs {
-            ensure!(self.can_build(name), "`{name}` needs Linux; on macOS, only `install` and `wheel` build programs");
+            ensure!(
+                self.can_build(name),
+                "`{name}` needs Linux; on macOS, only `install` and `wheel` build programs"
+            );
             build.args(["--bin", name]);
         }
-        ensure!(process::run_cargo(&mut build, interrupt)?, "the build failed");
+        ensure!(
+            process::run_cargo(&mut build, interrupt)?,
+            "the build failed"
+        );
         Ok(())
     }
 
@@ -207,30 +241,50 @@ impl Workspace {
         let mut build = self.cargo(["build"]);
         if let Some(target) = self.cross {
             build = cross::zig_cargo(self, interrupt)?;
-            build.args(["zigbuild", "--target", &format!("{}.{}", target.triple(), cross::GLIBC)]);
+            build.args([
+                "zigbuild",
+                "--target",
+                &format!("{}.{}", target.triple(), cross::GLIBC),
+            ]);
         }
         if self.is_for_macos() {
-            build.args(["--package", "millgrid"]).env("MACOSX_DEPLOYMENT_TARGET", MACOS);
+            build
+                .args(["--package", "millgrid"])
+                .env("MACOSX_DEPLOYMENT_TARGET", MACOS);
         } else {
             // Programs selected by name have the features of the whole workspace, as in `test`. With other features,
             // what they share with the rest would be compiled twice.
             build.arg("--workspace");
         }
-        build.arg("--locked").args((self.profile == Profile::Release).then_some("--release"));
+        build
+            .arg("--locked")
+            .args((self.profile == Profile::Release).then_some("--release"));
         Ok(build)
     }
 }
 
 fn cargo_program() -> PathBuf {
-    env::var_os("CARGO").unwrap_or_else(|| "cargo".into()).into()
+    env::var_os("CARGO")
+        .unwrap_or_else(|| "cargo".into())
+        .into()
 }
 
 fn cargo_in(root: &Path, program: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(root);
-    let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_", "OUT_DIR"];
+    let ours = [
+        "CARGO_PKG_",
+        "CARGO_MANIFEST_",
+        "CARGO_BIN_",
+        "CARGO_CRATE_",
+        "CARGO_PRIMARY_",
+        "OUT_DIR",
+    ];
     for (name, _) in env::vars_os() {
-        if name.to_str().is_some_and(|name| ours.iter().any(|prefix| name.starts_with(prefix))) {
+        if name
+            .to_str()
+            .is_some_and(|name| ours.iter().any(|prefix| name.starts_with(prefix)))
+        {
             command.env_remove(name);
         }
     }

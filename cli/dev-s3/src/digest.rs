@@ -51,7 +51,10 @@ impl Checksums {
     /// The first algorithm for which `expected` has another value than these.
     pub fn mismatch(&self, expected: &Checksums) -> Option<&'static str> {
         let pairs = self.each().into_iter().zip(expected.each());
-        pairs.filter(|((_, computed), (_, said))| said.is_some() && computed != said).map(|((name, _), _)| name).next()
+        pairs
+            .filter(|((_, computed), (_, said))| said.is_some() && computed != said)
+            .map(|((name, _), _)| name)
+            .next()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -93,7 +96,10 @@ impl Digester {
             sha1: wanted("SHA1").then(Sha1::new),
             sha256: wanted("SHA256").then(Sha256::new),
         };
-        Self { md5: Md5::new(), checksums }
+        Self {
+            md5: Md5::new(),
+            checksums,
+        }
     }
 
     pub fn update(&mut self, bytes: &[u8]) {
@@ -102,7 +108,10 @@ impl Digester {
     }
 
     pub fn finish(self) -> Digests {
-        Digests { md5: self.md5.finalize(), checksums: self.checksums.finalize().into() }
+        Digests {
+            md5: self.md5.finalize(),
+            checksums: self.checksums.finalize().into(),
+        }
     }
 }
 
@@ -111,7 +120,10 @@ impl Digester {
 pub fn composite(algorithm: &str, parts: &[&Checksums]) -> Option<String> {
     let mut joined = Vec::new();
     for part in parts {
-        let (_, value) = part.each().into_iter().find(|(name, _)| *name == algorithm)?;
+        let (_, value) = part
+            .each()
+            .into_iter()
+            .find(|(name, _)| *name == algorithm)?;
         joined.extend(STANDARD.decode(value.as_ref()?).ok()?);
     }
     let mut digester = Digester::new(|name| name == algorithm);

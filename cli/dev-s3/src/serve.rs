@@ -63,7 +63,10 @@ pub async fn serve(
     }
     let store = Arc::new(Store::open(root)?);
     let mut service = S3ServiceBuilder::new(Endpoint::new(store));
-    service.set_auth(SimpleAuth::from_single(credentials.access_key, credentials.secret_key));
+    service.set_auth(SimpleAuth::from_single(
+        credentials.access_key,
+        credentials.secret_key,
+    ));
     accept(listener, service.build(), shutdown).await;
     Ok(())
 }
@@ -82,7 +85,11 @@ async fn accept(listener: TcpListener, service: S3Service, shutdown: impl Future
             Ok((stream, _)) => {
                 // Small answers must not wait for an acknowledgement of the one before.
                 let _ = stream.set_nodelay(true);
-                connections.spawn(connection(TokioIo::new(stream), service.clone(), stopped.clone()));
+                connections.spawn(connection(
+                    TokioIo::new(stream),
+                    service.clone(),
+                    stopped.clone(),
+                ));
             }
             Err(error) => {
                 // The likely cause is a lack of file descriptors, which closing connections will free.
@@ -96,7 +103,11 @@ async fn accept(listener: TcpListener, service: S3Service, shutdown: impl Future
     let _ = tokio::time::timeout(DRAIN, drained).await;
 }
 
-async fn connection(stream: TokioIo<tokio::net::TcpStream>, service: S3Service, mut stopped: watch::Receiver<()>) {
+async fn connection(
+    stream: TokioIo<tokio::net::TcpStream>,
+    service: S3Service,
+    mut stopped: watch::Receiver<()>,
+) {
     let server = Builder::new(TokioExecutor::new());
     let connection = server.serve_connection(stream, service);
     tokio::pin!(connection);

@@ -16,9 +16,24 @@ macro_rules! checksums_of {
 /// A message of `s3s` with these checksums and nothing else.
 macro_rules! with_checksums {
     ($message:ident, $checksums:expr) => {{
-        let Checksums { crc32, crc32c, crc64nvme, sha1: checksum_sha1, sha256: checksum_sha256 } = $checksums;
-        let rest = $message { checksum_sha1, checksum_sha256, ..Default::default() };
-        $message { checksum_crc32: crc32, checksum_crc32c: crc32c, checksum_crc64nvme: crc64nvme, ..rest }
+        let Checksums {
+            crc32,
+            crc32c,
+            crc64nvme,
+            sha1: checksum_sha1,
+            sha256: checksum_sha256,
+        } = $checksums;
+        let rest = $message {
+            checksum_sha1,
+            checksum_sha256,
+            ..Default::default()
+        };
+        $message {
+            checksum_crc32: crc32,
+            checksum_crc32c: crc32c,
+            checksum_crc64nvme: crc64nvme,
+            ..rest
+        }
     }};
 }
 
@@ -53,7 +68,9 @@ impl Endpoint {
     }
 }
 
-async fn blocking<T: Send + 'static>(call: impl FnOnce() -> Result<T, Error> + Send + 'static) -> S3Result<T> {
+async fn blocking<T: Send + 'static>(
+    call: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> S3Result<T> {
     match tokio::task::spawn_blocking(call).await {
         Ok(result) => Ok(result?),
         Err(error) => Err(S3Error::internal_error(error)),
@@ -85,33 +102,51 @@ impl S3 for Endpoint {
         answer(self.list_buckets().await?)
     }
 
-    async fn create_bucket(&self, request: S3Request<CreateBucketInput>) -> Answer<CreateBucketOutput> {
+    async fn create_bucket(
+        &self,
+        request: S3Request<CreateBucketInput>,
+    ) -> Answer<CreateBucketOutput> {
         let bucket = request.input.bucket;
         let location = Some(format!("/{bucket}"));
         self.run(move |store| store.create_bucket(&bucket)).await?;
         answer(CreateBucketOutput { location })
     }
 
-    async fn delete_bucket(&self, request: S3Request<DeleteBucketInput>) -> Answer<DeleteBucketOutput> {
-        self.run(move |store| store.delete_bucket(&request.input.bucket)).await?;
+    async fn delete_bucket(
+        &self,
+        request: S3Request<DeleteBucketInput>,
+    ) -> Answer<DeleteBucketOutput> {
+        self.run(move |store| store.delete_bucket(&request.input.bucket))
+            .await?;
         answer(DeleteBucketOutput::default())
     }
 
     async fn head_bucket(&self, request: S3Request<HeadBucketInput>) -> Answer<HeadBucketOutput> {
-        self.run(move |store| store.check_bucket(&request.input.bucket)).await?;
+        self.run(move |store| store.check_bucket(&request.input.bucket))
+            .await?;
         answer(HeadBucketOutput::default())
     }
 
-    async fn get_bucket_location(&self, request: S3Request<GetBucketLocationInput>) -> Answer<GetBucketLocationOutput> {
-        self.run(move |store| store.check_bucket(&request.input.bucket)).await?;
+    async fn get_bucket_location(
+        &self,
+        request: S3Request<GetBucketLocationInput>,
+    ) -> Answer<GetBucketLocationOutput> {
+        self.run(move |store| store.check_bucket(&request.input.bucket))
+            .await?;
         answer(GetBucketLocationOutput::default())
     }
 
-    async fn list_objects(&self, request: S3Request<ListObjectsInput>) -> Answer<ListObjectsOutput> {
+    async fn list_objects(
+        &self,
+        request: S3Request<ListObjectsInput>,
+    ) -> Answer<ListObjectsOutput> {
         answer(self.list_objects(request.input).await?)
     }
 
-    async fn list_objects_v2(&self, request: S3Request<ListObjectsV2Input>) -> Answer<ListObjectsV2Output> {
+    async fn list_objects_v2(
+        &self,
+        request: S3Request<ListObjectsV2Input>,
+    ) -> Answer<ListObjectsV2Output> {
         answer(self.list_objects_v2(request.input).await?)
     }
 
@@ -131,11 +166,17 @@ impl S3 for Endpoint {
         answer(self.copy_object(request.input).await?)
     }
 
-    async fn delete_object(&self, request: S3Request<DeleteObjectInput>) -> Answer<DeleteObjectOutput> {
+    async fn delete_object(
+        &self,
+        request: S3Request<DeleteObjectInput>,
+    ) -> Answer<DeleteObjectOutput> {
         answer(self.delete_object(request.input).await?)
     }
 
-    async fn delete_objects(&self, request: S3Request<DeleteObjectsInput>) -> Answer<DeleteObjectsOutput> {
+    async fn delete_objects(
+        &self,
+        request: S3Request<DeleteObjectsInput>,
+    ) -> Answer<DeleteObjectsOutput> {
         answer(self.delete_objects(request.input).await?)
     }
 
@@ -150,7 +191,10 @@ impl S3 for Endpoint {
         answer(self.upload_part(request).await?)
     }
 
-    async fn upload_part_copy(&self, request: S3Request<UploadPartCopyInput>) -> Answer<UploadPartCopyOutput> {
+    async fn upload_part_copy(
+        &self,
+        request: S3Request<UploadPartCopyInput>,
+    ) -> Answer<UploadPartCopyOutput> {
         answer(self.copy_part(request).await?)
     }
 
@@ -165,8 +209,14 @@ impl S3 for Endpoint {
         &self,
         request: S3Request<AbortMultipartUploadInput>,
     ) -> Answer<AbortMultipartUploadOutput> {
-        let AbortMultipartUploadInput { bucket, key, upload_id, .. } = request.input;
-        self.run(move |store| store.abort(&bucket, &key, &upload_id)).await?;
+        let AbortMultipartUploadInput {
+            bucket,
+            key,
+            upload_id,
+            ..
+        } = request.input;
+        self.run(move |store| store.abort(&bucket, &key, &upload_id))
+            .await?;
         answer(AbortMultipartUploadOutput::default())
     }
 

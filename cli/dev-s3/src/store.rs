@@ -67,7 +67,10 @@ pub struct Store {
 impl Store {
     /// Creates what is missing, takes the lock, and removes what a killed process left half-written.
     pub fn open(root: PathBuf) -> std::result::Result<Self, Failure> {
-        let failure = |source: io::Error| Failure::Root { path: root.clone(), source };
+        let failure = |source: io::Error| Failure::Root {
+            path: root.clone(),
+            source,
+        };
         let private = root.join(PRIVATE);
         for folder in ["records", "uploads", "completed"] {
             fs::create_dir_all(private.join(folder)).map_err(failure)?;
@@ -84,8 +87,12 @@ impl Store {
             _ => fs::create_dir(&temporary).map_err(failure)?,
         }
         let directory = |path: &Path| {
-            rustix::fs::open(path, OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-                .map_err(|error| failure(error.into()))
+            rustix::fs::open(
+                path,
+                OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC,
+                Mode::empty(),
+            )
+            .map_err(|error| failure(error.into()))
         };
         let store = Self {
             root_directory: directory(&root)?,
@@ -105,7 +112,9 @@ impl Store {
         let mut buckets = Vec::new();
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
-            let Ok(name) = entry.file_name().into_string() else { continue };
+            let Ok(name) = entry.file_name().into_string() else {
+                continue;
+            };
             if is_bucket_name(&name) && entry.file_type()?.is_dir() {
                 buckets.push((name, entry.metadata()?.modified()?));
             }
@@ -128,7 +137,10 @@ impl Store {
 
     /// Removes a bucket that holds no object.
     pub fn delete_bucket(&self, bucket: &str) -> Result<()> {
-        let query = Query { limit: 1, ..Query::default() };
+        let query = Query {
+            limit: 1,
+            ..Query::default()
+        };
         if !self.list(bucket, &query)?.entries.is_empty() {
             return Err(Error::BucketNotEmpty);
         }

@@ -32,12 +32,24 @@ shapes! {
 }
 
 pub async fn one(call: &Call, scope: Scope, request: StopJob) -> ApiResult<Value> {
-    stop(call, scope, &request.job_id, &request.reason).await.map(|()| json!({}))
+    stop(call, scope, &request.job_id, &request.reason)
+        .await
+        .map(|()| json!({}))
 }
 
 pub async fn many(call: &Call, scope: Scope, request: StopJobs) -> ApiResult<Value> {
-    ensure((1..=50).contains(&request.jobs.len()), "jobs", "must have 1 to 50 job IDs")?;
-    let results = join_all(request.jobs.iter().map(|id| stop(call, scope, id, &request.reason))).await;
+    ensure(
+        (1..=50).contains(&request.jobs.len()),
+        "jobs",
+        "must have 1 to 50 job IDs",
+    )?;
+    let results = join_all(
+        request
+            .jobs
+            .iter()
+            .map(|id| stop(call, scope, id, &request.reason)),
+    )
+    .await;
     let (mut successful, mut errors) = (Vec::new(), Vec::new());
     for (id, result) in request.jobs.iter().zip(results) {
         match result {
@@ -52,14 +64,26 @@ pub async fn many(call: &Call, scope: Scope, request: StopJobs) -> ApiResult<Val
 
 /// As on AWS, this succeeds for a job that has finished or doesn't exist.
 async fn stop(call: &Call, scope: Scope, id: &str, reason: &str) -> ApiResult<()> {
-    let id = JobId::parse(id).ok_or_else(|| invalid("jobId", "must be an ID such as 42, 42:3 or 42#1"))?;
-    if BatchJob::fetch(call, &[id]).await?.iter().all(|job| job.status().is_final()) {
+    let id = JobId::parse(id)
+        .ok_or_else(|| invalid("jobId", "must be an ID such as 42, 42:3 or 42#1"))?;
+    if BatchJob::fetch(call, &[id])
+        .await?
+        .iter()
+        .all(|job| job.status().is_final())
+    {
         return Ok(());
     }
     let index = id.index().filter(|_| id.part != Part::Node(0));
     let request = v1::CancelJobRequest {
         job_id: id.job,
-        ranges: index.map(|index| v1::IndexRange { first: index, last: index, step: 1 }).into_iter().collect(),
+        ranges: index
+            .map(|index| v1::IndexRange {
+                first: index,
+                last: index,
+                step: 1,
+            })
+            .into_iter()
+            .collect(),
         reason: reason[..reason.floor_char_boundary(proto::limits::REASON_BYTES)].to_owned(),
         only_unstarted: scope == Scope::Unstarted,
         ..Default::default()

@@ -20,20 +20,41 @@ shapes! {
 }
 
 pub async fn jobs(call: &Call, request: DescribeJobs) -> ApiResult<Value> {
-    ensure(request.jobs.as_ref().is_some_and(|ids| ids.len() <= 100), "jobs", "must be a list of up to 100 job IDs")?;
-    let ids: Vec<JobId> = request.jobs.iter().flatten().filter_map(|id| JobId::parse(id)).collect();
-    let jobs: Vec<Value> = BatchJob::fetch(call, &ids).await?.iter().map(|job| detail(call, job)).collect();
+    ensure(
+        request.jobs.as_ref().is_some_and(|ids| ids.len() <= 100),
+        "jobs",
+        "must be a list of up to 100 job IDs",
+    )?;
+    let ids: Vec<JobId> = request
+        .jobs
+        .iter()
+        .flatten()
+        .filter_map(|id| JobId::parse(id))
+        .collect();
+    let jobs: Vec<Value> = BatchJob::fetch(call, &ids)
+        .await?
+        .iter()
+        .map(|job| detail(call, job))
+        .collect();
     Ok(json!({ "jobs": jobs }))
 }
 
 pub async fn tags(call: &Call, arn: &str) -> ApiResult<Value> {
     let is_a = |kind: &str| resource_name(arn, kind) != arn;
     let tags = if is_a("job") {
-        BatchJob::fetch_one(call, arn).await?.annotation.tags.clone()
+        BatchJob::fetch_one(call, arn)
+            .await?
+            .annotation
+            .tags
+            .clone()
     } else if is_a("job-definition") {
         definitions::active(call, arn).await?.1.tags
     } else {
-        ensure(is_a("job-queue") || is_a("compute-environment"), "resourceArn", "must be an ARN of AWS Batch")?;
+        ensure(
+            is_a("job-queue") || is_a("compute-environment"),
+            "resourceArn",
+            "must be an ARN of AWS Batch",
+        )?;
         Default::default()
     };
     Ok(json!({ "tags": tags }))
@@ -54,8 +75,14 @@ pub fn summary(call: &Call, job: &BatchJob) -> Value {
 /// A `JobDetail`.
 fn detail(call: &Call, job: &BatchJob) -> Value {
     let definition = &job.annotation.definition;
-    let attempts = if job.is_array_parent() { &[] } else { &job.task.attempts[..] };
-    let ended = attempts.iter().filter(|attempt| Status::of_task(attempt.state()).is_final());
+    let attempts = if job.is_array_parent() {
+        &[]
+    } else {
+        &job.task.attempts[..]
+    };
+    let ended = attempts
+        .iter()
+        .filter(|attempt| Status::of_task(attempt.state()).is_final());
     let node = job.id.index().filter(|_| job.job.nodes > 0);
     let own = json!({
         "jobQueue": call.arn("job-queue", &job.job.queue),
@@ -115,7 +142,10 @@ fn array_properties(job: &BatchJob) -> Option<Value> {
 
 /// It has no `taskArn`, because engines would look that up in ECS.
 fn container_detail(job: &BatchJob, latest: Option<&v1::Attempt>) -> Value {
-    let result = container_result(&job.ending().unwrap_or_default(), latest.map(|attempt| job.stream_name(attempt)));
+    let result = container_result(
+        &job.ending().unwrap_or_default(),
+        latest.map(|attempt| job.stream_name(attempt)),
+    );
     extended(job.container().unwrap_or(&Container::default()), result)
 }
 

@@ -31,31 +31,53 @@ pub enum ErrorKind {
 
 impl ApiError {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
+        Self {
+            kind,
+            message: message.into(),
+        }
     }
 
     /// The HTTP status and the name of the exception.
     pub fn code(&self, service: Service) -> (StatusCode, &'static str) {
         match (self.kind, service) {
             (ErrorKind::WrongSecret, _) => (StatusCode::FORBIDDEN, "AccessDeniedException"),
-            (ErrorKind::Invalid | ErrorKind::NotFound, Service::Batch) => (StatusCode::BAD_REQUEST, "ClientException"),
-            (ErrorKind::Throttled, Service::Batch) => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequestsException"),
-            (ErrorKind::Unavailable, Service::Batch) => (StatusCode::INTERNAL_SERVER_ERROR, "ServerException"),
-            (ErrorKind::Invalid, Service::Logs) => (StatusCode::BAD_REQUEST, "InvalidParameterException"),
-            (ErrorKind::NotFound, Service::Logs) => (StatusCode::BAD_REQUEST, "ResourceNotFoundException"),
-            (ErrorKind::Throttled | ErrorKind::Unavailable, Service::Logs) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailableException")
+            (ErrorKind::Invalid | ErrorKind::NotFound, Service::Batch) => {
+                (StatusCode::BAD_REQUEST, "ClientException")
             }
+            (ErrorKind::Throttled, Service::Batch) => {
+                (StatusCode::TOO_MANY_REQUESTS, "TooManyRequestsException")
+            }
+            (ErrorKind::Unavailable, Service::Batch) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "ServerException")
+            }
+            (ErrorKind::Invalid, Service::Logs) => {
+                (StatusCode::BAD_REQUEST, "InvalidParameterException")
+            }
+            (ErrorKind::NotFound, Service::Logs) => {
+                (StatusCode::BAD_REQUEST, "ResourceNotFoundException")
+            }
+            (ErrorKind::Throttled | ErrorKind::Unavailable, Service::Logs) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "ServiceUnavailableException",
+            ),
         }
     }
 }
 
 impl From<client::Error> for ApiError {
     fn from(error: client::Error) -> Self {
-        let can_wait = matches!(&error, client::Error::Refused(answer) if answer.retry_after.is_some());
+        let can_wait =
+            matches!(&error, client::Error::Refused(answer) if answer.retry_after.is_some());
         let kind = match error.code() {
-            Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Internal | Code::Unknown => {
-                return Self::new(ErrorKind::Unavailable, format!("{error}; check the grid with `millgrid doctor`"));
+            Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Aborted
+            | Code::Internal
+            | Code::Unknown => {
+                return Self::new(
+                    ErrorKind::Unavailable,
+                    format!("{error}; check the grid with `millgrid doctor`"),
+                );
             }
             Code::ResourceExhausted if can_wait => ErrorKind::Throttled,
             Code::NotFound => ErrorKind::NotFound,
@@ -78,5 +100,9 @@ pub fn unsupported(name: &str, advice: &str) -> ApiError {
 
 /// Fails with [`invalid`] unless `holds`.
 pub fn ensure(holds: bool, field: &str, problem: &str) -> ApiResult<()> {
-    if holds { Ok(()) } else { Err(invalid(field, problem)) }
+    if holds {
+        Ok(())
+    } else {
+        Err(invalid(field, problem))
+    }
 }

@@ -39,27 +39,58 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn new(grid: client::Grid, address: &Address) -> Self {
-        Self { grid, secret: address.secret.clone() }
+        Self {
+            grid,
+            secret: address.secret.clone(),
+        }
     }
 
-    async fn answer(&self, service: Service, request: Request, connection: &Connection) -> ApiResult<Value> {
+    async fn answer(
+        &self,
+        service: Service,
+        request: Request,
+        connection: &Connection,
+    ) -> ApiResult<Value> {
         let (head, body) = request.into_parts();
         let path = self.sign_in(head.uri.path(), connection)?;
         let body = read_body(body).await?;
         let grid = self.grid.until(Instant::now() + CALL_TIMEOUT);
-        let call = Call { grid, region: region(&head).to_owned(), request_id: request_id(&head, &body) };
+        let call = Call {
+            grid,
+            region: region(&head).to_owned(),
+            request_id: request_id(&head, &body),
+        };
         if path == CREDENTIALS_PATH {
             let (key, expiry) = ("millgrid-placeholder", "2100-01-01T00:00:00Z");
-            return Ok(json!({ "AccessKeyId": key, "SecretAccessKey": key, "Token": key, "Expiration": expiry }));
+            return Ok(
+                json!({ "AccessKeyId": key, "SecretAccessKey": key, "Token": key, "Expiration": expiry }),
+            );
         }
         if let Some(arn) = path.strip_prefix("v1/tags/") {
-            ensure(head.method == Method::GET, "tags", "can't be changed; set them when you submit or register")?;
-            return describe::tags(&call, &percent_decode_str(arn).decode_utf8_lossy()).boxed().await;
+            ensure(
+                head.method == Method::GET,
+                "tags",
+                "can't be changed; set them when you submit or register",
+            )?;
+            return describe::tags(&call, &percent_decode_str(arn).decode_utf8_lossy())
+                .boxed()
+                .await;
         }
-        ensure(head.method == Method::POST, head.method.as_str(), "is the wrong method; use POST")?;
+        ensure(
+            head.method == Method::POST,
+            head.method.as_str(),
+            "is the wrong method; use POST",
+        )?;
         match service {
             Service::Batch => route_batch(&call, path.trim_start_matches("v1/"), &body).await,
-            Service::Logs => route_logs(&call, header(&head, TARGET).trim_start_matches("Logs_20140328."), &body).await,
+            Service::Logs => {
+                route_logs(
+                    &call,
+                    header(&head, TARGET).trim_start_matches("Logs_20140328."),
+                    &body,
+                )
+                .await
+            }
         }
     }
 
@@ -72,7 +103,10 @@ impl Gateway {
             return Err(ApiError::new(ErrorKind::WrongSecret, message));
         }
         if !connection.sign_in() {
-            let message = format!("the gateway has {} open connections; close some", Self::MAX_SIGNED_IN);
+            let message = format!(
+                "the gateway has {} open connections; close some",
+                Self::MAX_SIGNED_IN
+            );
             return Err(ApiError::new(ErrorKind::Throttled, message));
         }
         Ok(rest)
@@ -96,7 +130,9 @@ impl Handler for Gateway {
                 tracing::warn!("{name}: {}", error.message);
                 let body = encode(json!({ "__type": name, "message": error.message }));
                 let mut response = loopback::response(status, media_type, body);
-                response.headers_mut().insert("x-amzn-errortype", HeaderValue::from_static(name));
+                response
+                    .headers_mut()
+                    .insert("x-amzn-errortype", HeaderValue::from_static(name));
                 response
             }
         };
@@ -133,7 +169,10 @@ fn alternative(operation: &str) -> &'static str {
         "getjobqueuesnapshot" => "use `millgrid ls` and `millgrid explain`",
         _ if operation.contains("computeenvironment") => "use `millgrid pool`",
         _ if operation.contains("consumableresource") => "use `millgrid license`",
-        _ if ["jobqueue", "schedulingpolic", "quotashare"].iter().any(|noun| operation.contains(noun)) => {
+        _ if ["jobqueue", "schedulingpolic", "quotashare"]
+            .iter()
+            .any(|noun| operation.contains(noun)) =>
+        {
             "use `millgrid queue`"
         }
         _ => "the gateway runs only container jobs",
@@ -145,14 +184,23 @@ async fn route_logs(call: &Call, operation: &str, body: &[u8]) -> ApiResult<Valu
         "GetLogEvents" => logs::get_events(call, decode(body)?).boxed(),
         "FilterLogEvents" => logs::filter_events(call, decode(body)?).boxed(),
         "DescribeLogStreams" => logs::describe_streams(call, decode(body)?).boxed(),
-        _ => return Err(unsupported(operation, "unset AWS_ENDPOINT_URL_CLOUDWATCH_LOGS to reach CloudWatch Logs")),
+        _ => {
+            return Err(unsupported(
+                operation,
+                "unset AWS_ENDPOINT_URL_CLOUDWATCH_LOGS to reach CloudWatch Logs",
+            ));
+        }
     };
     answer.await
 }
 
 async fn read_body(body: Incoming) -> ApiResult<Bytes> {
-    let Ok(Ok(body)) = timeout(CALL_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await else {
-        return Err(ApiError::new(ErrorKind::Invalid, "the request's body is incomplete, or larger than 1 MiB"));
+    let Ok(Ok(body)) = timeout(CALL_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await
+    else {
+        return Err(ApiError::new(
+            ErrorKind::Invalid,
+            "the request's body is incomplete, or larger than 1 MiB",
+        ));
     };
     Ok(body.to_bytes())
 }
@@ -160,17 +208,29 @@ async fn read_body(body: Incoming) -> ApiResult<Bytes> {
 /// The region in the signature's `Credential=KEY/DATE/REGION/SERVICE/aws4_request`.
 fn region(head: &Parts) -> &str {
     let region = header(head, "authorization").rsplit('/').nth(2);
-    region.filter(|region| millgrid_aws::caller::is_region(region)).unwrap_or(DEFAULT_REGION)
+    region
+        .filter(|region| millgrid_aws::caller::is_region(region))
+        .unwrap_or(DEFAULT_REGION)
 }
 
 /// The grid's request id. It covers the body, so a client that reuses an invocation ID loses no job.
 fn request_id(head: &Parts, body: &[u8]) -> String {
     match header(head, "amz-sdk-invocation-id") {
         "" => String::new(),
-        id => format!("batch-{:.32}", blake3::Hasher::new().update(id.as_bytes()).update(body).finalize().to_hex()),
+        id => format!(
+            "batch-{:.32}",
+            blake3::Hasher::new()
+                .update(id.as_bytes())
+                .update(body)
+                .finalize()
+                .to_hex()
+        ),
     }
 }
 
 fn header<'a>(head: &'a Parts, name: &str) -> &'a str {
-    head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    head.headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
 }

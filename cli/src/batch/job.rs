@@ -33,10 +33,25 @@ impl BatchJob {
         let mut jobs = Vec::new();
         while !ids.is_empty() {
             let asked = ids.iter().take(limits::INSPECTED_JOBS);
-            let targets = asked.map(|id| Target { job_id: id.job, index: id.index() }).collect();
-            let inspections = call.grid.jobs().inspect(v1::InspectJobsRequest { targets }).await?.inspections;
+            let targets = asked
+                .map(|id| Target {
+                    job_id: id.job,
+                    index: id.index(),
+                })
+                .collect();
+            let inspections = call
+                .grid
+                .jobs()
+                .inspect(v1::InspectJobsRequest { targets })
+                .await?
+                .inspections;
             let (answered, rest) = ids.split_at(inspections.len().min(ids.len()));
-            jobs.extend(answered.iter().zip(inspections).filter_map(|(id, inspection)| Self::new(*id, inspection)));
+            jobs.extend(
+                answered
+                    .iter()
+                    .zip(inspections)
+                    .filter_map(|(id, inspection)| Self::new(*id, inspection)),
+            );
             ids = rest;
         }
         Ok(jobs)
@@ -49,8 +64,14 @@ impl BatchJob {
     }
 
     fn new(id: JobId, inspection: Inspection) -> Option<Self> {
-        let mut job = inspection.job.filter(|job| id.index().is_none_or(|index| part_of(job, index) == id.part))?;
-        let annotation = job.spec.take().and_then(|spec| decode::<Annotation>(&spec.annotation).ok());
+        let mut job = inspection.job.filter(|job| {
+            id.index()
+                .is_none_or(|index| part_of(job, index) == id.part)
+        })?;
+        let annotation = job
+            .spec
+            .take()
+            .and_then(|spec| decode::<Annotation>(&spec.annotation).ok());
         Some(Self {
             id,
             job: Arc::new(job),
@@ -62,8 +83,17 @@ impl BatchJob {
 
     /// One of this job's children or nodes.
     pub fn with_task(&self, task: v1::Task) -> Self {
-        let id = JobId { job: self.id.job, part: part_of(&self.job, task.index) };
-        Self { id, job: Arc::clone(&self.job), task, annotation: Arc::clone(&self.annotation), waiting_reason: None }
+        let id = JobId {
+            job: self.id.job,
+            part: part_of(&self.job, task.index),
+        };
+        Self {
+            id,
+            job: Arc::clone(&self.job),
+            task,
+            annotation: Arc::clone(&self.annotation),
+            waiting_reason: None,
+        }
     }
 
     pub fn is_from_gateway(&self) -> bool {
@@ -84,7 +114,11 @@ impl BatchJob {
     }
 
     pub fn definition_name(&self) -> &str {
-        if self.is_from_gateway() { &self.annotation.definition.job_definition_name } else { "millgrid" }
+        if self.is_from_gateway() {
+            &self.annotation.definition.job_definition_name
+        } else {
+            "millgrid"
+        }
     }
 
     /// The container that the task runs.
@@ -96,22 +130,33 @@ impl BatchJob {
     }
 
     pub fn status(&self) -> Status {
-        if self.id.part == Part::Whole { Status::of_job(&self.job) } else { Status::of_task(self.task.state()) }
+        if self.id.part == Part::Whole {
+            Status::of_job(&self.job)
+        } else {
+            Status::of_task(self.task.state())
+        }
     }
 
     pub fn status_reason(&self) -> Option<String> {
         let ending = self.ending().map(|ending| ending.status_reason);
-        ending.or_else(|| self.waiting_reason.clone()).filter(|reason| !reason.is_empty())
+        ending
+            .or_else(|| self.waiting_reason.clone())
+            .filter(|reason| !reason.is_empty())
     }
 
     pub fn started_ms(&self) -> Option<u64> {
-        epoch_ms(if self.is_array_parent() { self.job.start_time } else { self.task.start_time })
+        epoch_ms(if self.is_array_parent() {
+            self.job.start_time
+        } else {
+            self.task.start_time
+        })
     }
 
     /// Present exactly if the job has finished, which Metaflow relies on.
     pub fn stopped_ms(&self) -> Option<u64> {
         let own = self.task.end_time.filter(|_| !self.is_array_parent());
-        epoch_ms(own.or(self.job.end_time).or(self.job.create_time)).filter(|_| self.status().is_final())
+        epoch_ms(own.or(self.job.end_time).or(self.job.create_time))
+            .filter(|_| self.status().is_final())
     }
 
     pub fn was_cancelled(&self) -> bool {
@@ -126,31 +171,61 @@ impl BatchJob {
         if !self.status().is_final() {
             return None;
         }
-        let v1::Task { cause, exit_code, signal, start_time, .. } = self.task;
+        let v1::Task {
+            cause,
+            exit_code,
+            signal,
+            start_time,
+            ..
+        } = self.task;
         let (detail, worker) = (self.task.detail.clone(), self.task.worker.clone());
-        let mut last = v1::Attempt { cause, exit_code, signal, start_time, detail, worker, ..v1::Attempt::default() };
+        let mut last = v1::Attempt {
+            cause,
+            exit_code,
+            signal,
+            start_time,
+            detail,
+            worker,
+            ..v1::Attempt::default()
+        };
         if self.is_array_parent() {
             let cause = match self.job.state() {
                 v1::JobState::Cancelled => v1::Cause::Cancelled,
                 v1::JobState::Skipped => v1::Cause::Dependency,
                 v1::JobState::Failed => {
-                    return Some(Ending { status_reason: "Array Child Job failed".into(), ..Ending::default() });
+                    return Some(Ending {
+                        status_reason: "Array Child Job failed".into(),
+                        ..Ending::default()
+                    });
                 }
                 _ => return Some(Ending::default()),
             };
-            last = v1::Attempt { cause: cause.into(), ..v1::Attempt::default() };
+            last = v1::Attempt {
+                cause: cause.into(),
+                ..v1::Attempt::default()
+            };
         }
         Some(Ending::of(&last, &self.job.reason))
     }
 
     /// The name of an attempt's log stream.
     pub fn stream_name(&self, attempt: &v1::Attempt) -> String {
-        let prefix = self.log_option("awslogs-stream-prefix").unwrap_or(self.definition_name());
-        format!("{prefix}/default/{}-{}-{}", self.id.job, self.task.index, attempt.number)
+        let prefix = self
+            .log_option("awslogs-stream-prefix")
+            .unwrap_or(self.definition_name());
+        format!(
+            "{prefix}/default/{}-{}-{}",
+            self.id.job, self.task.index, attempt.number
+        )
     }
 
     pub fn log_option(&self, name: &str) -> Option<&str> {
-        self.container()?.log_configuration.as_ref()?.options.get(name).map(String::as_str)
+        self.container()?
+            .log_configuration
+            .as_ref()?
+            .options
+            .get(name)
+            .map(String::as_str)
     }
 }
 

@@ -28,8 +28,13 @@ pub fn decode<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
 }
 
 fn parse_object(body: &[u8]) -> ApiResult<Value> {
-    let mut members: Map<String, Value> = serde_json::from_slice(if body.is_empty() { b"{}" } else { body })
-        .map_err(|error| ApiError::new(ErrorKind::Invalid, format!("the body is not a JSON object: {error}")))?;
+    let mut members: Map<String, Value> =
+        serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|error| {
+            ApiError::new(
+                ErrorKind::Invalid,
+                format!("the body is not a JSON object: {error}"),
+            )
+        })?;
     // Engines send `{}` for features that they don't use.
     members.retain(|_, value| !value.as_object().is_some_and(Map::is_empty));
     let mut object = Value::Object(members);

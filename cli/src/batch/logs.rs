@@ -70,38 +70,77 @@ shapes! {
 
 pub async fn get_events(call: &Call, request: GetLogEvents) -> ApiResult<Value> {
     let group = group_name(&request.log_group_name, &request.log_group_identifier)?;
-    let mut search = Search::new(request.limit, request.start_time..request.end_time.unwrap_or(u64::MAX), "")?;
-    let cursor = request.next_token.as_deref().map_or(Some(Cursor::start(request.start_from_head)), Cursor::parse);
+    let mut search = Search::new(
+        request.limit,
+        request.start_time..request.end_time.unwrap_or(u64::MAX),
+        "",
+    )?;
+    let cursor = request
+        .next_token
+        .as_deref()
+        .map_or(Some(Cursor::start(request.start_from_head)), Cursor::parse);
     let cursor = cursor.ok_or_else(invalid_token)?;
     let stream = Stream::named(call, group, &request.log_stream_name).await?;
     let mut reader = Reader::open(call, &stream, cursor, request.start_time).await?;
     let opposite = reader.cursor().reversed();
     let (mut lines, _) = search.read(&mut reader).await?;
-    let (forward, backward) = if cursor.is_forward { (reader.cursor(), opposite) } else { (opposite, reader.cursor()) };
+    let (forward, backward) = if cursor.is_forward {
+        (reader.cursor(), opposite)
+    } else {
+        (opposite, reader.cursor())
+    };
     if !cursor.is_forward {
         lines.reverse();
     }
     let events: Vec<Value> = lines.iter().map(event).collect();
-    Ok(json!({ "events": events, "nextForwardToken": forward.to_string(), "nextBackwardToken": backward.to_string() }))
+    Ok(
+        json!({ "events": events, "nextForwardToken": forward.to_string(), "nextBackwardToken": backward.to_string() }),
+    )
 }
 
 /// Reads the streams one after another, so a token is `STREAM/CURSOR` however many there are.
 pub async fn filter_events(call: &Call, request: FilterLogEvents) -> ApiResult<Value> {
-    let end_ms = request.end_time.map_or(u64::MAX, |last_ms| last_ms.saturating_add(1));
-    let mut search = Search::new(request.limit, request.start_time..end_ms, &request.filter_pattern)?;
-    let resumed =
-        request.next_token.as_deref().map(|token| parse_filter_token(token).ok_or_else(invalid_token)).transpose()?;
-    let is_forward = resumed.map_or(request.start_from_head != Some(false), |(_, cursor)| cursor.is_forward);
+    let end_ms = request
+        .end_time
+        .map_or(u64::MAX, |last_ms| last_ms.saturating_add(1));
+    let mut search = Search::new(
+        request.limit,
+        request.start_time..end_ms,
+        &request.filter_pattern,
+    )?;
+    let resumed = request
+        .next_token
+        .as_deref()
+        .map(|token| parse_filter_token(token).ok_or_else(invalid_token))
+        .transpose()?;
+    let is_forward = resumed.map_or(request.start_from_head != Some(false), |(_, cursor)| {
+        cursor.is_forward
+    });
     let mut streams = request.streams(call).await?;
-    streams.retain(|one| resumed.is_none_or(|(key, _)| if is_forward { one.key >= key } else { one.key <= key }));
+    streams.retain(|one| {
+        resumed.is_none_or(|(key, _)| {
+            if is_forward {
+                one.key >= key
+            } else {
+                one.key <= key
+            }
+        })
+    });
     if !is_forward {
         streams.reverse();
     }
     let (mut events, mut token) = (Vec::new(), None);
     for stream in &streams {
-        let own = resumed.filter(|(key, _)| *key == stream.key).map(|(_, cursor)| cursor);
-        let mut reader =
-            Reader::open(call, stream, own.unwrap_or(Cursor::start(is_forward)), request.start_time).await?;
+        let own = resumed
+            .filter(|(key, _)| *key == stream.key)
+            .map(|(_, cursor)| cursor);
+        let mut reader = Reader::open(
+            call,
+            stream,
+            own.unwrap_or(Cursor::start(is_forward)),
+            request.start_time,
+        )
+        .await?;
         let (lines, is_complete) = search.read(&mut reader).await?;
         events.extend(lines.iter().map(|line| filtered_event(stream, line)));
         if !is_complete {
@@ -109,7 +148,11 @@ pub async fn filter_events(call: &Call, request: FilterLogEvents) -> ApiResult<V
             break;
         }
     }
-    events.sort_by_key(|event| event["timestamp"].as_i64().map(|ms| if is_forward { ms } else { -ms }));
+    events.sort_by_key(|event| {
+        event["timestamp"]
+            .as_i64()
+            .map(|ms| if is_forward { ms } else { -ms })
+    });
     Ok(json!({ "events": events, "searchedLogStreams": [], "nextToken": token }))
 }
 
@@ -125,7 +168,9 @@ pub async fn describe_streams(call: &Call, request: DescribeLogStreams) -> ApiRe
     if request.descending {
         streams.reverse();
     }
-    let first = request.next_token.as_ref().map_or(Some(0), |id| streams.iter().position(|stream| stream.id() == id));
+    let first = request.next_token.as_ref().map_or(Some(0), |id| {
+        streams.iter().position(|stream| stream.id() == id)
+    });
     let rest = &streams[first.ok_or_else(invalid_token)?..];
     let page: Vec<Value> = rest.iter().take(size).map(stream_detail).collect();
     Ok(json!({ "logStreams": page, "nextToken": rest.get(size).map(Stream::id) }))
@@ -136,8 +181,16 @@ impl FilterLogEvents {
     async fn streams(&self, call: &Call) -> ApiResult<Vec<Stream>> {
         let group = group_name(&self.log_group_name, &self.log_group_identifier)?;
         let (names, prefix) = (&self.log_stream_names, &self.log_stream_name_prefix);
-        ensure(names.len() <= 100, "logStreamNames", "must have at most 100 entries")?;
-        ensure(names.is_empty() || prefix.is_empty(), "logStreamNames", "can't be used with `logStreamNamePrefix`")?;
+        ensure(
+            names.len() <= 100,
+            "logStreamNames",
+            "must have at most 100 entries",
+        )?;
+        ensure(
+            names.is_empty() || prefix.is_empty(),
+            "logStreamNames",
+            "can't be used with `logStreamNamePrefix`",
+        )?;
         let mut streams = if names.is_empty() {
             Stream::with_prefix(call, group, prefix, self.start_time).await?
         } else {
@@ -161,25 +214,48 @@ struct Search {
 
 impl Search {
     fn new(limit: Option<usize>, times_ms: Range<u64>, pattern: &str) -> ApiResult<Self> {
-        let (events_left, pattern) = (page_size("limit", limit, MAX_EVENTS)?, Pattern::parse(pattern)?);
-        Ok(Self { times_ms, pattern, events_left, bytes_left: MAX_PAGE_BYTES, started: None })
+        let (events_left, pattern) = (
+            page_size("limit", limit, MAX_EVENTS)?,
+            Pattern::parse(pattern)?,
+        );
+        Ok(Self {
+            times_ms,
+            pattern,
+            events_left,
+            bytes_left: MAX_PAGE_BYTES,
+            started: None,
+        })
     }
 
     /// Returns the matching lines that fit into the page, and whether they are all.
     async fn read(&mut self, reader: &mut Reader<'_>) -> ApiResult<(Vec<Line>, bool)> {
         let (mut lines, is_forward) = (Vec::new(), reader.cursor().is_forward);
-        let (started, Range { start, end }) = (*self.started.get_or_insert_with(Instant::now), self.times_ms.clone());
+        let (started, Range { start, end }) = (
+            *self.started.get_or_insert_with(Instant::now),
+            self.times_ms.clone(),
+        );
         while started.elapsed() < SEARCH_TIME {
-            let next =
-                reader.peek().await?.filter(|line| if is_forward { line.time_ms < end } else { line.time_ms >= start });
-            let Some(line) = next else { return Ok((lines, true)) };
+            let next = reader.peek().await?.filter(|line| {
+                if is_forward {
+                    line.time_ms < end
+                } else {
+                    line.time_ms >= start
+                }
+            });
+            let Some(line) = next else {
+                return Ok((lines, true));
+            };
             // CloudWatch Logs has no empty events.
-            if !line.text.is_empty() && self.times_ms.contains(&line.time_ms) && self.pattern.matches(&line.text) {
+            if !line.text.is_empty()
+                && self.times_ms.contains(&line.time_ms)
+                && self.pattern.matches(&line.text)
+            {
                 let bytes = line.text.len() + EVENT_OVERHEAD_BYTES;
                 if self.events_left == 0 || self.bytes_left < bytes {
                     break;
                 }
-                (self.events_left, self.bytes_left) = (self.events_left - 1, self.bytes_left - bytes);
+                (self.events_left, self.bytes_left) =
+                    (self.events_left - 1, self.bytes_left - bytes);
                 lines.push(line.clone());
             }
             reader.advance();
@@ -189,9 +265,19 @@ impl Search {
 }
 
 fn group_name<'a>(name: &'a Option<String>, identifier: &'a Option<String>) -> ApiResult<&'a str> {
-    let missing = || invalid("logGroupName", "or `logGroupIdentifier` is required, but not both");
-    let text = name.as_deref().xor(identifier.as_deref()).ok_or_else(missing)?;
-    Ok(text.split_once(":log-group:").map_or(text, |(_, name)| name.trim_end_matches(":*")))
+    let missing = || {
+        invalid(
+            "logGroupName",
+            "or `logGroupIdentifier` is required, but not both",
+        )
+    };
+    let text = name
+        .as_deref()
+        .xor(identifier.as_deref())
+        .ok_or_else(missing)?;
+    Ok(text
+        .split_once(":log-group:")
+        .map_or(text, |(_, name)| name.trim_end_matches(":*")))
 }
 
 fn parse_filter_token(token: &str) -> Option<([u64; 3], Cursor)> {
@@ -206,7 +292,13 @@ fn event(line: &Line) -> Value {
 fn filtered_event(stream: &Stream, line: &Line) -> Value {
     let mut event = event(line);
     event["logStreamName"] = stream.name.as_str().into();
-    event["eventId"] = format!("{}-{}-{:020}", stream.id(), line.output as i32, line.bytes.start).into();
+    event["eventId"] = format!(
+        "{}-{}-{:020}",
+        stream.id(),
+        line.output as i32,
+        line.bytes.start
+    )
+    .into();
     event
 }
 

@@ -20,7 +20,10 @@ pub enum Part {
 
 impl JobId {
     pub fn whole(job: u64) -> Self {
-        Self { job, part: Part::Whole }
+        Self {
+            job,
+            part: Part::Whole,
+        }
     }
 
     /// Reads an ID or a job's ARN.
@@ -31,7 +34,10 @@ impl JobId {
             (_, Some((job, index))) => (job, Part::Node(index.parse().ok()?)),
             _ => (text, Part::Whole),
         };
-        Some(Self { job: job.parse().ok()?, part })
+        Some(Self {
+            job: job.parse().ok()?,
+            part,
+        })
     }
 
     pub fn index(self) -> Option<u64> {
@@ -66,30 +72,54 @@ impl FromStr for DefinitionRef {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = resource_name(text, "job-definition");
         let (name, revision) = match text.split_once(':') {
-            Some((name, revision)) => (name, revision.parse::<u32>().ok().filter(|revision| *revision > 0)),
+            Some((name, revision)) => (
+                name,
+                revision
+                    .parse::<u32>()
+                    .ok()
+                    .filter(|revision| *revision > 0),
+            ),
             None => (text, Some(0)),
         };
-        let revision = revision.filter(|_| is_name(name)).ok_or("must be NAME, NAME:REVISION or a definition's ARN")?;
-        Ok(Self { name: name.to_owned(), revision })
+        let revision = revision
+            .filter(|_| is_name(name))
+            .ok_or("must be NAME, NAME:REVISION or a definition's ARN")?;
+        Ok(Self {
+            name: name.to_owned(),
+            revision,
+        })
     }
 }
 
 /// The name in an ARN of this kind, whatever its region and account. Any other text is a name already.
 pub fn resource_name<'a>(text: &'a str, kind: &str) -> &'a str {
-    let resource = text.strip_prefix("arn:").and_then(|rest| rest.splitn(5, ':').nth(4));
-    resource.and_then(|resource| resource.strip_prefix(kind)?.strip_prefix('/')).unwrap_or(text)
+    let resource = text
+        .strip_prefix("arn:")
+        .and_then(|rest| rest.splitn(5, ':').nth(4));
+    resource
+        .and_then(|resource| resource.strip_prefix(kind)?.strip_prefix('/'))
+        .unwrap_or(text)
 }
 
 /// Checks the name of a job or a definition.
 pub fn check_name(field: &str, name: &str) -> ApiResult<()> {
-    ensure(is_name(name), field, "must have 1 to 128 letters, digits, hyphens and underscores")
+    ensure(
+        is_name(name),
+        field,
+        "must have 1 to 128 letters, digits, hyphens and underscores",
+    )
 }
 
 fn is_name(name: &str) -> bool {
-    (1..=128).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    (1..=128).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 /// Matches one of AWS Batch's patterns, whose only wildcard is a final `*`.
 pub fn matches_glob(pattern: &str, text: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == text, |prefix| text.starts_with(prefix))
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == text, |prefix| text.starts_with(prefix))
 }

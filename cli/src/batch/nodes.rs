@@ -31,14 +31,23 @@ impl NodeProperties {
     /// The properties with overrides applied, in ranges that are ascending and don't overlap.
     pub fn resolve(&self, overrides: &NodeOverrides) -> ApiResult<Self> {
         let num_nodes = overrides.num_nodes.unwrap_or(self.num_nodes);
-        ensure((1..=limits::NODES).contains(&num_nodes), "numNodes", &format!("must be from 1 to {}", limits::NODES))?;
+        ensure(
+            (1..=limits::NODES).contains(&num_nodes),
+            "numNodes",
+            &format!("must be from 1 to {}", limits::NODES),
+        )?;
         ensure(self.main_node == 0, "nodeProperties.mainNode", "must be 0")?;
-        check_count(self.node_range_properties.len().max(overrides.node_property_overrides.len()))?;
+        check_count(
+            self.node_range_properties
+                .len()
+                .max(overrides.node_property_overrides.len()),
+        )?;
         let (mut ranges, mut first) = (Vec::<NodeRange>::new(), 0);
         for node in 0..num_nodes {
             let mut range = self.overridden(node, overrides)?;
-            let is_same =
-                |last: &mut NodeRange| last.container == range.container && last.instance_types == range.instance_types;
+            let is_same = |last: &mut NodeRange| {
+                last.container == range.container && last.instance_types == range.instance_types
+            };
             if ranges.pop_if(is_same).is_none() {
                 first = node;
             }
@@ -46,7 +55,11 @@ impl NodeProperties {
             ranges.push(range);
         }
         check_count(ranges.len())?;
-        Ok(Self { num_nodes, main_node: 0, node_range_properties: ranges })
+        Ok(Self {
+            num_nodes,
+            main_node: 0,
+            node_range_properties: ranges,
+        })
     }
 
     /// The narrowest range that has this node.
@@ -59,7 +72,12 @@ impl NodeProperties {
                 narrowest = Some((width, range));
             }
         }
-        let uncovered = || invalid("targetNodes", &format!("leaves out node {node}; use an open range such as `0:`"));
+        let uncovered = || {
+            invalid(
+                "targetNodes",
+                &format!("leaves out node {node}; use an open range such as `0:`"),
+            )
+        };
         narrowest.map(|(_, range)| range).ok_or_else(uncovered)
     }
 
@@ -78,14 +96,27 @@ impl NodeProperties {
 
     /// The job's spec. The grid's nodes are alike, so each gets the largest resources that any range asks for.
     pub fn to_spec(&self) -> ApiResult<v1::JobSpec> {
-        let (mut common, mut resources, mut overrides) = (None, v1::Resources::default(), Vec::new());
-        for range in self.resolve(&NodeOverrides::default())?.node_range_properties {
+        let (mut common, mut resources, mut overrides) =
+            (None, v1::Resources::default(), Vec::new());
+        for range in self
+            .resolve(&NodeOverrides::default())?
+            .node_range_properties
+        {
             let (first, last) = parse_range(&range.target_nodes)?.into_inner();
             let mut spec = range.container.to_spec()?;
-            spec.constraints.extend(constraint("instance_type", &range.instance_types));
+            spec.constraints
+                .extend(constraint("instance_type", &range.instance_types));
             resources = largest(resources, spec.resources.take().unwrap_or_default());
-            let (command, env) = (std::mem::take(&mut spec.command), std::mem::take(&mut spec.env));
-            overrides.push(v1::NodeOverride { first, last, command, env });
+            let (command, env) = (
+                std::mem::take(&mut spec.command),
+                std::mem::take(&mut spec.env),
+            );
+            overrides.push(v1::NodeOverride {
+                first,
+                last,
+                command,
+                env,
+            });
             let is_alike = *common.get_or_insert_with(|| spec.clone()) == spec;
             ensure(
                 is_alike,
@@ -95,12 +126,25 @@ impl NodeProperties {
         }
         // An override without a command falls back to the job's, which must then be the image's.
         let has_commands = overrides.iter().all(|one| !one.command.is_empty());
-        let command = if has_commands { std::mem::take(&mut overrides[0].command) } else { Vec::new() };
+        let command = if has_commands {
+            std::mem::take(&mut overrides[0].command)
+        } else {
+            Vec::new()
+        };
         if self.num_nodes > 1 {
             // Programs recognize the main node by the absence of this variable.
             let address = format!("{{{}}}", proto::gang::MAIN_ADDRESS);
-            let env = [("AWS_BATCH_JOB_MAIN_NODE_PRIVATE_IPV4_ADDRESS".to_owned(), address)].into();
-            overrides.push(v1::NodeOverride { first: 1, last: self.num_nodes - 1, command: Vec::new(), env });
+            let env = [(
+                "AWS_BATCH_JOB_MAIN_NODE_PRIVATE_IPV4_ADDRESS".to_owned(),
+                address,
+            )]
+            .into();
+            overrides.push(v1::NodeOverride {
+                first: 1,
+                last: self.num_nodes - 1,
+                command: Vec::new(),
+                env,
+            });
         }
         Ok(v1::JobSpec {
             command,
@@ -114,15 +158,28 @@ impl NodeProperties {
 }
 
 fn check_count(ranges: usize) -> ApiResult<()> {
-    ensure(ranges <= MAX_RANGES, "targetNodes", &format!("must divide the nodes into at most {MAX_RANGES} ranges"))
+    ensure(
+        ranges <= MAX_RANGES,
+        "targetNodes",
+        &format!("must divide the nodes into at most {MAX_RANGES} ranges"),
+    )
 }
 
 fn parse_range(text: &str) -> ApiResult<RangeInclusive<u32>> {
     let (first, last) = text.split_once(':').unwrap_or((text, text));
-    let bound = |text: &str, default: u32| if text.is_empty() { Some(default) } else { text.parse().ok() };
+    let bound = |text: &str, default: u32| {
+        if text.is_empty() {
+            Some(default)
+        } else {
+            text.parse().ok()
+        }
+    };
     match (bound(first, 0), bound(last, u32::MAX)) {
         (Some(first), Some(last)) if first <= last && !text.is_empty() => Ok(first..=last),
-        _ => Err(invalid("targetNodes", "must be a range such as `0`, `0:3` or `1:`")),
+        _ => Err(invalid(
+            "targetNodes",
+            "must be a range such as `0`, `0:3` or `1:`",
+        )),
     }
 }
 

@@ -52,14 +52,18 @@ impl Status {
     /// The states of the tasks that have this status.
     pub fn task_states(self) -> Vec<i32> {
         let all = (1..).map_while(|number: i32| TaskState::try_from(number).ok());
-        all.filter(|state| Self::of_task(*state) == self).map(Into::into).collect()
+        all.filter(|state| Self::of_task(*state) == self)
+            .map(Into::into)
+            .collect()
     }
 
     /// The states of the jobs that may have `status`; without one, all states.
     pub fn job_states(status: Option<Self>) -> Vec<i32> {
         use JobState::{Cancelled, Failed, Queued, Running, Skipped, Succeeded, Waiting};
         let states: &[JobState] = match status {
-            None => &[Waiting, Queued, Running, Succeeded, Failed, Cancelled, Skipped],
+            None => &[
+                Waiting, Queued, Running, Succeeded, Failed, Cancelled, Skipped,
+            ],
             Some(Self::Submitted | Self::Pending) => &[Waiting, Queued, Running],
             Some(Self::Runnable) => &[Queued],
             Some(Self::Starting | Self::Running) => &[Running],
@@ -86,16 +90,27 @@ pub struct Ending {
 impl Ending {
     /// `job_reason` is the reason that was given for cancelling the job, if any.
     pub fn of(attempt: &v1::Attempt, job_reason: &str) -> Self {
-        let code = attempt.exit_code.or((attempt.signal > 0).then_some(128 + attempt.signal));
+        let code = attempt
+            .exit_code
+            .or((attempt.signal > 0).then_some(128 + attempt.signal));
         let stopped = code.or(attempt.start_time.map(|_| KILLED));
         let detail = Some(attempt.detail.clone()).filter(|detail| !detail.is_empty());
-        let step = if attempt.detail.starts_with("the image `") { "Pull" } else { "Start" };
+        let step = if attempt.detail.starts_with("the image `") {
+            "Pull"
+        } else {
+            "Start"
+        };
         let cannot_start = || Some(format!("Cannot{step}ContainerError: {}", attempt.detail));
         let lost;
         let (status_reason, reason, exit_code) = match attempt.cause() {
             Cause::Unspecified | Cause::ExitCode | Cause::Signal => {
                 // Metaflow shows the reason, and never the exit code.
-                (EXITED, code.filter(|code| *code != 0).map(|code| format!("Exited with code {code}")), code)
+                (
+                    EXITED,
+                    code.filter(|code| *code != 0)
+                        .map(|code| format!("Exited with code {code}")),
+                    code,
+                )
             }
             Cause::OutOfMemory => (EXITED, Some(OUT_OF_MEMORY.to_owned()), Some(KILLED)),
             Cause::TimeLimit => ("Job attempt duration exceeded timeout", None, stopped),
@@ -114,14 +129,22 @@ impl Ending {
             Cause::Cancelled if job_reason.is_empty() => ("Job was cancelled", None, stopped),
             Cause::Cancelled => (job_reason, None, stopped),
         };
-        Self { status_reason: status_reason.to_owned(), reason, exit_code }
+        Self {
+            status_reason: status_reason.to_owned(),
+            reason,
+            exit_code,
+        }
     }
 }
 
 /// The answer of `millgrid explain` in one line.
 pub fn waiting_reason(explanation: &v1::Explanation) -> String {
     let mut line = explanation.summary.clone();
-    for part in explanation.reasons.iter().flat_map(|reason| [&reason.detail, &reason.advice]) {
+    for part in explanation
+        .reasons
+        .iter()
+        .flat_map(|reason| [&reason.detail, &reason.advice])
+    {
         if !line.contains(part.as_str()) {
             line.extend(["; ", part.as_str()]);
         }

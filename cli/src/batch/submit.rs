@@ -10,7 +10,10 @@ use super::{
     error::{ApiError, ApiResult, ErrorKind, ensure},
     job::BatchJob,
     json::shapes,
-    model::{Annotation, ConsumableResources, JobDefinition, JobDependency, JobTimeout, RetryStrategy, StringMap},
+    model::{
+        Annotation, ConsumableResources, JobDefinition, JobDependency, JobTimeout, RetryStrategy,
+        StringMap,
+    },
     names::{JobId, check_name, resource_name},
     nodes::NodeOverrides,
     spec,
@@ -43,8 +46,15 @@ shapes! {
 
 pub async fn submit(call: &Call, request: SubmitJob) -> ApiResult<Value> {
     check_name("jobName", &request.job_name)?;
-    let (name, queue) = (request.job_name.clone(), resource_name(&request.job_queue, "job-queue").to_owned());
-    ensure(!queue.is_empty(), "jobQueue", "is required; `millgrid queue ls` lists the queues")?;
+    let (name, queue) = (
+        request.job_name.clone(),
+        resource_name(&request.job_queue, "job-queue").to_owned(),
+    );
+    ensure(
+        !queue.is_empty(),
+        "jobQueue",
+        "is required; `millgrid queue ls` lists the queues",
+    )?;
     let id = match create(call, request, &name, &queue).await {
         Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Invalid) => {
             first_try(call, &name).await?.ok_or(error)?
@@ -58,12 +68,25 @@ pub async fn submit(call: &Call, request: SubmitJob) -> ApiResult<Value> {
 async fn create(call: &Call, request: SubmitJob, name: &str, queue: &str) -> ApiResult<u64> {
     let (revision, definition) = definitions::active(call, &request.job_definition).await?;
     let size = request.array_properties.size;
-    let job = Annotation { revision, request_id: call.request_id.clone(), ..request.apply_to(definition)? };
+    let job = Annotation {
+        revision,
+        request_id: call.request_id.clone(),
+        ..request.apply_to(definition)?
+    };
     let spec = Some(Box::new(spec::of_job(&job, name, queue, size)?));
-    match call.grid.jobs().submit(v1::SubmitJobRequest { request_id: job.request_id, spec }).await {
-        Err(error) if error.has_reason(ErrorReason::RequestIdConflict) => {
-            Err(ApiError::new(ErrorKind::NotFound, "an earlier try submitted this job; find it with `millgrid ls`"))
-        }
+    match call
+        .grid
+        .jobs()
+        .submit(v1::SubmitJobRequest {
+            request_id: job.request_id,
+            spec,
+        })
+        .await
+    {
+        Err(error) if error.has_reason(ErrorReason::RequestIdConflict) => Err(ApiError::new(
+            ErrorKind::NotFound,
+            "an earlier try submitted this job; find it with `millgrid ls`",
+        )),
         other => Ok(other?.id),
     }
 }
@@ -75,11 +98,27 @@ async fn first_try(call: &Call, name: &str) -> ApiResult<Option<u64>> {
         return Ok(None);
     }
     let (states, name_contains) = (Status::job_states(None), name.to_owned());
-    let request = v1::ListJobsRequest { states, name_contains, page_size: 1_000, ..Default::default() };
-    let ids: Vec<JobId> = call.grid.jobs().list(request).await?.jobs.iter().map(|job| JobId::whole(job.id)).collect();
+    let request = v1::ListJobsRequest {
+        states,
+        name_contains,
+        page_size: 1_000,
+        ..Default::default()
+    };
+    let ids: Vec<JobId> = call
+        .grid
+        .jobs()
+        .list(request)
+        .await?
+        .jobs
+        .iter()
+        .map(|job| JobId::whole(job.id))
+        .collect();
     for ids in ids.chunks(limits::INSPECTED_JOBS) {
         let jobs = BatchJob::fetch(call, ids).await?;
-        if let Some(job) = jobs.iter().find(|job| job.annotation.request_id == call.request_id) {
+        if let Some(job) = jobs
+            .iter()
+            .find(|job| job.annotation.request_id == call.request_id)
+        {
             return Ok(Some(job.id.job));
         }
     }
@@ -91,23 +130,41 @@ impl SubmitJob {
         definition.parameters.extend(self.parameters);
         if let Some(nodes) = &mut definition.node_properties {
             let is_absent = self.container_overrides == ContainerOverrides::default();
-            ensure(is_absent, "containerOverrides", "can't be used with a multi-node job; use `nodeOverrides`")?;
+            ensure(
+                is_absent,
+                "containerOverrides",
+                "can't be used with a multi-node job; use `nodeOverrides`",
+            )?;
             *nodes = nodes.resolve(&self.node_overrides)?;
             for range in &mut nodes.node_range_properties {
                 range.container.substitute(&definition.parameters)?;
             }
         } else if let Some(container) = &mut definition.container_properties {
-            ensure(self.node_overrides == NodeOverrides::default(), "nodeOverrides", "needs a multinode definition")?;
+            ensure(
+                self.node_overrides == NodeOverrides::default(),
+                "nodeOverrides",
+                "needs a multinode definition",
+            )?;
             container.apply(self.container_overrides);
             container.substitute(&definition.parameters)?;
         }
         definition.retry_strategy = self.retry_strategy.or(definition.retry_strategy);
         definition.timeout = self.timeout.or(definition.timeout);
         definition.propagate_tags = self.propagate_tags.or(definition.propagate_tags);
-        definition.scheduling_priority = self.scheduling_priority_override.or(definition.scheduling_priority);
-        definition.consumable_resource_properties =
-            self.consumable_resource_properties_override.or(definition.consumable_resource_properties);
-        let (tags, share_identifier, depends_on) = (self.tags, self.share_identifier, self.depends_on);
-        Ok(Annotation { definition, tags, share_identifier, depends_on, ..Annotation::default() })
+        definition.scheduling_priority = self
+            .scheduling_priority_override
+            .or(definition.scheduling_priority);
+        definition.consumable_resource_properties = self
+            .consumable_resource_properties_override
+            .or(definition.consumable_resource_properties);
+        let (tags, share_identifier, depends_on) =
+            (self.tags, self.share_identifier, self.depends_on);
+        Ok(Annotation {
+            definition,
+            tags,
+            share_identifier,
+            depends_on,
+            ..Annotation::default()
+        })
     }
 }

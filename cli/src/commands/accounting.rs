@@ -28,8 +28,16 @@ struct LoadReport {
 /// Loads page after page. Each call is retried by itself, so a load continues across a failover.
 pub async fn run(Verb::Load: Verb, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
-    let bar = progress::bar(!context.globals.quiet, 0, "{spinner} {human_pos} rows loaded");
-    let (mut report, mut refusal, mut next) = (LoadReport::default(), None, Some(LoadAccountingRequest::default()));
+    let bar = progress::bar(
+        !context.globals.quiet,
+        0,
+        "{spinner} {human_pos} rows loaded",
+    );
+    let (mut report, mut refusal, mut next) = (
+        LoadReport::default(),
+        None,
+        Some(LoadAccountingRequest::default()),
+    );
     while let Some(request) = next {
         let page = grid.cluster().load_accounting(request).await?;
         report.jobs += page.jobs;
@@ -40,12 +48,27 @@ pub async fn run(Verb::Load: Verb, context: &Context) -> Result<(), Failure> {
         bar.set_position(report.jobs + report.tasks);
     }
     bar.finish_and_clear();
-    context.output.one(&report, &report.jobs.to_string(), || match report.tasks {
-        0 => format!("loaded {}", counted(report.jobs, "job")),
-        tasks => format!("loaded {} and {}", counted(report.jobs, "job"), counted(tasks, "task")),
-    })?;
-    let Some(refusal) = refusal else { return Ok(()) };
-    let message = format!("the database refused {}: {refusal}", counted(report.refused_rows, "row"));
-    Err(Failure::new(Code::FailedPrecondition, ErrorReason::AccountingFailed, message)
-        .hint("change the table's constraints or triggers, and load again"))
+    context
+        .output
+        .one(&report, &report.jobs.to_string(), || match report.tasks {
+            0 => format!("loaded {}", counted(report.jobs, "job")),
+            tasks => format!(
+                "loaded {} and {}",
+                counted(report.jobs, "job"),
+                counted(tasks, "task")
+            ),
+        })?;
+    let Some(refusal) = refusal else {
+        return Ok(());
+    };
+    let message = format!(
+        "the database refused {}: {refusal}",
+        counted(report.refused_rows, "row")
+    );
+    Err(Failure::new(
+        Code::FailedPrecondition,
+        ErrorReason::AccountingFailed,
+        message,
+    )
+    .hint("change the table's constraints or triggers, and load again"))
 }

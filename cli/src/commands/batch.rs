@@ -61,7 +61,11 @@ pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
     match verb {
         Verb::Exec { command } => return exec::run(&command, context).await,
         Verb::Serve { port } => serve(port, context).await?,
-        Verb::Share { definition, owner, undo } => share(definition, owner.unwrap_or_default(), !undo, context).await?,
+        Verb::Share {
+            definition,
+            owner,
+            undo,
+        } => share(definition, owner.unwrap_or_default(), !undo, context).await?,
     }
     Ok(0)
 }
@@ -74,15 +78,29 @@ async fn serve(port: Option<u16>, context: &Context) -> Result<(), Failure> {
     if output::is_json(context.globals.output) {
         output::json_line(&address.variables())?;
     } else {
-        output::lines(address.variables().iter().map(|(name, url)| format!("export {name}={url}")))?;
+        output::lines(
+            address
+                .variables()
+                .iter()
+                .map(|(name, url)| format!("export {name}={url}")),
+        )?;
     }
-    context.note("anyone on this machine who has this URL can run jobs as you; press Ctrl-C to stop");
-    let _ = timeout(context.globals.timeout.unwrap_or(Duration::MAX), signals.any()).await;
+    context
+        .note("anyone on this machine who has this URL can run jobs as you; press Ctrl-C to stop");
+    let _ = timeout(
+        context.globals.timeout.unwrap_or(Duration::MAX),
+        signals.any(),
+    )
+    .await;
     Ok(())
 }
 
 /// Serves in the background. A grid that is missing at the start is an error; later, calls wait for it.
-async fn start_gateway(address: &Address, listener: TcpListener, context: &Context) -> Result<(), Failure> {
+async fn start_gateway(
+    address: &Address,
+    listener: TcpListener,
+    context: &Context,
+) -> Result<(), Failure> {
     let grid = connect(context).await?;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = current.map(|current| current.max(OPEN_FILES).min(maximum.unwrap_or(u64::MAX)));
@@ -92,14 +110,38 @@ async fn start_gateway(address: &Address, listener: TcpListener, context: &Conte
     Ok(())
 }
 
-async fn share(definition: DefinitionRef, owner: String, shared: bool, context: &Context) -> Result<(), Failure> {
+async fn share(
+    definition: DefinitionRef,
+    owner: String,
+    shared: bool,
+    context: &Context,
+) -> Result<(), Failure> {
     let DefinitionRef { name, revision } = definition;
-    let request = ShareDefinitionRequest { request_id: String::new(), name, revision, owner, shared };
+    let request = ShareDefinitionRequest {
+        request_id: String::new(),
+        name,
+        revision,
+        owner,
+        shared,
+    };
     let stored = connect(context).await?.definitions().share(request).await?;
-    let id = if shared || revision > 0 { format!("{}:{}", stored.name, stored.revision) } else { stored.name.clone() };
-    let state = if shared { "shared with all users" } else { "private" };
+    let id = if shared || revision > 0 {
+        format!("{}:{}", stored.name, stored.revision)
+    } else {
+        stored.name.clone()
+    };
+    let state = if shared {
+        "shared with all users"
+    } else {
+        "private"
+    };
     let object = json!({ "owner": stored.owner, "name": stored.name, "revision": stored.revision, "shared": shared });
-    context.output.one(&object, &id, || vec![format!("job definition {id} of {} is {state}", stored.owner)])
+    context.output.one(&object, &id, || {
+        vec![format!(
+            "job definition {id} of {} is {state}",
+            stored.owner
+        )]
+    })
 }
 
 async fn connect(context: &Context) -> Result<client::Grid, Failure> {

@@ -1,6 +1,8 @@
 //! `millgrid budget`
 
-use proto::v1::{BudgetPeriod, DeleteBudgetRequest, ListBudgetsRequest, ListOwnersRequest, SetBudgetRequest};
+use proto::v1::{
+    BudgetPeriod, DeleteBudgetRequest, ListBudgetsRequest, ListOwnersRequest, SetBudgetRequest,
+};
 
 use crate::{
     connection::context::{self, Context},
@@ -61,11 +63,18 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     match verb {
         Verb::Ls => {
             let budgets = grid.budgets().list(ListBudgetsRequest {}).await?.budgets;
-            context.output.rows(&budgets.iter().map(Budget::from).collect::<Vec<_>>())?;
+            context
+                .output
+                .rows(&budgets.iter().map(Budget::from).collect::<Vec<_>>())?;
         }
         Verb::Set(args) => set(args, &grid, context).await?,
         Verb::Rm { name } => {
-            grid.budgets().delete(DeleteBudgetRequest { request_id: String::new(), name: name.clone() }).await?;
+            grid.budgets()
+                .delete(DeleteBudgetRequest {
+                    request_id: String::new(),
+                    name: name.clone(),
+                })
+                .await?;
             context.done(&format!("budget {name} was deleted"));
         }
     }
@@ -94,13 +103,25 @@ async fn set(args: Set, grid: &client::Grid, context: &Context) -> Result<(), Fa
 
 /// Warns of a name that no login can give, unless it has jobs.
 async fn warn_of_unknown_owner(owner: &str, grid: &client::Grid, context: &Context) {
-    if LOGIN_PREFIXES.iter().any(|prefix| owner.starts_with(prefix)) {
+    if LOGIN_PREFIXES
+        .iter()
+        .any(|prefix| owner.starts_with(prefix))
+    {
         return;
     }
     // The budget is set, whether or not these calls succeed.
-    let Ok(listed) = grid.queues().owners(ListOwnersRequest {}).await else { return };
-    let Ok(caller) = grid.identities().caller(Default::default()).await else { return };
-    let known: Vec<String> = listed.owners.into_iter().map(|owner| owner.name).chain([caller.name]).collect();
+    let Ok(listed) = grid.queues().owners(ListOwnersRequest {}).await else {
+        return;
+    };
+    let Ok(caller) = grid.identities().caller(Default::default()).await else {
+        return;
+    };
+    let known: Vec<String> = listed
+        .owners
+        .into_iter()
+        .map(|owner| owner.name)
+        .chain([caller.name])
+        .collect();
     if known.iter().any(|name| name == owner) {
         return;
     }
@@ -108,5 +129,7 @@ async fn warn_of_unknown_owner(owner: &str, grid: &client::Grid, context: &Conte
         Some(name) => format!("did you mean `{name}`?"),
         None => "use the name that `millgrid whoami` shows, such as `token:NAME` or `oidc:ALIAS/SUBJECT`".to_owned(),
     };
-    context.note(&format!("warning: `{owner}` owns no job, so the budget may apply to nobody; {advice}"));
+    context.note(&format!(
+        "warning: `{owner}` owns no job, so the budget may apply to nobody; {advice}"
+    ));
 }

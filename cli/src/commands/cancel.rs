@@ -33,7 +33,12 @@ pub struct Args {
 
 /// Cancels jobs and tasks; what had ended stays as it is.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    if let Some(part) = args.targets.selectors.iter().find(|selector| args.cascade && !selector.tasks.is_empty()) {
+    if let Some(part) = args
+        .targets
+        .selectors
+        .iter()
+        .find(|selector| args.cascade && !selector.tasks.is_empty())
+    {
         return Err(Failure::usage(
             "cascade",
             format!("`{part}` selects tasks, but dependencies are between whole jobs"),
@@ -56,9 +61,16 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         if !answer.note.is_empty() {
             context.note(&answer.note);
         } else {
-            context.done(&format!("job {job_id}: {} cancelled", counted(answer.cancelled, "task")));
+            context.done(&format!(
+                "job {job_id}: {} cancelled",
+                counted(answer.cancelled, "task")
+            ));
         }
         Ok(answer.job.unwrap_or_default())
     };
-    args.targets.choose("cancel", ACTIVE_STATES, &grid, context).await?.change(context, cancel).await
+    args.targets
+        .choose("cancel", ACTIVE_STATES, &grid, context)
+        .await?
+        .change(context, cancel)
+        .await
 }

@@ -6,9 +6,9 @@ mod bootstrap;
 use std::{path::PathBuf, time::Duration};
 
 use proto::v1::{
-    ChangeMembersRequest, ConfirmActiveRequest, CreateBackupRequest, GetClusterStatusRequest, GetHistoryRequest,
-    ListBackupsRequest, ListOwnersRequest, ListRevocationsRequest, SetHistoryRequest, SetRevocationRequest,
-    TransferLeaderRequest, change_members_request::Change,
+    ChangeMembersRequest, ConfirmActiveRequest, CreateBackupRequest, GetClusterStatusRequest,
+    GetHistoryRequest, ListBackupsRequest, ListOwnersRequest, ListRevocationsRequest,
+    SetHistoryRequest, SetRevocationRequest, TransferLeaderRequest, change_members_request::Change,
 };
 use serde::Serialize;
 
@@ -34,7 +34,8 @@ const HISTORY_HELP: &str = "Show, or set, how long ended jobs stay in memory bef
 
 ls, show, logs, explain, wait and --after still find jobs in the history, but you can't retry them.";
 const ADDED_MESSAGE: &str = "may join for ten minutes: start it with `join` in its configuration";
-const REPLACED_MESSAGE: &str = "can be replaced now: start a new coordinator with this name within ten minutes";
+const REPLACED_MESSAGE: &str =
+    "can be replaced now: start a new coordinator with this name within ten minutes";
 
 /// The verbs of cluster.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -184,21 +185,45 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Replace { name } => change(name, Change::Replace, REPLACED_MESSAGE, context).await,
         Verb::Remove { name } => change(name, Change::Remove, "was removed", context).await,
         Verb::Backup(Backups::Now) | Verb::Snapshot => {
-            let made = context.grid()?.cluster().create_backup(CreateBackupRequest {}).await?;
+            let made = context
+                .grid()?
+                .cluster()
+                .create_backup(CreateBackupRequest {})
+                .await?;
             let backup = Backup::from(&made);
             context.output.one(&backup, &made.url, || made.url.clone())
         }
         Verb::Backup(Backups::Ls) => {
-            let answer = context.grid()?.cluster().backups(ListBackupsRequest {}).await?;
-            context.output.rows(&answer.backups.iter().map(Backup::from).collect::<Vec<_>>())
+            let answer = context
+                .grid()?
+                .cluster()
+                .backups(ListBackupsRequest {})
+                .await?;
+            context
+                .output
+                .rows(&answer.backups.iter().map(Backup::from).collect::<Vec<_>>())
         }
         Verb::History { keep, keep_jobs } => history(keep, keep_jobs, context).await,
         Verb::Owners => owners(context).await,
         Verb::Revoke { subject: None, .. } => {
-            let answer = context.grid()?.identities().revocations(ListRevocationsRequest {}).await?;
-            context.output.rows(&answer.revocations.iter().map(Revoked::from).collect::<Vec<_>>())
+            let answer = context
+                .grid()?
+                .identities()
+                .revocations(ListRevocationsRequest {})
+                .await?;
+            context.output.rows(
+                &answer
+                    .revocations
+                    .iter()
+                    .map(Revoked::from)
+                    .collect::<Vec<_>>(),
+            )
         }
-        Verb::Revoke { subject: Some(subject), lift, force } => {
+        Verb::Revoke {
+            subject: Some(subject),
+            lift,
+            force,
+        } => {
             let request = SetRevocationRequest {
                 subject: subject.clone(),
                 lifted: lift,
@@ -206,39 +231,69 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 ..SetRevocationRequest::default()
             };
             context.grid()?.identities().set_revocation(request).await?;
-            context.note(&format!("`{subject}` is {}", if lift { "no longer revoked" } else { "revoked" }));
+            context.note(&format!(
+                "`{subject}` is {}",
+                if lift { "no longer revoked" } else { "revoked" }
+            ));
             Ok(())
         }
         Verb::Audit { since, owner } => audit::run(since, owner, context).await,
         Verb::Bootstrap { single } => bootstrap::run(single, context).await,
         Verb::Accept => bootstrap::accept(context).await,
         Verb::ConfirmActive => {
-            context.grid()?.cluster().confirm_active(ConfirmActiveRequest {}).await?;
-            context.note("confirmed that this cluster is the active one; writes resume within seconds");
+            context
+                .grid()?
+                .cluster()
+                .confirm_active(ConfirmActiveRequest {})
+                .await?;
+            context.note(
+                "confirmed that this cluster is the active one; writes resume within seconds",
+            );
             Ok(())
         }
         Verb::InitCa { out } => written(authority::init_ca(&out), context),
-        Verb::IssueCert { ca, role, name, hosts, out } => {
+        Verb::IssueCert {
+            ca,
+            role,
+            name,
+            hosts,
+            out,
+        } => {
             let out = out.unwrap_or_else(|| ca.clone());
-            written(authority::issue_cert(&ca, role, &name, &hosts, &out), context)
+            written(
+                authority::issue_cert(&ca, role, &name, &hosts, &out),
+                context,
+            )
         }
     }
 }
 
 /// Says which files were written.
-fn written(files: Result<authority::Files, authority::AuthorityError>, context: &Context) -> Result<(), Failure> {
+fn written(
+    files: Result<authority::Files, authority::AuthorityError>,
+    context: &Context,
+) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct CertificatePaths {
         cert: String,
         key: String,
     }
     let files = files?;
-    let written = CertificatePaths { cert: files.cert.display().to_string(), key: files.key.display().to_string() };
-    context.output.one(&written, &written.cert, || vec![written.cert.clone(), written.key.clone()])
+    let written = CertificatePaths {
+        cert: files.cert.display().to_string(),
+        key: files.key.display().to_string(),
+    };
+    context.output.one(&written, &written.cert, || {
+        vec![written.cert.clone(), written.key.clone()]
+    })
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {
-    let answer = context.grid()?.cluster().status(GetClusterStatusRequest {}).await?;
+    let answer = context
+        .grid()?
+        .cluster()
+        .status(GetClusterStatusRequest {})
+        .await?;
     let status = Status::from(&answer);
     match context.output.format() {
         Format::Table | Format::Wide => {
@@ -249,20 +304,34 @@ async fn status(context: &Context) -> Result<(), Failure> {
         Format::Json | Format::Jsonl => context.output.one(&status, "", String::new)?,
         Format::Csv | Format::Id => context.output.rows(&status.members)?,
     }
-    status.members.iter().filter_map(Member::remark).for_each(|remark| context.note(&remark));
+    status
+        .members
+        .iter()
+        .filter_map(Member::remark)
+        .for_each(|remark| context.note(&remark));
     Ok(())
 }
 
 /// Changes the members by hand, and says what comes of it.
-async fn change(name: String, change: Change, then: &str, context: &Context) -> Result<(), Failure> {
+async fn change(
+    name: String,
+    change: Change,
+    then: &str,
+    context: &Context,
+) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct MemberChangeReport {
         member: String,
     }
-    let request = ChangeMembersRequest { member: name.clone(), change: change.into() };
+    let request = ChangeMembersRequest {
+        member: name.clone(),
+        change: change.into(),
+    };
     context.grid()?.cluster().change_members(request).await?;
     let changed = MemberChangeReport { member: name };
-    context.output.one(&changed, &changed.member, || format!("{} {then}", changed.member))
+    context.output.one(&changed, &changed.member, || {
+        format!("{} {then}", changed.member)
+    })
 }
 
 #[derive(Serialize)]
@@ -272,27 +341,57 @@ struct Transfer {
 }
 
 async fn transfer(member: String, context: &Context) -> Result<(), Failure> {
-    let answer = context.grid()?.cluster().transfer_leader(TransferLeaderRequest { member }).await?;
-    let transfer = Transfer { old_leader: text(&answer.old_leader), new_leader: text(&answer.new_leader) };
+    let answer = context
+        .grid()?
+        .cluster()
+        .transfer_leader(TransferLeaderRequest { member })
+        .await?;
+    let transfer = Transfer {
+        old_leader: text(&answer.old_leader),
+        new_leader: text(&answer.new_leader),
+    };
     context.output.one(&transfer, &answer.new_leader, || {
-        format!("{} is the leader; the previous one was {}", answer.new_leader, answer.old_leader)
+        format!(
+            "{} is the leader; the previous one was {}",
+            answer.new_leader, answer.old_leader
+        )
     })
 }
 
 /// Applies the given settings of the history, and shows the result.
-async fn history(keep: Option<Duration>, keep_jobs: Option<u64>, context: &Context) -> Result<(), Failure> {
+async fn history(
+    keep: Option<Duration>,
+    keep_jobs: Option<u64>,
+    context: &Context,
+) -> Result<(), Failure> {
     let grid = context.grid()?;
     let answer = match (keep.map(proto_duration), keep_jobs) {
         (None, None) => grid.jobs().history(GetHistoryRequest {}).await?,
         (keep, keep_jobs) => {
-            grid.jobs().set_history(SetHistoryRequest { request_id: String::new(), keep, keep_jobs }).await?
+            grid.jobs()
+                .set_history(SetHistoryRequest {
+                    request_id: String::new(),
+                    keep,
+                    keep_jobs,
+                })
+                .await?
         }
     };
     let history = History::from(&answer);
-    context.output.one(&history, &history.rules_version.to_string(), || history.screen())
+    context
+        .output
+        .one(&history, &history.rules_version.to_string(), || {
+            history.screen()
+        })
 }
 
 async fn owners(context: &Context) -> Result<(), Failure> {
-    let answer = context.grid()?.queues().owners(ListOwnersRequest {}).await?;
-    context.output.rows(&answer.owners.iter().map(Owner::from).collect::<Vec<_>>())
+    let answer = context
+        .grid()?
+        .queues()
+        .owners(ListOwnersRequest {})
+        .await?;
+    context
+        .output
+        .rows(&answer.owners.iter().map(Owner::from).collect::<Vec<_>>())
 }

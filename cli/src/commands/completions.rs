@@ -47,12 +47,16 @@ pub async fn run(args: &Args, command: &mut Command) -> Result<(), Failure> {
     clap_complete::generate(args.shell, command, "millgrid", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
     let script = match args.shell {
-        Shell::Bash => {
-            script.replacen(FUNCTION_HEADER, &[FUNCTION_HEADER, include_str!("completions/jobs.bash")].concat(), 1)
-        }
-        Shell::Zsh => {
-            script.replacen(FUNCTION_HEADER, &[FUNCTION_HEADER, include_str!("completions/jobs.zsh")].concat(), 1)
-        }
+        Shell::Bash => script.replacen(
+            FUNCTION_HEADER,
+            &[FUNCTION_HEADER, include_str!("completions/jobs.bash")].concat(),
+            1,
+        ),
+        Shell::Zsh => script.replacen(
+            FUNCTION_HEADER,
+            &[FUNCTION_HEADER, include_str!("completions/jobs.zsh")].concat(),
+            1,
+        ),
         Shell::Fish => script + include_str!("completions/jobs.fish"),
         _ => script,
     };
@@ -65,25 +69,53 @@ fn takes_job(command: &Command, words: &[String]) -> bool {
     let (_, verb) = usage::verb_of(command, words);
     let last = words.last().map_or("", String::as_str);
     let is_last = |option: &&Arg| {
-        option.get_long().is_some_and(|long| last == format!("--{long}"))
-            || option.get_short().is_some_and(|short| last == format!("-{short}"))
+        option
+            .get_long()
+            .is_some_and(|long| last == format!("--{long}"))
+            || option
+                .get_short()
+                .is_some_and(|short| last == format!("-{short}"))
     };
-    let argument = verb.get_opts().find(is_last).or(verb.get_positionals().next());
+    let argument = verb
+        .get_opts()
+        .find(is_last)
+        .or(verb.get_positionals().next());
     let name = argument.and_then(|argument| argument.get_value_names()?.first());
-    !words.iter().any(|word| word == "--") && name.is_some_and(|name| name.split(',').next() == Some("JOB"))
+    !words.iter().any(|word| word == "--")
+        && name.is_some_and(|name| name.split(',').next() == Some("JOB"))
 }
 
 /// The caller's newest jobs, on the grid that the words name.
 async fn print_jobs(args: &Args) -> Result<(), Failure> {
     let parser = <crate::Cli as clap::CommandFactory>::command().ignore_errors(true);
-    let globals = parser.try_get_matches_from(&args.words).and_then(|matches| Globals::from_arg_matches(&matches));
+    let globals = parser
+        .try_get_matches_from(&args.words)
+        .and_then(|matches| Globals::from_arg_matches(&matches));
     let globals = globals.map_err(|error| Failure::usage("", usage::of(&error).0))?;
     let context = Context::new(
-        Globals { quiet: true, timeout: globals.timeout.or(Some(COMPLETION_TIMEOUT)), ..globals },
+        Globals {
+            quiet: true,
+            timeout: globals.timeout.or(Some(COMPLETION_TIMEOUT)),
+            ..globals
+        },
         crate::dev::DEFAULT_GRID,
     )?;
-    let states = ACTIVE_STATES.iter().chain(FINAL_STATES).copied().map(i32::from).collect();
-    for job in context.grid()?.jobs().list(ListJobsRequest { states, ..ListJobsRequest::default() }).await?.jobs {
+    let states = ACTIVE_STATES
+        .iter()
+        .chain(FINAL_STATES)
+        .copied()
+        .map(i32::from)
+        .collect();
+    for job in context
+        .grid()?
+        .jobs()
+        .list(ListJobsRequest {
+            states,
+            ..ListJobsRequest::default()
+        })
+        .await?
+        .jobs
+    {
         let about = format!("{} {}", job.state().word().unwrap_or_default(), job.name);
         match args.shell {
             Shell::Zsh => output::line(&format!("{}:{about}", job.id))?,
@@ -100,11 +132,32 @@ mod tests {
     fn jobs_are_offered_where_a_job_is_meant() {
         let mut command = <crate::Cli as clap::CommandFactory>::command();
         command.build();
-        let takes = |line: &str| super::takes_job(&command, &shlex::split(&format!("millgrid {line}")).unwrap());
-        for line in ["show", "logs -f", "-o json wait 41", "job rm", "job fetch --to x", "submit --after"] {
+        let takes = |line: &str| {
+            super::takes_job(
+                &command,
+                &shlex::split(&format!("millgrid {line}")).unwrap(),
+            )
+        };
+        for line in [
+            "show",
+            "logs -f",
+            "-o json wait 41",
+            "job rm",
+            "job fetch --to x",
+            "submit --after",
+        ] {
             assert!(takes(line), "{line}");
         }
-        for line in ["", "job", "ls", "show -o", "job fetch --to", "submit", "submit -f", "run -- x --after"] {
+        for line in [
+            "",
+            "job",
+            "ls",
+            "show -o",
+            "job fetch --to",
+            "submit",
+            "submit -f",
+            "run -- x --after",
+        ] {
             assert!(!takes(line), "{line}");
         }
     }

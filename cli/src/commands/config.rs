@@ -16,5 +16,7 @@ pub fn run(Verb::Explain: &Verb, context: &Context) -> Result<(), Failure> {
     if let Some(remark) = context.config.doubt_remark() {
         context.note(&remark);
     }
-    context.output.rows(&context.config.explain(&context.globals))
+    context
+        .output
+        .rows(&context.config.explain(&context.globals))
 }

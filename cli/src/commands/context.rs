@@ -60,20 +60,28 @@ pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
             let listed = origins::contexts(globals)?;
             Formatter::new(globals.output).rows(&listed)?;
             if listed.is_empty() {
-                note("no contexts; create one with `millgrid login`, `millgrid context add` or `millgrid dev`");
+                note(
+                    "no contexts; create one with `millgrid login`, `millgrid context add` or `millgrid dev`",
+                );
             }
         }
         Verb::Use { name } => {
             contexts::set_current(&file_with(&name)?, &name)?;
             note(&format!("switched to context `{name}`"));
-            let holds = origins::contexts(globals)?.iter().any(|one| one.current && one.name == name);
+            let holds = origins::contexts(globals)?
+                .iter()
+                .any(|one| one.current && one.name == name);
             if !holds || given(&globals.endpoint).is_some() {
-                note("an environment variable or `.millgrid.toml` overrides it here: see `millgrid config explain`");
+                note(
+                    "an environment variable or `.millgrid.toml` overrides it here: see `millgrid config explain`",
+                );
             }
         }
         Verb::Add { name, queue } => {
             add(&name, queue, globals)?;
-            note(&format!("the context `{name}` was added; next: millgrid context use {name}"));
+            note(&format!(
+                "the context `{name}` was added; next: millgrid context use {name}"
+            ));
         }
         Verb::Rm { name } => {
             contexts::remove(&file_with(&name)?, &name)?;
@@ -88,8 +96,9 @@ pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
 }
 
 fn own_file() -> Result<PathBuf, Failure> {
-    config::user_file()
-        .ok_or_else(|| Failure::usage("", "can't find a home directory to store contexts in").hint("set HOME"))
+    config::user_file().ok_or_else(|| {
+        Failure::usage("", "can't find a home directory to store contexts in").hint("set HOME")
+    })
 }
 
 /// The user's own file, if it has this context. One of a project would be missing in every other folder.
@@ -99,39 +108,64 @@ fn file_with(name: &str) -> Result<PathBuf, Failure> {
     if known.iter().any(|known| known == name) {
         return Ok(file);
     }
-    let near = nearest(name, known.iter().map(String::as_str)).map(|near| format!("did you mean `{near}`?"));
-    Err(Failure::not_found(format!("there is no context `{name}` in `{}`", file.display()))
-        .hint(near.unwrap_or_else(|| "list them with `millgrid context ls`".to_owned())))
+    let near = nearest(name, known.iter().map(String::as_str))
+        .map(|near| format!("did you mean `{near}`?"));
+    Err(Failure::not_found(format!(
+        "there is no context `{name}` in `{}`",
+        file.display()
+    ))
+    .hint(near.unwrap_or_else(|| "list them with `millgrid context ls`".to_owned())))
 }
 
 fn add(name: &str, queue: Option<String>, globals: &Globals) -> Result<(), Failure> {
-    let is_plain =
-        name.starts_with(char::is_alphanumeric) && name.chars().all(|it| it.is_alphanumeric() || "-_.@".contains(it));
+    let is_plain = name.starts_with(char::is_alphanumeric)
+        && name
+            .chars()
+            .all(|it| it.is_alphanumeric() || "-_.@".contains(it));
     if !is_plain || name == config::DEV_CONTEXT {
-        return Err(Failure::usage("", format!("`{name}` is not a valid context name"))
-            .hint("use letters, digits, `-`, `_`, `.` and `@`; `dev` belongs to `millgrid dev`"));
+        return Err(
+            Failure::usage("", format!("`{name}` is not a valid context name")).hint(
+                "use letters, digits, `-`, `_`, `.` and `@`; `dev` belongs to `millgrid dev`",
+            ),
+        );
     }
     let file = own_file()?;
     if contexts::names(&file)?.iter().any(|known| known == name) {
-        return Err(Failure::conflict(format!("context `{name}` already exists"))
-            .hint(format!("choose another name, or remove it with `millgrid context rm {name}`")));
+        return Err(
+            Failure::conflict(format!("context `{name}` already exists")).hint(format!(
+                "choose another name, or remove it with `millgrid context rm {name}`"
+            )),
+        );
     }
-    let wrong = |message: String| Failure::usage("endpoint", message).hint("write `--endpoint https://HOST:7070`");
+    let wrong = |message: String| {
+        Failure::usage("endpoint", message).hint("write `--endpoint https://HOST:7070`")
+    };
     let urls = given(&globals.endpoint)
         .ok_or_else(|| wrong("a context needs an endpoint".to_owned()))?
         .split(',')
         .map(str::trim);
-    let is_https = |url: &&str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
-    if let Some(url) = urls.clone().find(|url| !is_https(url) && url.parse::<tunnel::Target>().is_err()) {
+    let is_https = |url: &&str| {
+        url.parse::<Uri>()
+            .is_ok_and(|url| url.scheme_str() == Some("https"))
+    };
+    if let Some(url) = urls
+        .clone()
+        .find(|url| !is_https(url) && url.parse::<tunnel::Target>().is_err())
+    {
         return Err(wrong(format!("`{url}` is not an https URL")));
     }
     let mut keys = Table::new();
     keys["endpoints"] = value(urls.collect::<Array>());
-    for (option, path) in [("ca", &globals.ca), ("cert", &globals.cert), ("key", &globals.key)] {
+    for (option, path) in [
+        ("ca", &globals.ca),
+        ("cert", &globals.cert),
+        ("key", &globals.key),
+    ] {
         let Some(path) = given(path) else { continue };
         // Links are kept: whatever renews a certificate may point them elsewhere.
         let absolute = fs::metadata(path).and_then(|_| path::absolute(path));
-        let absolute = absolute.map_err(|error| Failure::file(&format!("read --{option}"), path, &error))?;
+        let absolute =
+            absolute.map_err(|error| Failure::file(&format!("read --{option}"), path, &error))?;
         keys[option] = value(absolute.display().to_string());
     }
     keys.extend(queue.map(|queue| ("queue", queue)));

@@ -38,22 +38,30 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     match (Location::parse(&args.from)?, Location::parse(&args.to)?) {
         (None, Some(to)) => upload(Path::new(&args.from), to, &args, context).await,
         (Some(from), None) => download(from, Path::new(&args.to), &args, context).await,
-        (Some(_), Some(_)) => {
-            Err(Failure::usage("", "both sides are on S3").hint("one side must be a local file or directory"))
+        (Some(_), Some(_)) => Err(Failure::usage("", "both sides are on S3")
+            .hint("one side must be a local file or directory")),
+        (None, None) => {
+            Err(Failure::usage("", "neither side is on S3")
+                .hint("one side must be `s3://bucket/key`"))
         }
-        (None, None) => Err(Failure::usage("", "neither side is on S3").hint("one side must be `s3://bucket/key`")),
     }
 }
 
 async fn store(at: &Location, args: &Args, context: &Context) -> Store {
-    context.s3().await.paying_for(args.requester_pays.then(|| at.bucket.clone()))
+    context
+        .s3()
+        .await
+        .paying_for(args.requester_pays.then(|| at.bucket.clone()))
 }
 
 async fn upload(from: &Path, to: Location, args: &Args, context: &Context) -> Result<(), Failure> {
     let metadata = std::fs::metadata(from).map_err(|error| Failure::file("read", from, &error))?;
     let store = store(&to, args, context).await;
     if !metadata.is_dir() {
-        let name = from.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        let name = from
+            .file_name()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default();
         let to = if to.is_prefix() { to.join(&name) } else { to };
         store.put(from, &to).await?;
         context.note(&format!("{} -> {to}", from.display()));
@@ -61,7 +69,8 @@ async fn upload(from: &Path, to: Location, args: &Args, context: &Context) -> Re
     }
     if !args.recursive {
         return Err(
-            Failure::usage("", format!("`{}` is a directory", from.display())).hint("pass `-r` to copy it recursively")
+            Failure::usage("", format!("`{}` is a directory", from.display()))
+                .hint("pass `-r` to copy it recursively"),
         );
     }
     let mut files = Vec::new();
@@ -75,7 +84,12 @@ async fn upload(from: &Path, to: Location, args: &Args, context: &Context) -> Re
     Ok(())
 }
 
-async fn download(from: Location, to: &Path, args: &Args, context: &Context) -> Result<(), Failure> {
+async fn download(
+    from: Location,
+    to: &Path,
+    args: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
     let store = store(&from, args, context).await;
     if !from.is_prefix() && !args.recursive {
         let name = from.key.rsplit('/').next().unwrap_or_default();
@@ -85,11 +99,20 @@ async fn download(from: Location, to: &Path, args: &Args, context: &Context) -> 
         context.note(&format!("{from} -> {}", file.display()));
         return Ok(());
     }
-    let from = if from.is_prefix() { from } else { Location { key: format!("{}/", from.key), ..from } };
+    let from = if from.is_prefix() {
+        from
+    } else {
+        Location {
+            key: format!("{}/", from.key),
+            ..from
+        }
+    };
     let objects = store.list(&from).await?;
     if objects.is_empty() {
-        return Err(Failure::not_found(format!("there are no objects under {from}"))
-            .hint("check the prefix; to copy a single object, omit the trailing `/`"));
+        return Err(
+            Failure::not_found(format!("there are no objects under {from}"))
+                .hint("check the prefix; to copy a single object, omit the trailing `/`"),
+        );
     }
     for object in &objects {
         let below = object.key.strip_prefix(&from.key).unwrap_or(&object.key);
@@ -104,8 +127,11 @@ async fn download(from: Location, to: &Path, args: &Args, context: &Context) -> 
 
 /// All files below a folder, in order; links are followed as the system does.
 fn list(folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
-    let paths: std::io::Result<Vec<PathBuf>> =
-        std::fs::read_dir(folder).and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect());
+    let paths: std::io::Result<Vec<PathBuf>> = std::fs::read_dir(folder).and_then(|entries| {
+        entries
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect()
+    });
     let mut paths = paths.map_err(|error| Failure::file("read", folder, &error))?;
     paths.sort();
     for path in paths {

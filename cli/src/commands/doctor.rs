@@ -7,7 +7,9 @@ mod route;
 
 use std::time::{Duration, SystemTime};
 
-use proto::v1::{ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState};
+use proto::v1::{
+    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState,
+};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::{Instant, timeout},
@@ -47,15 +49,30 @@ pub struct Args {
 /// Looks at everything between this machine and a working grid, and says what to do. Ends with 1 if something is wrong.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let prefix = args.s3.map(|text| {
-        let wrong = || Failure::usage("s3", format!("`{text}` isn't on S3")).hint("write `s3://bucket/prefix/`");
+        let wrong = || {
+            Failure::usage("s3", format!("`{text}` isn't on S3"))
+                .hint("write `s3://bucket/prefix/`")
+        };
         Location::parse(&text)?.ok_or_else(wrong)
     });
     let prefix = prefix.transpose()?;
     // Setting up the AWS clients blocks this task, which would count as a coordinator's latency.
-    let in_turn = async { (findings(context).await, aws::findings(context, prefix).await) };
+    let in_turn = async {
+        (
+            findings(context).await,
+            aws::findings(context, prefix).await,
+        )
+    };
     let ((findings, aws), idle) = tokio::join!(in_turn, route::idle(context));
-    let findings: Vec<Finding> = findings?.into_iter().chain(idle).chain(disks::local()).chain(aws).collect();
-    let is_wrong = findings.iter().any(|finding| finding.judgement == Judgement::Wrong);
+    let findings: Vec<Finding> = findings?
+        .into_iter()
+        .chain(idle)
+        .chain(disks::local())
+        .chain(aws)
+        .collect();
+    let is_wrong = findings
+        .iter()
+        .any(|finding| finding.judgement == Judgement::Wrong);
     context.output.rows(&findings)?;
     Ok(u8::from(is_wrong))
 }
@@ -79,12 +96,19 @@ pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
             if answers > 0 {
                 findings.extend(grid(context).await?);
             } else if all_down {
-                let advice =
-                    "start them; if all their disks are lost, run `millgrid-coordinator restore --from latest`";
-                findings.push(Finding::wrong("coordinators", "none can be reached", advice));
+                let advice = "start them; if all their disks are lost, run `millgrid-coordinator restore --from latest`";
+                findings.push(Finding::wrong(
+                    "coordinators",
+                    "none can be reached",
+                    advice,
+                ));
             }
         }
-        Err(failure) => findings.push(Finding::wrong("configuration", failure.to_string(), failure.hint_text())),
+        Err(failure) => findings.push(Finding::wrong(
+            "configuration",
+            failure.to_string(),
+            failure.hint_text(),
+        )),
     }
     Ok(findings)
 }
@@ -96,11 +120,19 @@ fn certificate(settings: &client::Settings) -> Finding {
     };
     let (now, until) = (SystemTime::now(), times::date(validity.end));
     if validity.end <= now {
-        return Finding::wrong(name, format!("it expired on {until}"), "get a new one with `millgrid login`");
+        return Finding::wrong(
+            name,
+            format!("it expired on {until}"),
+            "get a new one with `millgrid login`",
+        );
     }
     if validity.start > now {
         let begins = times::date(validity.start);
-        return Finding::wrong(name, format!("it isn't valid before {begins}"), "set this machine's clock");
+        return Finding::wrong(
+            name,
+            format!("it isn't valid before {begins}"),
+            "set this machine's clock",
+        );
     }
     Finding::good(name, format!("valid until {until}"))
 }
@@ -115,9 +147,15 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
     let addresses = match timeout(CALL_TIMEOUT, lookup_host(host)).await {
         Ok(Ok(found)) => found.collect::<Vec<_>>(),
         Ok(Err(error)) => {
-            return Finding::wrong(endpoint, format!("no address: {error}"), "check this machine's DNS");
+            return Finding::wrong(
+                endpoint,
+                format!("no address: {error}"),
+                "check this machine's DNS",
+            );
         }
-        Err(_) => return Finding::wrong(endpoint, "DNS doesn't answer", "check this machine's DNS"),
+        Err(_) => {
+            return Finding::wrong(endpoint, "DNS doesn't answer", "check this machine's DNS");
+        }
     };
     let (looked_up, began) = (began.elapsed(), Instant::now());
     for address in &addresses {
@@ -126,7 +164,8 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {} s", CALL_TIMEOUT.as_secs()),
         };
-        let advice = "is it running? check its machine, the security groups and the load balancer's targets";
+        let advice =
+            "is it running? check its machine, the security groups and the load balancer's targets";
         return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
     }
     let connected = began.elapsed();
@@ -140,7 +179,10 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
 
 fn host_of(endpoint: &str) -> Option<(String, u16)> {
     let url: Uri = endpoint.parse().ok()?;
-    Some((url.host()?.trim_matches(['[', ']']).to_owned(), url.port_u16().unwrap_or(443)))
+    Some((
+        url.host()?.trim_matches(['[', ']']).to_owned(),
+        url.port_u16().unwrap_or(443),
+    ))
 }
 
 /// The member that answers a new connection to this endpoint.
@@ -151,7 +193,10 @@ async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, clie
         known_clusters: None,
         ..settings.clone()
     };
-    client::Grid::connect(alone)?.cluster().member(GetMemberRequest {}).await
+    client::Grid::connect(alone)?
+        .cluster()
+        .member(GetMemberRequest {})
+        .await
 }
 
 fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> Finding {
@@ -162,39 +207,76 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
     let theirs = member.time.and_then(|time| SystemTime::try_from(time).ok());
     // The coordinator read its clock between the request and now.
     let off = theirs.map(|theirs| {
-        let (before, after) = (asked.duration_since(theirs), theirs.duration_since(SystemTime::now()));
+        let (before, after) = (
+            asked.duration_since(theirs),
+            theirs.duration_since(SystemTime::now()),
+        );
         before.or(after).unwrap_or_default()
     });
     if let Some(off) = off.filter(|off| *off > CLOCK_SKEW_THRESHOLD) {
-        let detail = format!("{name} answers, but its clock differs from this machine's by {}", duration::short(off));
+        let detail = format!(
+            "{name} answers, but its clock differs from this machine's by {}",
+            duration::short(off)
+        );
         return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
-    let (ours, theirs) = (env!("BUILD_RELEASE"), crate::view::cluster::release(&member.version, &member.commit));
-    let detail = format!("{name} answers, release {theirs}; {} ms away", took.as_millis());
+    let (ours, theirs) = (
+        env!("BUILD_RELEASE"),
+        crate::view::cluster::release(&member.version, &member.commit),
+    );
+    let detail = format!(
+        "{name} answers, release {theirs}; {} ms away",
+        took.as_millis()
+    );
     if took > LATENCY_THRESHOLD {
-        return Finding::doubtful(endpoint, detail, "latency is high; check DNS and the network");
+        return Finding::doubtful(
+            endpoint,
+            detail,
+            "latency is high; check DNS and the network",
+        );
     }
     if member.version != env!("CARGO_PKG_VERSION") {
-        return Finding::doubtful(endpoint, format!("{detail}; this is {ours}"), "use the same release as the grid");
+        return Finding::doubtful(
+            endpoint,
+            format!("{detail}; this is {ours}"),
+            "use the same release as the grid",
+        );
     }
     Finding::good(endpoint, detail)
 }
 
 /// The finding for a coordinator that belongs to no cluster. A bootstrap is right only if there never was one.
 fn empty_disk(endpoint: &str, member: &Member) -> Finding {
-    let Member { name, lost_cluster_id, backed_up_cluster_id, .. } = member;
+    let Member {
+        name,
+        lost_cluster_id,
+        backed_up_cluster_id,
+        ..
+    } = member;
     if !lost_cluster_id.is_empty() {
-        let detail = format!("{name} has lost its disk, and was a member of cluster {lost_cluster_id}");
-        Finding::wrong(endpoint, detail, format!("it rejoins by itself once there is a leader: {RECOVERY_HINT}"))
+        let detail =
+            format!("{name} has lost its disk, and was a member of cluster {lost_cluster_id}");
+        Finding::wrong(
+            endpoint,
+            detail,
+            format!("it rejoins by itself once there is a leader: {RECOVERY_HINT}"),
+        )
     } else if !backed_up_cluster_id.is_empty() {
-        let detail = format!("{name} has an empty disk, and S3 has backups of cluster {backed_up_cluster_id}");
+        let detail = format!(
+            "{name} has an empty disk, and S3 has backups of cluster {backed_up_cluster_id}"
+        );
         let advice = "start the coordinators that still have their disks; if they are too few for a quorum, run \
                       `millgrid-coordinator recover` on one; if none is left, run `millgrid-coordinator restore --from \
                       latest`";
         Finding::wrong(endpoint, detail, advice)
     } else {
-        let advice = "for a new grid, run `millgrid cluster bootstrap`; to join a running grid, set `join`";
-        Finding::wrong(endpoint, format!("{name} answers, but belongs to no grid"), advice)
+        let advice =
+            "for a new grid, run `millgrid cluster bootstrap`; to join a running grid, set `join`";
+        Finding::wrong(
+            endpoint,
+            format!("{name} answers, but belongs to no grid"),
+            advice,
+        )
     }
 }
 
@@ -207,20 +289,30 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
         // Without a leader, every further call would only wait for its timeout.
         Ok(status) if status.leader.is_empty() => return Ok(members(status)),
         Err(error) if error.code() == Code::Unavailable => {
-            return Ok(vec![Finding::wrong("coordinators", error.to_string(), error.hint())]);
+            return Ok(vec![Finding::wrong(
+                "coordinators",
+                error.to_string(),
+                error.hint(),
+            )]);
         }
         _ => {}
     }
     match grid.identities().caller(GetCallerRequest {}).await {
         Ok(caller) if caller.roles.is_empty() => {
-            let advice = format!("ask an admin for `millgrid role grant {} submitter`", caller.name);
+            let advice = format!(
+                "ask an admin for `millgrid role grant {} submitter`",
+                caller.name
+            );
             findings.push(Finding::wrong(
                 "you",
                 format!("{} has no role, so every request is refused", caller.name),
                 advice,
             ));
         }
-        Ok(caller) => findings.push(Finding::good("you", format!("authenticated as {}", caller.name))),
+        Ok(caller) => findings.push(Finding::good(
+            "you",
+            format!("authenticated as {}", caller.name),
+        )),
         Err(error) => findings.push(Finding::wrong("you", error.to_string(), error.hint())),
     }
     match &status {
@@ -229,7 +321,11 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
             findings.extend(Destination::all(status).iter().map(Destination::finding));
         }
         Err(error) if error.code() == Code::PermissionDenied => {}
-        Err(error) => findings.push(Finding::wrong("coordinators", error.to_string(), error.hint())),
+        Err(error) => findings.push(Finding::wrong(
+            "coordinators",
+            error.to_string(),
+            error.hint(),
+        )),
     }
     if let Ok(workers) = grid.workers().all().await {
         findings.push(self::workers(&workers));
@@ -240,25 +336,55 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
 
 fn members(status: &ClusterStatus) -> Vec<Finding> {
     let name = "coordinators";
-    let silent: Vec<&str> =
-        status.members.iter().filter(|member| !member.reachable).map(|member| member.name.as_str()).collect();
+    let silent: Vec<&str> = status
+        .members
+        .iter()
+        .filter(|member| !member.reachable)
+        .map(|member| member.name.as_str())
+        .collect();
     let all = status.members.len();
     let first = if status.leader.is_empty() {
-        Finding::wrong(name, format!("none of the {all} is the leader"), RECOVERY_HINT)
+        Finding::wrong(
+            name,
+            format!("none of the {all} is the leader"),
+            RECOVERY_HINT,
+        )
     } else if all == 1 {
         Finding::good(
             name,
-            format!("{} is the leader and the only coordinator, so there is no failover", status.leader),
+            format!(
+                "{} is the leader and the only coordinator, so there is no failover",
+                status.leader
+            ),
         )
     } else if silent.is_empty() {
-        Finding::good(name, format!("{} is the leader, and all {all} are reachable", status.leader))
+        Finding::good(
+            name,
+            format!(
+                "{} is the leader, and all {all} are reachable",
+                status.leader
+            ),
+        )
     } else {
-        let advice = "start it, or replace it under the same name: one more failure may stop the grid";
-        Finding::doubtful(name, format!("{} is the leader; unreachable: {}", status.leader, silent.join(", ")), advice)
+        let advice =
+            "start it, or replace it under the same name: one more failure may stop the grid";
+        Finding::doubtful(
+            name,
+            format!(
+                "{} is the leader; unreachable: {}",
+                status.leader,
+                silent.join(", ")
+            ),
+            advice,
+        )
     };
     let expiry = status.members.iter().filter_map(|member| {
         let remark = certificate_remark(moment(member.certificate_expire_time))?;
-        Some(Finding::doubtful(&member.name, remark, "replace the certificate file; it is reloaded automatically"))
+        Some(Finding::doubtful(
+            &member.name,
+            remark,
+            "replace the certificate file; it is reloaded automatically",
+        ))
     });
     let paused = status.members.iter().any(|member| member.active_unconfirmed).then(|| {
         let advice = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, run `millgrid \
@@ -275,20 +401,44 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
 
 fn versions(status: &ClusterStatus) -> Option<Finding> {
     let known = || status.members.iter().filter(|member| member.reachable);
-    let release = |member: &proto::v1::MemberStatus| crate::view::cluster::release(&member.version, &member.commit);
+    let release = |member: &proto::v1::MemberStatus| {
+        crate::view::cluster::release(&member.version, &member.commit)
+    };
     let first = release(known().next()?);
     if known().all(|member| release(member) == first) {
-        return Some(Finding::good("versions", format!("the coordinators run {first}")));
+        return Some(Finding::good(
+            "versions",
+            format!("the coordinators run {first}"),
+        ));
     }
-    let each: Vec<String> = known().map(|member| format!("{} runs {}", member.name, release(member))).collect();
-    Some(Finding::doubtful("versions", each.join(", "), "finish the upgrade, one coordinator at a time"))
+    let each: Vec<String> = known()
+        .map(|member| format!("{} runs {}", member.name, release(member)))
+        .collect();
+    Some(Finding::doubtful(
+        "versions",
+        each.join(", "),
+        "finish the upgrade, one coordinator at a time",
+    ))
 }
 
 fn workers(workers: &[proto::v1::Worker]) -> Finding {
-    let ready = workers.iter().filter(|worker| worker.state() == WorkerState::Ready).count();
-    let others = workers.iter().filter(|worker| worker.state() != WorkerState::Ready);
-    let others: Vec<String> =
-        others.map(|worker| format!("{} {}", worker.name, worker.state().word().unwrap_or_default())).take(5).collect();
+    let ready = workers
+        .iter()
+        .filter(|worker| worker.state() == WorkerState::Ready)
+        .count();
+    let others = workers
+        .iter()
+        .filter(|worker| worker.state() != WorkerState::Ready);
+    let others: Vec<String> = others
+        .map(|worker| {
+            format!(
+                "{} {}",
+                worker.name,
+                worker.state().word().unwrap_or_default()
+            )
+        })
+        .take(5)
+        .collect();
     let detail = format!("{ready} of {} are ready", workers.len());
     if workers.is_empty() {
         return Finding::doubtful(
@@ -299,6 +449,10 @@ fn workers(workers: &[proto::v1::Worker]) -> Finding {
     }
     match others.is_empty() {
         true => Finding::good("workers", detail),
-        false => Finding::doubtful("workers", format!("{detail}; {}", others.join(", ")), "see `millgrid worker ls`"),
+        false => Finding::doubtful(
+            "workers",
+            format!("{detail}; {}", others.join(", ")),
+            "see `millgrid worker ls`",
+        ),
     }
 }

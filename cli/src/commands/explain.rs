@@ -28,30 +28,53 @@ pub struct Args {
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     for selector in &args.selectors {
         if !selector.tasks.is_empty() && selector.single().is_none() {
-            return Err(Failure::usage("", format!("`{selector}` names several tasks"))
-                .hint("select one task, e.g. `42.7`, or the whole job"));
+            return Err(
+                Failure::usage("", format!("`{selector}` names several tasks"))
+                    .hint("select one task, e.g. `42.7`, or the whole job"),
+            );
         }
     }
     let grid = context.grid()?;
     let mut all = Vec::new();
     for selector in &args.selectors {
         let job_id = context::job_id(&grid, selector.job).await?;
-        let answer = grid.jobs().explain(ExplainJobRequest { job_id, index: selector.single() }).await?;
+        let answer = grid
+            .jobs()
+            .explain(ExplainJobRequest {
+                job_id,
+                index: selector.single(),
+            })
+            .await?;
         let mut explanation = Explanation::from(&answer);
         explanation.log_tail = log::tail(&answer, &grid).await;
-        let job = if answer.attempts.is_empty() { None } else { Some(context::job(&grid, job_id).await?) };
+        let job = if answer.attempts.is_empty() {
+            None
+        } else {
+            Some(context::job(&grid, job_id).await?)
+        };
         explanation.row = rows::json(&row(&answer, &grid).await?);
-        if let Some(job) = job.as_ref().filter(|job| answer.index.is_none() && details::has_failed_rows(job)) {
+        if let Some(job) = job
+            .as_ref()
+            .filter(|job| answer.index.is_none() && details::has_failed_rows(job))
+        {
             explanation.shared_values = details::compare(&grid, job).await?.1.findings(job);
         }
         if context.output.format() != Format::Json {
-            context.output.one(&explanation, &explanation.id(), || explanation.screen())?;
+            context
+                .output
+                .one(&explanation, &explanation.id(), || explanation.screen())?;
         }
         if let Some(mut job) = job {
             missing_file::hint(&job, &grid, context).await;
             if let Some((index, last)) = answer.index.zip(answer.attempts.last()) {
-                let own = v1::FailureGroup { cause: last.cause, count: 1, indexes: vec![index], ..Default::default() };
-                job.failures = Vec::from_iter((answer.state() == v1::TaskState::Failed).then_some(own));
+                let own = v1::FailureGroup {
+                    cause: last.cause,
+                    count: 1,
+                    indexes: vec![index],
+                    ..Default::default()
+                };
+                job.failures =
+                    Vec::from_iter((answer.state() == v1::TaskState::Failed).then_some(own));
             }
             advice::tell(&job, &grid, context).await;
         }
@@ -68,8 +91,26 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
 
 /// The row of the task that an explanation is about; empty if there is none.
 async fn row(answer: &v1::Explanation, grid: &client::Grid) -> Result<String, Failure> {
-    let Some(index) = answer.attempts_index.or(answer.index) else { return Ok(String::new()) };
-    let ranges = vec![IndexRange { first: index, last: index, step: 1 }];
-    let request = ListTasksRequest { job_id: answer.job_id, ranges, rows: true, ..ListTasksRequest::default() };
-    Ok(grid.jobs().list_tasks(request).await?.tasks.pop().map(|task| task.row).unwrap_or_default())
+    let Some(index) = answer.attempts_index.or(answer.index) else {
+        return Ok(String::new());
+    };
+    let ranges = vec![IndexRange {
+        first: index,
+        last: index,
+        step: 1,
+    }];
+    let request = ListTasksRequest {
+        job_id: answer.job_id,
+        ranges,
+        rows: true,
+        ..ListTasksRequest::default()
+    };
+    Ok(grid
+        .jobs()
+        .list_tasks(request)
+        .await?
+        .tasks
+        .pop()
+        .map(|task| task.row)
+        .unwrap_or_default())
 }

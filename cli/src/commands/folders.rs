@@ -26,12 +26,16 @@ pub struct Args {
 
 /// Lists the caller's folders, or prints credentials for them.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
-    let request = GetFoldersRequest { queue: args.queue.unwrap_or_default(), credentials: args.credentials };
+    let request = GetFoldersRequest {
+        queue: args.queue.unwrap_or_default(),
+        credentials: args.credentials,
+    };
     let folders = context.grid()?.identities().folders(request).await?;
     if args.credentials {
         let given = folders.credentials.ok_or_else(|| {
-            Failure::usage("credentials", "this grid doesn't issue AWS credentials")
-                .hint("use your own, or ask an admin to set `data_role` in the coordinator configuration")
+            Failure::usage("credentials", "this grid doesn't issue AWS credentials").hint(
+                "use your own, or ask an admin to set `data_role` in the coordinator configuration",
+            )
         })?;
         let document = json!({
             "Version": 1,
@@ -42,11 +46,20 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         });
         return output::json_line(&document);
     }
-    let write = folders.write.into_iter().map(|url| Folder { url, access: "write" });
-    let read = folders.read.into_iter().map(|url| Folder { url, access: "read" });
-    context.output.rows(&write.chain(read).collect::<Vec<_>>())?;
+    let write = folders.write.into_iter().map(|url| Folder {
+        url,
+        access: "write",
+    });
+    let read = folders.read.into_iter().map(|url| Folder {
+        url,
+        access: "read",
+    });
+    context
+        .output
+        .rows(&write.chain(read).collect::<Vec<_>>())?;
     if !folders.limited {
-        context.note("this grid sets no limits: jobs can use any prefix that their worker can access");
+        context
+            .note("this grid sets no limits: jobs can use any prefix that their worker can access");
     }
     Ok(())
 }
@@ -58,7 +71,9 @@ struct Folder {
 }
 
 impl Row for Folder {
-    const TABLE: &'static [Column<Self>] =
-        &[("FOLDER", |folder| folder.url.clone()), ("ACCESS", |folder| folder.access.to_owned())];
+    const TABLE: &'static [Column<Self>] = &[
+        ("FOLDER", |folder| folder.url.clone()),
+        ("ACCESS", |folder| folder.access.to_owned()),
+    ];
     const CSV: &'static str = "url access";
 }

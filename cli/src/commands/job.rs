@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
 use proto::v1::{
-    DeleteResultsRequest, HoldJobRequest, ListResultsRequest, ReleaseJobRequest, RemoveJobRequest, ResultFile,
+    DeleteResultsRequest, HoldJobRequest, ListResultsRequest, ReleaseJobRequest, RemoveJobRequest,
+    ResultFile,
 };
 use serde::Serialize;
 
@@ -112,19 +113,39 @@ async fn write_file(selector: &Selector, grid: &client::Grid) -> Result<u8, Fail
     Ok(0)
 }
 
-async fn change(jobs: Targets, hold: bool, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+async fn change(
+    jobs: Targets,
+    hold: bool,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<u8, Failure> {
     whole_jobs(&jobs.selectors, "held and released")?;
     let set = async |job_id, _| {
         let request_id = String::new();
         let job = if hold {
-            grid.jobs().hold(HoldJobRequest { request_id, job_id }).await?
+            grid.jobs()
+                .hold(HoldJobRequest { request_id, job_id })
+                .await?
         } else {
-            grid.jobs().release(ReleaseJobRequest { request_id, job_id }).await?
+            grid.jobs()
+                .release(ReleaseJobRequest { request_id, job_id })
+                .await?
         };
-        context.done(&format!("job {job_id} is {}", if hold { "held" } else { "released" }));
+        context.done(&format!(
+            "job {job_id} is {}",
+            if hold { "held" } else { "released" }
+        ));
         Ok(job)
     };
-    jobs.choose(if hold { "hold" } else { "release" }, ACTIVE_STATES, grid, context).await?.change(context, set).await
+    jobs.choose(
+        if hold { "hold" } else { "release" },
+        ACTIVE_STATES,
+        grid,
+        context,
+    )
+    .await?
+    .change(context, set)
+    .await
 }
 
 async fn remove(jobs: Targets, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
@@ -146,11 +167,23 @@ async fn remove(jobs: Targets, grid: &client::Grid, context: &Context) -> Result
 /// The time for which `job rm` waits, in all, for ends to reach the accounting database and webhooks.
 const REPORT_WAIT: Duration = Duration::from_secs(20);
 
-async fn remove_once_reported(grid: &client::Grid, job_id: u64, deadline: Instant) -> Result<(), client::Error> {
+async fn remove_once_reported(
+    grid: &client::Grid,
+    job_id: u64,
+    deadline: Instant,
+) -> Result<(), client::Error> {
     loop {
-        match grid.jobs().remove(RemoveJobRequest { request_id: String::new(), job_id }).await {
+        match grid
+            .jobs()
+            .remove(RemoveJobRequest {
+                request_id: String::new(),
+                job_id,
+            })
+            .await
+        {
             Err(client::Error::Refused(answer))
-                if answer.reason == proto::ErrorReason::JobNotReported.as_str() && Instant::now() < deadline => {}
+                if answer.reason == proto::ErrorReason::JobNotReported.as_str()
+                    && Instant::now() < deadline => {}
             result => return result.map(|_| ()),
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -163,13 +196,23 @@ async fn clean(jobs: Targets, grid: &client::Grid, context: &Context) -> Result<
     let clean = async |job_id, _| {
         let (mut files, mut bytes, mut more) = (0, 0, true);
         while more {
-            let deleted = grid.jobs().delete_results(DeleteResultsRequest { job_id }).await?;
+            let deleted = grid
+                .jobs()
+                .delete_results(DeleteResultsRequest { job_id })
+                .await?;
             (files, bytes, more) = (files + deleted.files, bytes + deleted.bytes, deleted.more);
         }
-        context.done(&format!("job {job_id}: deleted {} ({})", view::counted(files, "file"), HumanBytes(bytes)));
+        context.done(&format!(
+            "job {job_id}: deleted {} ({})",
+            view::counted(files, "file"),
+            HumanBytes(bytes)
+        ));
         context::job(grid, job_id).await
     };
-    jobs.choose("delete the results of", FINAL_STATES, grid, context).await?.change(context, clean).await
+    jobs.choose("delete the results of", FINAL_STATES, grid, context)
+        .await?
+        .change(context, clean)
+        .await
 }
 
 fn whole_jobs(selectors: &[Selector], what: &str) -> Result<(), Failure> {
@@ -196,20 +239,40 @@ struct Object {
 
 impl Object {
     fn new(job_id: u64, file: ResultFile) -> Self {
-        let ResultFile { index, attempt, path, url, size, etag, .. } = file;
-        Self { job_id, index, attempt, path, url, size, etag: view::text(etag.trim_matches('"')) }
+        let ResultFile {
+            index,
+            attempt,
+            path,
+            url,
+            size,
+            etag,
+            ..
+        } = file;
+        Self {
+            job_id,
+            index,
+            attempt,
+            path,
+            url,
+            size,
+            etag: view::text(etag.trim_matches('"')),
+        }
     }
 }
 
 impl Row for Object {
     const TABLE: &'static [Column<Self>] = &[
-        ("TASK", |object| format!("{}.{}", object.job_id, object.index)),
+        ("TASK", |object| {
+            format!("{}.{}", object.job_id, object.index)
+        }),
         ("PATH", |object| object.path.clone()),
         ("SIZE", |object| object.size.to_string()),
         ("URL", |object| object.url.clone()),
     ];
-    const WIDE: &'static [Column<Self>] =
-        &[("ATTEMPT", |object| object.attempt.to_string()), ("ETAG", |object| view::or_dash(object.etag.as_ref()))];
+    const WIDE: &'static [Column<Self>] = &[
+        ("ATTEMPT", |object| object.attempt.to_string()),
+        ("ETAG", |object| view::or_dash(object.etag.as_ref())),
+    ];
     const CSV: &'static str = "job_id index attempt path url size etag";
 
     fn id(&self) -> String {
@@ -221,7 +284,11 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, context: &Context) -> Result<u
     let mut rows = Vec::new();
     for selector in &jobs.selectors {
         let job_id = context::job_id(grid, selector.job).await?;
-        let mut request = ListResultsRequest { job_id, ranges: selector.tasks.clone(), ..Default::default() };
+        let mut request = ListResultsRequest {
+            job_id,
+            ranges: selector.tasks.clone(),
+            ..Default::default()
+        };
         loop {
             let page = results::page(&request, grid, context).await?;
             rows.extend(page.files.into_iter().map(|file| Object::new(job_id, file)));

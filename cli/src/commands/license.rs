@@ -2,7 +2,9 @@
 
 use proto::v1::{ListLicensesRequest, SetLicenseRequest};
 
-use crate::{connection::context::Context, failure::Failure, grammar::numbers, view::license::License};
+use crate::{
+    connection::context::Context, failure::Failure, grammar::numbers, view::license::License,
+};
 
 /// The verbs of license.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -34,7 +36,11 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             context.output.rows(&rows)?;
         }
         Verb::Set { name, total } => {
-            let request = SetLicenseRequest { request_id: String::new(), name: name.clone(), total };
+            let request = SetLicenseRequest {
+                request_id: String::new(),
+                name: name.clone(),
+                total,
+            };
             let row = License::from(&grid.queues().set_license(request).await?);
             context.done(&format!("the total of license {name} is {total}"));
             context.output.changed(&[row])?;

@@ -31,7 +31,13 @@ use crate::{
   millgrid login --aws --endpoint https://grid.example.com:7070 --ca ca.pem")]
 pub struct Args {
     /// A token, as `millgrid token create` printed it
-    #[arg(long, value_name = "TOKEN", env = "MILLGRID_TOKEN", hide_env = true, conflicts_with = "token_file")]
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "MILLGRID_TOKEN",
+        hide_env = true,
+        conflicts_with = "token_file"
+    )]
     token: Option<String>,
     /// A file with a token, or with the id token of a CI system; `-`: standard input
     #[arg(long, value_name = "FILE")]
@@ -54,8 +60,11 @@ impl CredentialDirectory {
     fn of(context: &str) -> Result<Self, Failure> {
         let odd = context.is_empty() || context.contains(['/', '\0']) || context.starts_with('.');
         if odd {
-            return Err(Failure::usage("context", format!("`{context}` can't be a context's name"))
-                .hint("use letters, digits, `-` and `_`"));
+            return Err(Failure::usage(
+                "context",
+                format!("`{context}` can't be a context's name"),
+            )
+            .hint("use letters, digits, `-` and `_`"));
         }
         let file = config::user_file().ok_or_else(|| {
             Failure::usage("", "HOME is not set, so the certificate can't be stored")
@@ -88,14 +97,20 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
         ..client::Settings::of_nobody(endpoints.to_vec(), ca_pem.as_bytes().to_vec())
     };
     let way = match shown {
-        Credential::Token(token) => {
-            LoginInputs { endpoints: token.endpoints().to_vec(), ca_pem: token.ca_pem(), proof: token.proof("") }
-        }
+        Credential::Token(token) => LoginInputs {
+            endpoints: token.endpoints().to_vec(),
+            ca_pem: token.ca_pem(),
+            proof: token.proof(""),
+        },
         shown => by_others(context, &key, &shown, nobody).await?,
     };
     let urls = context.config.dialable(&way.endpoints)?;
     let issued = client::obtain(nobody(&urls, &way.ca_pem), &key, Some(way.proof)).await?;
-    for (file, text) in [("ca.pem", &way.ca_pem), ("key.pem", &key), ("cert.pem", &issued.chain)] {
+    for (file, text) in [
+        ("ca.pem", &way.ca_pem),
+        ("key.pem", &key),
+        ("cert.pem", &issued.chain),
+    ] {
         contexts::write_private(&folder.file(file), text)?;
     }
     let written = contexts::ContextFields {
@@ -104,8 +119,9 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
         cert: folder.file("cert.pem"),
         key: folder.file("key.pem"),
     };
-    let file = config::user_file()
-        .ok_or_else(|| Failure::local("there is no HOME any more").hint("set HOME to a directory that you own"))?;
+    let file = config::user_file().ok_or_else(|| {
+        Failure::local("there is no HOME any more").hint("set HOME to a directory that you own")
+    })?;
     contexts::write(&file, &name, &written, true)?;
     let until = local(moment(issued.expire_time));
     context.note(&format!(
@@ -118,11 +134,15 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
 /// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
 fn context_to_write(context: &Context, shown: &Credential) -> String {
     let (globals, current) = (&context.globals, &context.config.context);
-    let names_grid =
-        matches!(shown, Credential::Token(_)) || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
+    let names_grid = matches!(shown, Credential::Token(_))
+        || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
     match &globals.context {
         Some(name) if !name.is_empty() => name.clone(),
-        _ if !names_grid && CredentialDirectory::of(current).is_ok_and(|folder| folder.0.exists()) => current.clone(),
+        _ if !names_grid
+            && CredentialDirectory::of(current).is_ok_and(|folder| folder.0.exists()) =>
+        {
+            current.clone()
+        }
         _ => DEFAULT_CONTEXT.to_owned(),
     }
 }
@@ -141,10 +161,15 @@ impl Credential {
     fn read(args: Args) -> Result<Self, Failure> {
         let text = match (args.token, args.token_file) {
             (Some(token), _) => token,
-            (None, Some(path)) => {
-                files::read_settings_text(&path).map_err(|error| Failure::file("read", &path, &error))?
+            (None, Some(path)) => files::read_settings_text(&path)
+                .map_err(|error| Failure::file("read", &path, &error))?,
+            (None, None) => {
+                return Ok(if args.aws {
+                    Self::Aws
+                } else {
+                    Self::Nothing(args.provider)
+                });
             }
-            (None, None) => return Ok(if args.aws { Self::Aws } else { Self::Nothing(args.provider) }),
         };
         match JoinToken::read(&text) {
             Ok(token) => Ok(Self::Token(token)),
@@ -152,9 +177,8 @@ impl Credential {
             Err(_) if text.starts_with("ey") && text.matches('.').count() == 2 => {
                 Ok(Self::IdToken(text.trim().to_owned()))
             }
-            Err(error) => {
-                Err(Failure::usage("token", error).hint("give the token as `millgrid token create` printed it"))
-            }
+            Err(error) => Err(Failure::usage("token", error)
+                .hint("give the token as `millgrid token create` printed it")),
         }
     }
 }
@@ -172,37 +196,63 @@ async fn by_others(
             "give a token, made by `millgrid token create --role submitter`; or name the grid with `--endpoint` and `--ca`",
         )
     })?;
-    let ca_pem = files::read_settings_text(ca).map_err(|error| Failure::file("read", ca, &error))?;
+    let ca_pem =
+        files::read_settings_text(ca).map_err(|error| Failure::file("read", ca, &error))?;
     let door = client::door(nobody(&context.config.dialable(&endpoints)?, &ca_pem)).await?;
     let binding = client::binding(&door, key)?;
     let closed = |how: &str| {
-        Failure::conflict(format!("this grid doesn't accept logins by {how}")).hint("ask an admin for a token")
+        Failure::conflict(format!("this grid doesn't accept logins by {how}"))
+            .hint("ask an admin for a token")
     };
     let proof = match shown {
-        Credential::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
+        Credential::IdToken(id_token) => Proof::Oidc(OidcProof {
+            id_token: id_token.clone(),
+        }),
         Credential::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
         Credential::Aws => {
-            let signed = millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &binding).await;
-            let millgrid_aws::CallerProof { date, authorization, session_token, host } =
-                signed.map_err(|not_proven| {
-                    Failure::denied(not_proven.to_string())
-                        .hint("check your credentials with `aws sts get-caller-identity`")
-                })?;
-            Proof::Aws(AwsProof { date, authorization, session_token, host })
+            let signed =
+                millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &binding).await;
+            let millgrid_aws::CallerProof {
+                date,
+                authorization,
+                session_token,
+                host,
+            } = signed.map_err(|not_proven| {
+                Failure::denied(not_proven.to_string())
+                    .hint("check your credentials with `aws sts get-caller-identity`")
+            })?;
+            Proof::Aws(AwsProof {
+                date,
+                authorization,
+                session_token,
+                host,
+            })
         }
         _ if door.oidc_client_id.is_empty() => return Err(closed("signing in")),
         _ => {
-            let alias = if let Credential::Nothing(alias) = shown { alias.as_deref() } else { None };
-            let id_token = oidc::id_token(&provider_of(&door, alias)?, &binding, Browser::find()).await?;
+            let alias = if let Credential::Nothing(alias) = shown {
+                alias.as_deref()
+            } else {
+                None
+            };
+            let id_token =
+                oidc::id_token(&provider_of(&door, alias)?, &binding, Browser::find()).await?;
             Proof::Oidc(OidcProof { id_token })
         }
     };
-    Ok(LoginInputs { endpoints, ca_pem, proof })
+    Ok(LoginInputs {
+        endpoints,
+        ca_pem,
+        proof,
+    })
 }
 
 /// The identity provider of this alias, or the default one.
 fn provider_of(door: &Door, alias: Option<&str>) -> Result<IdentityProvider, Failure> {
-    let found = door.oidc_providers.iter().find(|provider| alias.is_none_or(|alias| alias == provider.alias));
+    let found = door
+        .oidc_providers
+        .iter()
+        .find(|provider| alias.is_none_or(|alias| alias == provider.alias));
     match (found, alias) {
         (Some(provider), _) => Ok(provider.clone()),
         // Older coordinators have one provider, and don't list it.
@@ -212,13 +262,20 @@ fn provider_of(door: &Door, alias: Option<&str>) -> Result<IdentityProvider, Fai
             ..IdentityProvider::default()
         }),
         (None, Some(alias)) => {
-            let aliases: Vec<&str> = door.oidc_providers.iter().map(|provider| provider.alias.as_str()).collect();
+            let aliases: Vec<&str> = door
+                .oidc_providers
+                .iter()
+                .map(|provider| provider.alias.as_str())
+                .collect();
             let hint = match aliases.as_slice() {
                 [] => "leave out --provider".to_owned(),
                 aliases => format!("choose one of: {}", aliases.join(", ")),
             };
-            Err(Failure::usage("provider", format!("this grid has no identity provider `{alias}` to sign in at"))
-                .hint(hint))
+            Err(Failure::usage(
+                "provider",
+                format!("this grid has no identity provider `{alias}` to sign in at"),
+            )
+            .hint(hint))
         }
     }
 }
@@ -228,8 +285,10 @@ pub fn logout(context: &Context) -> Result<(), Failure> {
     let name = context.config.context.clone();
     let folder = CredentialDirectory::of(&name)?;
     if !folder.0.exists() {
-        return Err(Failure::not_found(format!("you are not logged in with the context `{name}`"))
-            .hint("name another with `--context`"));
+        return Err(
+            Failure::not_found(format!("you are not logged in with the context `{name}`"))
+                .hint("name another with `--context`"),
+        );
     }
     fs::remove_dir_all(&folder.0).map_err(|error| Failure::file("remove", &folder.0, &error))?;
     if let Some(file) = config::user_file() {
@@ -241,6 +300,14 @@ pub fn logout(context: &Context) -> Result<(), Failure> {
 
 /// Shows who the caller is to the grid.
 pub async fn whoami(context: &Context) -> Result<(), Failure> {
-    let caller = Caller::from(&context.grid()?.identities().caller(GetCallerRequest {}).await?);
-    context.output.one(&caller, &caller.name, || caller.screen())
+    let caller = Caller::from(
+        &context
+            .grid()?
+            .identities()
+            .caller(GetCallerRequest {})
+            .await?,
+    );
+    context
+        .output
+        .one(&caller, &caller.name, || caller.screen())
 }

@@ -67,20 +67,34 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         status: None,
         quiet: context.globals.quiet,
         grep: args.grep.clone(),
-        since: args.since.and_then(|since| jiff::Timestamp::now().checked_sub(since).ok()),
+        since: args
+            .since
+            .and_then(|since| jiff::Timestamp::now().checked_sub(since).ok()),
         named: args.selectors.len() > 1,
         function: None,
     };
-    let grid = if args.follow { context.patient_grid()? } else { context.grid()? };
+    let grid = if args.follow {
+        context.patient_grid()?
+    } else {
+        context.grid()?
+    };
     let mut jobs = Vec::new();
     for selector in &args.selectors {
         let job = context::job(&grid, context::job_id(&grid, selector.job).await?).await?;
         let function = call_frames::function(&job).filter(|_| !args.stdout);
-        jobs.push((selector, job, Selection { function, ..selection.clone() }));
+        jobs.push((
+            selector,
+            job,
+            Selection {
+                function,
+                ..selection.clone()
+            },
+        ));
     }
     let (mut whole, mut listed) = (Vec::new(), Vec::new());
     for (selector, job, selection) in &jobs {
-        if args.follow && selector.tasks.is_empty() && args.tail.is_none() && args.attempt.is_none() {
+        if args.follow && selector.tasks.is_empty() && args.tail.is_none() && args.attempt.is_none()
+        {
             whole.push(follow::job(&grid, job, selection));
         } else {
             listed.extend(in_order(&grid, (selector, job), &args, selection, context).await?);
@@ -100,13 +114,25 @@ async fn in_order(
     context: &Context,
 ) -> Result<Vec<(ReadLogsRequest, Printer)>, Failure> {
     let several = job.task_count > 1 && selector.single().is_none();
-    let mut list =
-        ListTasksRequest { job_id: job.id, ranges: selector.tasks.clone(), attempts: true, ..Default::default() };
+    let mut list = ListTasksRequest {
+        job_id: job.id,
+        ranges: selector.tasks.clone(),
+        attempts: true,
+        ..Default::default()
+    };
     let (mut to_follow, mut latest) = (Vec::new(), 0);
     loop {
         let page = grid.jobs().list_tasks(list.clone()).await?;
-        latest = page.tasks.iter().map(|task| task.attempt).fold(latest, u32::max);
-        for task in page.tasks.iter().filter(|task| may_have_lines(task, selection, args.follow)) {
+        latest = page
+            .tasks
+            .iter()
+            .map(|task| task.attempt)
+            .fold(latest, u32::max);
+        for task in page
+            .tasks
+            .iter()
+            .filter(|task| may_have_lines(task, selection, args.follow))
+        {
             let mut request = follow::request(job.id, task.index, selection, args.follow);
             let mut printer = Printer::new(job.id, task.index, several, selection);
             if let Some(lines) = args.tail.filter(|_| task.attempt > 0) {
@@ -119,8 +145,11 @@ async fn in_order(
             }
         }
         if to_follow.len() > MAX_LISTED {
-            return Err(Failure::usage("follow", format!("`{selector}` has more than {MAX_LISTED} tasks"))
-                .hint("select fewer, or follow the whole job without `--tail` and `--attempt`"));
+            return Err(Failure::usage(
+                "follow",
+                format!("`{selector}` has more than {MAX_LISTED} tasks"),
+            )
+            .hint("select fewer, or follow the whole job without `--tail` and `--attempt`"));
         }
         if page.next_page_token.is_empty() {
             break;
@@ -132,8 +161,11 @@ async fn in_order(
             "{selector} has written nothing yet; `millgrid explain {selector}` shows why it is waiting"
         ));
     } else if latest < selection.attempt {
-        return Err(Failure::not_found(format!("{selector} has no attempt {}", selection.attempt))
-            .hint(format!("see its attempts with `millgrid show {selector} --attempts`")));
+        return Err(
+            Failure::not_found(format!("{selector} has no attempt {}", selection.attempt)).hint(
+                format!("see its attempts with `millgrid show {selector} --attempts`"),
+            ),
+        );
     }
     Ok(to_follow)
 }
@@ -143,9 +175,14 @@ fn may_have_lines(task: &v1::Task, selection: &Selection, follow: bool) -> bool 
     if follow && selection.attempt == 0 && !outcome::task_ended(task) {
         return true;
     }
-    let number = if selection.attempt == 0 { task.attempt } else { selection.attempt };
+    let number = if selection.attempt == 0 {
+        task.attempt
+    } else {
+        selection.attempt
+    };
     let is_left_out = |attempt: &v1::Attempt| {
-        let silent = attempt.state() == TaskState::Succeeded && attempt.stdout_bytes + attempt.stderr_bytes == 0;
+        let silent = attempt.state() == TaskState::Succeeded
+            && attempt.stdout_bytes + attempt.stderr_bytes == 0;
         attempt.number == number && (silent || selection.is_too_early(attempt.end_time))
     };
     (1..=task.attempt).contains(&number) && !task.attempts.iter().any(is_left_out)

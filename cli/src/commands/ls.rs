@@ -68,7 +68,11 @@ pub struct Args {
 
 /// Lists jobs, newest first.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
-    let since = args.since.map(|since| SystemTime::now().checked_sub(since).unwrap_or(SystemTime::UNIX_EPOCH));
+    let since = args.since.map(|since| {
+        SystemTime::now()
+            .checked_sub(since)
+            .unwrap_or(SystemTime::UNIX_EPOCH)
+    });
     let request = ListJobsRequest {
         all: args.all,
         states: args.state.iter().map(|state| i32::from(*state)).collect(),
@@ -93,20 +97,30 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     if table {
         // One extra row reveals whether more jobs exist.
         let shown = limit.unwrap_or(TABLE_ROWS);
-        let mut jobs = grid.jobs().list_up_to(request, Some(shown + usize::from(limit.is_none()))).await?;
+        let mut jobs = grid
+            .jobs()
+            .list_up_to(request, Some(shown + usize::from(limit.is_none())))
+            .await?;
         let more = jobs.len() > shown;
         jobs.truncate(shown);
         task_reports::fill(&grid, &mut jobs).await;
         let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
         if rows.is_empty() {
-            let all = if args.all { "" } else { "; `millgrid ls --all` includes finished jobs and other users' jobs" };
+            let all = if args.all {
+                ""
+            } else {
+                "; `millgrid ls --all` includes finished jobs and other users' jobs"
+            };
             context.note(&format!("no jobs{all}"));
             return Ok(());
         }
         output.rows(&rows)?;
         if args.cost {
             let sum: f64 = rows.iter().filter_map(|job| job.cost).sum();
-            let currency = jobs.iter().find(|job| job.cost_nanos.is_some()).map_or("", |job| &job.currency);
+            let currency = jobs
+                .iter()
+                .find(|job| job.cost_nanos.is_some())
+                .map_or("", |job| &job.currency);
             let sum = view::cost::money(sum, currency);
             let priced = rows.iter().filter(|job| job.cost.is_some()).count();
             let all = rows.len();
@@ -116,12 +130,19 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             });
         }
         if more {
-            context.note(&format!("showing the newest {shown}; `--limit N` shows more"));
+            context.note(&format!(
+                "showing the newest {shown}; `--limit N` shows more"
+            ));
         }
         return Ok(());
     }
     let mut part = PagedList::new(context.output);
-    let mut pages = pages(grid.clone(), request, FIRST_PAGE, limit.unwrap_or(usize::MAX));
+    let mut pages = pages(
+        grid.clone(),
+        request,
+        FIRST_PAGE,
+        limit.unwrap_or(usize::MAX),
+    );
     while let Some(jobs) = pages.recv().await {
         let mut jobs = jobs?;
         task_reports::fill(&grid, &mut jobs).await;
@@ -145,7 +166,8 @@ fn pages(
         loop {
             let page = grid.jobs().list(request.clone()).await.map(|page| {
                 left = left.saturating_sub(page.jobs.len());
-                (request.page_token, request.page_size) = (page.next_page_token, left.min(PAGE) as u32);
+                (request.page_token, request.page_size) =
+                    (page.next_page_token, left.min(PAGE) as u32);
                 page.jobs
             });
             let last = page.is_err() || left == 0 || request.page_token.is_empty();

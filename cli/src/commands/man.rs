@@ -26,7 +26,8 @@ pub struct Args {
 /// Writes `millgrid.1`, and a page for each verb: `millgrid-job-rm.1`.
 pub fn run(args: &Args, mut command: Command) -> Result<(), Failure> {
     command.build();
-    let written = fs::create_dir_all(&args.directory).and_then(|()| write(&command, &args.directory));
+    let written =
+        fs::create_dir_all(&args.directory).and_then(|()| write(&command, &args.directory));
     written.map_err(|error| Failure::file("write into", &args.directory, &error))
 }
 
@@ -44,5 +45,8 @@ fn write(command: &Command, directory: &Path) -> io::Result<()> {
         section.control("fi", []).to_writer(&mut text)?;
     }
     fs::write(directory.join(page.get_filename()), text)?;
-    command.get_subcommands().filter(|verb| !verb.is_hide_set()).try_for_each(|verb| write(verb, directory))
+    command
+        .get_subcommands()
+        .filter(|verb| !verb.is_hide_set())
+        .try_for_each(|verb| write(verb, directory))
 }

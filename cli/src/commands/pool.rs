@@ -8,8 +8,8 @@ mod trace_file;
 use std::time::Duration;
 
 use proto::v1::{
-    Capacity, DeletePoolRequest, GetPoolRequest, ListPoolsRequest, MachinePrice, PoolSettings, SetPoolRequest,
-    SharedLimit,
+    Capacity, DeletePoolRequest, GetPoolRequest, ListPoolsRequest, MachinePrice, PoolSettings,
+    SetPoolRequest, SharedLimit,
 };
 
 use crate::{
@@ -57,8 +57,10 @@ pub enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-#[command(after_help = "A pool's sandbox is set on its machines: start `millgrid-worker` with
-`--sandbox required` or `--no-sandbox`, or set the pool's `sandbox` in Terraform.")]
+#[command(
+    after_help = "A pool's sandbox is set on its machines: start `millgrid-worker` with
+`--sandbox required` or `--no-sandbox`, or set the pool's `sandbox` in Terraform."
+)]
 pub struct Change {
     /// The pool's name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]
@@ -133,7 +135,11 @@ enum Idle {
 
 impl Idle {
     fn parse(text: &str) -> Result<Self, Malformed> {
-        if text == "auto" { Ok(Self::Auto) } else { duration::or_zero(text).map(Self::For) }
+        if text == "auto" {
+            Ok(Self::Auto)
+        } else {
+            duration::or_zero(text).map(Self::For)
+        }
     }
 
     fn time(self) -> Option<Duration> {
@@ -146,13 +152,16 @@ impl Idle {
 
 fn price(text: &str) -> Result<(String, Option<u64>), Malformed> {
     match text.split_once('=') {
-        Some((instance_type, "")) if !instance_type.is_empty() => Ok((instance_type.to_owned(), None)),
+        Some((instance_type, "")) if !instance_type.is_empty() => {
+            Ok((instance_type.to_owned(), None))
+        }
         _ => numbers::price(text).map(|(instance_type, micros)| (instance_type, Some(micros))),
     }
 }
 
 fn shared_limit(text: &str) -> Result<SharedLimit, Malformed> {
-    let wrong = || Malformed::new("expected the limit's name and its whole CPUs, e.g. `default=512`");
+    let wrong =
+        || Malformed::new("expected the limit's name and its whole CPUs, e.g. `default=512`");
     let (name, max_cpus) = match text.split_once('=') {
         Some((name, cpus)) => (name, Some(numbers::whole(cpus).ok_or_else(wrong)?)),
         None => (text, None),
@@ -161,7 +170,10 @@ fn shared_limit(text: &str) -> Result<SharedLimit, Malformed> {
     if name.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(wrong());
     }
-    Ok(SharedLimit { name: name.to_owned(), max_cpus })
+    Ok(SharedLimit {
+        name: name.to_owned(),
+        max_cpus,
+    })
 }
 
 impl Change {
@@ -172,11 +184,20 @@ impl Change {
             gpus: self.gpus.unwrap_or_default(),
             scratch_gib: self.scratch.unwrap_or_default(),
         });
-        let (idle, boot) = (self.idle.and_then(Idle::time).map(proto_duration), self.boot.map(proto_duration));
+        let (idle, boot) = (
+            self.idle.and_then(Idle::time).map(proto_duration),
+            self.boot.map(proto_duration),
+        );
         let price = |(instance_type, micros): &(String, Option<u64>)| {
-            Some(MachinePrice { instance_type: instance_type.clone(), micros_an_hour: (*micros)? })
+            Some(MachinePrice {
+                instance_type: instance_type.clone(),
+                micros_an_hour: (*micros)?,
+            })
         };
-        let (groups, prices) = (self.group.clone(), self.price.iter().filter_map(price).collect());
+        let (groups, prices) = (
+            self.group.clone(),
+            self.price.iter().filter_map(price).collect(),
+        );
         let removed = self.price.iter().filter(|(_, micros)| micros.is_none());
         PoolSettings {
             min: self.min,
@@ -187,9 +208,14 @@ impl Change {
             machine,
             groups,
             prices,
-            removed_prices: removed.map(|(instance_type, _)| instance_type.clone()).collect(),
+            removed_prices: removed
+                .map(|(instance_type, _)| instance_type.clone())
+                .collect(),
             auto_prices: (self.auto_prices || self.no_auto_prices).then_some(self.auto_prices),
-            shared_limit: self.shared_limit.clone().or(self.no_shared_limit.then(SharedLimit::default)),
+            shared_limit: self
+                .shared_limit
+                .clone()
+                .or(self.no_shared_limit.then(SharedLimit::default)),
             backlog: self.backlog.map(proto_duration),
             labels: self.label.iter().cloned().collect(),
             metrics: self.mode.map(|mode| mode == Mode::Metrics),
@@ -207,17 +233,32 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let pools: Vec<Pool> = answer.pools.iter().map(Pool::from).collect();
             context.output.rows(&pools)?;
             if matches!(context.output.format(), Format::Table | Format::Wide) {
-                Pool::footnotes(&pools).iter().for_each(|note| context.note(note));
+                Pool::footnotes(&pools)
+                    .iter()
+                    .for_each(|note| context.note(note));
             }
             return Ok(());
         }
         Verb::Show { name } => {
-            let pool = Pool::from(&context.grid()?.workers().pool(GetPoolRequest { name }).await?);
+            let pool = Pool::from(
+                &context
+                    .grid()?
+                    .workers()
+                    .pool(GetPoolRequest { name })
+                    .await?,
+            );
             return context.output.row(&pool, || pool.screen());
         }
         Verb::Delete { name } => {
-            let pool = context.grid()?.workers().pool(GetPoolRequest { name: name.clone() }).await;
-            let request = DeletePoolRequest { request_id: String::new(), name: name.clone() };
+            let pool = context
+                .grid()?
+                .workers()
+                .pool(GetPoolRequest { name: name.clone() })
+                .await;
+            let request = DeletePoolRequest {
+                request_id: String::new(),
+                name: name.clone(),
+            };
             context.grid()?.workers().delete_pool(request).await?;
             context.note(&format!("pool {name} was deleted"));
             if pool.is_ok_and(|pool| pool.declared) {
@@ -232,12 +273,20 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     };
     let settings = change.settings();
     if settings == PoolSettings::default() {
-        return Err(Failure::usage("", format!("no change was given for pool `{}`", change.name))
-            .hint("pass an option, e.g. `--max 10`; see `millgrid pool set --help`"));
+        return Err(Failure::usage(
+            "",
+            format!("no change was given for pool `{}`", change.name),
+        )
+        .hint("pass an option, e.g. `--max 10`; see `millgrid pool set --help`"));
     }
     let verb = if create { "created" } else { "changed" };
     let note = format!("pool {} was {verb}", change.name);
-    let request = SetPoolRequest { request_id: String::new(), name: change.name, settings: Some(settings), create };
+    let request = SetPoolRequest {
+        request_id: String::new(),
+        name: change.name,
+        settings: Some(settings),
+        create,
+    };
     let pool = Pool::from(&context.grid()?.workers().set_pool(request).await?);
     context.done(&note);
     context.output.changed(&[pool])

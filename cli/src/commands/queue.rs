@@ -3,8 +3,8 @@
 mod settings;
 
 use proto::v1::{
-    CreateQueueRequest, DeleteQueueRequest, GetFairShareRequest, GetQueueRequest, QueueSettings, QuotaSettings,
-    SetFairShareRequest, SetQueueRequest, SetQuotaRequest,
+    CreateQueueRequest, DeleteQueueRequest, GetFairShareRequest, GetQueueRequest, QueueSettings,
+    QuotaSettings, SetFairShareRequest, SetQueueRequest, SetQuotaRequest,
 };
 
 use self::settings::{Quota, Settings};
@@ -95,7 +95,9 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Show(Names { names }) => {
             let mut rows = Vec::new();
             for name in names {
-                rows.push(Queue::from(&grid.queues().get(GetQueueRequest { name }).await?));
+                rows.push(Queue::from(
+                    &grid.queues().get(GetQueueRequest { name }).await?,
+                ));
             }
             context.output.named(&rows)?;
             for queue in rows.iter().filter(|_| context.output.asked().is_none()) {
@@ -108,49 +110,101 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 }
             }
         }
-        Verb::Quota { queue, owner, quota, delete } => {
+        Verb::Quota {
+            queue,
+            owner,
+            quota,
+            delete,
+        } => {
             let (settings, owner) = (quota.message(), owner.unwrap_or_default());
             if delete != (settings == QuotaSettings::default()) {
                 return Err(Failure::usage("", "pass at least one limit, or `--delete`")
                     .hint("e.g. `--max-cpus 64`; `millgrid queue show` lists the current quotas"));
             }
-            let of = if owner.is_empty() { "each owner".to_owned() } else { owner.clone() };
+            let of = if owner.is_empty() {
+                "each owner".to_owned()
+            } else {
+                owner.clone()
+            };
             let verb = if delete { "deleted" } else { "set" };
             let note = format!("the quota of {of} in queue {queue} was {verb}");
             let settings = Some(settings).filter(|_| !delete);
-            let request = SetQuotaRequest { request_id: String::new(), queue, owner, settings, removed: delete };
-            context.output.changed(&[Queue::from(&grid.queues().set_quota(request).await?)])?;
+            let request = SetQuotaRequest {
+                request_id: String::new(),
+                queue,
+                owner,
+                settings,
+                removed: delete,
+            };
+            context
+                .output
+                .changed(&[Queue::from(&grid.queues().set_quota(request).await?)])?;
             context.done(&note);
         }
         Verb::Create(Change { name, settings }) => {
             let settings = Some(settings.message());
-            let request = CreateQueueRequest { request_id: String::new(), name: name.clone(), settings };
-            context.output.changed(&[Queue::from(&grid.queues().create(request).await?)])?;
+            let request = CreateQueueRequest {
+                request_id: String::new(),
+                name: name.clone(),
+                settings,
+            };
+            context
+                .output
+                .changed(&[Queue::from(&grid.queues().create(request).await?)])?;
             context.done(&format!("queue {name} was created"));
         }
         Verb::Set(Change { name, settings }) => {
             let settings = settings.message();
             if settings == QueueSettings::default() {
-                return Err(Failure::usage("", format!("no change was given for queue `{name}`"))
-                    .hint("pass an option, e.g. `--weight 3`; see `millgrid queue set --help`"));
+                return Err(
+                    Failure::usage("", format!("no change was given for queue `{name}`"))
+                        .hint("pass an option, e.g. `--weight 3`; see `millgrid queue set --help`"),
+                );
             }
             set_all(vec![name], settings, "was changed", &grid, context).await?;
         }
         Verb::Pause(Names { names }) => {
-            let paused = QueueSettings { paused: Some(true), ..QueueSettings::default() };
-            set_all(names, paused, "is paused: none of its tasks will start", &grid, context).await?;
+            let paused = QueueSettings {
+                paused: Some(true),
+                ..QueueSettings::default()
+            };
+            set_all(
+                names,
+                paused,
+                "is paused: none of its tasks will start",
+                &grid,
+                context,
+            )
+            .await?;
         }
         Verb::Resume(Names { names }) => {
-            let open = QueueSettings { paused: Some(false), draining: Some(false), ..QueueSettings::default() };
+            let open = QueueSettings {
+                paused: Some(false),
+                draining: Some(false),
+                ..QueueSettings::default()
+            };
             set_all(names, open, "is open", &grid, context).await?;
         }
         Verb::Drain(Names { names }) => {
-            let draining = QueueSettings { draining: Some(true), ..QueueSettings::default() };
-            set_all(names, draining, "is draining: it accepts no new jobs", &grid, context).await?;
+            let draining = QueueSettings {
+                draining: Some(true),
+                ..QueueSettings::default()
+            };
+            set_all(
+                names,
+                draining,
+                "is draining: it accepts no new jobs",
+                &grid,
+                context,
+            )
+            .await?;
         }
         Verb::Delete(Names { names }) => {
             for name in &names {
-                let request = DeleteQueueRequest { request_id: String::new(), name: name.clone() };
+                let request = DeleteQueueRequest {
+                    request_id: String::new(),
+                    name: name.clone(),
+                };
                 grid.queues().delete(request).await?;
                 context.done(&format!("queue {name} was deleted"));
             }
@@ -161,11 +215,18 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let answer = match half_life.map(proto_duration) {
                 None => grid.queues().fair_share(GetFairShareRequest {}).await?,
                 half_life => {
-                    grid.queues().set_fair_share(SetFairShareRequest { request_id: String::new(), half_life }).await?
+                    grid.queues()
+                        .set_fair_share(SetFairShareRequest {
+                            request_id: String::new(),
+                            half_life,
+                        })
+                        .await?
                 }
             };
             let view = FairShare::from(&answer);
-            context.output.one(&view, &view.half_life.to_string(), || view.screen())?;
+            context
+                .output
+                .one(&view, &view.half_life.to_string(), || view.screen())?;
         }
     }
     Ok(())
@@ -180,9 +241,15 @@ async fn set_all(
 ) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for name in &names {
-        let request = SetQueueRequest { request_id: String::new(), name: name.clone(), settings: Some(settings) };
+        let request = SetQueueRequest {
+            request_id: String::new(),
+            name: name.clone(),
+            settings: Some(settings),
+        };
         rows.push(Queue::from(&grid.queues().set(request).await?));
     }
-    names.iter().for_each(|name| context.done(&format!("queue {name} {note}")));
+    names
+        .iter()
+        .for_each(|name| context.done(&format!("queue {name} {note}")));
     context.output.changed(&rows)
 }

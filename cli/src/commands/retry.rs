@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use proto::v1::{IndexRange, Job, JobChange, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState};
+use proto::v1::{
+    IndexRange, Job, JobChange, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState,
+};
 
 use crate::{
     connection::context::{self, Context},
@@ -73,15 +75,23 @@ pub struct Args {
 /// Gives ended tasks new attempts.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let grid = context.grid()?;
-    let changed = args.cpus.is_some() || args.mem.is_some() || args.gpus.is_some() || args.scratch.is_some();
+    let changed =
+        args.cpus.is_some() || args.mem.is_some() || args.gpus.is_some() || args.scratch.is_some();
     let resources = changed.then(|| Resources {
         cpu_milli: args.cpus.unwrap_or_default(),
         memory_mib: args.mem.unwrap_or_default(),
         gpus: args.gpus.unwrap_or_default(),
         scratch_gib: args.scratch.unwrap_or_default(),
     });
-    let state = if args.skipped { JobState::Skipped } else { JobState::Failed };
-    let mut chosen = args.targets.choose("retry", &[state], &grid, context).await?;
+    let state = if args.skipped {
+        JobState::Skipped
+    } else {
+        JobState::Failed
+    };
+    let mut chosen = args
+        .targets
+        .choose("retry", &[state], &grid, context)
+        .await?;
     // A skipped job can be retried only after what it depends on, which has a lower number.
     chosen.jobs.sort_by_key(|(id, _)| *id);
     let mut skipped = BTreeSet::new();
@@ -89,8 +99,10 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let retry = async |job_id, ranges| {
         let before = context::job(&grid, job_id).await?;
         let spec = before.spec.clone().unwrap_or_default();
-        let mut change =
-            JobChange { image: args.image.clone().unwrap_or_default(), ..change::variables(args.env.clone(), &spec)? };
+        let mut change = JobChange {
+            image: args.image.clone().unwrap_or_default(),
+            ..change::variables(args.env.clone(), &spec)?
+        };
         if let Some(project) = &mut project {
             project.add_to(&mut change, &spec, &grid, context).await?;
         }
@@ -103,7 +115,11 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             time_limit: args.time.map(duration::proto_duration),
             change: some(change),
         };
-        let job = if args.skipped { retry_skipped(request, &grid).await? } else { grid.jobs().retry(request).await? };
+        let job = if args.skipped {
+            retry_skipped(request, &grid).await?
+        } else {
+            grid.jobs().retry(request).await?
+        };
         context.done(&summary(&job));
         if project.is_none() {
             note_project(&before, context);
@@ -119,7 +135,15 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     while args.dependents
         && let Some(job_id) = skipped.pop_first()
     {
-        match retry_skipped(RetryJobRequest { job_id, ..RetryJobRequest::default() }, &grid).await {
+        match retry_skipped(
+            RetryJobRequest {
+                job_id,
+                ..RetryJobRequest::default()
+            },
+            &grid,
+        )
+        .await
+        {
             Ok(job) => {
                 context.done(&summary(&job));
                 note_project(&context::job(&grid, job_id).await?, context);
@@ -135,7 +159,10 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     }
     if !skipped.is_empty() {
         let numbers: Vec<String> = skipped.iter().map(u64::to_string).collect();
-        let (jobs, numbers) = (counted(numbers.len() as u64, "dependent job"), numbers.join(" "));
+        let (jobs, numbers) = (
+            counted(numbers.len() as u64, "dependent job"),
+            numbers.join(" "),
+        );
         context.note(&format!("tasks of {jobs} stay skipped; to run them too:"));
         context.note(&format!("  millgrid retry {numbers} --skipped"));
     }
@@ -144,20 +171,45 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
 
 /// Says that a retry doesn't see the changes to the project on this machine.
 fn note_project(job: &Job, context: &Context) {
-    if job.spec.as_ref().is_none_or(|spec| spec.project().is_none()) {
+    if job
+        .spec
+        .as_ref()
+        .is_none_or(|spec| spec.project().is_none())
+    {
         return;
     }
-    let replaced = job.revisions.windows(2).rfind(|pair| pair[0].project_hash != pair[1].project_hash);
-    let when = replaced.map_or("first submitted".to_owned(), |pair| format!("sent for revision {}", pair[1].number));
-    context.note(&format!("job {} runs its project as {when}; `--ship DIR` replaces it", job.id));
+    let replaced = job
+        .revisions
+        .windows(2)
+        .rfind(|pair| pair[0].project_hash != pair[1].project_hash);
+    let when = replaced.map_or("first submitted".to_owned(), |pair| {
+        format!("sent for revision {}", pair[1].number)
+    });
+    context.note(&format!(
+        "job {} runs its project as {when}; `--ship DIR` replaces it",
+        job.id
+    ));
 }
 
 /// A summary of the tasks that will run, and of the unfinished tasks that won't.
 fn summary(job: &Job) -> String {
     let tasks = job.tasks.unwrap_or_default();
-    let others = [(tasks.waiting, "waiting"), (tasks.skipped, "still skipped"), (tasks.cancelled, "still cancelled")];
-    let others = others.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
-    format!("job {}: {} of {} tasks queued{}", job.id, tasks.queued, job.task_count, others.collect::<String>())
+    let others = [
+        (tasks.waiting, "waiting"),
+        (tasks.skipped, "still skipped"),
+        (tasks.cancelled, "still cancelled"),
+    ];
+    let others = others
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, state)| format!(", {count} {state}"));
+    format!(
+        "job {}: {} of {} tasks queued{}",
+        job.id,
+        tasks.queued,
+        job.task_count,
+        others.collect::<String>()
+    )
 }
 
 /// Retries the skipped ones among the tasks of a request, page by page.
@@ -168,22 +220,48 @@ async fn retry_skipped(mut request: RetryJobRequest, grid: &client::Grid) -> Res
         return Ok(grid.jobs().retry(request).await?);
     }
     let (ranges, states) = (request.ranges.clone(), vec![TaskState::Skipped.into()]);
-    let (mut list, mut retried) = (ListTasksRequest { job_id, ranges, states, ..ListTasksRequest::default() }, None);
+    let (mut list, mut retried) = (
+        ListTasksRequest {
+            job_id,
+            ranges,
+            states,
+            ..ListTasksRequest::default()
+        },
+        None,
+    );
     loop {
         let page = grid.jobs().list_tasks(list.clone()).await?;
-        let runs = page.tasks.chunk_by(|one, next| one.index.checked_add(1) == Some(next.index));
-        let ranges: Vec<_> =
-            runs.map(|run| IndexRange { first: run[0].index, last: run[run.len() - 1].index, step: 1 }).collect();
+        let runs = page
+            .tasks
+            .chunk_by(|one, next| one.index.checked_add(1) == Some(next.index));
+        let ranges: Vec<_> = runs
+            .map(|run| IndexRange {
+                first: run[0].index,
+                last: run[run.len() - 1].index,
+                step: 1,
+            })
+            .collect();
         // No ranges would mean all tasks.
         if !ranges.is_empty() {
-            retried = Some(grid.jobs().retry(RetryJobRequest { ranges, ..request.clone() }).await?);
+            retried = Some(
+                grid.jobs()
+                    .retry(RetryJobRequest {
+                        ranges,
+                        ..request.clone()
+                    })
+                    .await?,
+            );
             // The new settings are the job's now; repeating them would add revisions.
-            request = RetryJobRequest { job_id, ..RetryJobRequest::default() };
+            request = RetryJobRequest {
+                job_id,
+                ..RetryJobRequest::default()
+            };
         }
         if page.next_page_token.is_empty() {
             let hint = format!("see its tasks with `millgrid show {job_id} --tasks`");
-            return retried
-                .ok_or_else(|| Failure::conflict(format!("job {job_id} has no skipped task to retry")).hint(hint));
+            return retried.ok_or_else(|| {
+                Failure::conflict(format!("job {job_id} has no skipped task to retry")).hint(hint)
+            });
         }
         list.page_token = page.next_page_token;
     }

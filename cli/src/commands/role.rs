@@ -2,7 +2,9 @@
 
 use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
-use crate::{connection::context::Context, failure::Failure, grammar::role::Role, view::access::Binding};
+use crate::{
+    connection::context::Context, failure::Failure, grammar::role::Role, view::access::Binding,
+};
 
 /// The verbs of role.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -44,16 +46,29 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let (named, revoked, force) = match verb {
         Verb::Ls => {
             let answer = grid.identities().roles(ListRolesRequest {}).await?;
-            return context.output.rows(&answer.roles.iter().map(Binding::from).collect::<Vec<_>>());
+            return context
+                .output
+                .rows(&answer.roles.iter().map(Binding::from).collect::<Vec<_>>());
         }
         Verb::Grant(named) => (named, false, false),
         Verb::Revoke { named, force } => (named, true, force),
     };
     let BindingArgs { name, role, queue } = named;
     let role = UserRole::from(role).into();
-    let binding = Some(RoleBinding { subject: name.clone(), role, queue: queue.unwrap_or_default() });
-    let set =
-        grid.identities().set_role(SetRoleRequest { binding, revoked, force, ..SetRoleRequest::default() }).await?;
+    let binding = Some(RoleBinding {
+        subject: name.clone(),
+        role,
+        queue: queue.unwrap_or_default(),
+    });
+    let set = grid
+        .identities()
+        .set_role(SetRoleRequest {
+            binding,
+            revoked,
+            force,
+            ..SetRoleRequest::default()
+        })
+        .await?;
     let verb = if revoked { "isn't" } else { "is" };
     context.note(&format!("{name} {verb} {}", Binding::from(&set).phrase()));
     Ok(())

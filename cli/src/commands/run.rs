@@ -54,7 +54,13 @@ pub struct Args {
     )]
     fetch: Option<PathBuf>,
     /// Make a port of the task available on this machine, e.g. for Jupyter; may be repeated
-    #[arg(long, env = "MILLGRID_SUBMIT_FORWARD", hide_env = true, value_name = "[LOCAL:]PORT", help_heading = "Job")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_FORWARD",
+        hide_env = true,
+        value_name = "[LOCAL:]PORT",
+        help_heading = "Job"
+    )]
     forward: Vec<Ports>,
     /// Script to upload and run (- is stdin), and its arguments
     #[arg(value_name = "SCRIPT", help_heading = "Job")]
@@ -66,16 +72,27 @@ pub struct Args {
 
 /// Submits, mirrors what the tasks write, and exits as they do.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.tasks.reads_stdin();
-    let words = Positionals { script: args.script, command: args.command };
+    let reads_stdin =
+        args.script.first().is_some_and(|script| script == "-") || args.options.tasks.reads_stdin();
+    let words = Positionals {
+        script: args.script,
+        command: args.command,
+    };
     let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
     send::place(&mut built, context).await?;
     built.notes.iter().for_each(|note| context.note(note));
     let spec = &mut built.spec;
     // Staged files are in the attempt's own directory, so a task that has any starts there.
-    let staged =
-        !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
-    if context.config.dev && spec.chdir.is_empty() && !staged && built.sources.is_empty() && spec.image.is_none() {
+    let staged = !(spec.inputs.is_empty()
+        && spec.files.is_empty()
+        && spec.outputs.is_empty()
+        && spec.checkpoint.is_none());
+    if context.config.dev
+        && spec.chdir.is_empty()
+        && !staged
+        && built.sources.is_empty()
+        && spec.image.is_none()
+    {
         spec.chdir = current_directory()?;
     }
     if !args.forward.is_empty() && spec.array.is_some() {
@@ -83,9 +100,21 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             .hint("submit it, and choose one with `millgrid task forward JOB.INDEX PORT`"));
     }
     fetch::check(args.fetch.as_deref(), std::slice::from_ref(&built))?;
-    let ports =
-        Vec::from_iter(args.forward.iter().map(|ports| if context.config.dev { ports.beside_task() } else { *ports }));
-    let (job, code) = attend(built, args.request_id, !reads_stdin && !args.no_stdin, &ports, context).await?;
+    let ports = Vec::from_iter(args.forward.iter().map(|ports| {
+        if context.config.dev {
+            ports.beside_task()
+        } else {
+            *ports
+        }
+    }));
+    let (job, code) = attend(
+        built,
+        args.request_id,
+        !reads_stdin && !args.no_stdin,
+        &ports,
+        context,
+    )
+    .await?;
     fetch::at_end(args.fetch.as_deref(), &job, code, context).await
 }
 
@@ -96,7 +125,9 @@ pub async fn mirror(
     takes_input: bool,
     context: &Context,
 ) -> Result<u8, Failure> {
-    Ok(attend(built, request_id, takes_input, &[], context).await?.1)
+    Ok(attend(built, request_id, takes_input, &[], context)
+        .await?
+        .1)
 }
 
 /// Like [`mirror`], and forwards ports meanwhile. Returns the ended job and the exit code.
@@ -108,9 +139,14 @@ async fn attend(
     context: &Context,
 ) -> Result<(Job, u8), Failure> {
     // Arrays and multi-node jobs get no standard input: each task would need all of it.
-    let takes_input = takes_input && built.spec.array.is_none() && built.spec.nodes == 0 && input::is_pipe_or_file();
+    let takes_input = takes_input
+        && built.spec.array.is_none()
+        && built.spec.nodes == 0
+        && input::is_pipe_or_file();
     if takes_input && built.spec.reuse {
-        context.note("standard input is not passed on with `--reuse`; give the task a file with `--in`");
+        context.note(
+            "standard input is not passed on with `--reuse`; give the task a file with `--in`",
+        );
     }
     let takes_input = takes_input && !built.spec.reuse;
     built.spec.takes_input = takes_input;
@@ -121,18 +157,26 @@ async fn attend(
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
-    let forwarding = takes_input.then(|| input::Forwarding::start(&grid, job.id, context.globals.quiet));
+    let forwarding =
+        takes_input.then(|| input::Forwarding::start(&grid, job.id, context.globals.quiet));
     if context.globals.verbose > 0 {
         context.note(&format!("job {}", job.id));
     }
     if job.held {
-        context.note(&format!("job {0} is held; release it with `millgrid job release {0}`", job.id));
+        context.note(&format!(
+            "job {0} is held; release it with `millgrid job release {0}`",
+            job.id
+        ));
     }
     if let Some(time) = moment(job.not_before) {
         context.note(&format!("job {} waits until {}", job.id, local(Some(time))));
     }
     for listener in &listeners {
-        context.note(&format!("forwarding {} to port {} of the task", listener.url(), listener.port));
+        context.note(&format!(
+            "forwarding {} to port {} of the task",
+            listener.url(),
+            listener.port
+        ));
     }
     let ended = tokio::select! {
         ended = submit::follow_to_end(&job, &grid, context) => ended,
@@ -157,9 +201,11 @@ async fn attend(
 /// Tasks of a grid on this machine see the caller's files.
 fn current_directory() -> Result<String, Failure> {
     let here = std::env::current_dir().map_err(|error| {
-        Failure::local(format!("there is no current directory: {error}")).hint("change to a directory that exists")
+        Failure::local(format!("there is no current directory: {error}"))
+            .hint("change to a directory that exists")
     })?;
     here.into_os_string().into_string().map_err(|path| {
-        Failure::local(format!("the path {path:?} is not UTF-8")).hint("name another directory with `--chdir`")
+        Failure::local(format!("the path {path:?} is not UTF-8"))
+            .hint("name another directory with `--chdir`")
     })
 }

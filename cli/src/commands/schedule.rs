@@ -78,8 +78,12 @@ pub struct OwnedScheduleArgs {
 
 /// A point in time, or with a leading `-` the time since then.
 fn past(text: &str) -> Result<Timestamp, Malformed> {
-    let Some(span) = text.strip_prefix('-') else { return moment::parse(text) };
-    Timestamp::now().checked_sub(duration::or_zero(span)?).map_err(|_| Malformed::new("too long ago; write e.g. `-7d`"))
+    let Some(span) = text.strip_prefix('-') else {
+        return moment::parse(text);
+    };
+    Timestamp::now()
+        .checked_sub(duration::or_zero(span)?)
+        .map_err(|_| Malformed::new("too long ago; write e.g. `-7d`"))
 }
 
 /// Like [`past`], but a date without a time means the last second of that day.
@@ -98,38 +102,84 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Set(args) => return set::run(*args, context).await,
         Verb::Ls { all } => return list(all, context).await,
         Verb::Show(OwnedScheduleArgs { name, owner }) => {
-            let request = v1::GetScheduleRequest { name, owner: owner.unwrap_or_default() };
+            let request = v1::GetScheduleRequest {
+                name,
+                owner: owner.unwrap_or_default(),
+            };
             let schedule = Schedule::from(&context.grid()?.schedules().get(request).await?);
             return context.output.row(&schedule, || schedule.screen());
         }
         Verb::Run(ScheduleArgs { name }) => return start(name, context).await,
         Verb::Rm(OwnedScheduleArgs { name, owner }) => {
-            let request =
-                v1::DeleteScheduleRequest { request_id, name: name.clone(), owner: owner.unwrap_or_default() };
+            let request = v1::DeleteScheduleRequest {
+                request_id,
+                name: name.clone(),
+                owner: owner.unwrap_or_default(),
+            };
             context.grid()?.schedules().delete(request).await?;
             context.note(&format!("schedule {name} was removed"));
             return Ok(());
         }
         Verb::Pause(OwnedScheduleArgs { name, owner }) => {
-            let request = v1::PauseScheduleRequest { request_id, name, owner: owner.unwrap_or_default() };
-            (context.grid()?.schedules().pause(request).await?, "is paused".to_owned())
+            let request = v1::PauseScheduleRequest {
+                request_id,
+                name,
+                owner: owner.unwrap_or_default(),
+            };
+            (
+                context.grid()?.schedules().pause(request).await?,
+                "is paused".to_owned(),
+            )
         }
         Verb::Resume(ScheduleArgs { name }) => {
-            let schedule = context.grid()?.schedules().resume(v1::ResumeScheduleRequest { request_id, name }).await?;
+            let schedule = context
+                .grid()?
+                .schedules()
+                .resume(v1::ResumeScheduleRequest { request_id, name })
+                .await?;
             let next = Schedule::from(&schedule).next_time();
             (schedule, format!("is active; its next slot is {next}"))
         }
-        Verb::Backfill { schedule: ScheduleArgs { name }, from, to } => {
-            let [start_time, end_time] = [from, to]
-                .map(|time| Some(proto::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }));
-            let request = v1::BackfillScheduleRequest { request_id, name, start_time, end_time };
-            let schedule = context.grid()?.schedules().backfill(request).await.map_err(by_option)?;
-            let (slots, name) = (counted(schedule.backfill_slots.into(), "slot"), schedule.name.clone());
-            (schedule, format!("backfills {slots}, one after another; see `millgrid schedule show {name}`"))
+        Verb::Backfill {
+            schedule: ScheduleArgs { name },
+            from,
+            to,
+        } => {
+            let [start_time, end_time] = [from, to].map(|time| {
+                Some(proto::Timestamp {
+                    seconds: time.as_second(),
+                    nanos: time.subsec_nanosecond(),
+                })
+            });
+            let request = v1::BackfillScheduleRequest {
+                request_id,
+                name,
+                start_time,
+                end_time,
+            };
+            let schedule = context
+                .grid()?
+                .schedules()
+                .backfill(request)
+                .await
+                .map_err(by_option)?;
+            let (slots, name) = (
+                counted(schedule.backfill_slots.into(), "slot"),
+                schedule.name.clone(),
+            );
+            (
+                schedule,
+                format!(
+                    "backfills {slots}, one after another; see `millgrid schedule show {name}`"
+                ),
+            )
         }
     };
     context.done(&format!("schedule {} {done}", schedule.name));
-    schedule.warnings.iter().for_each(|warning| context.note(warning));
+    schedule
+        .warnings
+        .iter()
+        .for_each(|warning| context.note(warning));
     context.output.changed(&[Schedule::from(&schedule)])
 }
 
@@ -155,7 +205,10 @@ fn by_option(mut error: client::Error) -> client::Error {
 
 async fn list(all: bool, context: &Context) -> Result<(), Failure> {
     let (grid, mut rows) = (context.grid()?, Vec::new());
-    let mut request = v1::ListSchedulesRequest { all, ..v1::ListSchedulesRequest::default() };
+    let mut request = v1::ListSchedulesRequest {
+        all,
+        ..v1::ListSchedulesRequest::default()
+    };
     loop {
         let page = grid.schedules().list(request.clone()).await?;
         rows.extend(page.schedules.iter().map(Schedule::from));
@@ -168,17 +221,21 @@ async fn list(all: bool, context: &Context) -> Result<(), Failure> {
 
 /// Prints the IDs of the new run's jobs, as `submit` does, so that `millgrid wait` can take them.
 async fn start(name: String, context: &Context) -> Result<(), Failure> {
-    let request = v1::RunScheduleRequest { request_id: String::new(), name };
+    let request = v1::RunScheduleRequest {
+        request_id: String::new(),
+        name,
+    };
     let schedule = context.grid()?.schedules().run(request).await?;
     let run = schedule.runs.first().cloned().unwrap_or_default();
     if run.job_id == 0 {
         let name = &schedule.name;
-        context.note(&format!("the run starts when the previous one has ended; see `millgrid schedule show {name}`"));
+        context.note(&format!(
+            "the run starts when the previous one has ended; see `millgrid schedule show {name}`"
+        ));
     }
     match context.output.asked() {
-        None | Some(Format::Id) => {
-            (0..run.job_count).try_for_each(|at| output::line(&(run.job_id + u64::from(at)).to_string()))
-        }
+        None | Some(Format::Id) => (0..run.job_count)
+            .try_for_each(|at| output::line(&(run.job_id + u64::from(at)).to_string())),
         Some(_) => context.output.named(&[Schedule::from(&schedule)]),
     }
 }

@@ -38,15 +38,36 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let (named, revoked) = match verb {
         Verb::Ls => {
             let answer = grid.identities().secrets(ListSecretsRequest {}).await?;
-            return context.output.rows(&answer.secrets.iter().map(Secret::from).collect::<Vec<_>>());
+            return context
+                .output
+                .rows(&answer.secrets.iter().map(Secret::from).collect::<Vec<_>>());
         }
         Verb::Grant(named) => (named, false),
         Verb::Revoke(named) => (named, true),
     };
-    let GrantArgs { source, owner, queue } = named;
-    let grant = Some(SecretGrant { source, owner: owner.unwrap_or_default(), queue: queue.unwrap_or_default() });
-    let set = grid.identities().set_secret(SetSecretRequest { grant, revoked, ..SetSecretRequest::default() }).await?;
+    let GrantArgs {
+        source,
+        owner,
+        queue,
+    } = named;
+    let grant = Some(SecretGrant {
+        source,
+        owner: owner.unwrap_or_default(),
+        queue: queue.unwrap_or_default(),
+    });
+    let set = grid
+        .identities()
+        .set_secret(SetSecretRequest {
+            grant,
+            revoked,
+            ..SetSecretRequest::default()
+        })
+        .await?;
     let verb = if revoked { "no longer use" } else { "use" };
-    context.note(&format!("{} may {verb} {}", Secret::from(&set).whose(), set.source));
+    context.note(&format!(
+        "{} may {verb} {}",
+        Secret::from(&set).whose(),
+        set.source
+    ));
     Ok(())
 }

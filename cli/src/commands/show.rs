@@ -62,9 +62,15 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         };
         requests.push(request);
     }
-    let lists_only_tasks = with_tasks || args.selectors.iter().all(|selector| !selector.tasks.is_empty());
+    let lists_only_tasks = with_tasks
+        || args
+            .selectors
+            .iter()
+            .all(|selector| !selector.tasks.is_empty());
     let mut csv = match format == Format::Csv && lists_only_tasks {
-        true => Some(ParameterTable::new(Task::CSV, &requests, context.output.on_terminal(), &grid).await?),
+        true => Some(
+            ParameterTable::new(Task::CSV, &requests, context.output.on_terminal(), &grid).await?,
+        ),
         false => None,
     };
     for (selector, request) in args.selectors.iter().zip(requests) {
@@ -72,7 +78,9 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             let mut failed = Ok(());
             let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
                 failed = match &mut csv {
-                    Some(csv) => csv.add(std::io::stdout().lock(), &tasks, |task| Task::new(task, false)),
+                    Some(csv) => csv.add(std::io::stdout().lock(), &tasks, |task| {
+                        Task::new(task, false)
+                    }),
                     None => part.add(&views(&tasks, args.attempts)),
                 };
                 failed.is_ok()
@@ -82,14 +90,24 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         } else if selector.tasks.is_empty() {
             let mut job = context::job(&grid, request.job_id).await?;
             task_reports::fill(&grid, std::slice::from_mut(&mut job)).await;
-            let most = if format == Format::Json { usize::MAX } else { TABLE_ROWS };
-            let tasks = if with_tasks { tasks(&grid, request, most).await? } else { Vec::new() };
+            let most = if format == Format::Json {
+                usize::MAX
+            } else {
+                TABLE_ROWS
+            };
+            let tasks = if with_tasks {
+                tasks(&grid, request, most).await?
+            } else {
+                Vec::new()
+            };
             if by_line {
                 part.add(&[Job::from(&job)])?;
             }
             found.push(SelectorMatch::Job(Box::new(job), tasks));
         } else {
-            found.push(SelectorMatch::Tasks(tasks(&grid, request, usize::MAX).await?));
+            found.push(SelectorMatch::Tasks(
+                tasks(&grid, request, usize::MAX).await?,
+            ));
         }
     }
     match format {
@@ -100,7 +118,11 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// The first tasks of a list: whole pages, until there are `most`.
-pub async fn tasks(grid: &client::Grid, request: ListTasksRequest, most: usize) -> Result<Vec<v1::Task>, Failure> {
+pub async fn tasks(
+    grid: &client::Grid,
+    request: ListTasksRequest,
+    most: usize,
+) -> Result<Vec<v1::Task>, Failure> {
     let mut tasks = Vec::new();
     let pages = grid.jobs().each_page_of_tasks(request, |page| {
         tasks.extend(page);
@@ -122,7 +144,12 @@ enum Document {
     Task(Box<Task>),
 }
 
-fn json(args: &Args, found: Vec<SelectorMatch>, with_tasks: bool, context: &Context) -> Result<(), Failure> {
+fn json(
+    args: &Args,
+    found: Vec<SelectorMatch>,
+    with_tasks: bool,
+    context: &Context,
+) -> Result<(), Failure> {
     let single = matches!(args.selectors.as_slice(), [one] if one.tasks.is_empty() || one.single().is_some());
     let mut documents = Vec::new();
     for found in found {
@@ -132,9 +159,11 @@ fn json(args: &Args, found: Vec<SelectorMatch>, with_tasks: bool, context: &Cont
                 view.task_list = with_tasks.then(|| views(&tasks, args.attempts));
                 documents.push(Document::Job(Box::new(view)));
             }
-            SelectorMatch::Tasks(tasks) => {
-                documents.extend(views(&tasks, args.attempts).into_iter().map(|task| Document::Task(Box::new(task))))
-            }
+            SelectorMatch::Tasks(tasks) => documents.extend(
+                views(&tasks, args.attempts)
+                    .into_iter()
+                    .map(|task| Document::Task(Box::new(task))),
+            ),
         }
     }
     match documents.as_slice() {
@@ -143,7 +172,12 @@ fn json(args: &Args, found: Vec<SelectorMatch>, with_tasks: bool, context: &Cont
     }
 }
 
-async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, context: &Context) -> Result<(), Failure> {
+async fn screens(
+    args: &Args,
+    found: &[SelectorMatch],
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<(), Failure> {
     for (position, found) in found.iter().enumerate() {
         if position > 0 {
             output::line("")?;
@@ -151,7 +185,9 @@ async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, cont
         match found {
             SelectorMatch::Job(job, tasks) => {
                 let review = details::gather(grid, job).await?;
-                context.output.one(&Job::from(&**job), "", || review.screen(job, context.output.width()))?;
+                context.output.one(&Job::from(&**job), "", || {
+                    review.screen(job, context.output.width())
+                })?;
                 if !tasks.is_empty() {
                     output::line("")?;
                     table(tasks, args.attempts, context)?;
@@ -166,13 +202,17 @@ async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, cont
             }
             SelectorMatch::Tasks(tasks) => match tasks.as_slice() {
                 [only] => {
-                    context.output.one(&Task::new(only, false), "", || view::task::screen(only))?;
+                    context
+                        .output
+                        .one(&Task::new(only, false), "", || view::task::screen(only))?;
                     if let Some(words) = task_reports::of_task(grid, only).await {
                         output::line(&format!("  progress  {words}"))?;
                     }
                     if only.state() == v1::TaskState::Running {
                         let usage = task_reports::usage(grid, only.job_id, Some(only.index)).await;
-                        output::lines(view::usage::live(&usage).map(|words| format!("  using     {words}")))?;
+                        output::lines(
+                            view::usage::live(&usage).map(|words| format!("  using     {words}")),
+                        )?;
                     }
                     if args.attempts {
                         output::line("")?;
@@ -189,7 +229,10 @@ async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, cont
 fn table(tasks: &[v1::Task], attempts: bool, context: &Context) -> Result<(), Failure> {
     let rows = views(tasks, attempts);
     if attempts {
-        let rows: Vec<Task> = rows.iter().flat_map(|task| task.attempts().iter().cloned()).collect();
+        let rows: Vec<Task> = rows
+            .iter()
+            .flat_map(|task| task.attempts().iter().cloned())
+            .collect();
         return context.output.rows(&rows);
     }
     context.output.rows(&rows)

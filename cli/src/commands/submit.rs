@@ -29,7 +29,8 @@ use crate::{
 
 /// A `--timeout` of this length, on a submit that doesn't wait, was probably meant for the tasks.
 const SUSPICIOUS_TIMEOUT: Duration = Duration::from_secs(600);
-const STDIN_WARNING: &str = "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
+const STDIN_WARNING: &str =
+    "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
 
 /// Arguments of submit.
 #[derive(Debug, Clone, clap::Args)]
@@ -100,7 +101,10 @@ pub async fn run(mut args: Args, context: &Context) -> Result<u8, Failure> {
         image::note_unable_workers(job.id, &grid, context).await;
     }
     if job.duplicate {
-        context.note(&format!("this request was accepted before, as job {}", job.id));
+        context.note(&format!(
+            "this request was accepted before, as job {}",
+            job.id
+        ));
     }
     // Checked last, so that the writer of a pipe has had time to write.
     if !args.workload.reads_stdin() && stdin::is_given() {
@@ -110,7 +114,12 @@ pub async fn run(mut args: Args, context: &Context) -> Result<u8, Failure> {
 }
 
 /// Says what was submitted, and waits for its end if asked to.
-async fn settle(job: &Job, args: &Args, context: &Context, grid: &client::Grid) -> Result<u8, Failure> {
+async fn settle(
+    job: &Job,
+    args: &Args,
+    context: &Context,
+    grid: &client::Grid,
+) -> Result<u8, Failure> {
     if !args.wait && !args.follow {
         announce(job, context)?;
         return Ok(0);
@@ -140,15 +149,25 @@ fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
     match out.asked() {
         _ if human => {
             let tasks = view::counted(job.task_count, if job.nodes > 0 { "node" } else { "task" });
-            let start = job.not_before.map(|time| format!(", not before {}", local(moment(Some(time)))));
-            output::line(&format!("job {} ({tasks}, queue {}{})", job.id, job.queue, start.unwrap_or_default()))?;
-            context.note(&format!("next: millgrid logs -f {0}   millgrid explain {0}   millgrid wait {0}", job.id));
+            let start = job
+                .not_before
+                .map(|time| format!(", not before {}", local(moment(Some(time)))));
+            output::line(&format!(
+                "job {} ({tasks}, queue {}{})",
+                job.id,
+                job.queue,
+                start.unwrap_or_default()
+            ))?;
+            context.note(&format!(
+                "next: millgrid logs -f {0}   millgrid explain {0}   millgrid wait {0}",
+                job.id
+            ));
             Ok(())
         }
         None | Some(Format::Id) => output::line(&job.id.to_string()),
-        Some(_) => {
-            out.row(&view::job::Job::from(job), || view::details::JobDetails::default().screen(job, out.width()))
-        }
+        Some(_) => out.row(&view::job::Job::from(job), || {
+            view::details::JobDetails::default().screen(job, out.width())
+        }),
     }
 }
 
@@ -158,7 +177,9 @@ pub async fn finish(job: &Job, grid: &client::Grid, context: &Context) -> Result
     wait::warn_of_overwrites(job, context);
     match context.output.asked() {
         Some(Format::Json | Format::Jsonl | Format::Csv) => {
-            context.output.row(&view::job::Job::from(job), String::new)?;
+            context
+                .output
+                .row(&view::job::Job::from(job), String::new)?;
         }
         _ => {
             wait::note_reuse(job, context);
@@ -174,7 +195,11 @@ pub async fn finish(job: &Job, grid: &client::Grid, context: &Context) -> Result
 }
 
 /// Prints a job's output while it runs, and returns the job as it has ended.
-pub async fn follow_to_end(job: &Job, grid: &client::Grid, context: &Context) -> Result<Job, Failure> {
+pub async fn follow_to_end(
+    job: &Job,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Job, Failure> {
     let line = status::line();
     let selection = Selection {
         status: Some(line.clone()),

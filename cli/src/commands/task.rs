@@ -15,8 +15,8 @@ use bytes::{Buf, Bytes};
 use proto::{
     limits::EXEC_PIECE_BYTES,
     v1::{
-        ExecClose, ExecExit, ExecRead, ExecStart, ExecTaskRequest, ExecTaskResponse, ExecWrite, TerminalSize,
-        exec_task_request::Step,
+        ExecClose, ExecExit, ExecRead, ExecStart, ExecTaskRequest, ExecTaskResponse, ExecWrite,
+        TerminalSize, exec_task_request::Step,
     },
 };
 use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
@@ -38,7 +38,11 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The timeout of the closing call.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The default command: a shell.
-const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash; exec sh"];
+const SHELL: [&str; 3] = [
+    "sh",
+    "-c",
+    "command -v bash > /dev/null && exec bash; exec sh",
+];
 
 /// The verbs of task.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -79,7 +83,10 @@ pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
 /// The index of the selected task; `None` for a job.
 fn one_task(selector: &Selector) -> Result<Option<u64>, Failure> {
     if selector.single().is_none() && !selector.tasks.is_empty() {
-        return Err(Failure::usage("", format!("`{selector}` names several tasks")).hint("select one, e.g. `42.7`"));
+        return Err(
+            Failure::usage("", format!("`{selector}` names several tasks"))
+                .hint("select one, e.g. `42.7`"),
+        );
     }
     Ok(selector.single())
 }
@@ -87,9 +94,17 @@ fn one_task(selector: &Selector) -> Result<Option<u64>, Failure> {
 async fn exec(args: Exec, context: &Context) -> Result<u8, Failure> {
     let (index, grid) = (one_task(&args.task)?, context.grid()?);
     let job_id = context::job_id(&grid, args.task.job).await?;
-    let has_terminal = args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
-    let mut remote = RemoteCommand { has_terminal, ..RemoteCommand::new(grid, job_id, index) };
-    let command = if args.command.is_empty() { SHELL.map(OsString::from).into() } else { args.command };
+    let has_terminal =
+        args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
+    let mut remote = RemoteCommand {
+        has_terminal,
+        ..RemoteCommand::new(grid, job_id, index)
+    };
+    let command = if args.command.is_empty() {
+        SHELL.map(OsString::from).into()
+    } else {
+        args.command
+    };
     let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]).map_err(local)?;
     let ended = tokio::select! {
         biased;
@@ -109,21 +124,40 @@ struct RemoteCommand {
 
 impl RemoteCommand {
     fn new(grid: client::Grid, job_id: u64, index: Option<u64>) -> Self {
-        let request = ExecTaskRequest { job_id, index, attempt: 0, exec_id: client::request_id(), step: None };
-        Self { grid, request, has_terminal: false }
+        let request = ExecTaskRequest {
+            job_id,
+            index,
+            attempt: 0,
+            exec_id: client::request_id(),
+            step: None,
+        };
+        Self {
+            grid,
+            request,
+            has_terminal: false,
+        }
     }
 
     async fn run(&mut self, command: Vec<OsString>) -> Result<ExecExit, Failure> {
         self.start(command, false).await?;
-        let _raw = (self.has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(local)?;
+        let _raw = (self.has_terminal && io::stdin().is_terminal())
+            .then(RawMode::enter)
+            .transpose()
+            .map_err(local)?;
         self.attend(self.copy_input()).await
     }
 
     async fn start(&mut self, command: Vec<OsString>, from_node: bool) -> Result<(), Failure> {
         let start = ExecStart {
-            command: command.into_iter().map(|word| word.into_vec().into()).collect(),
+            command: command
+                .into_iter()
+                .map(|word| word.into_vec().into())
+                .collect(),
             terminal: self.has_terminal.then(size),
-            term: std::env::var("TERM").ok().filter(|_| self.has_terminal).unwrap_or_default(),
+            term: std::env::var("TERM")
+                .ok()
+                .filter(|_| self.has_terminal)
+                .unwrap_or_default(),
             from_node,
             forward_port: 0,
         };
@@ -136,7 +170,10 @@ impl RemoteCommand {
     }
 
     /// Serves a started command until it ends; `input` feeds it.
-    async fn attend(&self, input: impl Future<Output = Result<(), Failure>>) -> Result<ExecExit, Failure> {
+    async fn attend(
+        &self,
+        input: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<ExecExit, Failure> {
         tokio::select! {
             ended = self.copy_output() => ended,
             Err(failure) = input => Err(failure),
@@ -145,8 +182,13 @@ impl RemoteCommand {
     }
 
     /// Kills the command if it still runs; its exit code.
-    async fn close(self, ended: Result<ExecExit, Failure>, context: &Context) -> Result<u8, Failure> {
-        if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
+    async fn close(
+        self,
+        ended: Result<ExecExit, Failure>,
+        context: &Context,
+    ) -> Result<u8, Failure> {
+        if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied)
+        {
             self.forget().await;
         }
         let ExecExit { code, detail } = ended?;
@@ -165,7 +207,14 @@ impl RemoteCommand {
 
     async fn step(&self, step: Option<Step>) -> Result<ExecTaskResponse, Failure> {
         loop {
-            let answer = self.grid.jobs().exec(ExecTaskRequest { step: step.clone(), ..self.request.clone() }).await?;
+            let answer = self
+                .grid
+                .jobs()
+                .exec(ExecTaskRequest {
+                    step: step.clone(),
+                    ..self.request.clone()
+                })
+                .await?;
             if !answer.pending {
                 return Ok(answer);
             }
@@ -173,21 +222,32 @@ impl RemoteCommand {
     }
 
     async fn copy_output(&self) -> Result<ExecExit, Failure> {
-        let (mut number, mut rests, has_terminal) = (0, [Vec::new(), Vec::new()], self.has_terminal);
+        let (mut number, mut rests, has_terminal) =
+            (0, [Vec::new(), Vec::new()], self.has_terminal);
         loop {
             number += 1;
-            let ExecTaskResponse { stdout, stderr, exit, .. } =
-                self.step(Some(Step::Read(ExecRead { number }))).await?;
+            let ExecTaskResponse {
+                stdout,
+                stderr,
+                exit,
+                ..
+            } = self.step(Some(Step::Read(ExecRead { number }))).await?;
             // A pager may block the write for long, while input and signs of life go on.
             let written = spawn_blocking(move || {
                 if has_terminal {
-                    io::stdout().write_all(&stdout).and_then(|()| io::stdout().flush())?;
+                    io::stdout()
+                        .write_all(&stdout)
+                        .and_then(|()| io::stdout().flush())?;
                 } else {
                     Sink::Stdout.write(&stdout, &mut rests[0])?;
                 }
                 Sink::Stderr.write(&stderr, &mut rests[1]).map(|()| rests)
             });
-            rests = written.await.map_err(io::Error::from).flatten().map_err(local)?;
+            rests = written
+                .await
+                .map_err(io::Error::from)
+                .flatten()
+                .map_err(local)?;
             if let Some(exit) = exit {
                 return Ok(exit);
             }
@@ -197,19 +257,38 @@ impl RemoteCommand {
     async fn copy_input(&self) -> Result<(), Failure> {
         let read = || {
             let mut piece = vec![0; EXEC_PIECE_BYTES];
-            io::stdin().read(&mut piece).map(|length| Bytes::from(piece).slice(..length))
+            io::stdin()
+                .read(&mut piece)
+                .map(|length| Bytes::from(piece).slice(..length))
         };
-        self.feed(async || spawn_blocking(read).await.map_err(io::Error::from).flatten().map_err(local)).await
+        self.feed(async || {
+            spawn_blocking(read)
+                .await
+                .map_err(io::Error::from)
+                .flatten()
+                .map_err(local)
+        })
+        .await
     }
 
     /// Sends the pieces that `read` returns, up to an empty one.
-    async fn feed(&self, mut read: impl AsyncFnMut() -> Result<Bytes, Failure>) -> Result<(), Failure> {
+    async fn feed(
+        &self,
+        mut read: impl AsyncFnMut() -> Result<Bytes, Failure>,
+    ) -> Result<(), Failure> {
         let mut rest = Bytes::new();
         for number in 1.. {
             if rest.is_empty() {
                 rest = read().await?;
             }
-            match self.step(Some(Step::Write(ExecWrite { number, data: rest.clone() }))).await?.written {
+            match self
+                .step(Some(Step::Write(ExecWrite {
+                    number,
+                    data: rest.clone(),
+                })))
+                .await?
+                .written
+            {
                 0 => break,
                 written => rest.advance(rest.len().min(written as usize)),
             }
@@ -221,7 +300,8 @@ impl RemoteCommand {
     async fn keep_alive(&self) -> Result<Infallible, Failure> {
         let mut resized = signal(SignalKind::window_change()).map_err(local)?;
         loop {
-            self.step(self.has_terminal.then(|| Step::Resize(size()))).await?;
+            self.step(self.has_terminal.then(|| Step::Resize(size())))
+                .await?;
             tokio::select! {
                 _ = resized.recv() => {}
                 () = sleep(KEEP_ALIVE) => {}
@@ -246,7 +326,8 @@ impl Drop for RawMode {
 }
 
 fn size() -> TerminalSize {
-    let (rows, columns) = terminal::size().map_or((24, 80), |size| (size.lines as u32, size.columns as u32));
+    let (rows, columns) =
+        terminal::size().map_or((24, 80), |size| (size.lines as u32, size.columns as u32));
     TerminalSize { rows, columns }
 }
 

@@ -109,22 +109,35 @@ struct CreatedToken {
 pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
     match verb {
-        Verb::Create { role, name, pool, queue, label, uses, expires, description } => {
+        Verb::Create {
+            role,
+            name,
+            pool,
+            queue,
+            label,
+            uses,
+            expires,
+            description,
+        } => {
             let is_worker = role == TokenRole::Worker;
             if !is_worker && pool.is_some() {
-                return Err(
-                    Failure::usage("pool", "only workers have a pool").hint("pass `--queue` or `--role worker`")
-                );
+                return Err(Failure::usage("pool", "only workers have a pool")
+                    .hint("pass `--queue` or `--role worker`"));
             }
             let settings = context.config.credentials()?;
             let token = JoinToken::draw(settings.endpoints, &settings.ca_pem).ok_or_else(|| {
-                Failure::usage("ca", "the CA file contains no certificate").hint("pass the grid's `ca.pem`")
+                Failure::usage("ca", "the CA file contains no certificate")
+                    .hint("pass the grid's `ca.pem`")
             })?;
             let request = CreateTokenRequest {
                 secret_hash: token.secret_hash(),
                 name: name.clone().unwrap_or_default(),
                 description,
-                pool: if is_worker { pool.unwrap_or_else(|| "local".to_owned()) } else { String::new() },
+                pool: if is_worker {
+                    pool.unwrap_or_else(|| "local".to_owned())
+                } else {
+                    String::new()
+                },
                 role: role.of_people().into(),
                 queue: queue.unwrap_or_default(),
                 uses: uses.unwrap_or(0),
@@ -135,22 +148,49 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let made = grid.identities().create_token(request).await?;
             if name.is_some() && made.name.is_empty() {
                 // An older coordinator drops the field, and has made a token for a new identity.
-                grid.identities().revoke_token(RevokeTokenRequest { id: made.id, ..Default::default() }).await?;
-                return Err(Failure::usage("name", "this grid doesn't support named tokens yet")
-                    .hint("upgrade all coordinators, or omit `--name`"));
+                grid.identities()
+                    .revoke_token(RevokeTokenRequest {
+                        id: made.id,
+                        ..Default::default()
+                    })
+                    .await?;
+                return Err(
+                    Failure::usage("name", "this grid doesn't support named tokens yet")
+                        .hint("upgrade all coordinators, or omit `--name`"),
+                );
             }
-            let created = CreatedToken { token: Token::from(&made), secret: token.text() };
-            context.output.one(&created, &created.secret, || created.secret.clone())?;
-            let identity = name.map(|name| format!(" for token:{name}")).unwrap_or_default();
-            context.note(&format!("token {}{identity}; keep it secret, and save it: it isn't shown again", made.id));
+            let created = CreatedToken {
+                token: Token::from(&made),
+                secret: token.text(),
+            };
+            context
+                .output
+                .one(&created, &created.secret, || created.secret.clone())?;
+            let identity = name
+                .map(|name| format!(" for token:{name}"))
+                .unwrap_or_default();
+            context.note(&format!(
+                "token {}{identity}; keep it secret, and save it: it isn't shown again",
+                made.id
+            ));
         }
         Verb::Ls => {
             let answer = grid.identities().tokens(ListTokensRequest {}).await?;
-            context.output.rows(&answer.tokens.iter().map(Token::from).collect::<Vec<_>>())?;
+            context
+                .output
+                .rows(&answer.tokens.iter().map(Token::from).collect::<Vec<_>>())?;
         }
         Verb::Revoke { id, force } => {
-            grid.identities().revoke_token(RevokeTokenRequest { id: id.clone(), force, ..Default::default() }).await?;
-            context.note(&format!("revoked token {id} and the certificates issued for it"));
+            grid.identities()
+                .revoke_token(RevokeTokenRequest {
+                    id: id.clone(),
+                    force,
+                    ..Default::default()
+                })
+                .await?;
+            context.note(&format!(
+                "revoked token {id} and the certificates issued for it"
+            ));
         }
     }
     Ok(())

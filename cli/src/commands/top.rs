@@ -50,7 +50,10 @@ pub struct Args {
 
 /// Shows the grid until the user leaves.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    if !matches!(context.globals.output, None | Some(Format::Table | Format::Wide)) {
+    if !matches!(
+        context.globals.output,
+        None | Some(Format::Table | Format::Wide)
+    ) {
         return Err(Failure::usage("output", "`top` can only print tables")
             .hint("in scripts, use `millgrid ls --watch -o jsonl`"));
     }
@@ -72,7 +75,9 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
 async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8, Failure> {
     let (mut board, filter) = (LiveJobList::default(), feeds::filter(false));
     board.apply(
-        grid.jobs().list_up_to(filter.clone(), Some(feeds::LISTED_JOBS + 1)).await?,
+        grid.jobs()
+            .list_up_to(filter.clone(), Some(feeds::LISTED_JOBS + 1))
+            .await?,
         &filter,
         feeds::LISTED_JOBS,
     );
@@ -84,7 +89,11 @@ async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8
     Ok(0)
 }
 
-async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &RefCell<Model>) -> Result<u8, Failure> {
+async fn interact(
+    terminal: &mut DefaultTerminal,
+    grid: &client::Grid,
+    model: &RefCell<Model>,
+) -> Result<u8, Failure> {
     let (board, mut events, mut frames) = (RefCell::default(), events(), interval(REDRAW_INTERVAL));
     frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut tables = Box::pin(feeds::grid(grid, model));
@@ -125,7 +134,9 @@ async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &R
             never = &mut opened => match never {},
         }
         if events.is_empty() {
-            terminal.draw(|frame| draw::screen(frame, &model.borrow(), &board.borrow(), colour::is_wanted()))?;
+            terminal.draw(|frame| {
+                draw::screen(frame, &model.borrow(), &board.borrow(), colour::is_wanted())
+            })?;
             // The feeds get their turn even where drawing takes longer than a frame.
             frames.reset();
         }
@@ -135,7 +146,9 @@ async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &R
 /// Keys and changes of size, from a thread that ends with the process.
 fn events() -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(64);
-    std::thread::spawn(move || while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {});
+    std::thread::spawn(move || {
+        while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {}
+    });
     events
 }
 

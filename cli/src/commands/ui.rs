@@ -54,9 +54,16 @@ pub struct Args {
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
     // A grid that is missing at the start is an error; later the page waits for it.
-    grid.identities().caller(GetCallerRequest::default()).await?;
+    grid.identities()
+        .caller(GetCallerRequest::default())
+        .await?;
     let view = match args.job {
-        Some(job) => format!("jobs/{}", context::job(&grid, context::job_id(&grid, job).await?).await?.id),
+        Some(job) => format!(
+            "jobs/{}",
+            context::job(&grid, context::job_id(&grid, job).await?)
+                .await?
+                .id
+        ),
         None => String::new(),
     };
     let listener = match args.port {
@@ -65,7 +72,12 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     };
     let port = listener.local_addr()?.port();
     let access = Arc::new(Access::default());
-    let new_link = || format!("http://127.0.0.1:{port}/#/{view}?code={}", access.new_code(Instant::now()));
+    let new_link = || {
+        format!(
+            "http://127.0.0.1:{port}/#/{view}?code={}",
+            access.new_code(Instant::now())
+        )
+    };
     let print = |url: String| match context.globals.output {
         Some(Format::Json | Format::Jsonl) => output::json_line(&serde_json::json!({ "url": url })),
         _ => output::line(&url),
@@ -77,7 +89,10 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         flags: flags(&context.globals),
     };
     let deadline = grid.deadline();
-    tokio::spawn(loopback::serve(listener, Server::new(grid, session, Arc::clone(&access))));
+    tokio::spawn(loopback::serve(
+        listener,
+        Server::new(grid, session, Arc::clone(&access)),
+    ));
     let mut signals = Signals::new(&[libc::SIGINT, libc::SIGTERM])?;
 
     print(new_link())?;
@@ -96,7 +111,8 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             "to open the link on another machine, first run `ssh -L {port}:127.0.0.1:{port} THIS_HOST` there"
         )),
     }
-    context.note("a link works once, within a minute; press Enter for a new one, and Ctrl-C to stop");
+    context
+        .note("a link works once, within a minute; press Enter for a new one, and Ctrl-C to stop");
 
     let mut lines = lines();
     let timeout = || async move {
@@ -116,7 +132,8 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
 
 /// The options of this command line that chose the grid.
 fn flags(globals: &Globals) -> Vec<String> {
-    let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    let path =
+        |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let options = [
         ("context", globals.context.clone()),
         ("endpoint", globals.endpoint.clone()),
@@ -124,8 +141,13 @@ fn flags(globals: &Globals) -> Vec<String> {
         ("cert", path(&globals.cert)),
         ("key", path(&globals.key)),
     ];
-    let given = options.into_iter().filter(|(name, _)| globals.flags.iter().any(|flag| flag == name));
-    given.filter_map(|(name, value)| Some([format!("--{name}"), value?])).flatten().collect()
+    let given = options
+        .into_iter()
+        .filter(|(name, _)| globals.flags.iter().any(|flag| flag == name));
+    given
+        .filter_map(|(name, value)| Some([format!("--{name}"), value?]))
+        .flatten()
+        .collect()
 }
 
 /// A message for each line of the standard input.

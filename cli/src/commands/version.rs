@@ -13,6 +13,12 @@ struct Version {
 
 /// Says which release this is.
 pub fn run(output: Formatter) -> Result<(), Failure> {
-    let version = Version { name: "millgrid", version: env!("CARGO_PKG_VERSION"), commit: env!("BUILD_COMMIT") };
-    output.one(&version, version.version, || format!("millgrid {}", env!("BUILD_RELEASE")))
+    let version = Version {
+        name: "millgrid",
+        version: env!("CARGO_PKG_VERSION"),
+        commit: env!("BUILD_COMMIT"),
+    };
+    output.one(&version, version.version, || {
+        format!("millgrid {}", env!("BUILD_RELEASE"))
+    })
 }

@@ -47,8 +47,15 @@ pub struct Args {
 impl Args {
     /// Arguments that wait for all of these jobs.
     pub fn for_all(jobs: impl Iterator<Item = u64>) -> Self {
-        let selector = |id| Selector { job: JobRef::Id(id), tasks: Vec::new() };
-        Self { selectors: jobs.map(selector).collect(), any: false, any_outcome: false }
+        let selector = |id| Selector {
+            job: JobRef::Id(id),
+            tasks: Vec::new(),
+        };
+        Self {
+            selectors: jobs.map(selector).collect(),
+            any: false,
+            any_outcome: false,
+        }
     }
 }
 
@@ -65,20 +72,33 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let mut awaited = Vec::new();
     for selector in args.selectors {
         let job = context::job_id(&grid, selector.job).await?;
-        awaited.push(AwaitedJob { selector, job, ended: None });
+        awaited.push(AwaitedJob {
+            selector,
+            job,
+            ended: None,
+        });
     }
     let mut ids: Vec<u64> = awaited.iter().map(|one| one.job).collect();
     ids.sort_unstable();
     ids.dedup();
     if ids.len() > MAX_JOBS {
-        return Err(Failure::usage("", format!("can't wait for {} jobs at once; the limit is {MAX_JOBS}", ids.len()))
-            .hint("wait for them in batches, e.g. with `xargs -n 500 millgrid wait`"));
+        return Err(Failure::usage(
+            "",
+            format!(
+                "can't wait for {} jobs at once; the limit is {MAX_JOBS}",
+                ids.len()
+            ),
+        )
+        .hint("wait for them in batches, e.g. with `xargs -n 500 millgrid wait`"));
     }
     let mut newest = BTreeMap::new();
     for id in &ids {
         let job = context::job(&grid, *id).await?;
         if job.held && !outcome::job_ended(&job) {
-            context.note(&format!("job {id} is held; {}", view::job::how_to_release(&job)));
+            context.note(&format!(
+                "job {id} is held; {}",
+                view::job::how_to_release(&job)
+            ));
         }
         newest.insert(*id, job);
     }
@@ -90,14 +110,22 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         never = blocked::tell(&grid, &ids, context) => match never {},
     }
     show(&awaited, &newest, args.any, context)?;
-    for job in newest.values().filter(|job| !job.failures.is_empty() && outcome::job_ended(job)).take(ADVISED_JOBS) {
+    for job in newest
+        .values()
+        .filter(|job| !job.failures.is_empty() && outcome::job_ended(job))
+        .take(ADVISED_JOBS)
+    {
         advice::tell(job, &grid, context).await;
     }
     if args.any_outcome {
         return Ok(0);
     }
     let outcomes = awaited.iter().filter_map(|one| one.ended);
-    let decisive = if args.any { outcomes.min() } else { outcomes.max() };
+    let decisive = if args.any {
+        outcomes.min()
+    } else {
+        outcomes.max()
+    };
     Ok(decisive.unwrap_or(Outcome::Succeeded).exit_code())
 }
 
@@ -112,10 +140,17 @@ async fn wait(
     newest.values().for_each(|job| progress.see(job));
     let job_ids: Vec<u64> = newest.keys().copied().collect();
     let tasks = awaited.iter().any(|one| !one.selector.tasks.is_empty());
-    let mut watch = grid.jobs().watch(WatchJobsRequest { job_ids: job_ids.clone(), tasks, ..Default::default() });
+    let mut watch = grid.jobs().watch(WatchJobsRequest {
+        job_ids: job_ids.clone(),
+        tasks,
+        ..Default::default()
+    });
     let mut changed = job_ids;
     loop {
-        for one in awaited.iter_mut().filter(|one| one.ended.is_none() && changed.contains(&one.job)) {
+        for one in awaited
+            .iter_mut()
+            .filter(|one| one.ended.is_none() && changed.contains(&one.job))
+        {
             one.ended = outcome_of(grid, &one.selector, newest.get(&one.job)).await?;
             if one.ended.is_some() && one.selector.tasks.is_empty() {
                 // The watch doesn't carry the job's failures.
@@ -131,7 +166,12 @@ async fn wait(
             return Ok(());
         }
         let message = watch.next().await?;
-        changed = message.jobs.iter().map(|job| job.id).chain(message.tasks.iter().map(|task| task.job_id)).collect();
+        changed = message
+            .jobs
+            .iter()
+            .map(|job| job.id)
+            .chain(message.tasks.iter().map(|task| task.job_id))
+            .collect();
         for job in message.jobs {
             progress.see(&job);
             newest.insert(job.id, job);
@@ -140,12 +180,20 @@ async fn wait(
 }
 
 /// The outcome of the selected job or tasks; `None` until they have ended.
-async fn outcome_of(grid: &client::Grid, selector: &Selector, job: Option<&Job>) -> Result<Option<Outcome>, Failure> {
+async fn outcome_of(
+    grid: &client::Grid,
+    selector: &Selector,
+    job: Option<&Job>,
+) -> Result<Option<Outcome>, Failure> {
     let Some(job) = job else { return Ok(None) };
     if selector.tasks.is_empty() {
         return Ok(outcome::job_ended(job).then(|| Outcome::of_job(job)));
     }
-    let request = ListTasksRequest { job_id: job.id, ranges: selector.tasks.clone(), ..ListTasksRequest::default() };
+    let request = ListTasksRequest {
+        job_id: job.id,
+        ranges: selector.tasks.clone(),
+        ..ListTasksRequest::default()
+    };
     let mut outcome = Some(Outcome::Succeeded);
     let pages = grid.jobs().each_page_of_tasks(request, |tasks: Vec<Task>| {
         for task in &tasks {
@@ -158,18 +206,36 @@ async fn outcome_of(grid: &client::Grid, selector: &Selector, job: Option<&Job>)
     Ok(outcome)
 }
 
-fn show(awaited: &[AwaitedJob], jobs: &BTreeMap<u64, Job>, any: bool, context: &Context) -> Result<(), Failure> {
+fn show(
+    awaited: &[AwaitedJob],
+    jobs: &BTreeMap<u64, Job>,
+    any: bool,
+    context: &Context,
+) -> Result<(), Failure> {
     let ended = |one: &&AwaitedJob| !any || one.ended.is_some();
-    let rows: Vec<view::job::Job> =
-        awaited.iter().filter(ended).filter_map(|one| jobs.get(&one.job)).map(view::job::Job::from).collect();
+    let rows: Vec<view::job::Job> = awaited
+        .iter()
+        .filter(ended)
+        .filter_map(|one| jobs.get(&one.job))
+        .map(view::job::Job::from)
+        .collect();
     match (context.output.asked(), rows.as_slice()) {
         (None, _) => {}
-        (Some(Format::Json), [only]) if awaited.len() == 1 => context.output.row(only, String::new)?,
+        (Some(Format::Json), [only]) if awaited.len() == 1 => {
+            context.output.row(only, String::new)?
+        }
         (Some(_), _) => context.output.rows(&rows)?,
     }
-    let remarks =
-        context.output.asked().is_none_or(|format| matches!(format, Format::Table | Format::Wide | Format::Id));
-    for job in awaited.iter().filter(ended).filter_map(|one| jobs.get(&one.job)).filter(|job| outcome::job_ended(job)) {
+    let remarks = context
+        .output
+        .asked()
+        .is_none_or(|format| matches!(format, Format::Table | Format::Wide | Format::Id));
+    for job in awaited
+        .iter()
+        .filter(ended)
+        .filter_map(|one| jobs.get(&one.job))
+        .filter(|job| outcome::job_ended(job))
+    {
         if remarks {
             note_reuse(job, context);
         }
@@ -182,8 +248,15 @@ fn show(awaited: &[AwaitedJob], jobs: &BTreeMap<u64, Job>, any: bool, context: &
 }
 
 /// Waits for the end of one job, and gets it with what failed.
-pub async fn for_job(grid: &client::Grid, id: u64, mut changed: impl FnMut(&Job)) -> Result<Job, Failure> {
-    let request = WatchJobsRequest { job_ids: vec![id], ..Default::default() };
+pub async fn for_job(
+    grid: &client::Grid,
+    id: u64,
+    mut changed: impl FnMut(&Job),
+) -> Result<Job, Failure> {
+    let request = WatchJobsRequest {
+        job_ids: vec![id],
+        ..Default::default()
+    };
     let mut watch = grid.jobs().watch(request);
     loop {
         let message = watch.next().await?;
@@ -211,25 +284,51 @@ pub fn warn_of_overwrites(job: &Job, context: &Context) {
 /// One line on why a job didn't succeed; none where the task has said all by its exit code.
 pub fn why(job: &Job) -> Option<String> {
     let outcome = Outcome::of_job(job);
-    let has_detail = job.failures.iter().any(|failure| !failure.detail.is_empty());
+    let has_detail = job
+        .failures
+        .iter()
+        .any(|failure| !failure.detail.is_empty());
     let own_code = job.task_count == 1 && job.cause() == proto::v1::Cause::ExitCode && !has_detail;
     if outcome == Outcome::Succeeded || own_code {
         return None;
     }
     let state = job.state().word().unwrap_or_default();
     let failure = job.failures.first();
-    let (cause, signal) = failure.map_or((job.cause(), job.signal), |failure| (failure.cause(), failure.signal));
-    let signal = if signal == 0 { String::new() } else { format!(" {signal}") };
+    let (cause, signal) = failure.map_or((job.cause(), job.signal), |failure| {
+        (failure.cause(), failure.signal)
+    });
+    let signal = if signal == 0 {
+        String::new()
+    } else {
+        format!(" {signal}")
+    };
     let cause = cause.word().unwrap_or_default();
-    let detail = failure.map(|failure| failure.detail.as_str()).filter(|detail| !detail.is_empty());
+    let detail = failure
+        .map(|failure| failure.detail.as_str())
+        .filter(|detail| !detail.is_empty());
     let detail = detail.or(Some(job.reason.as_str()).filter(|reason| !reason.is_empty()));
-    let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
-    let cause = if cause.is_empty() || cause == state { String::new() } else { format!(" ({cause}{signal})") };
+    let detail = detail
+        .map(|detail| format!(": {detail}"))
+        .unwrap_or_default();
+    let cause = if cause.is_empty() || cause == state {
+        String::new()
+    } else {
+        format!(" ({cause}{signal})")
+    };
     let failed = job.tasks.unwrap_or_default().failed;
-    let count = failure.filter(|_| job.nodes == 0 && job.failures.len() > 1).map_or(failed, |failure| failure.count);
-    let others = if count < failed { format!("; {} more failed in other ways", failed - count) } else { String::new() };
-    let of =
-        if job.task_count > 1 && count > 0 { format!(", {count} of {} tasks", job.task_count) } else { String::new() };
+    let count = failure
+        .filter(|_| job.nodes == 0 && job.failures.len() > 1)
+        .map_or(failed, |failure| failure.count);
+    let others = if count < failed {
+        format!("; {} more failed in other ways", failed - count)
+    } else {
+        String::new()
+    };
+    let of = if job.task_count > 1 && count > 0 {
+        format!(", {count} of {} tasks", job.task_count)
+    } else {
+        String::new()
+    };
     Some(format!("job {} {state}{cause}{of}{detail}{others}", job.id))
 }
 
@@ -246,9 +345,15 @@ pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
     match failure {
         Failure::Grid(client::Error::TimedOut { .. }) => {
             let list: Vec<String> = ids.iter().map(u64::to_string).collect();
-            let (what, have, go) =
-                if ids.len() == 1 { ("job", "has", "it continues") } else { ("jobs", "have", "they continue") };
-            let message = format!("{what} {} {have} not ended within `--timeout`", list.join(", "));
+            let (what, have, go) = if ids.len() == 1 {
+                ("job", "has", "it continues")
+            } else {
+                ("jobs", "have", "they continue")
+            };
+            let message = format!(
+                "{what} {} {have} not ended within `--timeout`",
+                list.join(", ")
+            );
             Failure::timed_out(message).hint(format!("{go}; see `millgrid explain {}`", list[0]))
         }
         other => other,
@@ -258,7 +363,15 @@ pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
 /// The failure after Ctrl-C, which says that the jobs go on and how to stop them.
 pub fn interrupted(ids: &[u64]) -> Failure {
     let list: Vec<String> = ids.iter().map(u64::to_string).collect();
-    let (what, go) = if ids.len() == 1 { ("job", "continues") } else { ("jobs", "continue") };
-    let hint = format!("{what} {} {go}; cancel with `millgrid cancel {}`", list.join(", "), list.join(" "));
+    let (what, go) = if ids.len() == 1 {
+        ("job", "continues")
+    } else {
+        ("jobs", "continue")
+    };
+    let hint = format!(
+        "{what} {} {go}; cancel with `millgrid cancel {}`",
+        list.join(", "),
+        list.join(" ")
+    );
     Failure::Interrupted { hint }
 }

@@ -50,35 +50,67 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let mut rows = Vec::new();
     match verb {
         Verb::Ls => {
-            return context.output.rows(&grid.workers().all().await?.iter().map(Worker::from).collect::<Vec<_>>());
+            return context.output.rows(
+                &grid
+                    .workers()
+                    .all()
+                    .await?
+                    .iter()
+                    .map(Worker::from)
+                    .collect::<Vec<_>>(),
+            );
         }
         Verb::Show(Names { names }) => {
             for name in names {
-                rows.push(Worker::from(&grid.workers().get(GetWorkerRequest { name }).await?));
+                rows.push(Worker::from(
+                    &grid.workers().get(GetWorkerRequest { name }).await?,
+                ));
             }
             context.output.named(&rows)?;
-            let mut sandboxes = rows.iter().filter(|_| context.output.asked().is_none()).filter_map(Worker::sandbox);
+            let mut sandboxes = rows
+                .iter()
+                .filter(|_| context.output.asked().is_none())
+                .filter_map(Worker::sandbox);
             return sandboxes.try_for_each(|said| crate::view::output::line(&said));
         }
-        Verb::Drain { names: Names { names }, reason } => {
+        Verb::Drain {
+            names: Names { names },
+            reason,
+        } => {
             for name in names {
                 let reason = reason.clone().unwrap_or_default();
-                let request = DrainWorkerRequest { request_id: String::new(), name: name.clone(), reason };
+                let request = DrainWorkerRequest {
+                    request_id: String::new(),
+                    name: name.clone(),
+                    reason,
+                };
                 rows.push(Worker::from(&grid.workers().drain(request).await?));
                 context.done(&format!("worker {name} gets no new tasks"));
             }
         }
-        Verb::Cordon { names: Names { names }, reason } => {
+        Verb::Cordon {
+            names: Names { names },
+            reason,
+        } => {
             for name in names {
                 let reason = reason.clone().unwrap_or_default();
-                let request = CordonWorkerRequest { request_id: String::new(), name: name.clone(), reason };
+                let request = CordonWorkerRequest {
+                    request_id: String::new(),
+                    name: name.clone(),
+                    reason,
+                };
                 rows.push(Worker::from(&grid.workers().cordon(request).await?));
-                context.done(&format!("worker {name} gets no new tasks until it is uncordoned"));
+                context.done(&format!(
+                    "worker {name} gets no new tasks until it is uncordoned"
+                ));
             }
         }
         Verb::Uncordon(Names { names }) => {
             for name in names {
-                let request = UncordonWorkerRequest { request_id: String::new(), name: name.clone() };
+                let request = UncordonWorkerRequest {
+                    request_id: String::new(),
+                    name: name.clone(),
+                };
                 rows.push(Worker::from(&grid.workers().uncordon(request).await?));
                 context.done(&format!("worker {name} gets tasks again"));
             }

@@ -13,8 +13,8 @@ use std::{
 
 use proto::{grant, internal::Grant};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, SanType, date_time_ymd,
 };
 
 use crate::failure::Failure;
@@ -51,7 +51,9 @@ pub enum AuthorityError {
     #[error("invalid role `{0}`; expected coordinator, worker, client, issuer or renewer")]
     Role(String),
     /// The name can't be a common name and a file name.
-    #[error("invalid name `{0}`; use 1 to 64 letters, digits, `-`, `_` or `.`, beginning with a letter or digit")]
+    #[error(
+        "invalid name `{0}`; use 1 to 64 letters, digits, `-`, `_` or `.`, beginning with a letter or digit"
+    )]
     Name(String),
     /// The host is neither an address nor a DNS name.
     #[error("the host `{0}` is neither an IP address nor a DNS name")]
@@ -60,7 +62,9 @@ pub enum AuthorityError {
     #[error("`{0}` already exists; remove it or choose another directory")]
     Exists(PathBuf),
     /// There is no authority in that folder.
-    #[error("there is no certificate authority in `{0}`; create one with `millgrid cluster init-ca`")]
+    #[error(
+        "there is no certificate authority in `{0}`; create one with `millgrid cluster init-ca`"
+    )]
     NoAuthority(PathBuf),
     /// The authority's files are not what this program wrote.
     #[error("the certificate authority in `{path}` can't be read: {source}")]
@@ -92,7 +96,9 @@ impl AuthorityError {
             Self::Role(_) | Self::Name(_) | Self::Host(_) => tonic::Code::InvalidArgument,
             Self::Exists(_) => tonic::Code::AlreadyExists,
             Self::NoAuthority(_) => tonic::Code::NotFound,
-            Self::Authority { .. } | Self::Certificate(_) | Self::File { .. } => tonic::Code::Unknown,
+            Self::Authority { .. } | Self::Certificate(_) | Self::File { .. } => {
+                tonic::Code::Unknown
+            }
         }
     }
 }
@@ -123,10 +129,16 @@ impl FromStr for Role {
     type Err = AuthorityError;
 
     fn from_str(text: &str) -> Result<Self, AuthorityError> {
-        [Self::Coordinator, Self::Worker, Self::Client, Self::Issuer, Self::Renewer]
-            .into_iter()
-            .find(|role| role.word() == text)
-            .ok_or_else(|| AuthorityError::Role(text.to_owned()))
+        [
+            Self::Coordinator,
+            Self::Worker,
+            Self::Client,
+            Self::Issuer,
+            Self::Renewer,
+        ]
+        .into_iter()
+        .find(|role| role.word() == text)
+        .ok_or_else(|| AuthorityError::Role(text.to_owned()))
     }
 }
 
@@ -173,7 +185,14 @@ pub fn issue_cert(
 /// As [`issue_cert`].
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 pub fn issue_user(ca_dir: &Path, name: &str, out_dir: &Path) -> Result<Files, AuthorityError> {
-    issue(ca_dir, Role::Client, name, &[], Some(&Grant::default()), out_dir)
+    issue(
+        ca_dir,
+        Role::Client,
+        name,
+        &[],
+        Some(&Grant::default()),
+        out_dir,
+    )
 }
 
 fn issue(
@@ -202,8 +221,16 @@ fn issue(
 /// # Errors
 ///
 /// When the name, a host or the key can't be used, or there is no authority.
-pub fn sign(ca_dir: &Path, role: Role, name: &str, hosts: &[String], key: &str) -> Result<String, AuthorityError> {
-    Ok(parameters(role, name, hosts, None)?.signed_by(&KeyPair::from_pem(key)?, &authority(ca_dir)?)?.pem())
+pub fn sign(
+    ca_dir: &Path,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    key: &str,
+) -> Result<String, AuthorityError> {
+    Ok(parameters(role, name, hosts, None)?
+        .signed_by(&KeyPair::from_pem(key)?, &authority(ca_dir)?)?
+        .pem())
 }
 
 fn parameters(
@@ -217,7 +244,9 @@ fn parameters(
     params.distinguished_name = subject(role.word(), name);
     params.subject_alt_names = alternative_names(role, hosts)?;
     if let Some(grant) = grant {
-        params.subject_alt_names.push(SanType::URI(grant::to_uri(grant).try_into()?));
+        params
+            .subject_alt_names
+            .push(SanType::URI(grant::to_uri(grant).try_into()?));
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let is_authority = matches!(role, Role::Issuer | Role::Renewer);
@@ -227,13 +256,23 @@ fn parameters(
     }
     params.extended_key_usages = match role {
         Role::Coordinator | Role::Renewer => {
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+            vec![
+                ExtendedKeyUsagePurpose::ServerAuth,
+                ExtendedKeyUsagePurpose::ClientAuth,
+            ]
         }
         // An issuer's certificates authenticate clients only, so none can pass for a coordinator's.
         Role::Worker | Role::Client | Role::Issuer => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     params.use_authority_key_identifier_extension = true;
-    validity(&mut params, if is_authority { AUTHORITY_DAYS } else { CERTIFICATE_DAYS });
+    validity(
+        &mut params,
+        if is_authority {
+            AUTHORITY_DAYS
+        } else {
+            CERTIFICATE_DAYS
+        },
+    );
     Ok(params)
 }
 
@@ -242,11 +281,18 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, AuthorityError> {
     let read = |path: &Path| {
         fs::read_to_string(path).map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => AuthorityError::NoAuthority(dir.to_owned()),
-            _ => AuthorityError::File { what: "read", path: path.to_owned(), source },
+            _ => AuthorityError::File {
+                what: "read",
+                path: path.to_owned(),
+                source,
+            },
         })
     };
     let (certificate, key) = (read(&files.cert)?, read(&files.key)?);
-    let unreadable = |source| AuthorityError::Authority { path: dir.to_owned(), source };
+    let unreadable = |source| AuthorityError::Authority {
+        path: dir.to_owned(),
+        source,
+    };
     let key = KeyPair::from_pem(&key).map_err(unreadable)?;
     Issuer::from_ca_cert_pem(&certificate, key).map_err(unreadable)
 }
@@ -268,9 +314,11 @@ fn alternative_names(role: Role, hosts: &[String]) -> Result<Vec<SanType>, Autho
     for host in own.iter().chain(hosts) {
         let name = match host.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
-            Err(_) if is_dns_name(host) => {
-                SanType::DnsName(host.as_str().try_into().map_err(|_| AuthorityError::Host(host.clone()))?)
-            }
+            Err(_) if is_dns_name(host) => SanType::DnsName(
+                host.as_str()
+                    .try_into()
+                    .map_err(|_| AuthorityError::Host(host.clone()))?,
+            ),
             Err(_) => return Err(AuthorityError::Host(host.clone())),
         };
         if !names.contains(&name) {
@@ -285,7 +333,9 @@ fn is_dns_name(text: &str) -> bool {
     let text = text.strip_prefix("*.").unwrap_or(text);
     let label = |label: &str| {
         (1..=63).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
@@ -299,11 +349,17 @@ pub fn check_name(name: &str) -> Result<(), AuthorityError> {
         && name.as_bytes()[0].is_ascii_alphanumeric()
         // The files of a certificate named `ca` would collide with the authority's.
         && name != "ca";
-    if good { Ok(()) } else { Err(AuthorityError::Name(name.to_owned())) }
+    if good {
+        Ok(())
+    } else {
+        Err(AuthorityError::Name(name.to_owned()))
+    }
 }
 
 fn validity(params: &mut CertificateParams, days: u32) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     // Whole seconds: a certificate's times have no others.
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(now.as_secs());
     params.not_before = now - BACKDATE_MARGIN;
@@ -311,27 +367,45 @@ fn validity(params: &mut CertificateParams, days: u32) {
 }
 
 fn files(dir: &Path, name: &str) -> Files {
-    Files { cert: dir.join(format!("{name}.pem")), key: dir.join(format!("{name}.key")) }
+    Files {
+        cert: dir.join(format!("{name}.pem")),
+        key: dir.join(format!("{name}.key")),
+    }
 }
 
 fn refuse_existing(files: &Files) -> Result<(), AuthorityError> {
-    match [&files.cert, &files.key].into_iter().find(|path| path.symlink_metadata().is_ok()) {
+    match [&files.cert, &files.key]
+        .into_iter()
+        .find(|path| path.symlink_metadata().is_ok())
+    {
         Some(path) => Err(AuthorityError::Exists(path.clone())),
         None => Ok(()),
     }
 }
 
 /// Writes the key first: a certificate without its key is useless.
-fn write(dir: &Path, files: &Files, certificate: &str, key: &KeyPair) -> Result<(), AuthorityError> {
+fn write(
+    dir: &Path,
+    files: &Files,
+    certificate: &str,
+    key: &KeyPair,
+) -> Result<(), AuthorityError> {
     let failure = |path: &Path| {
         let path = path.to_owned();
         move |source: io::Error| match source.kind() {
             io::ErrorKind::AlreadyExists => AuthorityError::Exists(path),
-            _ => AuthorityError::File { what: "write", path, source },
+            _ => AuthorityError::File {
+                what: "write",
+                path,
+                source,
+            },
         }
     };
     fs::create_dir_all(dir).map_err(failure(dir))?;
-    for (path, text, mode) in [(&files.key, key.serialize_pem(), 0o600), (&files.cert, certificate.to_owned(), 0o644)] {
+    for (path, text, mode) in [
+        (&files.key, key.serialize_pem(), 0o600),
+        (&files.cert, certificate.to_owned(), 0o644),
+    ] {
         crate::local::files::create(path, text.as_bytes(), mode).map_err(failure(path))?;
     }
     Ok(())
@@ -340,7 +414,9 @@ fn write(dir: &Path, files: &Files, certificate: &str, key: &KeyPair) -> Result<
 impl From<AuthorityError> for Failure {
     fn from(problem: AuthorityError) -> Self {
         let hint = match problem {
-            AuthorityError::File { .. } | AuthorityError::Exists(_) => "`--out DIR` sets the output directory",
+            AuthorityError::File { .. } | AuthorityError::Exists(_) => {
+                "`--out DIR` sets the output directory"
+            }
             AuthorityError::Authority { .. } | AuthorityError::NoAuthority(_) => {
                 "`--ca DIR` must be the directory that `init-ca` wrote"
             }
@@ -349,7 +425,12 @@ impl From<AuthorityError> for Failure {
             | AuthorityError::Host(_)
             | AuthorityError::Certificate(_) => "",
         };
-        Self::new(problem.code(), proto::ErrorReason::Identity, problem.to_string()).hint(hint)
+        Self::new(
+            problem.code(),
+            proto::ErrorReason::Identity,
+            problem.to_string(),
+        )
+        .hint(hint)
     }
 }
 

@@ -105,13 +105,24 @@ pub fn load(globals: &Globals) -> Result<Config, Failure> {
     let in_dev = env::var("MILLGRID_DEV").is_ok_and(|value| value == "1");
     let config = resolve(globals, &files, in_dev)?;
     // The variable stays in a shell whose user has turned to another grid.
-    let dev = config.dev && (config.default_dev || config.is_inside() || config.ca.as_deref().is_some_and(is_dev_ca));
-    Ok(Config { doubt, dev, ..config })
+    let dev = config.dev
+        && (config.default_dev
+            || config.is_inside()
+            || config.ca.as_deref().is_some_and(is_dev_ca));
+    Ok(Config {
+        doubt,
+        dev,
+        ..config
+    })
 }
 
 /// Whether a CA certificate is `ca/ca.pem` in the state directory of a `millgrid dev`. No other grid can be reached with it.
 fn is_dev_ca(ca: &Path) -> bool {
-    ca.canonicalize().is_ok_and(|ca| ca.ancestors().nth(2).is_some_and(|state| state.join("dev.json").is_file()))
+    ca.canonicalize().is_ok_and(|ca| {
+        ca.ancestors()
+            .nth(2)
+            .is_some_and(|state| state.join("dev.json").is_file())
+    })
 }
 
 /// The configuration files in effect, highest precedence first.
@@ -124,7 +135,9 @@ fn files(globals: &Globals) -> Result<(Vec<File>, Option<project::UntrustedReaso
 /// The project's file, if it is there and may be followed; or why it may not, if it would choose the grid.
 fn project(globals: &Globals) -> Result<(Option<File>, Option<project::UntrustedReason>), Failure> {
     let path = Path::new(project::FILE);
-    let Some(text) = project::read(path)? else { return Ok((None, None)) };
+    let Some(text) = project::read(path)? else {
+        return Ok((None, None));
+    };
     let file = match parse(&text, project::FILE) {
         Ok(file) => file,
         Err(failure) if project::is_own(path) => return Err(failure),
@@ -148,10 +161,16 @@ fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Untrusted
 pub fn trust(path: &Path) -> Result<(), Failure> {
     let text = project::read(path)?;
     let text = text.ok_or_else(|| {
-        Failure::not_found(format!("there is no `{}` in this directory", path.display()))
-            .hint("change to the project's directory first")
+        Failure::not_found(format!(
+            "there is no `{}` in this directory",
+            path.display()
+        ))
+        .hint("change to the project's directory first")
     })?;
-    project::trust(path, project::ProjectSettings::of(&parse(&text, &path.display().to_string())?))
+    project::trust(
+        path,
+        project::ProjectSettings::of(&parse(&text, &path.display().to_string())?),
+    )
 }
 
 /// Reads a configuration file; a missing file counts as empty.
@@ -168,7 +187,10 @@ fn beside(mut file: File, path: &Path) -> File {
     file.path = path.to_owned();
     let folder = path.parent().unwrap_or(Path::new(""));
     for context in file.context.values_mut() {
-        for path in [&mut context.ca, &mut context.cert, &mut context.key].into_iter().flatten() {
+        for path in [&mut context.ca, &mut context.cert, &mut context.key]
+            .into_iter()
+            .flatten()
+        {
             *path = folder.join(&*path);
         }
     }
@@ -189,18 +211,29 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
     let context = match find(files, name) {
         Some(context) => context,
         None if chosen.is_some() && endpoint.is_none() && !globals.writes_context => {
-            let known: Vec<&str> = files.iter().flat_map(|file| file.context.keys()).map(String::as_str).collect();
+            let known: Vec<&str> = files
+                .iter()
+                .flat_map(|file| file.context.keys())
+                .map(String::as_str)
+                .collect();
             let hint = if known.is_empty() {
-                "no context is configured; `millgrid login` and `millgrid context add` write one".to_owned()
+                "no context is configured; `millgrid login` and `millgrid context add` write one"
+                    .to_owned()
             } else {
                 format!("there are: {}", known.join(", "))
             };
-            return Err(Failure::usage("context", format!("there is no context `{name}`")).hint(hint));
+            return Err(
+                Failure::usage("context", format!("there is no context `{name}`")).hint(hint),
+            );
         }
         None => NamedContext::default(),
     };
     let endpoints = match endpoint {
-        Some(list) => list.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect(),
+        Some(list) => list
+            .split(',')
+            .map(|url| url.trim().to_owned())
+            .filter(|url| !url.is_empty())
+            .collect(),
         None => context.endpoints.clone().unwrap_or_default(),
     };
     // An endpoint of its own may be any grid: the context's name says nothing about it.
@@ -224,12 +257,18 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
 
 /// The name of the context that is asked for, if one is.
 fn chosen(globals: &Globals, files: &[File]) -> Option<String> {
-    given(&globals.context).cloned().or_else(|| files.iter().find_map(|file| file.current.clone()))
+    given(&globals.context)
+        .cloned()
+        .or_else(|| files.iter().find_map(|file| file.current.clone()))
 }
 
 /// A context, joined from all files: a project may say which queue of a grid is meant, and its user where that grid is.
 fn find(files: &[File], name: &str) -> Option<NamedContext> {
-    files.iter().filter_map(|file| file.context.get(name)).cloned().reduce(NamedContext::over)
+    files
+        .iter()
+        .filter_map(|file| file.context.get(name))
+        .cloned()
+        .reduce(NamedContext::over)
 }
 
 /// The endpoints that override any context. A task finds its worker's socket in its environment, which doesn't override a
@@ -246,7 +285,9 @@ fn is_socket(endpoint: &str) -> bool {
 impl Config {
     /// Whether this is a task, which reaches its grid through its worker.
     pub fn is_inside(&self) -> bool {
-        self.endpoints.first().is_some_and(|endpoint| is_socket(endpoint))
+        self.endpoints
+            .first()
+            .is_some_and(|endpoint| is_socket(endpoint))
     }
 
     /// The URLs to dial for these endpoints. The tunnel of an `ssm://` endpoint is opened here.
@@ -257,7 +298,10 @@ impl Config {
     /// The client's settings.
     pub fn settings(&self) -> Result<client::Settings, Failure> {
         let settings = self.credentials()?;
-        Ok(client::Settings { endpoints: self.dialable(&settings.endpoints)?, ..settings })
+        Ok(client::Settings {
+            endpoints: self.dialable(&settings.endpoints)?,
+            ..settings
+        })
     }
 
     /// The client's settings with the endpoints as they are written; certificates and keys are read here.
@@ -274,8 +318,11 @@ impl Config {
             && is_socket(socket)
         {
             let token = env::var(TOKEN_VARIABLE).map_err(|_| {
-                Failure::usage("endpoint", format!("`{socket}` is for tasks, and {TOKEN_VARIABLE} isn't set"))
-                    .hint("pass the task's environment on, or name a grid with `--context`")
+                Failure::usage(
+                    "endpoint",
+                    format!("`{socket}` is for tasks, and {TOKEN_VARIABLE} isn't set"),
+                )
+                .hint("pass the task's environment on, or name a grid with `--context`")
             })?;
             return Ok(client::Settings::of_task(socket.clone(), token));
         }
@@ -284,11 +331,18 @@ impl Config {
                 Failure::usage(option, format!("no `--{option}` is given"))
                     .hint("`--ca`, `--cert` and `--key` name PEM files; `eval \"$(millgrid dev env)\"` sets them for a local grid")
             })?;
-            files::read_settings(path).map_err(|error| Failure::file(&format!("read --{option}"), path, &error))
+            files::read_settings(path)
+                .map_err(|error| Failure::file(&format!("read --{option}"), path, &error))
         };
-        let (ca, cert, key) = (read("ca", &self.ca)?, read("cert", &self.cert)?, read("key", &self.key)?);
+        let (ca, cert, key) = (
+            read("ca", &self.ca)?,
+            read("cert", &self.cert)?,
+            read("key", &self.key)?,
+        );
         let mut settings = client::Settings::new(self.endpoints.clone(), ca, cert, key);
-        if let (Some(ca), Some(cert), Some(key)) = (self.ca.clone(), self.cert.clone(), self.key.clone()) {
+        if let (Some(ca), Some(cert), Some(key)) =
+            (self.ca.clone(), self.cert.clone(), self.key.clone())
+        {
             settings.files = Some(client::CertificateFiles { ca, cert, key });
         }
         // A grid of `dev` has an authority of its own, and is made anew as often as its user likes.
@@ -301,27 +355,47 @@ impl Config {
 mod tests {
     use super::*;
 
-    const LAB: &str =
-        "current = 'lab'\n[context.lab]\nendpoints = ['https://lab:7070']\nqueue = 'gpu'\noutput = 'json'\n";
+    const LAB: &str = "current = 'lab'\n[context.lab]\nendpoints = ['https://lab:7070']\nqueue = 'gpu'\noutput = 'json'\n";
     const DEV: &str = "[context.dev]\nendpoints = ['https://127.0.0.1:7070']\nca = 'ca.pem'\n";
 
     fn check(globals: &Globals, texts: &[&str], expected: Result<(&str, bool), &str>) {
         let files: Vec<File> = texts.iter().map(|text| parse(text, "f").unwrap()).collect();
         let found = resolve(globals, &files, false);
-        let found = found.map(|config| (config.endpoints.join(","), config.dev)).map_err(|failure| failure.to_string());
-        assert_eq!(found, expected.map(|(urls, dev)| (urls.to_owned(), dev)).map_err(str::to_owned));
+        let found = found
+            .map(|config| (config.endpoints.join(","), config.dev))
+            .map_err(|failure| failure.to_string());
+        assert_eq!(
+            found,
+            expected
+                .map(|(urls, dev)| (urls.to_owned(), dev))
+                .map_err(str::to_owned)
+        );
     }
 
     #[test]
     fn flags_win_over_the_project_and_the_project_over_the_user() {
         let none = Globals::default();
-        let context = |name: &str| Globals { context: Some(name.to_owned()), ..Globals::default() };
-        let endpoint = Globals { endpoint: Some("https://a,https://b".to_owned()), ..Globals::default() };
+        let context = |name: &str| Globals {
+            context: Some(name.to_owned()),
+            ..Globals::default()
+        };
+        let endpoint = Globals {
+            endpoint: Some("https://a,https://b".to_owned()),
+            ..Globals::default()
+        };
         check(&none, &[], Ok(("", false)));
         check(&none, &[DEV], Ok(("https://127.0.0.1:7070", true)));
         check(&none, &[LAB, DEV], Ok(("https://lab:7070", false)));
-        check(&context("dev"), &[LAB, DEV], Ok(("https://127.0.0.1:7070", true)));
-        check(&context("x"), &[LAB, DEV], Err("--context: there is no context `x`"));
+        check(
+            &context("dev"),
+            &[LAB, DEV],
+            Ok(("https://127.0.0.1:7070", true)),
+        );
+        check(
+            &context("x"),
+            &[LAB, DEV],
+            Err("--context: there is no context `x`"),
+        );
         check(&endpoint, &[LAB, DEV], Ok(("https://a,https://b", false)));
         let inside = |context: Option<&str>| Globals {
             endpoint: Some("unix:/w/grid.sock".to_owned()),
@@ -329,20 +403,36 @@ mod tests {
             ..Globals::default()
         };
         check(&inside(None), &[LAB, DEV], Ok(("unix:/w/grid.sock", false)));
-        check(&inside(Some("lab")), &[LAB, DEV], Ok(("https://lab:7070", false)));
+        check(
+            &inside(Some("lab")),
+            &[LAB, DEV],
+            Ok(("https://lab:7070", false)),
+        );
     }
 
     #[test]
     fn a_project_may_set_a_queue_of_a_grid_that_its_user_knows() {
-        let files = ["\u{feff}current = 'lab'\n[context.lab]\nqueue = 'mine'\n", LAB];
+        let files = [
+            "\u{feff}current = 'lab'\n[context.lab]\nqueue = 'mine'\n",
+            LAB,
+        ];
         let files: Vec<File> = files.iter().map(|text| parse(text, "f").unwrap()).collect();
         let config = resolve(&Globals::default(), &files, false).unwrap();
-        assert_eq!((config.endpoints, config.queue.as_deref()), (vec!["https://lab:7070".to_owned()], Some("mine")));
+        assert_eq!(
+            (config.endpoints, config.queue.as_deref()),
+            (vec!["https://lab:7070".to_owned()], Some("mine"))
+        );
     }
 
     #[test]
     fn an_unknown_key_is_named_with_its_line() {
-        let failure = parse("current = 'a'\n[context.a]\nendpoint = ['x']\n", "c.toml").unwrap_err();
-        assert!(failure.to_string().starts_with("c.toml:3: unknown key `context.a.endpoint`"), "{failure}");
+        let failure =
+            parse("current = 'a'\n[context.a]\nendpoint = ['x']\n", "c.toml").unwrap_err();
+        assert!(
+            failure
+                .to_string()
+                .starts_with("c.toml:3: unknown key `context.a.endpoint`"),
+            "{failure}"
+        );
     }
 }

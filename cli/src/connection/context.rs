@@ -54,7 +54,13 @@ impl Context {
     pub fn new(globals: Globals, dev_grid: DevGrid) -> Result<Self, Failure> {
         let config = config::load(&globals)?;
         let output = Formatter::new(config.output);
-        Ok(Self { globals, config, output, dev_grid, started: Instant::now() })
+        Ok(Self {
+            globals,
+            config,
+            output,
+            dev_grid,
+            started: Instant::now(),
+        })
     }
 
     /// S3, as the environment configures it, or else the endpoint of the local grid if the context is `dev`.
@@ -80,7 +86,8 @@ impl Context {
         // A stopped local grid never restarts by itself, so waiting for it is useless.
         if self.config.default_dev && (self.dev_grid.is_stopped)() {
             return Err(
-                Failure::unavailable("the grid of `millgrid dev` is stopped").hint("start it with `millgrid dev`")
+                Failure::unavailable("the grid of `millgrid dev` is stopped")
+                    .hint("start it with `millgrid dev`"),
             );
         }
         let grid = client::Grid::connect(settings)?;
@@ -97,8 +104,15 @@ impl Context {
 
     /// Warns once a day if the caller's certificate expires soon; fails if it has expired.
     fn check_certificate_expiry(&self, settings: &client::Settings) -> Result<(), Failure> {
-        let Some(validity) = client::certificate_validity(&settings.cert_pem) else { return Ok(()) };
-        let path = self.config.cert.as_deref().unwrap_or(Path::new("")).display();
+        let Some(validity) = client::certificate_validity(&settings.cert_pem) else {
+            return Ok(());
+        };
+        let path = self
+            .config
+            .cert
+            .as_deref()
+            .unwrap_or(Path::new(""))
+            .display();
         let date = times::date(validity.end);
         let hint = if client::is_renewable(&settings.cert_pem) {
             "come in again with `millgrid login`"
@@ -107,11 +121,17 @@ impl Context {
         };
         let now = SystemTime::now();
         if validity.end <= now {
-            return Err(Failure::denied(format!("your certificate `{path}` ended on {date}")).hint(hint));
+            return Err(
+                Failure::denied(format!("your certificate `{path}` ended on {date}")).hint(hint),
+            );
         }
         // A short-lived certificate is renewed routinely, and needs no warning.
-        let short = validity.end.duration_since(validity.start).is_ok_and(|life| life < times::EXPIRY_WARNING * 2);
-        if validity.end < now + times::EXPIRY_WARNING && !short && user_state::is_due("certificate") {
+        let short = validity
+            .end
+            .duration_since(validity.start)
+            .is_ok_and(|life| life < times::EXPIRY_WARNING * 2);
+        if validity.end < now + times::EXPIRY_WARNING && !short && user_state::is_due("certificate")
+        {
             self.note(&format!("your certificate `{path}` ends on {date}; {hint}"));
         }
         Ok(())
@@ -124,7 +144,9 @@ impl Context {
 
     /// Says what `--timeout` means, if the command line has one of at least `suspicious`.
     pub fn note_timeout(&self, suspicious: Duration) {
-        if self.globals.flags.iter().any(|flag| flag == "timeout") && self.globals.timeout >= Some(suspicious) {
+        if self.globals.flags.iter().any(|flag| flag == "timeout")
+            && self.globals.timeout >= Some(suspicious)
+        {
             self.done("`--timeout` limits only this command; the time limit of tasks is `--time`");
         }
     }
@@ -154,7 +176,14 @@ fn tell_release(theirs: &str) {
 pub async fn job_id(grid: &client::Grid, job: JobRef) -> Result<u64, Failure> {
     match job {
         JobRef::Id(id) => Ok(id),
-        JobRef::Last => Ok(grid.jobs().get(GetJobRequest { job_id: 0, last: true }).await?.id),
+        JobRef::Last => Ok(grid
+            .jobs()
+            .get(GetJobRequest {
+                job_id: 0,
+                last: true,
+            })
+            .await?
+            .id),
     }
 }
 
@@ -162,22 +191,42 @@ pub async fn job_id(grid: &client::Grid, job: JobRef) -> Result<u64, Failure> {
 pub async fn readable_spec(grid: &client::Grid, id: u64) -> Result<JobSpec, Failure> {
     // GetJob gives a viewer the spec without its environment, script and files, and doesn't say so. Listing the outputs
     // needs the same permission as those parts, and is refused by coordinators of every release.
-    grid.jobs().list_outputs(ListOutputsRequest { job_id: id, page_size: 1, ..ListOutputsRequest::default() }).await?;
+    grid.jobs()
+        .list_outputs(ListOutputsRequest {
+            job_id: id,
+            page_size: 1,
+            ..ListOutputsRequest::default()
+        })
+        .await?;
     Ok(*job(grid, id).await?.spec.unwrap_or_default())
 }
 
 /// A job by its number.
 pub async fn job(grid: &client::Grid, id: u64) -> Result<proto::v1::Job, Failure> {
-    Ok(grid.jobs().get(GetJobRequest { job_id: id, last: false }).await?)
+    Ok(grid
+        .jobs()
+        .get(GetJobRequest {
+            job_id: id,
+            last: false,
+        })
+        .await?)
 }
 
 /// Refuses a feature that a coordinator of an older release would drop or not know.
 pub async fn require_rules(grid: &client::Grid, needed: u32, feature: &str) -> Result<(), Failure> {
-    let followed = grid.jobs().history(GetHistoryRequest {}).await?.rules_version;
+    let followed = grid
+        .jobs()
+        .history(GetHistoryRequest {})
+        .await?
+        .rules_version;
     if followed >= needed {
         return Ok(());
     }
     let message = format!("the grid follows rules {followed}, and {feature} needs {needed}");
-    Err(Failure::new(tonic::Code::FailedPrecondition, ErrorReason::RulesTooOld, message)
-        .hint("upgrade all coordinators"))
+    Err(Failure::new(
+        tonic::Code::FailedPrecondition,
+        ErrorReason::RulesTooOld,
+        message,
+    )
+    .hint("upgrade all coordinators"))
 }

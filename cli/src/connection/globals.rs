@@ -9,25 +9,63 @@ use crate::{grammar::duration, view::output::Format};
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
     /// Output format
-    #[arg(short, long, global = true, value_enum, env = "MILLGRID_OUTPUT", hide_env = true, value_name = "FORMAT")]
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_enum,
+        env = "MILLGRID_OUTPUT",
+        hide_env = true,
+        value_name = "FORMAT"
+    )]
     pub output: Option<Format>,
     /// Total timeout, including retries [default: 30s; none for wait, run and logs -f]
     #[arg(long, global = true, env = "MILLGRID_TIMEOUT", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
     pub timeout: Option<Duration>,
     /// Use this context instead of the current one
-    #[arg(long, global = true, env = "MILLGRID_CONTEXT", hide_env = true, value_name = "NAME")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLGRID_CONTEXT",
+        hide_env = true,
+        value_name = "NAME"
+    )]
     pub context: Option<String>,
     /// Coordinator endpoints, as comma-separated https URLs
-    #[arg(long, global = true, env = "MILLGRID_ENDPOINT", hide_env = true, value_name = "URL,...")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLGRID_ENDPOINT",
+        hide_env = true,
+        value_name = "URL,..."
+    )]
     pub endpoint: Option<String>,
     /// The grid's CA certificate (PEM)
-    #[arg(long, global = true, env = "MILLGRID_CA", hide_env = true, value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLGRID_CA",
+        hide_env = true,
+        value_name = "FILE"
+    )]
     pub ca: Option<PathBuf>,
     /// Your client certificate (PEM)
-    #[arg(long, global = true, env = "MILLGRID_CERT", hide_env = true, value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLGRID_CERT",
+        hide_env = true,
+        value_name = "FILE"
+    )]
     pub cert: Option<PathBuf>,
     /// The private key of your client certificate (PEM)
-    #[arg(long, global = true, env = "MILLGRID_KEY", hide_env = true, value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLGRID_KEY",
+        hide_env = true,
+        value_name = "FILE"
+    )]
     pub key: Option<PathBuf>,
     /// Print more detail on stderr; repeat for debug logs
     #[arg(short, long, global = true, action = clap::ArgAction::Count, env = "MILLGRID_VERBOSE", hide_env = true)]

@@ -8,8 +8,9 @@ use std::{env, ffi::OsString, fmt::Display};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use millgrid_http::Service;
 use openidconnect::{
-    AuthType, AuthUrl, ClientId, ClientSecret, DeviceAuthorizationUrl, EndpointNotSet, EndpointSet, ErrorResponseType,
-    IssuerUrl, JsonWebKeySet, RequestTokenError, Scope, StandardErrorResponse, TokenResponse, TokenUrl,
+    AuthType, AuthUrl, ClientId, ClientSecret, DeviceAuthorizationUrl, EndpointNotSet, EndpointSet,
+    ErrorResponseType, IssuerUrl, JsonWebKeySet, RequestTokenError, Scope, StandardErrorResponse,
+    TokenResponse, TokenUrl,
     core::{CoreClient, CoreTokenResponse},
 };
 use proto::v1::IdentityProvider;
@@ -35,7 +36,9 @@ pub enum Browser {
 impl Browser {
     /// Chooses this machine's browser if the environment suggests that there is one.
     pub fn find() -> Self {
-        Self::choose(cfg!(target_os = "macos"), |name| env::var_os(name).filter(|value| !value.is_empty()))
+        Self::choose(cfg!(target_os = "macos"), |name| {
+            env::var_os(name).filter(|value| !value.is_empty())
+        })
     }
 
     fn choose(is_mac: bool, variable: impl Fn(&str) -> Option<OsString>) -> Self {
@@ -54,8 +57,15 @@ impl Browser {
 
 /// Has somebody sign in at a provider, and returns an id token with this nonce. What they have to do is written to stderr;
 /// they have a few minutes.
-pub async fn id_token(provider: &IdentityProvider, nonce: &str, browser: Browser) -> Result<String, Failure> {
-    sign_in(provider, nonce, browser, &|line| tell!("{}", terminal::one_line(line))).await
+pub async fn id_token(
+    provider: &IdentityProvider,
+    nonce: &str,
+    browser: Browser,
+) -> Result<String, Failure> {
+    sign_in(provider, nonce, browser, &|line| {
+        tell!("{}", terminal::one_line(line))
+    })
+    .await
 }
 
 type Prompt<'a> = &'a (dyn Fn(&str) + Sync);
@@ -74,7 +84,9 @@ async fn sign_in(
             return Ok(token);
         }
         // RFC 8628 knows no nonce, and many providers drop it. Without it the token would be good for any key.
-        tell("The provider's ID token has no nonce, so the grid would reject it. Sign in again with another method:");
+        tell(
+            "The provider's ID token has no nonce, so the grid would reject it. Sign in again with another method:",
+        );
     }
     code::token(&login, &browser).await
 }
@@ -116,39 +128,74 @@ struct OAuthError {
 }
 
 impl<'a> Login<'a> {
-    async fn begin(provider: &'a IdentityProvider, nonce: &'a str, tell: Prompt<'a>) -> Result<Self, Failure> {
+    async fn begin(
+        provider: &'a IdentityProvider,
+        nonce: &'a str,
+        tell: Prompt<'a>,
+    ) -> Result<Self, Failure> {
         let issuer = provider.issuer.as_str();
         let service = Service::at(issuer)?;
-        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            issuer.trim_end_matches('/')
+        );
         let metadata: Metadata = service.get(&url).await?.succeeded()?.json()?;
         if metadata.issuer.as_str() != issuer {
             let message = format!(
                 "`{issuer}` reports its issuer as `{}`: it isn't the provider that the grid trusts",
                 metadata.issuer.as_str()
             );
-            return Err(Failure::denied(message)
-                .hint("the issuer in the coordinator configuration must match the provider's exactly"));
+            return Err(Failure::denied(message).hint(
+                "the issuer in the coordinator configuration must match the provider's exactly",
+            ));
         }
         service.admits(&metadata.authorization_endpoint)?;
         service.admits(&metadata.token_endpoint)?;
-        let takes_form = metadata.token_endpoint_auth_methods_supported.iter().any(|one| one == "client_secret_post");
-        let mut client =
-            CoreClient::new(ClientId::new(provider.client_id.clone()), metadata.issuer, JsonWebKeySet::default())
-                .set_auth_uri(metadata.authorization_endpoint)
-                .set_token_uri(metadata.token_endpoint)
-                .set_auth_type(if takes_form { AuthType::RequestBody } else { AuthType::BasicAuth });
+        let takes_form = metadata
+            .token_endpoint_auth_methods_supported
+            .iter()
+            .any(|one| one == "client_secret_post");
+        let mut client = CoreClient::new(
+            ClientId::new(provider.client_id.clone()),
+            metadata.issuer,
+            JsonWebKeySet::default(),
+        )
+        .set_auth_uri(metadata.authorization_endpoint)
+        .set_token_uri(metadata.token_endpoint)
+        .set_auth_type(if takes_form {
+            AuthType::RequestBody
+        } else {
+            AuthType::BasicAuth
+        });
         if !provider.client_secret.is_empty() {
             client = client.set_client_secret(ClientSecret::new(provider.client_secret.clone()));
         }
-        let is_wanted = |scope: &String| scope == "groups" || (scope == "email" && issuer == GOOGLE);
-        let scopes = metadata.scopes_supported.into_iter().filter(is_wanted).map(Scope::new).collect();
+        let is_wanted =
+            |scope: &String| scope == "groups" || (scope == "email" && issuer == GOOGLE);
+        let scopes = metadata
+            .scopes_supported
+            .into_iter()
+            .filter(is_wanted)
+            .map(Scope::new)
+            .collect();
         let device_endpoint = metadata.device_authorization_endpoint;
-        Ok(Self { service, client, device_endpoint, scopes, provider, nonce, tell })
+        Ok(Self {
+            service,
+            client,
+            device_endpoint,
+            scopes,
+            provider,
+            nonce,
+            tell,
+        })
     }
 }
 
 fn id_token_of(response: &CoreTokenResponse) -> Result<String, Failure> {
-    let missing = || OAuthError { error: "no id token".to_owned(), error_description: String::new() };
+    let missing = || OAuthError {
+        error: "no id token".to_owned(),
+        error_description: String::new(),
+    };
     Ok(response.id_token().ok_or_else(missing)?.to_string())
 }
 
@@ -158,22 +205,36 @@ fn has_nonce(token: &str, nonce: &str) -> bool {
     struct Claims {
         nonce: Option<String>,
     }
-    let payload = token.split('.').nth(1).and_then(|part| BASE64.decode(part).ok());
+    let payload = token
+        .split('.')
+        .nth(1)
+        .and_then(|part| BASE64.decode(part).ok());
     let claims: Option<Claims> = payload.and_then(|json| serde_json::from_slice(&json).ok());
     claims.is_some_and(|claims| claims.nonce.as_deref() == Some(nonce))
 }
 
 impl From<millgrid_http::Failure> for Failure {
     fn from(error: millgrid_http::Failure) -> Self {
-        Self::unavailable(format!("the request to the identity provider failed: {error}"))
+        Self::unavailable(format!(
+            "the request to the identity provider failed: {error}"
+        ))
     }
 }
 
 impl From<OAuthError> for Failure {
     fn from(problem: OAuthError) -> Self {
-        let OAuthError { error, error_description } = problem;
-        let more = if error_description.is_empty() { String::new() } else { format!(" ({error_description})") };
-        let failure = Self::denied(format!("the identity provider refused the login: {error}{more}"));
+        let OAuthError {
+            error,
+            error_description,
+        } = problem;
+        let more = if error_description.is_empty() {
+            String::new()
+        } else {
+            format!(" ({error_description})")
+        };
+        let failure = Self::denied(format!(
+            "the identity provider refused the login: {error}{more}"
+        ));
         if error == "invalid_client" || error_description.contains("client_secret") {
             return failure.hint("an admin has to check `oidc_client_id` and `oidc_client_secret` on the coordinators");
         }
@@ -186,15 +247,22 @@ where
     T: ErrorResponseType + Display + 'static,
 {
     fn from(error: RequestTokenError<millgrid_http::Failure, StandardErrorResponse<T>>) -> Self {
-        let unexpected =
-            |why: String| Self::unavailable(format!("the identity provider sent an unexpected response: {why}"));
+        let unexpected = |why: String| {
+            Self::unavailable(format!(
+                "the identity provider sent an unexpected response: {why}"
+            ))
+        };
         match error {
             RequestTokenError::ServerResponse(said) => match said.error().to_string() {
                 error if error == "expired_token" => {
-                    Self::timed_out("the code expired before the login was completed").hint("run the command again")
+                    Self::timed_out("the code expired before the login was completed")
+                        .hint("run the command again")
                 }
-                error => OAuthError { error, error_description: said.error_description().cloned().unwrap_or_default() }
-                    .into(),
+                error => OAuthError {
+                    error,
+                    error_description: said.error_description().cloned().unwrap_or_default(),
+                }
+                .into(),
             },
             RequestTokenError::Request(error) => error.into(),
             RequestTokenError::Parse(error, _) => unexpected(error.to_string()),

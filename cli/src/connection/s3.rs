@@ -44,12 +44,18 @@ pub struct Location {
 impl Location {
     /// Parses an S3 URL; `None` for any other location.
     pub fn parse(text: &str) -> Result<Option<Self>, Failure> {
-        let Some(rest) = text.strip_prefix("s3://") else { return Ok(None) };
+        let Some(rest) = text.strip_prefix("s3://") else {
+            return Ok(None);
+        };
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.is_empty() {
-            return Err(Failure::usage("", format!("`{text}` has no bucket")).hint("write `s3://bucket/key`"));
+            return Err(Failure::usage("", format!("`{text}` has no bucket"))
+                .hint("write `s3://bucket/key`"));
         }
-        Ok(Some(Self { bucket: bucket.to_owned(), key: key.to_owned() }))
+        Ok(Some(Self {
+            bucket: bucket.to_owned(),
+            key: key.to_owned(),
+        }))
     }
 
     /// Whether the location is a prefix rather than one object.
@@ -60,7 +66,10 @@ impl Location {
     /// A key below this prefix.
     pub fn join(&self, name: &str) -> Self {
         let separator = if self.is_prefix() { "" } else { "/" };
-        Self { bucket: self.bucket.clone(), key: format!("{}{separator}{name}", self.key) }
+        Self {
+            bucket: self.bucket.clone(),
+            key: format!("{}{separator}{name}", self.key),
+        }
     }
 }
 
@@ -78,21 +87,41 @@ pub struct Store {
 impl Store {
     /// A client configured by the environment, or else by `fallback`; it connects on first use.
     pub async fn connect(fallback: Option<millgrid_aws::Access>) -> Self {
-        let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().any(|name| env::var_os(name).is_some());
+        let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
+            .iter()
+            .any(|name| env::var_os(name).is_some());
         let access = fallback.filter(|_| !own);
-        Self { buckets: Buckets::new(millgrid_aws::connect(access.unwrap_or_default()).await, BTreeSet::new()) }
+        Self {
+            buckets: Buckets::new(
+                millgrid_aws::connect(access.unwrap_or_default()).await,
+                BTreeSet::new(),
+            ),
+        }
     }
 
     /// The same store, whose caller accepts the charges of these buckets if they are requester-pays buckets.
     pub fn paying_for(self, buckets: impl IntoIterator<Item = String>) -> Self {
-        Self { buckets: Buckets::new(self.buckets.home().clone(), buckets.into_iter().collect()) }
+        Self {
+            buckets: Buckets::new(self.buckets.home().clone(), buckets.into_iter().collect()),
+        }
     }
 
     /// Whether S3 answers and knows the credentials. They need no right for that.
     pub async fn greet(&self) -> Result<(), Failure> {
-        match self.buckets.home().list_buckets().max_buckets(1).send().await {
+        match self
+            .buckets
+            .home()
+            .list_buckets()
+            .max_buckets(1)
+            .send()
+            .await
+        {
             Err(error) if !matches!(error.code(), Some("AccessDenied" | "NotImplemented")) => {
-                Err(Failure::local(error.code().map_or_else(|| with_causes(&error), str::to_owned)))
+                Err(Failure::local(
+                    error
+                        .code()
+                        .map_or_else(|| with_causes(&error), str::to_owned),
+                ))
             }
             _ => Ok(()),
         }
@@ -100,30 +129,62 @@ impl Store {
 
     /// Writes a small object.
     pub async fn write(&self, to: &Location, bytes: Vec<u8>) -> Result<(), Failure> {
-        let put =
-            |client: Client| client.put_object().bucket(&to.bucket).key(&to.key).body(bytes.clone().into()).send();
-        self.buckets.send(&to.bucket, put).await.map(drop).map_err(|error| failure(&error, "write", to))
+        let put = |client: Client| {
+            client
+                .put_object()
+                .bucket(&to.bucket)
+                .key(&to.key)
+                .body(bytes.clone().into())
+                .send()
+        };
+        self.buckets
+            .send(&to.bucket, put)
+            .await
+            .map(drop)
+            .map_err(|error| failure(&error, "write", to))
     }
 
     /// Deletes an object.
     pub async fn delete(&self, at: &Location) -> Result<(), Failure> {
-        let delete = |client: Client| client.delete_object().bucket(&at.bucket).key(&at.key).send();
-        self.buckets.send(&at.bucket, delete).await.map(drop).map_err(|error| failure(&error, "delete", at))
+        let delete = |client: Client| {
+            client
+                .delete_object()
+                .bucket(&at.bucket)
+                .key(&at.key)
+                .send()
+        };
+        self.buckets
+            .send(&at.bucket, delete)
+            .await
+            .map(drop)
+            .map_err(|error| failure(&error, "delete", at))
     }
 
     /// Copies a file up, with its execute bit.
     pub async fn put(&self, file: &Path, to: &Location) -> Result<(), Failure> {
         let facts = std::fs::metadata(file).map_err(|error| Failure::file("read", file, &error))?;
-        let (size, metadata) = (facts.len(), &objects::metadata(facts.permissions().mode() & 0o100 != 0));
+        let (size, metadata) = (
+            facts.len(),
+            &objects::metadata(facts.permissions().mode() & 0o100 != 0),
+        );
         if size > PART_BYTES {
             return self.put_parts(file, size, metadata, to).await;
         }
         let put = |client: Client| async move {
-            let body = ByteStream::from_path(file).await.map_err(SdkError::construction_failure)?;
+            let body = ByteStream::from_path(file)
+                .await
+                .map_err(SdkError::construction_failure)?;
             let put = client.put_object().bucket(&to.bucket).key(&to.key);
-            put.set_metadata(Some(metadata.clone())).body(body).send().await
+            put.set_metadata(Some(metadata.clone()))
+                .body(body)
+                .send()
+                .await
         };
-        self.buckets.send(&to.bucket, put).await.map(drop).map_err(|error| upload_failure(&error, file, to))
+        self.buckets
+            .send(&to.bucket, put)
+            .await
+            .map(drop)
+            .map_err(|error| upload_failure(&error, file, to))
     }
 
     async fn put_parts(
@@ -135,44 +196,98 @@ impl Store {
     ) -> Result<(), Failure> {
         let Location { bucket, key } = to;
         let begin = |client: Client| {
-            client.create_multipart_upload().bucket(bucket).key(key).set_metadata(Some(metadata.clone())).send()
+            client
+                .create_multipart_upload()
+                .bucket(bucket)
+                .key(key)
+                .set_metadata(Some(metadata.clone()))
+                .send()
         };
-        let upload = self.buckets.send(bucket, begin).await.map_err(|error| failure(&error, "write", to))?;
+        let upload = self
+            .buckets
+            .send(bucket, begin)
+            .await
+            .map_err(|error| failure(&error, "write", to))?;
         let id = upload.upload_id().unwrap_or_default();
         match self.parts(file, size, to, id).await {
             Ok(parts) => {
-                let done = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
+                let done = CompletedMultipartUpload::builder()
+                    .set_parts(Some(parts))
+                    .build();
                 let complete = |client: Client| {
-                    let request = client.complete_multipart_upload().bucket(bucket).key(key).upload_id(id);
+                    let request = client
+                        .complete_multipart_upload()
+                        .bucket(bucket)
+                        .key(key)
+                        .upload_id(id);
                     request.multipart_upload(done.clone()).send()
                 };
-                self.buckets.send(bucket, complete).await.map(drop).map_err(|error| failure(&error, "write", to))
+                self.buckets
+                    .send(bucket, complete)
+                    .await
+                    .map(drop)
+                    .map_err(|error| failure(&error, "write", to))
             }
             Err(failed) => {
                 // Parts of an upload that is never completed cost money; the first failure is what is told.
-                let abort =
-                    |client: Client| client.abort_multipart_upload().bucket(bucket).key(key).upload_id(id).send();
+                let abort = |client: Client| {
+                    client
+                        .abort_multipart_upload()
+                        .bucket(bucket)
+                        .key(key)
+                        .upload_id(id)
+                        .send()
+                };
                 let _ = self.buckets.send(bucket, abort).await;
                 Err(failed)
             }
         }
     }
 
-    async fn parts(&self, file: &Path, size: u64, to: &Location, id: &str) -> Result<Vec<CompletedPart>, Failure> {
+    async fn parts(
+        &self,
+        file: &Path,
+        size: u64,
+        to: &Location,
+        id: &str,
+    ) -> Result<Vec<CompletedPart>, Failure> {
         let part_bytes = PART_BYTES.max(size.div_ceil(MAX_PARTS));
         let parts = (0..size.div_ceil(part_bytes)).map(|number| async move {
             let offset = number * part_bytes;
             let (length, number) = (part_bytes.min(size - offset), number as i32 + 1);
             let put = |client: Client| async move {
-                let read =
-                    ByteStream::read_from().path(file).offset(offset).length(Length::Exact(length)).build().await;
-                let put = client.upload_part().bucket(&to.bucket).key(&to.key).upload_id(id).part_number(number);
-                put.body(read.map_err(SdkError::construction_failure)?).send().await
+                let read = ByteStream::read_from()
+                    .path(file)
+                    .offset(offset)
+                    .length(Length::Exact(length))
+                    .build()
+                    .await;
+                let put = client
+                    .upload_part()
+                    .bucket(&to.bucket)
+                    .key(&to.key)
+                    .upload_id(id)
+                    .part_number(number);
+                put.body(read.map_err(SdkError::construction_failure)?)
+                    .send()
+                    .await
             };
-            let put = self.buckets.send(&to.bucket, put).await.map_err(|error| upload_failure(&error, file, to))?;
-            Ok::<_, Failure>(CompletedPart::builder().part_number(number).set_e_tag(put.e_tag).build())
+            let put = self
+                .buckets
+                .send(&to.bucket, put)
+                .await
+                .map_err(|error| upload_failure(&error, file, to))?;
+            Ok::<_, Failure>(
+                CompletedPart::builder()
+                    .part_number(number)
+                    .set_e_tag(put.e_tag)
+                    .build(),
+            )
         });
-        stream::iter(parts).buffered(PARALLEL_PARTS).try_collect().await
+        stream::iter(parts)
+            .buffered(PARALLEL_PARTS)
+            .try_collect()
+            .await
     }
 
     /// Copies an object down with its execute bit, and returns its ETag. The file appears whole, under its name, or not at
@@ -180,7 +295,12 @@ impl Store {
     pub async fn get(&self, from: &Location, file: &Path) -> Result<Option<String>, Failure> {
         let mut got = self.open(from).await?;
         let mut partial = PartialFile::create(file, objects::is_executable(got.metadata()))?;
-        while let Some(piece) = got.body.try_next().await.map_err(|error| broken_off(from, &error))? {
+        while let Some(piece) = got
+            .body
+            .try_next()
+            .await
+            .map_err(|error| broken_off(from, &error))?
+        {
             partial.append(&piece)?;
         }
         partial.finish()?;
@@ -189,13 +309,25 @@ impl Store {
 
     /// A small object, whole.
     pub async fn read(&self, from: &Location) -> Result<Vec<u8>, Failure> {
-        let body = self.open(from).await?.body.collect().await.map_err(|error| broken_off(from, &error))?;
+        let body = self
+            .open(from)
+            .await?
+            .body
+            .collect()
+            .await
+            .map_err(|error| broken_off(from, &error))?;
         Ok(body.to_vec())
     }
 
     async fn open(&self, from: &Location) -> Result<GetObjectOutput, Failure> {
         let Location { bucket, key } = from;
-        let error = match self.buckets.read(bucket, |client| client.get_object().bucket(bucket).key(key).send()).await {
+        let error = match self
+            .buckets
+            .read(bucket, |client| {
+                client.get_object().bucket(bucket).key(key).send()
+            })
+            .await
+        {
             Ok(got) => return Ok(got),
             Err(error) => error,
         };
@@ -204,7 +336,11 @@ impl Store {
             Denial::Unexplained => self.buckets.lacks(bucket, key).await,
             denial => denial.means_missing_key(),
         };
-        Err(if is_missing { no_object(from) } else { failure(&error, "read", from) })
+        Err(if is_missing {
+            no_object(from)
+        } else {
+            failure(&error, "read", from)
+        })
     }
 
     /// All objects below a prefix.
@@ -213,12 +349,26 @@ impl Store {
         let (mut objects, mut token) = (Vec::new(), None);
         loop {
             let list = |client: Client| {
-                client.list_objects_v2().bucket(bucket).prefix(key).set_continuation_token(token.clone()).send()
+                client
+                    .list_objects_v2()
+                    .bucket(bucket)
+                    .prefix(key)
+                    .set_continuation_token(token.clone())
+                    .send()
             };
-            let page = self.buckets.read(bucket, list).await.map_err(|error| failure(&error, "list", prefix))?;
+            let page = self
+                .buckets
+                .read(bucket, list)
+                .await
+                .map_err(|error| failure(&error, "list", prefix))?;
             let keys = page.contents().iter().filter_map(|object| object.key());
-            objects.extend(keys.map(|key| Location { bucket: bucket.clone(), key: key.to_owned() }));
-            token = page.next_continuation_token.filter(|token| !token.is_empty());
+            objects.extend(keys.map(|key| Location {
+                bucket: bucket.clone(),
+                key: key.to_owned(),
+            }));
+            token = page
+                .next_continuation_token
+                .filter(|token| !token.is_empty());
             if token.is_none() {
                 return Ok(objects);
             }
@@ -235,22 +385,36 @@ pub struct PartialFile<'a> {
 impl<'a> PartialFile<'a> {
     /// Begins a file, and creates its directory.
     pub fn create(path: &'a Path, is_executable: bool) -> Result<Self, Failure> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let folder = path
+            .parent()
+            .filter(|folder| !folder.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         // A temporary file is its owner's alone; what is copied is as readable as any new file.
         let as_new = std::fs::Permissions::from_mode(if is_executable { 0o777 } else { 0o666 });
-        let created = std::fs::create_dir_all(folder)
-            .and_then(|()| tempfile::Builder::new().permissions(as_new).tempfile_in(folder));
-        Ok(Self { temporary: created.map_err(|error| Failure::file("write", path, &error))?, path })
+        let created = std::fs::create_dir_all(folder).and_then(|()| {
+            tempfile::Builder::new()
+                .permissions(as_new)
+                .tempfile_in(folder)
+        });
+        Ok(Self {
+            temporary: created.map_err(|error| Failure::file("write", path, &error))?,
+            path,
+        })
     }
 
     /// Adds bytes.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.temporary.write_all(bytes).map_err(|error| Failure::file("write", self.path, &error))
+        self.temporary
+            .write_all(bytes)
+            .map_err(|error| Failure::file("write", self.path, &error))
     }
 
     /// Gives the file its name.
     pub fn finish(self) -> Result<(), Failure> {
-        self.temporary.persist(self.path).map(drop).map_err(|error| Failure::file("write", self.path, &error.error))
+        self.temporary
+            .persist(self.path)
+            .map(drop)
+            .map_err(|error| Failure::file("write", self.path, &error.error))
     }
 }
 
@@ -266,7 +430,8 @@ fn upload_failure<E: ProvideErrorMetadata + Error + 'static>(
 }
 
 fn no_object(at: &Location) -> Failure {
-    Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a trailing `/`")
+    Failure::not_found(format!("there is no object {at}"))
+        .hint("check the key; a prefix needs a trailing `/`")
 }
 
 fn unreadable(file: &Path, error: &dyn Error) -> Failure {
@@ -275,10 +440,15 @@ fn unreadable(file: &Path, error: &dyn Error) -> Failure {
 }
 
 fn broken_off(from: &Location, error: &dyn Error) -> Failure {
-    Failure::local(format!("can't read {from}: {error}")).hint("the download was interrupted; run the command again")
+    Failure::local(format!("can't read {from}: {error}"))
+        .hint("the download was interrupted; run the command again")
 }
 
-fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>, what: &str, at: &Location) -> Failure {
+fn failure<E: ProvideErrorMetadata + Error + 'static>(
+    error: &SdkError<E>,
+    what: &str,
+    at: &Location,
+) -> Failure {
     match error.code() {
         Some("NoSuchKey" | "NotFound") => no_object(at),
         Some("NoSuchBucket") => Failure::not_found(format!("there is no bucket `{}`", at.bucket)).hint("check its name, and that AWS_ENDPOINT_URL_S3 and AWS_REGION are those of this grid"),
@@ -297,7 +467,10 @@ fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>, what:
 /// An error and all its causes, in one line for people.
 fn with_causes(error: &(dyn Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |&error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    chain
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
 }
 
 #[cfg(test)]

@@ -59,7 +59,11 @@ pub struct Tunnels(Arc<Mutex<BTreeMap<String, String>>>);
 #[derive(Serialize, Deserialize)]
 enum StartReport {
     Ready,
-    Failed { message: String, hint: String, is_denied: bool },
+    Failed {
+        message: String,
+        hint: String,
+        is_denied: bool,
+    },
 }
 
 impl Tunnels {
@@ -67,20 +71,30 @@ impl Tunnels {
     /// until this process ends.
     pub fn resolve(&self, endpoints: &[String]) -> Result<Vec<String>, Failure> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for endpoint in endpoints.iter().filter(|endpoint| endpoint.starts_with(SCHEME)) {
+        for endpoint in endpoints
+            .iter()
+            .filter(|endpoint| endpoint.starts_with(SCHEME))
+        {
             if !known.contains_key(endpoint) {
                 known.insert(endpoint.clone(), endpoint.parse::<Target>()?.open()?);
             }
         }
-        Ok(endpoints.iter().map(|endpoint| known.get(endpoint).unwrap_or(endpoint).clone()).collect())
+        Ok(endpoints
+            .iter()
+            .map(|endpoint| known.get(endpoint).unwrap_or(endpoint).clone())
+            .collect())
     }
 }
 
 impl Target {
     /// Ends the tunnel's server, which watches its directory, and forgets the tunnel.
     pub async fn close(&self) {
-        let Ok(directory) = self.directory() else { return };
-        let Ok(lock) = File::open(directory.join(SERVER_LOCK)) else { return };
+        let Ok(directory) = self.directory() else {
+            return;
+        };
+        let Ok(lock) = File::open(directory.join(SERVER_LOCK)) else {
+            return;
+        };
         // A server that outlasts this ends by itself when it is idle.
         let _ = fs::remove_dir_all(&directory);
         let ended = async {
@@ -96,12 +110,15 @@ impl Target {
             Failure::usage("", "HOME is not set, so no tunnel can be opened")
                 .hint("set HOME to a directory that you own")
         })?;
-        Ok(state.join("tunnels").join(format!("{}.{}", self.grid, self.region)))
+        Ok(state
+            .join("tunnels")
+            .join(format!("{}.{}", self.grid, self.region)))
     }
 
     fn open(self) -> Result<String, Failure> {
         let directory = self.directory()?;
-        files::create_private_directory(&directory).map_err(|error| Failure::file("create", &directory, &error))?;
+        files::create_private_directory(&directory)
+            .map_err(|error| Failure::file("create", &directory, &error))?;
         let port = self.ensure_server(&directory)?;
         thread::spawn(move || {
             while directory.exists() {
@@ -117,23 +134,36 @@ impl Target {
     /// Starts the server unless it runs, and returns its port.
     fn ensure_server(&self, directory: &Path) -> Result<u16, Failure> {
         let failed = |error: io::Error| {
-            Failure::local(format!("can't open the tunnel to {self}: {error}"))
-                .hint(format!("see `{}`, or remove that directory and try again", directory.join(LOG_FILE).display()))
+            Failure::local(format!("can't open the tunnel to {self}: {error}")).hint(format!(
+                "see `{}`, or remove that directory and try again",
+                directory.join(LOG_FILE).display()
+            ))
         };
         let create = |name: &str| File::create(directory.join(name)).map_err(failed);
         // Commands that start together wait here for the first one's server.
         let starting = create(START_LOCK)?;
         starting.lock().map_err(failed)?;
-        create(LAST_USED_FILE)?.set_modified(SystemTime::now()).map_err(failed)?;
+        create(LAST_USED_FILE)?
+            .set_modified(SystemTime::now())
+            .map_err(failed)?;
         let lock = create(SERVER_LOCK)?;
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {}
             Err(TryLockError::Error(error)) => return Err(failed(error)),
             Ok(()) => {
                 let started = self.start_server(directory, lock).map_err(failed)?;
-                if let StartReport::Failed { message, hint, is_denied } = started {
+                if let StartReport::Failed {
+                    message,
+                    hint,
+                    is_denied,
+                } = started
+                {
                     let message = format!("can't open the tunnel to {self}: {message}");
-                    let failure = if is_denied { Failure::denied(message) } else { Failure::unavailable(message) };
+                    let failure = if is_denied {
+                        Failure::denied(message)
+                    } else {
+                        Failure::unavailable(message)
+                    };
                     return Err(failure.hint(hint));
                 }
             }
@@ -143,7 +173,9 @@ impl Target {
 
     /// The server inherits `lock` as its standard input. Without AWS_PROFILE, it gets the profile that last worked.
     fn start_server(&self, directory: &Path, lock: File) -> io::Result<StartReport> {
-        let given = env::var("AWS_PROFILE").ok().filter(|profile| !profile.is_empty());
+        let given = env::var("AWS_PROFILE")
+            .ok()
+            .filter(|profile| !profile.is_empty());
         let remembered = fs::read_to_string(directory.join(PROFILE_FILE)).ok();
         let profile = given.or(remembered.filter(|_| env::var_os("AWS_ACCESS_KEY_ID").is_none()));
         let mut server = Command::new(env::current_exe()?)
@@ -158,7 +190,8 @@ impl Target {
         let read = BufReader::new(server.stdout.take().expect("it was piped")).read_line(&mut line);
         thread::spawn(move || server.wait());
         read?;
-        let started = serde_json::from_str(&line).map_err(|_| io::Error::other("its process has ended"))?;
+        let started =
+            serde_json::from_str(&line).map_err(|_| io::Error::other("its process has ended"))?;
         if let (StartReport::Ready, Some(profile)) = (&started, profile) {
             fs::write(directory.join(PROFILE_FILE), profile)?;
         }
@@ -167,7 +200,10 @@ impl Target {
 }
 
 fn read_port(directory: &Path) -> Option<u16> {
-    fs::read_to_string(directory.join(PORT_FILE)).ok()?.parse().ok()
+    fs::read_to_string(directory.join(PORT_FILE))
+        .ok()?
+        .parse()
+        .ok()
 }
 
 impl FromStr for Target {
@@ -175,14 +211,24 @@ impl FromStr for Target {
 
     fn from_str(endpoint: &str) -> Result<Self, Failure> {
         let is_name = |name: &str| {
-            (1..=32).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+            (1..=32).contains(&name.len())
+                && name
+                    .bytes()
+                    .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         };
-        match endpoint.strip_prefix(SCHEME).and_then(|rest| rest.split_once('/')) {
-            Some((region, grid)) if is_name(region) && is_name(grid) => {
-                Ok(Self { region: region.to_owned(), grid: grid.to_owned() })
-            }
-            _ => Err(Failure::usage("endpoint", format!("`{endpoint}` is not a Session Manager endpoint"))
-                .hint("write it as `ssm://REGION/NAME`, such as `ssm://eu-central-1/lab`")),
+        match endpoint
+            .strip_prefix(SCHEME)
+            .and_then(|rest| rest.split_once('/'))
+        {
+            Some((region, grid)) if is_name(region) && is_name(grid) => Ok(Self {
+                region: region.to_owned(),
+                grid: grid.to_owned(),
+            }),
+            _ => Err(Failure::usage(
+                "endpoint",
+                format!("`{endpoint}` is not a Session Manager endpoint"),
+            )
+            .hint("write it as `ssm://REGION/NAME`, such as `ssm://eu-central-1/lab`")),
         }
     }
 }
@@ -199,8 +245,19 @@ mod tests {
 
     #[test]
     fn an_endpoint_names_a_region_and_a_grid_and_no_path() {
-        assert_eq!("ssm://eu-central-1/lab".parse::<Target>().unwrap().to_string(), "ssm://eu-central-1/lab");
-        for wrong in ["ssm://lab", "ssm://eu-central-1/", "ssm://eu-central-1/../x", "https://eu-central-1/lab"] {
+        assert_eq!(
+            "ssm://eu-central-1/lab"
+                .parse::<Target>()
+                .unwrap()
+                .to_string(),
+            "ssm://eu-central-1/lab"
+        );
+        for wrong in [
+            "ssm://lab",
+            "ssm://eu-central-1/",
+            "ssm://eu-central-1/../x",
+            "https://eu-central-1/lab",
+        ] {
             assert!(wrong.parse::<Target>().is_err(), "{wrong}");
         }
     }

@@ -21,14 +21,20 @@ pub struct Access {
 
 impl Default for Access {
     fn default() -> Self {
-        Self { token: Secret::random::<32>(), codes: Mutex::default() }
+        Self {
+            token: Secret::random::<32>(),
+            codes: Mutex::default(),
+        }
     }
 }
 
 impl Access {
     /// Draws a code for a link.
     pub fn new_code(&self, now: Instant) -> String {
-        let (code, mut codes) = (Secret::random::<16>(), self.codes.lock().unwrap_or_else(PoisonError::into_inner));
+        let (code, mut codes) = (
+            Secret::random::<16>(),
+            self.codes.lock().unwrap_or_else(PoisonError::into_inner),
+        );
         if codes.len() >= MAX_CODES {
             codes.pop_front();
         }
@@ -39,8 +45,12 @@ impl Access {
     /// Returns the token if `code` or `token` is valid. A valid code is used up in either case.
     pub(super) fn admit(&self, code: &str, token: &str, now: Instant) -> Option<&str> {
         let mut codes = self.codes.lock().unwrap_or_else(PoisonError::into_inner);
-        let position = codes.iter().position(|(known, until)| known.matches(code) && now < *until);
-        let has_code = position.and_then(|position| codes.remove(position)).is_some();
+        let position = codes
+            .iter()
+            .position(|(known, until)| known.matches(code) && now < *until);
+        let has_code = position
+            .and_then(|position| codes.remove(position))
+            .is_some();
         (has_code || self.token.matches(token)).then_some(self.token.as_str())
     }
 }

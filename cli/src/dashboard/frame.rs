@@ -41,13 +41,23 @@ pub struct CallError {
 
 impl CallError {
     pub fn new(code: Code, reason: impl ToString, message: impl Into<String>, hint: &str) -> Self {
-        Self { code: code as i32, reason: reason.to_string(), message: message.into(), hint: hint.to_owned() }
+        Self {
+            code: code as i32,
+            reason: reason.to_string(),
+            message: message.into(),
+            hint: hint.to_owned(),
+        }
     }
 }
 
 impl From<client::Error> for CallError {
     fn from(error: client::Error) -> Self {
-        Self::new(error.code(), error.reason(), error.to_string(), error.hint())
+        Self::new(
+            error.code(),
+            error.reason(),
+            error.to_string(),
+            error.hint(),
+        )
     }
 }
 
@@ -58,7 +68,10 @@ pub fn decode(mut frame: Bytes) -> Option<(u32, Request)> {
         CALL => {
             let length = usize::from(frame.try_get_u8().ok()?);
             let path = String::from_utf8(frame.get(..length)?.to_vec()).ok()?;
-            Request::Call { path, message: frame.slice(length..) }
+            Request::Call {
+                path,
+                message: frame.slice(length..),
+            }
         }
         CANCEL => Request::Cancel,
         CREDIT => Request::Credit(frame.try_get_u32().ok()?),
@@ -71,7 +84,10 @@ pub fn encode(call: u32, reply: Reply) -> Bytes {
     let (kind, payload) = match reply {
         Reply::Message(message) => (MESSAGE, message),
         Reply::End(Ok(())) => (END, Vec::new()),
-        Reply::End(Err(error)) => (END, serde_json::to_vec(&error).expect("it has only strings and a number")),
+        Reply::End(Err(error)) => (
+            END,
+            serde_json::to_vec(&error).expect("it has only strings and a number"),
+        ),
     };
     [&[kind][..], &call.to_be_bytes(), &payload].concat().into()
 }
@@ -83,13 +99,24 @@ mod tests {
     #[test]
     fn frames_are_read_whole_or_not_at_all() {
         let read = |frame: &'static [u8]| decode(Bytes::from_static(frame));
-        let call = Request::Call { path: "/a".to_owned(), message: Bytes::from_static(b"xy") };
+        let call = Request::Call {
+            path: "/a".to_owned(),
+            message: Bytes::from_static(b"xy"),
+        };
         assert_eq!(read(b"\x01\0\0\x01\x02\x02/axy"), Some((258, call)));
         assert_eq!(read(b"\x02\0\0\0\x07"), Some((7, Request::Cancel)));
-        assert_eq!(read(b"\x03\0\0\0\x07\0\0\0\x08"), Some((7, Request::Credit(8))));
-        for malformed in
-            [&b""[..], b"\x02\0\0", b"\x01\0\0\0\0", b"\x01\0\0\0\0\x03/a", b"\x03\0\0\0\0\0", b"\x04\0\0\0\0"]
-        {
+        assert_eq!(
+            read(b"\x03\0\0\0\x07\0\0\0\x08"),
+            Some((7, Request::Credit(8)))
+        );
+        for malformed in [
+            &b""[..],
+            b"\x02\0\0",
+            b"\x01\0\0\0\0",
+            b"\x01\0\0\0\0\x03/a",
+            b"\x03\0\0\0\0\0",
+            b"\x04\0\0\0\0",
+        ] {
             assert_eq!(read(malformed), None, "{malformed:?}");
         }
     }

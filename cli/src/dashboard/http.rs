@@ -12,11 +12,31 @@ use crate::loopback::{Connection, Handler, Request, Response, TEXT, response};
 
 /// The files of the page: path, media type and content.
 const FILES: [(&str, &str, &[u8]); 5] = [
-    ("/index.html", "text/html; charset=utf-8", include_bytes!("../../ui/dist/index.html")),
-    ("/app.js", "text/javascript; charset=utf-8", include_bytes!("../../ui/dist/app.js")),
-    ("/app.css", "text/css; charset=utf-8", include_bytes!("../../ui/dist/app.css")),
-    ("/icon.svg", "image/svg+xml", include_bytes!("../../ui/dist/icon.svg")),
-    ("/licenses.txt", TEXT, include_bytes!("../../ui/dist/licenses.txt")),
+    (
+        "/index.html",
+        "text/html; charset=utf-8",
+        include_bytes!("../../ui/dist/index.html"),
+    ),
+    (
+        "/app.js",
+        "text/javascript; charset=utf-8",
+        include_bytes!("../../ui/dist/app.js"),
+    ),
+    (
+        "/app.css",
+        "text/css; charset=utf-8",
+        include_bytes!("../../ui/dist/app.css"),
+    ),
+    (
+        "/icon.svg",
+        "image/svg+xml",
+        include_bytes!("../../ui/dist/icon.svg"),
+    ),
+    (
+        "/licenses.txt",
+        TEXT,
+        include_bytes!("../../ui/dist/licenses.txt"),
+    ),
 ];
 
 /// The headers of every response.
@@ -40,7 +60,9 @@ impl Handler for Server {
     async fn respond(self: Arc<Self>, request: Request, connection: Arc<Connection>) -> Response {
         let mut response = route(request, self, connection);
         for (name, value) in HEADERS {
-            response.headers_mut().insert(name, HeaderValue::from_static(value));
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
         }
         response
     }
@@ -49,8 +71,13 @@ impl Handler for Server {
 fn route(request: Request, server: Arc<Server>, connection: Arc<Connection>) -> Response {
     let path = request.uri().path();
     if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut response = refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n");
-        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+        let mut response = refuse(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "only GET and HEAD are supported\n",
+        );
+        response
+            .headers_mut()
+            .insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
     if path == "/socket" {
@@ -65,7 +92,10 @@ fn route(request: Request, server: Arc<Server>, connection: Arc<Connection>) -> 
 
 fn upgrade(request: Request, server: Arc<Server>, connection: Arc<Connection>) -> Response {
     if !request.headers().contains_key(header::ORIGIN) {
-        return refuse(StatusCode::FORBIDDEN, "only the dashboard's own page may make this request\n");
+        return refuse(
+            StatusCode::FORBIDDEN,
+            "only the dashboard's own page may make this request\n",
+        );
     }
     let request = Some(request).filter(hyper_tungstenite::is_upgrade_request);
     let Some(Ok((response, upgraded))) =

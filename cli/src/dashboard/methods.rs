@@ -80,10 +80,30 @@ impl Call {
     /// Streams a log. The client resumes it after a failover, so the page gets each byte once.
     async fn read_logs(&self, request: v1::ReadLogsRequest) -> Result<(), CallError> {
         let mut logs = self.grid.jobs().logs(request);
-        while let Some(Piece { stream, attempt, offset, data, lost_bytes, end }) = logs.next().await? {
-            self.window.acquire().await.expect("a window is never closed").forget();
+        while let Some(Piece {
+            stream,
+            attempt,
+            offset,
+            data,
+            lost_bytes,
+            end,
+        }) = logs.next().await?
+        {
+            self.window
+                .acquire()
+                .await
+                .expect("a window is never closed")
+                .forget();
             let times = logs.times().clone();
-            let message = v1::ReadLogsResponse { stream: stream.into(), attempt, offset, data, lost_bytes, end, times };
+            let message = v1::ReadLogsResponse {
+                stream: stream.into(),
+                attempt,
+                offset,
+                data,
+                lost_bytes,
+                end,
+                times,
+            };
             self.send(Reply::Message(message.encode_to_vec())).await;
         }
         Ok(())
@@ -110,16 +130,30 @@ impl Call {
 
 /// Refuses a retry with a new project, image or environment, each of which could run any code.
 fn check_same_code(path: &str, message: &Bytes) -> Result<(), CallError> {
-    if path == v1::RetryJobRequest::PATH && decode::<v1::RetryJobRequest>(message.clone())?.change.is_some() {
+    if path == v1::RetryJobRequest::PATH
+        && decode::<v1::RetryJobRequest>(message.clone())?
+            .change
+            .is_some()
+    {
         let message = "the dashboard may not change a job's project, image or environment";
         let reason = proto::ErrorReason::MethodNotAllowed;
-        return Err(CallError::new(Code::PermissionDenied, reason, message, "use `millgrid retry`"));
+        return Err(CallError::new(
+            Code::PermissionDenied,
+            reason,
+            message,
+            "use `millgrid retry`",
+        ));
     }
     Ok(())
 }
 
 fn decode<R: Wire>(message: Bytes) -> Result<R, CallError> {
     R::from_bytes(message).map_err(|error| {
-        CallError::new(Code::InvalidArgument, proto::ErrorReason::Malformed, error.to_string(), "reload the page")
+        CallError::new(
+            Code::InvalidArgument,
+            proto::ErrorReason::Malformed,
+            error.to_string(),
+            "reload the page",
+        )
     })
 }

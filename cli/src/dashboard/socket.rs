@@ -87,7 +87,9 @@ impl Drop for OpenCall {
 }
 
 pub fn config() -> WebSocketConfig {
-    WebSocketConfig::default().max_message_size(Some(MAX_FRAME_BYTES)).max_frame_size(Some(MAX_FRAME_BYTES))
+    WebSocketConfig::default()
+        .max_message_size(Some(MAX_FRAME_BYTES))
+        .max_frame_size(Some(MAX_FRAME_BYTES))
 }
 
 /// Serves a socket until it ends.
@@ -98,24 +100,51 @@ pub async fn serve(mut socket: Socket, server: &Server, connection: &Connection)
     };
     let (code, reason) = match ending {
         Ok(()) | Err(CloseReason::Gone) => (CloseCode::Normal, ""),
-        Err(CloseReason::Unauthorized) => (UNAUTHORIZED.into(), "this link was used already, or has expired"),
+        Err(CloseReason::Unauthorized) => (
+            UNAUTHORIZED.into(),
+            "this link was used already, or has expired",
+        ),
         Err(CloseReason::TooManyTabs) => (CloseCode::Again, "too many tabs are open; close some"),
         Err(CloseReason::Malformed(reason)) => (CloseCode::Protocol, reason),
     };
     let close = async {
-        let _ = socket.close(Some(CloseFrame { code, reason: reason.into() })).await;
+        let _ = socket
+            .close(Some(CloseFrame {
+                code,
+                reason: reason.into(),
+            }))
+            .await;
         // Closing with unread data would reset the connection, and the page could lose the reason.
         while let Some(Ok(_)) = socket.next().await {}
     };
     let _ = timeout(CLOSE_TIMEOUT, close).await;
 }
 
-async fn greet(socket: &mut Socket, server: &Server, connection: &Connection) -> Result<(), CloseReason> {
-    let first = timeout(GREETING_TIMEOUT, socket.next()).await.ok().flatten().ok_or(CloseReason::Gone)??;
-    let greeting = first.to_text().ok().and_then(|text| serde_json::from_str::<Greeting>(text).ok());
-    let Greeting { code, token } = greeting.ok_or(CloseReason::Malformed("expected a code or a token"))?;
-    let token = server.access.admit(&code.unwrap_or_default(), &token.unwrap_or_default(), Instant::now());
-    let welcome = Welcome { token: token.ok_or(CloseReason::Unauthorized)?, session: &server.session };
+async fn greet(
+    socket: &mut Socket,
+    server: &Server,
+    connection: &Connection,
+) -> Result<(), CloseReason> {
+    let first = timeout(GREETING_TIMEOUT, socket.next())
+        .await
+        .ok()
+        .flatten()
+        .ok_or(CloseReason::Gone)??;
+    let greeting = first
+        .to_text()
+        .ok()
+        .and_then(|text| serde_json::from_str::<Greeting>(text).ok());
+    let Greeting { code, token } =
+        greeting.ok_or(CloseReason::Malformed("expected a code or a token"))?;
+    let token = server.access.admit(
+        &code.unwrap_or_default(),
+        &token.unwrap_or_default(),
+        Instant::now(),
+    );
+    let welcome = Welcome {
+        token: token.ok_or(CloseReason::Unauthorized)?,
+        session: &server.session,
+    };
     if !connection.sign_in() {
         return Err(CloseReason::TooManyTabs);
     }
@@ -142,7 +171,9 @@ async fn relay(socket: &mut Socket, server: &Server) -> Result<(), CloseReason> 
             }
         };
         let (number, request) = match message {
-            Message::Binary(bytes) => frame::decode(bytes).ok_or(CloseReason::Malformed("a frame is malformed"))?,
+            Message::Binary(bytes) => {
+                frame::decode(bytes).ok_or(CloseReason::Malformed("a frame is malformed"))?
+            }
             Message::Text(_) => return Err(CloseReason::Malformed("expected a binary frame")),
             Message::Close(_) => return Ok(()),
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
@@ -159,18 +190,37 @@ async fn relay(socket: &mut Socket, server: &Server) -> Result<(), CloseReason> 
                     message,
                     "follow fewer logs",
                 );
-                socket.send(Message::Binary(frame::encode(number, Reply::End(Err(error))))).await?;
+                socket
+                    .send(Message::Binary(frame::encode(
+                        number,
+                        Reply::End(Err(error)),
+                    )))
+                    .await?;
             }
             Request::Call { path, message } => {
                 let window = Arc::new(Semaphore::new(FIRST_WINDOW));
                 let (grid, read_only) = (server.grid.clone(), server.session.read_only);
-                let call = Call { grid, read_only, number, replies: replies.clone(), window: Arc::clone(&window) };
-                calls.insert(number, OpenCall { task: tokio::spawn(call.run(path, message)), window });
+                let call = Call {
+                    grid,
+                    read_only,
+                    number,
+                    replies: replies.clone(),
+                    window: Arc::clone(&window),
+                };
+                calls.insert(
+                    number,
+                    OpenCall {
+                        task: tokio::spawn(call.run(path, message)),
+                        window,
+                    },
+                );
             }
             Request::Cancel => drop(calls.remove(&number)),
             Request::Credit(count) => {
                 if let Some(OpenCall { window, .. }) = calls.get(&number) {
-                    window.add_permits((count as usize).min(MAX_WINDOW.saturating_sub(window.available_permits())));
+                    window.add_permits(
+                        (count as usize).min(MAX_WINDOW.saturating_sub(window.available_permits())),
+                    );
                 }
             }
         }

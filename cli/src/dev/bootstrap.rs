@@ -4,9 +4,9 @@ use std::{fs, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use proto::v1::{
-    BootstrapRequest, ClusterStatus, GetClusterStatusRequest, GetHistoryRequest, GetMemberRequest, ListWorkersRequest,
-    Member, WorkerState, cluster_service_client::ClusterServiceClient, job_service_client::JobServiceClient,
-    worker_service_client::WorkerServiceClient,
+    BootstrapRequest, ClusterStatus, GetClusterStatusRequest, GetHistoryRequest, GetMemberRequest,
+    ListWorkersRequest, Member, WorkerState, cluster_service_client::ClusterServiceClient,
+    job_service_client::JobServiceClient, worker_service_client::WorkerServiceClient,
 };
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -42,8 +42,10 @@ impl Members {
             .ca_certificate(Certificate::from_pem(read("ca.pem")?))
             .identity(Identity::from_pem(read("client.pem")?, read("client.key")?));
         let endpoint = |url: String| {
-            let endpoint =
-                Endpoint::from_shared(url)?.connect_timeout(CALL_TIMEOUT).timeout(CALL_TIMEOUT).tcp_nodelay(true);
+            let endpoint = Endpoint::from_shared(url)?
+                .connect_timeout(CALL_TIMEOUT)
+                .timeout(CALL_TIMEOUT)
+                .tcp_nodelay(true);
             endpoint.tls_config(tls.clone())
         };
         let endpoints: Result<Vec<_>, tonic::transport::Error> = COORDINATORS
@@ -51,10 +53,13 @@ impl Members {
             .zip(record.endpoints())
             .map(|(name, url)| Ok((name.to_string(), endpoint(url)?)))
             .collect();
-        let endpoints =
-            endpoints.map_err(|error| DevError::Other(format!("the certificates can't be used: {error}")))?;
+        let endpoints = endpoints
+            .map_err(|error| DevError::Other(format!("the certificates can't be used: {error}")))?;
         let channels = vec![None; endpoints.len()];
-        Ok(Self { endpoints, channels })
+        Ok(Self {
+            endpoints,
+            channels,
+        })
     }
 
     /// The members as they name themselves; `None` while one of them doesn't answer.
@@ -64,10 +69,15 @@ impl Members {
             return None;
         }
         let answers = calls.into_iter().map(|(_, channel)| async move {
-            let answer = ClusterServiceClient::new(channel).get_member(GetMemberRequest {}).await;
+            let answer = ClusterServiceClient::new(channel)
+                .get_member(GetMemberRequest {})
+                .await;
             answer.ok().map(tonic::Response::into_inner)
         });
-        futures::future::join_all(answers).await.into_iter().collect()
+        futures::future::join_all(answers)
+            .await
+            .into_iter()
+            .collect()
     }
 
     /// Tells each member who the members are. A member that was told before keeps its list.
@@ -77,20 +87,34 @@ impl Members {
         }
         let cluster_id = match members.iter().find(|member| !member.cluster_id.is_empty()) {
             // An interrupted bootstrap reached only some members: its cluster id is used again.
-            Some(told) if members.iter().all(|member| told.members.iter().any(|known| known.id == member.id)) => {
+            Some(told)
+                if members
+                    .iter()
+                    .all(|member| told.members.iter().any(|known| known.id == member.id)) =>
+            {
                 told.cluster_id.clone()
             }
             // A member has lost its disk, and joins the others by itself.
             Some(_) => return Ok(()),
             None => random_hex(16)?,
         };
-        let request = BootstrapRequest { cluster_id, members, single: false };
+        let request = BootstrapRequest {
+            cluster_id,
+            members,
+            single: false,
+        };
         let calls = self.endpoints.iter().cloned().map(|(name, endpoint)| {
-            let channel = endpoint.connect_timeout(BOOTSTRAP_TIMEOUT).timeout(BOOTSTRAP_TIMEOUT).connect_lazy();
+            let channel = endpoint
+                .connect_timeout(BOOTSTRAP_TIMEOUT)
+                .timeout(BOOTSTRAP_TIMEOUT)
+                .connect_lazy();
             let request = request.clone();
             async move {
                 let answer = ClusterServiceClient::new(channel).bootstrap(request).await;
-                answer.map_err(|status| DevError::Bootstrap { member: name, message: status.message().to_owned() })
+                answer.map_err(|status| DevError::Bootstrap {
+                    member: name,
+                    message: status.message().to_owned(),
+                })
             }
         });
         futures::future::try_join_all(calls).await.map(drop)
@@ -99,9 +123,15 @@ impl Members {
     /// The cluster's status, from any coordinator that knows a leader.
     pub async fn led(&mut self) -> Option<ClusterStatus> {
         let ask = |channel: Channel| async move {
-            let call = ClusterServiceClient::new(channel).get_cluster_status(GetClusterStatusRequest {}).await;
+            let call = ClusterServiceClient::new(channel)
+                .get_cluster_status(GetClusterStatusRequest {})
+                .await;
             let status = call.ok()?.into_inner();
-            if status.leader.is_empty() { None } else { Some(status) }
+            if status.leader.is_empty() {
+                None
+            } else {
+                Some(status)
+            }
         };
         self.first(ask).await
     }
@@ -110,7 +140,10 @@ impl Members {
     /// all coordinators.
     pub async fn is_complete(&mut self) -> Option<()> {
         let ask = |channel: Channel| async move {
-            let answer = JobServiceClient::new(channel).get_history(GetHistoryRequest {}).await.ok()?;
+            let answer = JobServiceClient::new(channel)
+                .get_history(GetHistoryRequest {})
+                .await
+                .ok()?;
             (answer.into_inner().rules_version >= REQUIRED_RULES).then_some(())
         };
         self.first(ask).await
@@ -119,8 +152,15 @@ impl Members {
     /// The names of workers that have joined and take tasks.
     pub async fn workers(&mut self) -> Option<Vec<String>> {
         let ask = |channel: Channel| async move {
-            let request = ListWorkersRequest { page_size: 1000, ..Default::default() };
-            let answer = WorkerServiceClient::new(channel).list_workers(request).await.ok()?.into_inner();
+            let request = ListWorkersRequest {
+                page_size: 1000,
+                ..Default::default()
+            };
+            let answer = WorkerServiceClient::new(channel)
+                .list_workers(request)
+                .await
+                .ok()?
+                .into_inner();
             let ready = answer.workers.into_iter().filter(|worker| {
                 // A worker with a full disk counts as joined; it reports the problem itself.
                 matches!(worker.state(), WorkerState::Ready | WorkerState::DiskFull)
@@ -131,21 +171,36 @@ impl Members {
     }
 
     /// Asks all coordinators at once; the first answer that isn't `None`.
-    async fn first<T, F: Future<Output = Option<T>>>(&mut self, ask: impl Fn(Channel) -> F) -> Option<T> {
-        let calls: FuturesUnordered<F> = self.connected().await.into_iter().map(|(_, channel)| ask(channel)).collect();
+    async fn first<T, F: Future<Output = Option<T>>>(
+        &mut self,
+        ask: impl Fn(Channel) -> F,
+    ) -> Option<T> {
+        let calls: FuturesUnordered<F> = self
+            .connected()
+            .await
+            .into_iter()
+            .map(|(_, channel)| ask(channel))
+            .collect();
         calls.filter_map(std::future::ready).next().await
     }
 
     /// The coordinators that can be reached now.
     async fn connected(&mut self) -> Vec<(String, Channel)> {
-        let attempts = self.endpoints.iter().zip(&self.channels).map(|((_, endpoint), channel)| async move {
-            match channel {
-                Some(channel) => Some(channel.clone()),
-                None => timeout(CALL_TIMEOUT, endpoint.connect()).await.ok()?.ok(),
-            }
-        });
+        let attempts =
+            self.endpoints
+                .iter()
+                .zip(&self.channels)
+                .map(|((_, endpoint), channel)| async move {
+                    match channel {
+                        Some(channel) => Some(channel.clone()),
+                        None => timeout(CALL_TIMEOUT, endpoint.connect()).await.ok()?.ok(),
+                    }
+                });
         self.channels = futures::future::join_all(attempts).await;
         let names = self.endpoints.iter().map(|(name, _)| name.clone());
-        names.zip(&self.channels).filter_map(|(name, channel)| Some((name, channel.clone()?))).collect()
+        names
+            .zip(&self.channels)
+            .filter_map(|(name, channel)| Some((name, channel.clone()?)))
+            .collect()
     }
 }

@@ -24,6 +24,8 @@ pub fn write(state: &State, record: &Record) {
 
 /// Takes the context away again.
 pub fn remove() -> Result<(), DevError> {
-    let Some(path) = config::user_file() else { return Ok(()) };
+    let Some(path) = config::user_file() else {
+        return Ok(());
+    };
     contexts::remove(&path, DEV_CONTEXT).map_err(|failure| DevError::Other(failure.to_string()))
 }

@@ -39,10 +39,18 @@ struct Target {
 impl Target {
     async fn find(state: &State, name: &str) -> Result<Self, DevError> {
         let record = state.started()?;
-        let name = if name == "leader" { leader(state, &record).await? } else { name.to_owned() };
+        let name = if name == "leader" {
+            leader(state, &record).await?
+        } else {
+            name.to_owned()
+        };
         let members = record.members();
         let Some(member) = members.iter().find(|member| member.name == name).cloned() else {
-            let known = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+            let known = members
+                .iter()
+                .map(|member| member.name.as_str())
+                .collect::<Vec<_>>()
+                .join(", ");
             return Err(DevError::NoProcess { name, known });
         };
         let disk = state.disk(worker_of(&name));
@@ -50,19 +58,36 @@ impl Target {
             Kind::Keeper => tree::keeper(&disk),
             _ => record.alive(&name),
         };
-        Ok(Self { record, member, main, disk })
+        Ok(Self {
+            record,
+            member,
+            main,
+            disk,
+        })
     }
 
     /// All processes that the name stands for: of a worker, keeper and tasks too.
     fn processes(&self) -> Vec<ProcessId> {
         match self.member.kind {
-            Kind::Worker => tree::of_workers(&[tree::Worker { agent: self.main.clone(), disk: self.disk.clone() }]),
-            _ => self.main.iter().filter(|id| id.is_alive()).cloned().collect(),
+            Kind::Worker => tree::of_workers(&[tree::Worker {
+                agent: self.main.clone(),
+                disk: self.disk.clone(),
+            }]),
+            _ => self
+                .main
+                .iter()
+                .filter(|id| id.is_alive())
+                .cloned()
+                .collect(),
         }
     }
 
     fn refuse_dead(&self) -> Result<(), DevError> {
-        if self.processes().is_empty() { Err(DevError::Dead(self.member.name.clone())) } else { Ok(()) }
+        if self.processes().is_empty() {
+            Err(DevError::Dead(self.member.name.clone()))
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -72,7 +97,13 @@ pub async fn kill(state: &State, name: &str, agent_only: bool) -> Result<(), Dev
     if agent_only && target.member.kind != Kind::Worker {
         return Err(DevError::NotWorker(target.member.name));
     }
-    let find = || if agent_only { target.main.iter().cloned().collect() } else { target.processes() };
+    let find = || {
+        if agent_only {
+            target.main.iter().cloned().collect()
+        } else {
+            target.processes()
+        }
+    };
     if find().is_empty() {
         return Err(DevError::Dead(target.member.name.clone()));
     }
@@ -80,7 +111,11 @@ pub async fn kill(state: &State, name: &str, agent_only: bool) -> Result<(), Dev
         // The agent is killed first, or it would start another keeper.
         agent.signal(Signal::KILL);
     }
-    done(&target, tree::kill_all(find, SIGNAL_TIMEOUT).await, "killed")
+    done(
+        &target,
+        tree::kill_all(find, SIGNAL_TIMEOUT).await,
+        "killed",
+    )
 }
 
 /// Kills a machine and deletes its disk: what it held is gone for good.
@@ -104,7 +139,11 @@ pub async fn lose(state: &State, name: &str) -> Result<(), DevError> {
 pub async fn pause(state: &State, name: &str) -> Result<(), DevError> {
     let target = Target::find(state, name).await?;
     target.refuse_dead()?;
-    done(&target, tree::stop_all(|| target.processes(), SIGNAL_TIMEOUT).await, "paused")
+    done(
+        &target,
+        tree::stop_all(|| target.processes(), SIGNAL_TIMEOUT).await,
+        "paused",
+    )
 }
 
 /// Sends SIGCONT.
@@ -137,11 +176,19 @@ pub async fn restart(state: &State, name: &str) -> Result<(), DevError> {
     done(&target, Vec::new(), "restarted")
 }
 
-async fn wait_until_up(state: &State, target: &Target, started: &mut ChildProcess) -> Result<(), DevError> {
+async fn wait_until_up(
+    state: &State,
+    target: &Target,
+    started: &mut ChildProcess,
+) -> Result<(), DevError> {
     let until = Instant::now() + LISTEN_TIMEOUT;
     let (record, name) = (&target.record, target.member.name.as_str());
     let ports = match target.member.kind {
-        Kind::Coordinator => vec![record.ports.grpc(name), record.ports.peer(name), record.ports.http(name)],
+        Kind::Coordinator => vec![
+            record.ports.grpc(name),
+            record.ports.peer(name),
+            record.ports.http(name),
+        ],
         Kind::S3 => vec![record.ports.s3()],
         Kind::Worker | Kind::Keeper => Vec::new(),
     };
@@ -157,7 +204,11 @@ async fn wait_until_up(state: &State, target: &Target, started: &mut ChildProces
         }
         if Instant::now() > until {
             let what = format!("{name} didn't come up");
-            return Err(DevError::TooLate { what, seconds: LISTEN_TIMEOUT.as_secs(), logs: state.logs() });
+            return Err(DevError::TooLate {
+                what,
+                seconds: LISTEN_TIMEOUT.as_secs(),
+                logs: state.logs(),
+            });
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -179,7 +230,11 @@ async fn leader(state: &State, record: &Record) -> Result<String, DevError> {
 fn done(target: &Target, left: Vec<ProcessId>, what: &str) -> Result<(), DevError> {
     if !left.is_empty() {
         let pids: Vec<String> = left.iter().map(|id| id.pid.to_string()).collect();
-        return Err(DevError::Alive(format!("{} of {} (not {what})", pids.join(", "), target.member.name)));
+        return Err(DevError::Alive(format!(
+            "{} of {} (not {what})",
+            pids.join(", "),
+            target.member.name
+        )));
     }
     tell!("{} {what}", target.member.name);
     Ok(())

@@ -14,7 +14,9 @@ pub enum DevError {
         "`{0}` is not empty and is not a state directory of `millgrid dev`; choose an empty directory with --state"
     )]
     ForeignFolder(PathBuf),
-    #[error("`{0}` holds a grid's state, and --ephemeral would remove it; choose an empty directory with --state")]
+    #[error(
+        "`{0}` holds a grid's state, and --ephemeral would remove it; choose an empty directory with --state"
+    )]
     KeptState(PathBuf),
     #[error(
         "a grid is already running with the state `{0}`; stop it with `millgrid dev down`, or choose another --state"
@@ -36,7 +38,9 @@ pub enum DevError {
     NotReclaimable(String, String),
     #[error("`{0}` is not running; start it with `millgrid dev restart {0}`")]
     Dead(String),
-    #[error("--sandbox runs tasks as other users, which needs root; leave it out, or start the grid with `sudo`")]
+    #[error(
+        "--sandbox runs tasks as other users, which needs root; leave it out, or start the grid with `sudo`"
+    )]
     NotRoot,
     #[error(
         "--sandbox runs tasks as other users, and `{0}` is closed to them; choose a directory that they can reach, e.g. \
@@ -60,9 +64,18 @@ pub enum DevError {
     )]
     NoBinary(PathBuf),
     #[error("{name} ended ({how}); the end of {log}:\n{tail}")]
-    Ended { name: String, how: String, log: PathBuf, tail: String },
+    Ended {
+        name: String,
+        how: String,
+        log: PathBuf,
+        tail: String,
+    },
     #[error("{what} within {seconds} s; logs are in {logs}")]
-    TooLate { what: String, seconds: u64, logs: PathBuf },
+    TooLate {
+        what: String,
+        seconds: u64,
+        logs: PathBuf,
+    },
     #[error("still alive: {0}; run the command again, as root if root started the grid")]
     Alive(String),
     #[error("interrupted")]
@@ -73,8 +86,14 @@ pub enum DevError {
     Identity(#[from] authority::AuthorityError),
     #[error(transparent)]
     S3(#[from] dev_s3::Failure),
-    #[error("can't {what} `{path}`: {source}; check its permissions and its disk, or choose another --state")]
-    File { what: &'static str, path: PathBuf, source: io::Error },
+    #[error(
+        "can't {what} `{path}`: {source}; check its permissions and its disk, or choose another --state"
+    )]
+    File {
+        what: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
     #[error("{0}")]
     Other(String),
 }
@@ -121,7 +140,10 @@ impl DevError {
             let error = serde_json::json!({
                 "code": self.code(), "reason": proto::ErrorReason::Dev.as_str(), "message": message, "hint": null, "request_id": null,
             });
-            tell!("{}", terminal::escape_json(serde_json::json!({ "error": error }).to_string()));
+            tell!(
+                "{}",
+                terminal::escape_json(serde_json::json!({ "error": error }).to_string())
+            );
         } else {
             // The end of a log may follow the first line.
             let mut lines = message.lines();

@@ -41,14 +41,19 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<ChildPro
             let mut command = Command::new("/bin/sh");
             let seconds = format!("{}.{:03}", record.boot_ms / 1_000, record.boot_ms % 1_000);
             command.args(["-c", "sleep \"$1\"; shift; exec \"$@\"", "sh", &seconds]);
-            command.arg(beside("millgrid-worker")?).arg("--config").arg(state.config(name));
+            command
+                .arg(beside("millgrid-worker")?)
+                .arg("--config")
+                .arg(state.config(name));
             command
         }
         Kind::Worker => with_config(beside("millgrid-worker")?, &state.config(name)),
         Kind::S3 => {
             let mut command = Command::new(this_program()?);
             let listen = format!("127.0.0.1:{}", record.ports.s3());
-            command.args(["dev", "s3-server", "--listen", &listen, "--root"]).arg(state.s3());
+            command
+                .args(["dev", "s3-server", "--listen", &listen, "--root"])
+                .arg(state.s3());
             command
         }
         Kind::Keeper => return Err(DevError::Keeper(name.clone())),
@@ -58,19 +63,34 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<ChildPro
         spot::withdraw(&state.disk(name))?;
     }
     let log = state.log(name);
-    let output = OpenOptions::new().create(true).append(true).open(&log).map_err(DevError::file("write", &log))?;
+    let output = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&log)
+        .map_err(DevError::file("write", &log))?;
     let copy = output.try_clone().map_err(DevError::file("write", &log))?;
     set_environment(&mut command, state, record)?;
-    command.current_dir(state.path()).stdin(Stdio::null()).stdout(output).stderr(copy);
+    command
+        .current_dir(state.path())
+        .stdin(Stdio::null())
+        .stdout(output)
+        .stderr(copy);
     own_session(&mut command, record.sandbox);
-    let child = command.spawn().map_err(DevError::file("start", command.get_program()))?;
+    let child = command
+        .spawn()
+        .map_err(DevError::file("start", command.get_program()))?;
     // The child has not been reaped, so its pid can't have been reused even if it exited at once.
-    let id = ProcessId::of(child.id() as i32).ok_or_else(|| ended(state, name, "at once".to_owned()))?;
+    let id =
+        ProcessId::of(child.id() as i32).ok_or_else(|| ended(state, name, "at once".to_owned()))?;
     state.change_record(|record| {
         record.processes.insert(name.clone(), id.clone());
         record.stopped = false;
     })?;
-    Ok(ChildProcess { name: name.clone(), id, child })
+    Ok(ChildProcess {
+        name: name.clone(),
+        id,
+        child,
+    })
 }
 
 impl ChildProcess {
@@ -95,7 +115,12 @@ fn ended(state: &State, name: &str, how: String) -> DevError {
     let tail = String::from_utf8_lossy(&text[text.len().saturating_sub(TAIL_BYTES)..]);
     let lines: Vec<&str> = tail.lines().collect();
     let tail = lines[lines.len().saturating_sub(5)..].join("\n");
-    DevError::Ended { name: name.to_owned(), how, log, tail }
+    DevError::Ended {
+        name: name.to_owned(),
+        how,
+        log,
+        tail,
+    }
 }
 
 fn with_config(program: PathBuf, config: &Path) -> Command {
@@ -108,10 +133,15 @@ fn with_config(program: PathBuf, config: &Path) -> Command {
 fn set_environment(command: &mut Command, state: &State, record: &Record) -> Result<(), DevError> {
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
-        let foreign =
-            ["MILLGRID_COORDINATOR_", "MILLGRID_WORKER_", "AWS_"].iter().any(|prefix| text.starts_with(prefix));
+        let foreign = ["MILLGRID_COORDINATOR_", "MILLGRID_WORKER_", "AWS_"]
+            .iter()
+            .any(|prefix| text.starts_with(prefix));
         // `millgrid dev` doesn't write these keys, and tests of failures and limits set them.
-        let is_for_tests = ["MILLGRID_WORKER_OUTAGE_TIMEOUT", "MILLGRID_COORDINATOR_MEMORY_MIB"].contains(&&*text);
+        let is_for_tests = [
+            "MILLGRID_WORKER_OUTAGE_TIMEOUT",
+            "MILLGRID_COORDINATOR_MEMORY_MIB",
+        ]
+        .contains(&&*text);
         if foreign && !is_for_tests && !text.starts_with("MILLGRID_COORDINATOR_ACCOUNTING") {
             command.env_remove(&name);
         }
@@ -150,7 +180,11 @@ fn own_session(command: &mut Command, is_private: bool) {
 /// A program of ours in the folder of this one.
 pub fn beside(name: &str) -> Result<PathBuf, DevError> {
     let path = this_program()?.with_file_name(name);
-    if path.is_file() { Ok(path) } else { Err(DevError::NoBinary(path)) }
+    if path.is_file() {
+        Ok(path)
+    } else {
+        Err(DevError::NoBinary(path))
+    }
 }
 
 fn this_program() -> Result<PathBuf, DevError> {
@@ -161,6 +195,8 @@ fn this_program() -> Result<PathBuf, DevError> {
 pub fn random_hex(bytes: usize) -> Result<String, DevError> {
     let mut random = vec![0; bytes];
     let path = "/dev/urandom";
-    File::open(path).and_then(|mut file| file.read_exact(&mut random)).map_err(DevError::file("read", path))?;
+    File::open(path)
+        .and_then(|mut file| file.read_exact(&mut random))
+        .map_err(DevError::file("read", path))?;
     Ok(hex::encode(random))
 }

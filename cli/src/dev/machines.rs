@@ -41,7 +41,11 @@ pub fn parse(text: &str) -> Result<Pool, String> {
         let (name, counts) = text.split_once('=')?;
         let (min, max) = counts.split_once("..")?;
         let (min, max) = (min.parse().ok()?, max.parse().ok()?);
-        (!name.is_empty() && min <= max && (1..=64).contains(&max)).then(|| Pool { name: name.to_owned(), min, max })
+        (!name.is_empty() && min <= max && (1..=64).contains(&max)).then(|| Pool {
+            name: name.to_owned(),
+            min,
+            max,
+        })
     };
     read().ok_or_else(|| "not a pool; write e.g. `cpu=0..4`, with 64 workers at most".to_owned())
 }
@@ -67,12 +71,20 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Dev
     };
     let failed = |error: client::Error| DevError::Other(format!("pool `{}`: {error}", pool.name));
     let grid = users::grid(state).map_err(failed)?;
-    let mut request =
-        SetPoolRequest { name: pool.name.clone(), settings: Some(settings), create: true, ..Default::default() };
+    let mut request = SetPoolRequest {
+        name: pool.name.clone(),
+        settings: Some(settings),
+        create: true,
+        ..Default::default()
+    };
     match grid.workers().set_pool(request.clone()).await {
         Err(error) if error.code() == tonic::Code::AlreadyExists => {
             request.create = false;
-            grid.workers().set_pool(request).await.map(drop).map_err(failed)
+            grid.workers()
+                .set_pool(request)
+                .await
+                .map(drop)
+                .map_err(failed)
         }
         made => made.map(drop).map_err(failed),
     }
@@ -82,19 +94,25 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Dev
 pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(), DevError> {
     // An earlier call may have ended with its coordinator, after it had started the process and before it had recorded it.
     let record = match tree::agent(&state.config(name)) {
-        Some(agent) => state.change_record(|record| _ = record.processes.insert(name.to_owned(), agent))?,
+        Some(agent) => {
+            state.change_record(|record| _ = record.processes.insert(name.to_owned(), agent))?
+        }
         None => state.started()?,
     };
     match verb {
-        Verb::Prices => Err(DevError::Other("local machines have no price list: use `--price dev=AMOUNT`".to_owned())),
+        Verb::Prices => Err(DevError::Other(
+            "local machines have no price list: use `--price dev=AMOUNT`".to_owned(),
+        )),
         Verb::Start if record.alive(name).is_some() => Ok(()),
         Verb::Start => start_one(state, pool, name),
         Verb::Stop if !record.machines.contains(name) => Ok(()),
         Verb::Stop => {
             control::lose(state, name).await?;
-            for file in
-                [state.config(name), state.ca().join(format!("{name}.pem")), state.ca().join(format!("{name}.key"))]
-            {
+            for file in [
+                state.config(name),
+                state.ca().join(format!("{name}.pem")),
+                state.ca().join(format!("{name}.key")),
+            ] {
                 let _ = fs::remove_file(file);
             }
             let forget = |record: &mut Record| {
@@ -110,11 +128,19 @@ fn start_one(state: &State, pool: &str, name: &str) -> Result<(), DevError> {
     start::issue(&state.ca(), Role::Worker, name, name)?;
     let record = state.change_record(|record| _ = record.machines.insert(name.to_owned()))?;
     let share = WorkerShare::of(state, &record)?;
-    let number = |variable: &str| env::var(format!("MILLGRID_MACHINE_{variable}")).ok()?.parse::<f64>().ok();
+    let number = |variable: &str| {
+        env::var(format!("MILLGRID_MACHINE_{variable}"))
+            .ok()?
+            .parse::<f64>()
+            .ok()
+    };
     let mut worker = settings::worker(state, &record, &share, name, 0)?;
     worker["pool"] = pool.into();
     worker["labels"]["machine"] = name.into();
-    if let Some(zone) = env::var("MILLGRID_ZONE").ok().filter(|zone| !zone.is_empty()) {
+    if let Some(zone) = env::var("MILLGRID_ZONE")
+        .ok()
+        .filter(|zone| !zone.is_empty())
+    {
         worker["labels"]["zone"] = zone.into();
     }
     worker["cpus"] = number("CPUS").unwrap_or(record.worker_cpus.into()).into();
@@ -122,7 +148,15 @@ fn start_one(state: &State, pool: &str, name: &str) -> Result<(), DevError> {
         worker["memory"] = format!("{memory_mib}M").into();
     }
     settings::write_one(state, name, &worker)?;
-    launch::start(state, &record, &Member { name: name.to_owned(), kind: Kind::Worker }).map(drop)
+    launch::start(
+        state,
+        &record,
+        &Member {
+            name: name.to_owned(),
+            kind: Kind::Worker,
+        },
+    )
+    .map(drop)
 }
 
 #[cfg(test)]
@@ -131,8 +165,23 @@ mod tests {
 
     #[test]
     fn a_pool_has_a_name_and_two_numbers() {
-        assert_eq!(parse("cpu=0..4"), Ok(Pool { name: "cpu".to_owned(), min: 0, max: 4 }));
-        for wrong in ["cpu", "cpu=4", "cpu=4..1", "=0..4", "cpu=0..0", "cpu=0..65", "cpu=-1..4"] {
+        assert_eq!(
+            parse("cpu=0..4"),
+            Ok(Pool {
+                name: "cpu".to_owned(),
+                min: 0,
+                max: 4
+            })
+        );
+        for wrong in [
+            "cpu",
+            "cpu=4",
+            "cpu=4..1",
+            "=0..4",
+            "cpu=0..0",
+            "cpu=0..65",
+            "cpu=-1..4",
+        ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

@@ -27,11 +27,19 @@ pub struct Ports {
 impl Ports {
     /// The first ports at or above `base` that are free now.
     pub fn find(base: u16) -> Result<Self, DevError> {
-        let last = base.saturating_add(PORT_STRIDE * SEARCH_STEPS).min(u16::MAX - HEALTH_OFFSET - 2);
-        let mut candidates = (base..=last).step_by(PORT_STRIDE.into()).map(|found| Self { base: found, asked: base });
+        let last = base
+            .saturating_add(PORT_STRIDE * SEARCH_STEPS)
+            .min(u16::MAX - HEALTH_OFFSET - 2);
+        let mut candidates = (base..=last).step_by(PORT_STRIDE.into()).map(|found| Self {
+            base: found,
+            asked: base,
+        });
         candidates
             .find(|ports| ports.busy().is_none())
-            .ok_or(DevError::NoPorts { from: base, to: last.saturating_add(HEALTH_OFFSET + 2) })
+            .ok_or(DevError::NoPorts {
+                from: base,
+                to: last.saturating_add(HEALTH_OFFSET + 2),
+            })
     }
 
     /// Whether these ports satisfy a request for `base`: it is their actual or their requested base.
@@ -77,13 +85,23 @@ impl Ports {
     }
 
     fn all(&self) -> impl Iterator<Item = u16> {
-        let of = |name| [self.grpc(name), self.peer(name), self.http(name), self.health(name)];
+        let of = |name| {
+            [
+                self.grpc(name),
+                self.peer(name),
+                self.http(name),
+                self.health(name),
+            ]
+        };
         COORDINATORS.into_iter().flat_map(of).chain([self.s3()])
     }
 }
 
 fn place(coordinator: &str) -> u16 {
-    COORDINATORS.iter().position(|name| *name == coordinator).unwrap_or(0) as u16
+    COORDINATORS
+        .iter()
+        .position(|name| *name == coordinator)
+        .unwrap_or(0) as u16
 }
 
 #[cfg(test)]
@@ -93,11 +111,13 @@ mod tests {
     #[test]
     fn all_ports_shift_together_past_a_busy_one() {
         // Another program may take the port between the two calls; then the next ones are as good.
-        let found = (23_000..24_000).step_by(PORT_STRIDE.into()).find_map(|base| {
-            let first = Ports::find(base).unwrap();
-            let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, first.http("c2"))).ok()?;
-            Some((first, taken))
-        });
+        let found = (23_000..24_000)
+            .step_by(PORT_STRIDE.into())
+            .find_map(|base| {
+                let first = Ports::find(base).unwrap();
+                let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, first.http("c2"))).ok()?;
+                Some((first, taken))
+            });
         let (first, taken) = found.unwrap();
         assert!(first.busy().is_some());
         let second = Ports::find(first.base()).unwrap();

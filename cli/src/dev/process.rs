@@ -33,7 +33,9 @@ static BOOT: LazyLock<String> = LazyLock::new(|| {
 impl ProcessId {
     /// The process that has this number now, and hasn't ended.
     pub fn of(pid: i32) -> Option<Self> {
-        Stat::of(pid).filter(|stat| !stat.is_dead()).map(|stat| stat.id())
+        Stat::of(pid)
+            .filter(|stat| !stat.is_dead())
+            .map(|stat| stat.id())
     }
 
     /// The process's entry in the process table, unless it has ended.
@@ -48,9 +50,13 @@ impl ProcessId {
 
     /// Sends a signal, never to a later process with the same pid; returns whether it was sent.
     pub fn signal(&self, signal: Signal) -> bool {
-        let Some(pid) = Pid::from_raw(self.pid) else { return false };
+        let Some(pid) = Pid::from_raw(self.pid) else {
+            return false;
+        };
         // A pidfd refers to one process, so checking the identity after opening it rules out pid reuse.
-        let Ok(descriptor) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else { return false };
+        let Ok(descriptor) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else {
+            return false;
+        };
         self.is_alive() && rustix::process::pidfd_send_signal(descriptor, signal).is_ok()
     }
 }
@@ -62,7 +68,10 @@ impl Stat {
 
     /// The program's name, in parentheses, may hold anything, parentheses too.
     fn parse(pid: i32, text: &str) -> Option<Self> {
-        let fields: Vec<&str> = text.get(text.rfind(')')? + 1..)?.split_whitespace().collect();
+        let fields: Vec<&str> = text
+            .get(text.rfind(')')? + 1..)?
+            .split_whitespace()
+            .collect();
         Some(Self {
             pid,
             state: fields.first()?.chars().next()?,
@@ -80,7 +89,11 @@ impl Stat {
     }
 
     pub fn id(&self) -> ProcessId {
-        ProcessId { pid: self.pid, start: self.start, boot: BOOT.clone() }
+        ProcessId {
+            pid: self.pid,
+            start: self.start,
+            boot: BOOT.clone(),
+        }
     }
 
     /// The process's command line.
@@ -99,7 +112,9 @@ impl Stat {
 pub fn all() -> Vec<Stat> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(Stat::of).filter(|stat| !stat.is_dead()).collect()
+    pids.filter_map(Stat::of)
+        .filter(|stat| !stat.is_dead())
+        .collect()
 }
 
 #[cfg(test)]
@@ -110,12 +125,22 @@ mod tests {
 
     #[test]
     fn a_process_is_known_by_its_start_and_not_by_its_number_alone() {
-        let mut child = Command::new("sleep").arg("60").stdin(Stdio::null()).spawn().unwrap();
+        let mut child = Command::new("sleep")
+            .arg("60")
+            .stdin(Stdio::null())
+            .spawn()
+            .unwrap();
         let id = ProcessId::of(child.id() as i32).unwrap();
         assert!(id.is_alive());
-        let later = ProcessId { start: id.start + 1, ..id.clone() };
+        let later = ProcessId {
+            start: id.start + 1,
+            ..id.clone()
+        };
         assert!(!later.is_alive() && !later.signal(Signal::KILL));
-        let before_the_boot = ProcessId { boot: "another".into(), ..id.clone() };
+        let before_the_boot = ProcessId {
+            boot: "another".into(),
+            ..id.clone()
+        };
         assert!(!before_the_boot.signal(Signal::KILL));
         assert!(child.try_wait().unwrap().is_none());
         assert!(id.signal(Signal::KILL));
@@ -131,12 +156,17 @@ mod tests {
     fn a_name_may_look_like_the_rest_of_the_line() {
         let text = "7 (a) R 1 2) S 3 7 5 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 4242 1 1";
         let stat = Stat::parse(7, text).unwrap();
-        assert_eq!((stat.state, stat.parent, stat.session, stat.start), ('S', 3, 5, 4242));
+        assert_eq!(
+            (stat.state, stat.parent, stat.session, stat.start),
+            ('S', 3, 5, 4242)
+        );
     }
 
     #[test]
     fn a_process_is_dead_when_its_last_thread_is() {
-        let of = |threads: u32| format!("7 (a) Z 3 7 5 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 {threads} 0 4242 1 1");
+        let of = |threads: u32| {
+            format!("7 (a) Z 3 7 5 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 {threads} 0 4242 1 1")
+        };
         let is_dead = |threads| Stat::parse(7, &of(threads)).unwrap().is_dead();
         assert_eq!((is_dead(2), is_dead(1), is_dead(0)), (false, true, true));
     }

@@ -62,9 +62,19 @@ pub struct Member {
 impl Record {
     /// Every process that the grid should have, in the order in which they are shown.
     pub fn members(&self) -> Vec<Member> {
-        let member = |name: &str, kind| Member { name: name.to_owned(), kind };
-        let mut members: Vec<Member> = COORDINATORS.iter().map(|name| member(name, Kind::Coordinator)).collect();
-        for name in self.worker_names().into_iter().chain(self.machines.iter().cloned()) {
+        let member = |name: &str, kind| Member {
+            name: name.to_owned(),
+            kind,
+        };
+        let mut members: Vec<Member> = COORDINATORS
+            .iter()
+            .map(|name| member(name, Kind::Coordinator))
+            .collect();
+        for name in self
+            .worker_names()
+            .into_iter()
+            .chain(self.machines.iter().cloned())
+        {
             members.push(member(&name, Kind::Worker));
             members.push(member(&format!("{name}-keeper"), Kind::Keeper));
         }
@@ -73,12 +83,17 @@ impl Record {
     }
 
     pub fn worker_names(&self) -> Vec<String> {
-        (1..=self.workers).map(|number| format!("worker-{number}")).collect()
+        (1..=self.workers)
+            .map(|number| format!("worker-{number}"))
+            .collect()
     }
 
     /// URLs of all coordinators.
     pub fn endpoints(&self) -> Vec<String> {
-        COORDINATORS.iter().map(|name| format!("https://127.0.0.1:{}", self.ports.grpc(name))).collect()
+        COORDINATORS
+            .iter()
+            .map(|name| format!("https://127.0.0.1:{}", self.ports.grpc(name)))
+            .collect()
     }
 
     pub fn s3_url(&self) -> String {
@@ -92,7 +107,10 @@ impl Record {
 
     /// Whether any process of the grid lives, the one in the foreground included.
     pub fn is_alive(&self) -> bool {
-        self.processes.values().chain(&self.foreground).any(ProcessId::is_alive)
+        self.processes
+            .values()
+            .chain(&self.foreground)
+            .any(ProcessId::is_alive)
     }
 }
 

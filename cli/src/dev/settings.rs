@@ -27,8 +27,13 @@ pub const REGION: &str = "us-east-1";
 /// Writes the files of all coordinators and workers.
 pub fn write(state: &State, record: &Record) -> Result<(), DevError> {
     let share = WorkerShare::of(state, record)?;
-    let program = text(env::current_exe().map_err(DevError::file("find", "the path of this program"))?)?;
-    let fleet = format!("{} dev machine --state {}", quoted(&program), quoted(&text(state.path().to_owned())?));
+    let program =
+        text(env::current_exe().map_err(DevError::file("find", "the path of this program"))?)?;
+    let fleet = format!(
+        "{} dev machine --state {}",
+        quoted(&program),
+        quoted(&text(state.path().to_owned())?)
+    );
     let ca = text(state.ca().join("ca.pem"))?;
     let file = |name: &str, ending: &str| text(state.ca().join(format!("{name}.{ending}")));
     let local = |port: u16| format!("127.0.0.1:{port}");
@@ -127,14 +132,24 @@ pub fn worker(
 
 /// Turns the value of `--mount` into an entry of a worker's `mounts`, whose path is absolute.
 pub fn parse_mount(text: &str) -> Result<String, String> {
-    let named = text.split_once('=').filter(|(name, _)| proto::mounts::is_name(name));
-    let (name, rest) =
-        named.ok_or("write NAME=PATH or NAME=PATH:rw, with a name of letters, digits, `.`, `_` and `-`")?;
-    let (path, access) = rest.rsplit_once(':').filter(|(_, end)| ["ro", "rw"].contains(end)).unwrap_or((rest, "ro"));
+    let named = text
+        .split_once('=')
+        .filter(|(name, _)| proto::mounts::is_name(name));
+    let (name, rest) = named.ok_or(
+        "write NAME=PATH or NAME=PATH:rw, with a name of letters, digits, `.`, `_` and `-`",
+    )?;
+    let (path, access) = rest
+        .rsplit_once(':')
+        .filter(|(_, end)| ["ro", "rw"].contains(end))
+        .unwrap_or((rest, "ro"));
     let found = fs::canonicalize(path).ok().filter(|found| found.is_dir());
     let found = found.ok_or_else(|| format!("`{path}` is not a directory; create it first"))?;
     // Jobs may name an absolute path as it was written, links included.
-    let path = if path.starts_with('/') && !path.contains("..") { path.into() } else { found };
+    let path = if path.starts_with('/') && !path.contains("..") {
+        path.into()
+    } else {
+        found
+    };
     Ok(format!("{name}={}:{access}", path.display()))
 }
 
@@ -147,9 +162,12 @@ pub fn default_worker_cpus(workers: u32) -> u32 {
 /// Writes a configuration file.
 pub fn write_one(state: &State, name: &str, content: &Value) -> Result<(), DevError> {
     let path = state.config(name);
-    let text = toml::to_string(content).map_err(|error| DevError::Other(format!("{}: {error}", path.display())))?;
+    let text = toml::to_string(content)
+        .map_err(|error| DevError::Other(format!("{}: {error}", path.display())))?;
     let folder = path.parent().unwrap_or(state.path());
-    fs::create_dir_all(folder).and_then(|()| fs::write(&path, text)).map_err(DevError::file("write", &path))
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(&path, text))
+        .map_err(DevError::file("write", &path))
 }
 
 /// Each worker's share of memory and disk. Shares are equal, and together don't exceed the machine's capacity.
@@ -167,7 +185,8 @@ impl WorkerShare {
     pub fn of(state: &State, record: &Record) -> Result<Self, DevError> {
         let workers = u64::from((record.workers + record.most_machines).max(1));
         let path = state.path();
-        let disk = rustix::fs::statvfs(path).map_err(|error| DevError::file("look at", path)(error.into()))?;
+        let disk = rustix::fs::statvfs(path)
+            .map_err(|error| DevError::file("look at", path)(error.into()))?;
         let mib = |blocks: u64| (blocks * disk.f_frsize) >> 20;
         Ok(Self {
             memory_mib: (memory_mib()? / workers).max(1),
@@ -181,10 +200,18 @@ impl WorkerShare {
 fn memory_mib() -> Result<u64, DevError> {
     let path = "/proc/meminfo";
     let text = fs::read_to_string(path).map_err(DevError::file("read", path))?;
-    let kib =
-        text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok());
-    let machine =
-        kib.ok_or_else(|| DevError::Other(format!("`{path}` doesn't contain the size of the memory")))? / 1024;
-    let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let kib = text.lines().find_map(|line| {
+        line.strip_prefix("MemTotal:")?
+            .split_whitespace()
+            .next()?
+            .parse::<u64>()
+            .ok()
+    });
+    let machine = kib.ok_or_else(|| {
+        DevError::Other(format!("`{path}` doesn't contain the size of the memory"))
+    })? / 1024;
+    let limit = fs::read_to_string("/sys/fs/cgroup/memory.max")
+        .ok()
+        .and_then(|text| text.trim().parse::<u64>().ok());
     Ok(limit.map_or(machine, |bytes| machine.min(bytes >> 20)))
 }

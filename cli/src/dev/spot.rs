@@ -25,7 +25,11 @@ struct InstanceAction {
 /// `120s`, `5s`.
 pub fn parse_notice(text: &str) -> Result<Duration, String> {
     let notice = duration::parse(text).map_err(|malformed| malformed.to_string())?;
-    if notice > MAX_NOTICE { Err("more than a day".to_owned()) } else { Ok(notice) }
+    if notice > MAX_NOTICE {
+        Err("more than a day".to_owned())
+    } else {
+        Ok(notice)
+    }
 }
 
 /// Puts the notice where the worker's agent looks; returns at once.
@@ -34,20 +38,32 @@ pub fn give(state: &State, name: &str, notice: Duration) -> Result<(), DevError>
     let members = record.members();
     let Some(member) = members.iter().find(|member| member.name == name) else {
         let known = record.worker_names().join(", ");
-        return Err(DevError::NoWorker { name: name.to_owned(), known });
+        return Err(DevError::NoWorker {
+            name: name.to_owned(),
+            known,
+        });
     };
     if member.kind != Kind::Worker {
-        return Err(DevError::NotReclaimable(name.to_owned(), record.worker_names().join(", ")));
+        return Err(DevError::NotReclaimable(
+            name.to_owned(),
+            record.worker_names().join(", "),
+        ));
     }
     if record.alive(name).is_none() {
         return Err(DevError::Dead(name.to_owned()));
     }
     let time = (Timestamp::now() + notice).to_string();
-    let action = InstanceAction { action: "terminate", time };
+    let action = InstanceAction {
+        action: "terminate",
+        time,
+    };
     let disk = state.disk(name);
     let (path, new) = (path(&disk), disk.join("spot-notice.json.new"));
-    let text = serde_json::to_vec(&action).map_err(|error| DevError::file("write", &path)(error.into()))?;
-    fs::write(&new, text).and_then(|()| fs::rename(&new, &path)).map_err(DevError::file("write", path))?;
+    let text = serde_json::to_vec(&action)
+        .map_err(|error| DevError::file("write", &path)(error.into()))?;
+    fs::write(&new, text)
+        .and_then(|()| fs::rename(&new, &path))
+        .map_err(DevError::file("write", path))?;
     tell!("{name} is gone in {}", humantime::format_duration(notice));
     Ok(())
 }
@@ -55,7 +71,9 @@ pub fn give(state: &State, name: &str, notice: Duration) -> Result<(), DevError>
 /// Takes back a notice that was given to a machine before.
 pub fn withdraw(disk: &Path) -> Result<(), DevError> {
     let path = path(disk);
-    files::if_there(fs::remove_file(&path)).map(drop).map_err(DevError::file("delete", path))
+    files::if_there(fs::remove_file(&path))
+        .map(drop)
+        .map_err(DevError::file("delete", path))
 }
 
 fn path(disk: &Path) -> PathBuf {

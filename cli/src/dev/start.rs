@@ -50,7 +50,9 @@ pub async fn run(args: StartArgs) -> Result<(), DevError> {
         state.check_way()?;
     }
     state.create()?;
-    let Some(lock) = state.lock()? else { return Err(DevError::Running(state.path().to_owned())) };
+    let Some(lock) = state.lock()? else {
+        return Err(DevError::Running(state.path().to_owned()));
+    };
     let record = prepare(&state, &args)?;
     let started = tokio::select! {
         started = bring_up(&state, &record) => started,
@@ -101,8 +103,13 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, DevError> {
     let ports = match &before {
         None => Ports::find(args.port_base.unwrap_or(DEFAULT_BASE))?,
         Some(before) => {
-            if args.port_base.is_some_and(|base| !before.ports.answer_to(base)) {
-                return Err(DevError::OtherPorts { made: before.ports.base() });
+            if args
+                .port_base
+                .is_some_and(|base| !before.ports.answer_to(base))
+            {
+                return Err(DevError::OtherPorts {
+                    made: before.ports.base(),
+                });
             }
             if let Some(port) = before.ports.busy() {
                 return Err(DevError::PortBusy { port });
@@ -110,12 +117,16 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, DevError> {
             before.ports
         }
     };
-    let workers = args.workers.unwrap_or(if args.pool.is_empty() { 2 } else { 0 });
+    let workers = args
+        .workers
+        .unwrap_or(if args.pool.is_empty() { 2 } else { 0 });
     let most_machines = args.pool.iter().map(|pool| pool.max).sum();
     let record = Record {
         ports,
         workers,
-        worker_cpus: args.worker_cpus.unwrap_or_else(|| settings::default_worker_cpus(workers + most_machines)),
+        worker_cpus: args
+            .worker_cpus
+            .unwrap_or_else(|| settings::default_worker_cpus(workers + most_machines)),
         machines: Default::default(),
         most_machines,
         boot_ms: args.boot.as_millis() as u64,
@@ -123,7 +134,11 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, DevError> {
         mounts: args.mount.clone(),
         ephemeral: args.ephemeral,
         stopped: false,
-        foreground: if args.detach { None } else { ProcessId::of(std::process::id() as i32) },
+        foreground: if args.detach {
+            None
+        } else {
+            ProcessId::of(std::process::id() as i32)
+        },
         processes: Default::default(),
     };
     issue_certificates(state, &record)?;
@@ -145,9 +160,16 @@ fn issue_certificates(state: &State, record: &Record) -> Result<(), DevError> {
         let _ = fs::remove_dir_all(&ca);
         authority::init_ca(&ca)?;
     }
-    let coordinators = COORDINATORS.iter().map(|name| (Role::Coordinator, name.to_string(), name.to_string()));
-    let issuers = COORDINATORS.iter().map(|name| (Role::Issuer, name.to_string(), format!("{name}-issuer")));
-    let workers = record.worker_names().into_iter().map(|name| (Role::Worker, name.clone(), name));
+    let coordinators = COORDINATORS
+        .iter()
+        .map(|name| (Role::Coordinator, name.to_string(), name.to_string()));
+    let issuers = COORDINATORS
+        .iter()
+        .map(|name| (Role::Issuer, name.to_string(), format!("{name}-issuer")));
+    let workers = record
+        .worker_names()
+        .into_iter()
+        .map(|name| (Role::Worker, name.clone(), name));
     let client = (Role::Client, user(), "client".to_owned());
     for (role, name, file) in coordinators.chain(issuers).chain(workers).chain([client]) {
         issue(&ca, role, &name, &file)?;
@@ -172,7 +194,9 @@ pub fn issue(ca: &Path, role: Role, name: &str, file: &str) -> Result<(), DevErr
 fn user() -> String {
     let set = |name: &str| env::var(name).ok().filter(|user| !user.is_empty());
     let user = set("USER").or_else(|| set("LOGNAME")).unwrap_or_default();
-    let good = user.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
+    let good = user
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
     if good && user.starts_with(|first: char| first.is_ascii_alphanumeric()) && user != "ca" {
         user
     } else {
@@ -182,29 +206,59 @@ fn user() -> String {
 
 /// Starts everything and waits for it; the processes, and the leader's name.
 async fn bring_up(state: &State, record: &Record) -> Result<(Vec<ChildProcess>, String), DevError> {
-    let of = |kind: Kind| record.members().into_iter().filter(move |member| member.kind == kind);
-    let servers = of(Kind::Coordinator).chain(of(Kind::S3)).map(|member| launch::start(state, record, &member));
+    let of = |kind: Kind| {
+        record
+            .members()
+            .into_iter()
+            .filter(move |member| member.kind == kind)
+    };
+    let servers = of(Kind::Coordinator)
+        .chain(of(Kind::S3))
+        .map(|member| launch::start(state, record, &member));
     let processes = servers.collect::<Result<Vec<_>, _>>()?;
-    let mut wait = Startup { state, processes, until: Instant::now() + START_TIMEOUT };
-    for port in COORDINATORS.iter().map(|name| record.ports.grpc(name)).chain([record.ports.s3()]) {
-        wait.until("not all processes listen", async || listens(port).await.then_some(())).await?;
+    let mut wait = Startup {
+        state,
+        processes,
+        until: Instant::now() + START_TIMEOUT,
+    };
+    for port in COORDINATORS
+        .iter()
+        .map(|name| record.ports.grpc(name))
+        .chain([record.ports.s3()])
+    {
+        wait.until("not all processes listen", async || {
+            listens(port).await.then_some(())
+        })
+        .await?;
     }
     // Workers start after the coordinators listen, or they would back off before connecting again.
     for member in of(Kind::Worker) {
         wait.processes.push(launch::start(state, record, &member)?);
     }
     let mut members = Members::new(state, record)?;
-    let named = wait.until("not all coordinators answer", async || members.members().await).await?;
+    let named = wait
+        .until("not all coordinators answer", async || {
+            members.members().await
+        })
+        .await?;
     members.bootstrap(named).await?;
-    let led = wait.until("no leader was elected", async || members.led().await).await?;
+    let led = wait
+        .until("no leader was elected", async || members.led().await)
+        .await?;
     let mut expected = record.worker_names();
     expected.sort();
     let joined = async || {
         let joined = members.workers().await?;
-        expected.iter().all(|name| joined.contains(name)).then_some(())
+        expected
+            .iter()
+            .all(|name| joined.contains(name))
+            .then_some(())
     };
     wait.until("not all workers joined", joined).await?;
-    wait.until("the coordinators don't agree on the rules", async || members.is_complete().await).await?;
+    wait.until("the coordinators don't agree on the rules", async || {
+        members.is_complete().await
+    })
+    .await?;
     Ok((wait.processes, led.leader))
 }
 
@@ -217,7 +271,11 @@ struct Startup<'a> {
 
 impl Startup<'_> {
     /// Polls `look` until it returns a value; fails when a process exits or the deadline passes.
-    async fn until<T>(&mut self, otherwise: &str, mut look: impl AsyncFnMut() -> Option<T>) -> Result<T, DevError> {
+    async fn until<T>(
+        &mut self,
+        otherwise: &str,
+        mut look: impl AsyncFnMut() -> Option<T>,
+    ) -> Result<T, DevError> {
         loop {
             if let Some(found) = look().await {
                 return Ok(found);
@@ -227,7 +285,11 @@ impl Startup<'_> {
             }
             if Instant::now() > self.until {
                 let logs = self.state.logs();
-                return Err(DevError::TooLate { what: otherwise.to_owned(), seconds: START_TIMEOUT.as_secs(), logs });
+                return Err(DevError::TooLate {
+                    what: otherwise.to_owned(),
+                    seconds: START_TIMEOUT.as_secs(),
+                    logs,
+                });
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -240,10 +302,18 @@ pub async fn listens(port: u16) -> bool {
 }
 
 fn banner(state: &State, record: &Record, leader: &str) -> String {
-    let kept = if record.ephemeral { "temporary" } else { "kept" };
+    let kept = if record.ephemeral {
+        "temporary"
+    } else {
+        "kept"
+    };
     let path = shortened(state.path());
     let [first, second, third] = COORDINATORS.map(|name| record.ports.grpc(name));
-    let named = if state.is_default() { String::new() } else { format!(" --state {path}") };
+    let named = if state.is_default() {
+        String::new()
+    } else {
+        format!(" --state {path}")
+    };
     let mut lines = vec![
         format!(
             " millgrid dev {}   3 coordinators (leader: {leader})   {} x {}   state: {path} ({kept})",
@@ -252,7 +322,10 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
             counted(record.worker_cpus.into(), "cpu"),
         ),
         format!("   gRPC       127.0.0.1:{first}  {second}  {third}"),
-        format!("   S3         {}   s3://dev  ->  {path}/s3/dev", record.s3_url()),
+        format!(
+            "   S3         {}   s3://dev  ->  {path}/s3/dev",
+            record.s3_url()
+        ),
     ];
     if let Ok(share) = settings::WorkerShare::of(state, record)
         && record.workers > 1
@@ -265,12 +338,20 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
     }
     if record.most_machines > 0 {
         let most = counted(record.most_machines.into(), "worker");
-        lines.push(format!("   pools      up to {most}, autoscaled: `millgrid pool ls`"));
+        lines.push(format!(
+            "   pools      up to {most}, autoscaled: `millgrid pool ls`"
+        ));
     }
     if record.sandbox {
         // The machines of pools have no names yet.
-        let worker = record.worker_names().into_iter().next().unwrap_or_else(|| "NAME".to_owned());
-        lines.push(format!("   sandbox    each task runs as its own user; see `millgrid worker show {worker}`"));
+        let worker = record
+            .worker_names()
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| "NAME".to_owned());
+        lines.push(format!(
+            "   sandbox    each task runs as its own user; see `millgrid worker show {worker}`"
+        ));
     }
     if !named.is_empty() {
         lines.push(format!(" use:  eval \"$(millgrid dev env{named})\""));

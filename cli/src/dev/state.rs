@@ -13,8 +13,16 @@ use super::{error::DevError, record::Record};
 use crate::local::files;
 
 /// Entries that a start may create in the folder before it writes the record.
-const INITIAL_ENTRIES: [&str; 8] =
-    ["lock", "record.lock", "dev.json.new", "ca", "config", "log", "s3", "s3-credentials"];
+const INITIAL_ENTRIES: [&str; 8] = [
+    "lock",
+    "record.lock",
+    "dev.json.new",
+    "ca",
+    "config",
+    "log",
+    "s3",
+    "s3-credentials",
+];
 
 /// The folder of one grid.
 ///
@@ -42,30 +50,48 @@ impl State {
             Some(path) => path,
             None => default_path()?,
         };
-        Ok(Self { path: resolved(path)? })
+        Ok(Self {
+            path: resolved(path)?,
+        })
     }
 
     /// The folder of a grid that was started once.
     pub fn existing(state: Option<PathBuf>) -> Result<Self, DevError> {
         let state = Self::chosen(state)?;
-        if state.record_path().exists() { Ok(state) } else { Err(DevError::NoState(state.path)) }
+        if state.record_path().exists() {
+            Ok(state)
+        } else {
+            Err(DevError::NoState(state.path))
+        }
     }
 
     /// A temporary folder, removed when the grid is stopped.
     pub fn temporary() -> Result<Self, DevError> {
         let parent = env::temp_dir();
-        let made = tempfile::Builder::new().prefix("millgrid-dev-").tempdir_in(&parent);
-        Ok(Self { path: resolved(made.map_err(DevError::file("create a directory in", parent))?.keep())? })
+        let made = tempfile::Builder::new()
+            .prefix("millgrid-dev-")
+            .tempdir_in(&parent);
+        Ok(Self {
+            path: resolved(
+                made.map_err(DevError::file("create a directory in", parent))?
+                    .keep(),
+            )?,
+        })
     }
 
     /// Whether this is the default state folder.
     pub fn is_default(&self) -> bool {
-        default_path().and_then(resolved).is_ok_and(|path| path == self.path)
+        default_path()
+            .and_then(resolved)
+            .is_ok_and(|path| path == self.path)
     }
 
     /// Creates the folder. A folder with unrelated files is refused: `reset` would delete them.
     pub fn create(&mut self) -> Result<(), DevError> {
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
+        let made = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.path);
         made.map_err(DevError::file("make", &self.path))?;
         self.path = resolved(std::mem::take(&mut self.path))?;
         if self.record_path().exists() {
@@ -73,10 +99,16 @@ impl State {
         }
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path).map_err(DevError::file("read", &self.path))? {
-            names.push(entry.map_err(DevError::file("read", &self.path))?.file_name());
+            names.push(
+                entry
+                    .map_err(DevError::file("read", &self.path))?
+                    .file_name(),
+            );
         }
         // A start that was cut short before it wrote the record left some of these.
-        let ours = names.iter().all(|name| INITIAL_ENTRIES.iter().any(|known| name == known));
+        let ours = names
+            .iter()
+            .all(|name| INITIAL_ENTRIES.iter().any(|known| name == known));
         if names.is_empty() || (ours && names.iter().any(|name| name == "lock")) {
             self.keep_private()
         } else {
@@ -87,16 +119,22 @@ impl State {
     /// Closes the folder to other users: it holds keys, and the specs and environments of jobs.
     fn keep_private(&self) -> Result<(), DevError> {
         let private = fs::Permissions::from_mode(0o700);
-        fs::set_permissions(&self.path, private).map_err(DevError::file("restrict access to", &self.path))
+        fs::set_permissions(&self.path, private)
+            .map_err(DevError::file("restrict access to", &self.path))
     }
 
     /// Fails if other users can't traverse a parent folder: sandboxed tasks could not reach their directories.
     /// Missing parents are created so that they can.
     pub fn check_way(&self) -> Result<(), DevError> {
         let parent = self.path.parent().unwrap_or(&self.path);
-        fs::DirBuilder::new().recursive(true).mode(0o711).create(parent).map_err(DevError::file("make", parent))?;
-        let is_closed =
-            |folder: &&Path| fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o711)
+            .create(parent)
+            .map_err(DevError::file("make", parent))?;
+        let is_closed = |folder: &&Path| {
+            fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0)
+        };
         match self.path.ancestors().skip(1).find(is_closed) {
             Some(folder) => Err(DevError::Closed(folder.to_owned())),
             None => Ok(()),
@@ -119,7 +157,10 @@ impl State {
             }
             set(&self.path, 0o711)
         };
-        close().map_err(DevError::file("deny tasks access to the files in", &self.path))
+        close().map_err(DevError::file(
+            "deny tasks access to the files in",
+            &self.path,
+        ))
     }
 
     /// Locks the folder until the returned file is dropped; `None` if another process holds the lock.
@@ -135,28 +176,38 @@ impl State {
 
     /// As `lock`, of a folder that may be gone: then there is nothing to lock.
     pub fn lock_if_there(&self) -> Result<Option<Option<File>>, DevError> {
-        if self.path.exists() { Ok(self.lock()?.map(Some)) } else { Ok(Some(None)) }
+        if self.path.exists() {
+            Ok(self.lock()?.map(Some))
+        } else {
+            Ok(Some(None))
+        }
     }
 
     /// The grid's record; `None` before its first start.
     pub fn record(&self) -> Result<Option<Record>, DevError> {
         let path = self.record_path();
         let bytes = files::if_there(fs::read(&path)).map_err(DevError::file("read", &path))?;
-        let record = bytes.map(|bytes| serde_json::from_slice::<Record>(&bytes)).transpose();
+        let record = bytes
+            .map(|bytes| serde_json::from_slice::<Record>(&bytes))
+            .transpose();
         record.map_err(|error| DevError::file("read", path)(error.into()))
     }
 
     /// As `record`, of a grid that must have been started once.
     pub fn started(&self) -> Result<Record, DevError> {
-        self.record()?.ok_or_else(|| DevError::NoState(self.path.clone()))
+        self.record()?
+            .ok_or_else(|| DevError::NoState(self.path.clone()))
     }
 
     /// Writes the record anew.
     pub fn write_record(&self, record: &Record) -> Result<(), DevError> {
         let path = self.record_path();
-        let text = serde_json::to_vec_pretty(record).map_err(|error| DevError::file("write", &path)(error.into()))?;
+        let text = serde_json::to_vec_pretty(record)
+            .map_err(|error| DevError::file("write", &path)(error.into()))?;
         let new = self.path.join("dev.json.new");
-        fs::write(&new, text).and_then(|()| fs::rename(&new, &path)).map_err(DevError::file("write", path))
+        fs::write(&new, text)
+            .and_then(|()| fs::rename(&new, &path))
+            .map_err(DevError::file("write", path))
     }
 
     /// Changes the record while no other process does.
@@ -216,17 +267,26 @@ impl State {
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let text = format!("MILLGRID{}\n{}\n", super::launch::random_hex(6)?, super::launch::random_hex(20)?);
-                files::create(&path, text.as_bytes(), 0o600).map_err(DevError::file("write", &path))?;
+                let text = format!(
+                    "MILLGRID{}\n{}\n",
+                    super::launch::random_hex(6)?,
+                    super::launch::random_hex(20)?
+                );
+                files::create(&path, text.as_bytes(), 0o600)
+                    .map_err(DevError::file("write", &path))?;
                 text
             }
             Err(error) => return Err(DevError::file("read", path)(error)),
         };
         match text.split_whitespace().collect::<Vec<_>>()[..] {
-            [access_key, secret_key] => {
-                Ok(dev_s3::Credentials { access_key: access_key.to_owned(), secret_key: secret_key.to_owned() })
-            }
-            _ => Err(DevError::Other(format!("`{}` doesn't hold two words", path.display()))),
+            [access_key, secret_key] => Ok(dev_s3::Credentials {
+                access_key: access_key.to_owned(),
+                secret_key: secret_key.to_owned(),
+            }),
+            _ => Err(DevError::Other(format!(
+                "`{}` doesn't hold two words",
+                path.display()
+            ))),
         }
     }
 
@@ -245,8 +305,9 @@ fn resolved(path: PathBuf) -> Result<PathBuf, DevError> {
 
 fn default_path() -> Result<PathBuf, DevError> {
     let folder = crate::local::user_state::folder();
-    let folder =
-        folder.ok_or_else(|| DevError::Other("HOME is not set; choose a directory with --state".to_owned()))?;
+    let folder = folder.ok_or_else(|| {
+        DevError::Other("HOME is not set; choose a directory with --state".to_owned())
+    })?;
     Ok(folder.join("dev"))
 }
 
@@ -254,7 +315,11 @@ fn default_path() -> Result<PathBuf, DevError> {
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let remove = || files::if_there(fs::remove_dir_all(path)).map(drop);
     remove().or_else(|_| {
-        for entry in WalkDir::new(path).into_iter().flatten().filter(|entry| entry.file_type().is_dir()) {
+        for entry in WalkDir::new(path)
+            .into_iter()
+            .flatten()
+            .filter(|entry| entry.file_type().is_dir())
+        {
             // A directory that stays read-only fails the removal.
             let _ = fs::set_permissions(entry.path(), fs::Permissions::from_mode(0o700));
         }
@@ -271,7 +336,9 @@ mod tests {
         for file in files {
             fs::write(folder.path().join(file), "").unwrap();
         }
-        let created = State::chosen(Some(folder.path().to_owned())).unwrap().create();
+        let created = State::chosen(Some(folder.path().to_owned()))
+            .unwrap()
+            .create();
         assert_eq!(created.is_ok(), accepted, "{files:?}");
     }
 
@@ -300,9 +367,18 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let state = State::chosen(Some(folder.path().to_owned())).unwrap();
-        let (first, again) = (state.s3_credentials().unwrap(), state.s3_credentials().unwrap());
-        assert_eq!((first.access_key, first.secret_key), (again.access_key, again.secret_key));
-        let mode = fs::metadata(folder.path().join("s3-credentials")).unwrap().permissions().mode();
+        let (first, again) = (
+            state.s3_credentials().unwrap(),
+            state.s3_credentials().unwrap(),
+        );
+        assert_eq!(
+            (first.access_key, first.secret_key),
+            (again.access_key, again.secret_key)
+        );
+        let mode = fs::metadata(folder.path().join("s3-credentials"))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 }

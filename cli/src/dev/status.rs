@@ -38,20 +38,39 @@ struct Listener {
 /// Shows every process; asks none of them.
 pub fn print(state: &State, json: bool) -> Result<(), DevError> {
     let record = state.started()?;
-    let processes: Vec<Process> = record.members().iter().map(|member| process(state, &record, member)).collect();
+    let processes: Vec<Process> = record
+        .members()
+        .iter()
+        .map(|member| process(state, &record, member))
+        .collect();
     if json {
-        let status = Status { state: state.path(), processes };
-        let text = serde_json::to_string_pretty(&status).map_err(|error| DevError::Other(error.to_string()))?;
+        let status = Status {
+            state: state.path(),
+            processes,
+        };
+        let text = serde_json::to_string_pretty(&status)
+            .map_err(|error| DevError::Other(error.to_string()))?;
         return say(&(terminal::escape_json(text) + "\n"));
     }
     let mut text = String::new();
-    let _ = writeln!(text, "{:<18} {:<12} {:>8}  LISTENERS", "NAME", "ROLE", "PID");
+    let _ = writeln!(
+        text,
+        "{:<18} {:<12} {:>8}  LISTENERS",
+        "NAME", "ROLE", "PID"
+    );
     for process in processes {
         let pid = process.pid.map_or("-".to_owned(), |pid| pid.to_string());
-        let listeners: Vec<String> =
-            process.listeners.iter().map(|listener| format!("{} {}", listener.name, listener.address)).collect();
+        let listeners: Vec<String> = process
+            .listeners
+            .iter()
+            .map(|listener| format!("{} {}", listener.name, listener.address))
+            .collect();
         let role = format!("{:?}", process.role).to_lowercase();
-        let line = format!("{:<18} {role:<12} {pid:>8}  {}", process.name, listeners.join("  "));
+        let line = format!(
+            "{:<18} {role:<12} {pid:>8}  {}",
+            process.name,
+            listeners.join("  ")
+        );
         let _ = writeln!(text, "{}", line.trim_end());
     }
     say(&text)
@@ -62,10 +81,17 @@ pub fn print_env(state: &State, user: &Files) -> Result<(), DevError> {
     let record = state.started()?;
     let credentials = state.s3_credentials()?;
     // Sandboxed tasks don't see their submitter's files, so clients get a prefix on S3 to pass data through.
-    let kind = if record.sandbox { ("MILLGRID_STORE", "s3://dev/.calls/") } else { ("MILLGRID_DEV", "1") };
+    let kind = if record.sandbox {
+        ("MILLGRID_STORE", "s3://dev/.calls/")
+    } else {
+        ("MILLGRID_DEV", "1")
+    };
     let variables = [
         ("MILLGRID_ENDPOINT", record.endpoints().join(",")),
-        ("MILLGRID_CA", state.ca().join("ca.pem").display().to_string()),
+        (
+            "MILLGRID_CA",
+            state.ca().join("ca.pem").display().to_string(),
+        ),
         ("MILLGRID_CERT", user.cert.display().to_string()),
         ("MILLGRID_KEY", user.key.display().to_string()),
         ("AWS_ENDPOINT_URL_S3", record.s3_url()),
@@ -74,7 +100,9 @@ pub fn print_env(state: &State, user: &Files) -> Result<(), DevError> {
         ("AWS_SECRET_ACCESS_KEY", credentials.secret_key),
         (kind.0, kind.1.to_owned()),
     ];
-    let lines = variables.iter().map(|(name, value)| format!("export {name}={}\n", quoted(value)));
+    let lines = variables
+        .iter()
+        .map(|(name, value)| format!("export {name}={}\n", quoted(value)));
     say(&lines.collect::<String>())
 }
 
@@ -84,7 +112,10 @@ fn process(state: &State, record: &Record, member: &Member) -> Process {
         Kind::Keeper => tree::keeper(&state.disk(worker_of(name))),
         _ => record.alive(name),
     };
-    let listener = |name, port: u16| Listener { name, address: format!("127.0.0.1:{port}") };
+    let listener = |name, port: u16| Listener {
+        name,
+        address: format!("127.0.0.1:{port}"),
+    };
     let ports = &record.ports;
     let listeners = match member.kind {
         Kind::Coordinator => {
@@ -117,7 +148,9 @@ pub fn say(text: &str) -> Result<(), DevError> {
     use std::io::{self, Write};
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(DevError::file("write", "stdout")(error)),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(DevError::file("write", "stdout")(error))
+        }
         _ => Ok(()),
     }
 }

@@ -24,7 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub async fn down(state: &State) -> Result<(), DevError> {
     let record = state.started()?;
     everything(state, &record).await?;
-    if let Some(foreground) = record.foreground.filter(|id| id.pid != std::process::id() as i32) {
+    if let Some(foreground) = record
+        .foreground
+        .filter(|id| id.pid != std::process::id() as i32)
+    {
         foreground.signal(Signal::TERM);
         let left = gone(vec![foreground], KILL_TIMEOUT).await;
         refuse(&left)?;
@@ -38,7 +41,9 @@ pub async fn down(state: &State) -> Result<(), DevError> {
 /// `dev reset`: stops the grid and deletes its state.
 pub async fn reset(state: &State) -> Result<(), DevError> {
     down(state).await?;
-    let Some(_lock) = state.lock_if_there()? else { return Err(DevError::Busy(state.path().to_owned())) };
+    let Some(_lock) = state.lock_if_there()? else {
+        return Err(DevError::Busy(state.path().to_owned()));
+    };
     if state.is_default() {
         context::remove()?;
     }
@@ -47,9 +52,14 @@ pub async fn reset(state: &State) -> Result<(), DevError> {
 
 /// Ends every process of the grid, tasks too, waits until they are gone, and writes down that it is stopped.
 pub async fn everything(state: &State, record: &Record) -> Result<(), DevError> {
-    let (workers, others): (Vec<_>, Vec<_>) =
-        record.members().into_iter().partition(|member| member.kind == Kind::Worker);
-    let others: Vec<ProcessId> = others.iter().filter_map(|member| record.alive(&member.name)).collect();
+    let (workers, others): (Vec<_>, Vec<_>) = record
+        .members()
+        .into_iter()
+        .partition(|member| member.kind == Kind::Worker);
+    let others: Vec<ProcessId> = others
+        .iter()
+        .filter_map(|member| record.alive(&member.name))
+        .collect();
     let workers: Vec<tree::Worker> = workers
         .iter()
         .map(|member| tree::Worker {
@@ -65,21 +75,34 @@ pub async fn everything(state: &State, record: &Record) -> Result<(), DevError> 
     if record.sandbox {
         // The guardian of a keeper removes the cgroups of its tasks, if it is given the time.
         let all = tree::of_workers(&workers);
-        let keepers = workers.iter().filter_map(|worker| tree::keeper(&worker.disk));
-        workers.iter().filter_map(|worker| worker.agent.clone()).chain(keepers).for_each(|id| {
-            id.signal(Signal::KILL);
-        });
+        let keepers = workers
+            .iter()
+            .filter_map(|worker| tree::keeper(&worker.disk));
+        workers
+            .iter()
+            .filter_map(|worker| worker.agent.clone())
+            .chain(keepers)
+            .for_each(|id| {
+                id.signal(Signal::KILL);
+            });
         gone(all, GRACE).await;
     }
-    let (left_of_workers, _) =
-        tokio::join!(tree::kill_all(|| tree::of_workers(&workers), KILL_TIMEOUT), gone(others.clone(), GRACE));
+    let (left_of_workers, _) = tokio::join!(
+        tree::kill_all(|| tree::of_workers(&workers), KILL_TIMEOUT),
+        gone(others.clone(), GRACE)
+    );
     let left = tree::kill_all(|| tree::of_sessions(&others), KILL_TIMEOUT).await;
     // Until now a fleet command could start a machine, and be killed before it had recorded the machine's process.
-    let machine = |name: &String| tree::Worker { agent: tree::agent(&state.config(name)), disk: state.disk(name) };
+    let machine = |name: &String| tree::Worker {
+        agent: tree::agent(&state.config(name)),
+        disk: state.disk(name),
+    };
     let machines: Vec<tree::Worker> = state.started()?.machines.iter().map(machine).collect();
     let left_of_machines = tree::kill_all(|| tree::of_workers(&machines), KILL_TIMEOUT).await;
     refuse(&[left_of_workers, left, left_of_machines].concat())?;
-    state.change_record(|record| record.stopped = true).map(drop)
+    state
+        .change_record(|record| record.stopped = true)
+        .map(drop)
 }
 
 /// Waits until the processes have exited; returns those still alive after `patience`.
@@ -97,6 +120,11 @@ pub async fn gone(mut processes: Vec<ProcessId>, patience: Duration) -> Vec<Proc
 fn refuse(left: &[ProcessId]) -> Result<(), DevError> {
     match left {
         [] => Ok(()),
-        left => Err(DevError::Alive(left.iter().map(|id| id.pid.to_string()).collect::<Vec<_>>().join(", "))),
+        left => Err(DevError::Alive(
+            left.iter()
+                .map(|id| id.pid.to_string())
+                .collect::<Vec<_>>()
+                .join(", "),
+        )),
     }
 }

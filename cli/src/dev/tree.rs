@@ -27,12 +27,20 @@ pub fn agent(config: &Path) -> Option<ProcessId> {
         matches!(&stat.arguments()[..], [.., program, flag, file, _after_last_nul]
             if program.ends_with(b"millgrid-worker") && flag == b"--config" && file == config.as_os_str().as_bytes())
     };
-    process::all().iter().filter(|stat| stat.pid == stat.session).find(is_agent).map(Stat::id)
+    process::all()
+        .iter()
+        .filter(|stat| stat.pid == stat.session)
+        .find(is_agent)
+        .map(Stat::id)
 }
 
 /// The living processes in the sessions of `leaders`, which may themselves have just ended.
 pub fn of_sessions(leaders: &[ProcessId]) -> Vec<ProcessId> {
-    process::all().iter().filter(|stat| leaders.iter().any(|leader| leader.pid == stat.session)).map(Stat::id).collect()
+    process::all()
+        .iter()
+        .filter(|stat| leaders.iter().any(|leader| leader.pid == stat.session))
+        .map(Stat::id)
+        .collect()
 }
 
 /// A worker: its agent, if one was started, and its state directory.
@@ -50,14 +58,29 @@ pub fn of_workers(workers: &[Worker]) -> Vec<ProcessId> {
     let all = process::all();
     let mut found: BTreeSet<i32> = BTreeSet::new();
     for worker in workers {
-        found.extend(worker.agent.iter().filter(|agent| agent.is_alive()).map(|agent| agent.pid));
-        found.extend(all.iter().filter(|stat| is_keeper(stat, &worker.disk)).map(|stat| stat.pid));
+        found.extend(
+            worker
+                .agent
+                .iter()
+                .filter(|agent| agent.is_alive())
+                .map(|agent| agent.pid),
+        );
+        found.extend(
+            all.iter()
+                .filter(|stat| is_keeper(stat, &worker.disk))
+                .map(|stat| stat.pid),
+        );
     }
     // The members of their sessions and all their descendants belong to the workers too.
     add_descendants(&all, &mut found);
     // A process that left both the session and the tree is recognized by its environment.
-    let markers: Vec<Vec<u8>> = workers.iter().map(|worker| scratch_marker(&worker.disk)).collect();
-    let escaped = all.iter().filter(|stat| !found.contains(&stat.pid) && has_entry(&stat.environment(), &markers));
+    let markers: Vec<Vec<u8>> = workers
+        .iter()
+        .map(|worker| scratch_marker(&worker.disk))
+        .collect();
+    let escaped = all
+        .iter()
+        .filter(|stat| !found.contains(&stat.pid) && has_entry(&stat.environment(), &markers));
     let escaped: Vec<i32> = escaped.map(|stat| stat.pid).collect();
     if !escaped.is_empty() {
         found.extend(escaped);
@@ -65,13 +88,18 @@ pub fn of_workers(workers: &[Worker]) -> Vec<ProcessId> {
     }
     // A task may have called us.
     found.remove(&(std::process::id() as i32));
-    all.iter().filter(|stat| found.contains(&stat.pid)).map(Stat::id).collect()
+    all.iter()
+        .filter(|stat| found.contains(&stat.pid))
+        .map(Stat::id)
+        .collect()
 }
 
 fn add_descendants(all: &[Stat], found: &mut BTreeSet<i32>) {
     loop {
         let before = found.len();
-        let more = all.iter().filter(|stat| found.contains(&stat.parent) || found.contains(&stat.session));
+        let more = all
+            .iter()
+            .filter(|stat| found.contains(&stat.parent) || found.contains(&stat.session));
         found.extend(more.map(|stat| stat.pid).collect::<Vec<_>>());
         if found.len() == before {
             return;
@@ -86,7 +114,13 @@ pub async fn kill_all(find: impl Fn() -> Vec<ProcessId>, patience: Duration) -> 
 
 /// Stops all of `find`'s processes, so that none can make another; what still runs after `patience`.
 pub async fn stop_all(find: impl Fn() -> Vec<ProcessId>, patience: Duration) -> Vec<ProcessId> {
-    signal_until(find, Signal::STOP, |stat| matches!(stat.state, 'T' | 't'), patience).await
+    signal_until(
+        find,
+        Signal::STOP,
+        |stat| matches!(stat.state, 'T' | 't'),
+        patience,
+    )
+    .await
 }
 
 /// Continues the processes: parents last, so that they find their children running.
@@ -135,5 +169,7 @@ fn scratch_marker(disk: &Path) -> Vec<u8> {
 }
 
 fn has_entry(environment: &[u8], markers: &[Vec<u8>]) -> bool {
-    environment.split(|byte| *byte == 0).any(|entry| markers.iter().any(|marker| entry.starts_with(marker)))
+    environment
+        .split(|byte| *byte == 0)
+        .any(|entry| markers.iter().any(|marker| entry.starts_with(marker)))
 }

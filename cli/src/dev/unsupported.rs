@@ -11,7 +11,10 @@ pub struct Args {
 }
 
 /// No local grid was ever started.
-pub const DEFAULT_GRID: DevGrid = DevGrid { is_stopped: || false, s3_access: || None };
+pub const DEFAULT_GRID: DevGrid = DevGrid {
+    is_stopped: || false,
+    s3_access: || None,
+};
 
 /// Says why it doesn't work here; the result is the exit code.
 pub async fn run(_args: Args, json: bool) -> u8 {

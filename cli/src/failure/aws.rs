@@ -13,12 +13,22 @@ const CREDENTIALS_HINT: &str = "check your AWS credentials, for example with `aw
 pub fn failed(action: &str, error: &(impl ProvideErrorMetadata + Error + 'static)) -> Failure {
     let Some(code) = error.code() else {
         let cause = millgrid_aws::root_cause(error);
-        return Failure::unavailable(format!("{action} failed: {}", cause.lines().next().unwrap_or_default()))
-            .hint(format!("check the network and the region; {CREDENTIALS_HINT}"));
+        return Failure::unavailable(format!(
+            "{action} failed: {}",
+            cause.lines().next().unwrap_or_default()
+        ))
+        .hint(format!(
+            "check the network and the region; {CREDENTIALS_HINT}"
+        ));
     };
-    let message = format!("{action} failed: {code}: {}", error.message().unwrap_or("no details"));
+    let message = format!(
+        "{action} failed: {code}: {}",
+        error.message().unwrap_or("no details")
+    );
     if code.starts_with("AccessDenied") || code == "UnauthorizedOperation" {
-        Failure::denied(message).hint(format!("ask an administrator of the AWS account to allow `{action}`"))
+        Failure::denied(message).hint(format!(
+            "ask an administrator of the AWS account to allow `{action}`"
+        ))
     } else if code.starts_with("ExpiredToken")
         || ["InvalidClientTokenId", "UnrecognizedClientException"].contains(&code)
     {

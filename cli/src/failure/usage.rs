@@ -14,16 +14,28 @@ const DESTRUCTIVE_VERBS: [&str; 6] = ["reset", "delete", "kill", "lose", "remove
 pub fn of(error: &clap::Error) -> (String, String) {
     let text = without_secret(error);
     let first = text.lines().next().unwrap_or_default();
-    let mut message = first.strip_prefix("error: ").unwrap_or(first).trim_end().to_owned();
+    let mut message = first
+        .strip_prefix("error: ")
+        .unwrap_or(first)
+        .trim_end()
+        .to_owned();
     // clap lists the missing arguments on separate, indented lines.
     if error.kind() == ErrorKind::MissingRequiredArgument {
-        let missing: Vec<&str> =
-            text.lines().skip(1).take_while(|line| line.starts_with("  ")).map(str::trim).collect();
+        let missing: Vec<&str> = text
+            .lines()
+            .skip(1)
+            .take_while(|line| line.starts_with("  "))
+            .map(str::trim)
+            .collect();
         message = format!("missing {}", missing.join(", "));
     }
-    let suggestion = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue]
-        .into_iter()
-        .find_map(|kind| error.get(kind).and_then(harmless));
+    let suggestion = [
+        ContextKind::SuggestedArg,
+        ContextKind::SuggestedSubcommand,
+        ContextKind::SuggestedValue,
+    ]
+    .into_iter()
+    .find_map(|kind| error.get(kind).and_then(harmless));
     let valid = match error.get(ContextKind::ValidValue) {
         Some(ContextValue::Strings(values)) if !values.is_empty() => {
             Some(format!("expected one of: {}", values.join(", ")))
@@ -31,7 +43,10 @@ pub fn of(error: &clap::Error) -> (String, String) {
         _ => None,
     };
     let hint = match suggestion.as_deref() {
-        Some("--timeout") => "did you mean `--timeout`? It limits only this command; `--time` limits tasks".to_owned(),
+        Some("--timeout") => {
+            "did you mean `--timeout`? It limits only this command; `--time` limits tasks"
+                .to_owned()
+        }
         Some("--output") if message.contains("--out'") => {
             "`--out` is an option of `submit` and `run`; `--output` sets the format".to_owned()
         }
@@ -54,16 +69,34 @@ fn without_secret(error: &clap::Error) -> String {
 /// Like [`of`], with the verb's `--help` as the fallback hint.
 pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -> (String, String) {
     let (path, at) = verb_of(command, arguments);
-    if matches!(error.kind(), ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
-        let known: Vec<&str> = at.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
-        return (format!("`{path}` needs a subcommand"), format!("expected one of: {}", known.join(", ")));
+    if matches!(
+        error.kind(),
+        ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    ) {
+        let known: Vec<&str> = at
+            .get_subcommands()
+            .filter(|verb| !verb.is_hide_set())
+            .map(Command::get_name)
+            .collect();
+        return (
+            format!("`{path}` needs a subcommand"),
+            format!("expected one of: {}", known.join(", ")),
+        );
     }
     let (message, hint) = of(error);
-    let hint = if hint.is_empty() { format!("see `{path} --help`") } else { hint };
-    let lacks_separator = at.get_positionals().any(|one| one.is_last_set() && !one.is_hide_set())
+    let hint = if hint.is_empty() {
+        format!("see `{path} --help`")
+    } else {
+        hint
+    };
+    let lacks_separator = at
+        .get_positionals()
+        .any(|one| one.is_last_set() && !one.is_hide_set())
         && !arguments.iter().any(|word| word == "--");
     let hint = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(verb)) if is_verb_of_job(at, verb) => format!("did you mean `job {verb}`?"),
+        Some(ContextValue::String(verb)) if is_verb_of_job(at, verb) => {
+            format!("did you mean `job {verb}`?")
+        }
         _ if error.kind() == ErrorKind::UnknownArgument && lacks_separator => {
             format!("{hint} (the command to run and its options go after `--`)")
         }
@@ -75,7 +108,9 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
 /// Whether `job VERB` can be suggested. Only the most common of these verbs also work without `job`.
 fn is_verb_of_job(parent: &Command, verb: &str) -> bool {
     !DESTRUCTIVE_VERBS.contains(&verb)
-        && parent.find_subcommand("job").is_some_and(|job| job.find_subcommand(verb).is_some())
+        && parent
+            .find_subcommand("job")
+            .is_some_and(|job| job.find_subcommand(verb).is_some())
 }
 
 /// The verb that a command line names, e.g. `millgrid job rm`, and its definition.
@@ -98,18 +133,27 @@ fn harmless(value: &ContextValue) -> Option<String> {
         ContextValue::Strings(words) => words,
         _ => return None,
     };
-    words.last().filter(|word| !DESTRUCTIVE_VERBS.contains(&word.as_str())).cloned()
+    words
+        .last()
+        .filter(|word| !DESTRUCTIVE_VERBS.contains(&word.as_str()))
+        .cloned()
 }
 
 /// Whether `-o json` stands in a command line that can't be read as a whole.
 pub fn asks_for_json(words: &[String]) -> bool {
-    let before: Vec<&str> = words.iter().map(String::as_str).take_while(|word| *word != "--").collect();
+    let before: Vec<&str> = words
+        .iter()
+        .map(String::as_str)
+        .take_while(|word| *word != "--")
+        .collect();
     let json = |value: &str| value == "json" || value == "jsonl";
     let joined = before.iter().any(|word| {
         let value = word.strip_prefix("--output=").or(word.strip_prefix("-o"));
         value.is_some_and(|value| json(value.trim_start_matches('=')))
     });
-    let apart = before.windows(2).any(|pair| matches!(pair[0], "-o" | "--output") && json(pair[1]));
+    let apart = before
+        .windows(2)
+        .any(|pair| matches!(pair[0], "-o" | "--output") && json(pair[1]));
     joined || apart || std::env::var("MILLGRID_OUTPUT").is_ok_and(|value| json(&value))
 }
 
@@ -119,7 +163,11 @@ mod tests {
 
     fn hint(words: &[&str]) -> String {
         let command = <crate::Cli as clap::CommandFactory>::command();
-        let words: Vec<String> = ["millgrid"].iter().chain(words).map(|word| (*word).to_owned()).collect();
+        let words: Vec<String> = ["millgrid"]
+            .iter()
+            .chain(words)
+            .map(|word| (*word).to_owned())
+            .collect();
         let error = command.clone().try_get_matches_from(&words).unwrap_err();
         with_help(&error, &command, &words).1
     }
@@ -133,18 +181,38 @@ mod tests {
 
     #[test]
     fn a_slip_of_the_fingers_deletes_nothing() {
-        for (slip, verb) in [("submti", "submit"), ("clster", "cluster"), ("worekr", "worker"), ("queus", "queue")] {
+        for (slip, verb) in [
+            ("submti", "submit"),
+            ("clster", "cluster"),
+            ("worekr", "worker"),
+            ("queus", "queue"),
+        ] {
             assert_eq!(hint(&[slip]), format!("did you mean `{verb}`?"));
         }
         assert_eq!(hint(&["dev", "statsu"]), "did you mean `status`?");
-        let verbs = |of: &Command| of.get_subcommands().map(|verb| verb.get_name().to_owned()).collect::<Vec<_>>();
+        let verbs = |of: &Command| {
+            of.get_subcommands()
+                .map(|verb| verb.get_name().to_owned())
+                .collect::<Vec<_>>()
+        };
         let command = <crate::Cli as clap::CommandFactory>::command();
-        for noun in command.get_subcommands().filter(|noun| noun.has_subcommands()) {
-            for verb in verbs(noun).iter().filter(|verb| DESTRUCTIVE_VERBS.contains(&verb.as_str())) {
-                for slip in [format!("{verb}{}", &verb[verb.len() - 1..]), verb[..verb.len() - 1].to_owned()] {
+        for noun in command
+            .get_subcommands()
+            .filter(|noun| noun.has_subcommands())
+        {
+            for verb in verbs(noun)
+                .iter()
+                .filter(|verb| DESTRUCTIVE_VERBS.contains(&verb.as_str()))
+            {
+                for slip in [
+                    format!("{verb}{}", &verb[verb.len() - 1..]),
+                    verb[..verb.len() - 1].to_owned(),
+                ] {
                     let hint = hint(&[noun.get_name(), &slip]);
                     assert!(
-                        DESTRUCTIVE_VERBS.iter().all(|word| !hint.contains(&format!("`{word}`"))),
+                        DESTRUCTIVE_VERBS
+                            .iter()
+                            .all(|word| !hint.contains(&format!("`{word}`"))),
                         "{slip}: {hint}"
                     );
                 }

@@ -20,12 +20,17 @@ pub fn parse(text: &str) -> Result<Array, Malformed> {
         Some((list, limit)) => {
             let limit = limit.parse().ok().filter(|limit| *limit > 0);
             let limit = limit.ok_or_else(|| {
-                Malformed::new("`%N` must come last and give the most tasks that run at once, e.g. `0-999%50`")
+                Malformed::new(
+                    "`%N` must come last and give the most tasks that run at once, e.g. `0-999%50`",
+                )
             })?;
             (list, Some(limit))
         }
     };
-    Ok(Array { ranges: index_ranges(list)?, max_running })
+    Ok(Array {
+        ranges: index_ranges(list)?,
+        max_running,
+    })
 }
 
 /// Ranges of indexes, checked: not empty, none twice, within the limits.
@@ -49,17 +54,31 @@ pub fn written(ranges: &[IndexRange]) -> String {
 }
 
 fn range(part: &str) -> Result<IndexRange, Malformed> {
-    let malformed = || Malformed::new(format!("`{part}` is not a range; write `0-9`, `0-100:10` or `7`"));
+    let malformed = || {
+        Malformed::new(format!(
+            "`{part}` is not a range; write `0-9`, `0-100:10` or `7`"
+        ))
+    };
     let number = |digits: &str| numbers::whole::<u64>(digits).ok_or_else(malformed);
     let Some((first, rest)) = part.split_once('-') else {
         let only = number(part)?;
-        return Ok(IndexRange { first: only, last: only, step: 1 });
+        return Ok(IndexRange {
+            first: only,
+            last: only,
+            step: 1,
+        });
     };
-    let (last, step) = rest.split_once(':').map_or((rest, 1), |(last, step)| (last, number(step).unwrap_or(0)));
+    let (last, step) = rest
+        .split_once(':')
+        .map_or((rest, 1), |(last, step)| (last, number(step).unwrap_or(0)));
     if step == 0 {
         return Err(malformed());
     }
-    Ok(IndexRange { first: number(first)?, last: number(last)?, step })
+    Ok(IndexRange {
+        first: number(first)?,
+        last: number(last)?,
+        step,
+    })
 }
 
 #[cfg(test)]

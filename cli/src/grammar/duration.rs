@@ -21,27 +21,45 @@ pub fn or_zero(text: &str) -> Result<Duration, Malformed> {
         clock(text).ok_or_else(|| malformed("not [D-]HH:MM:SS"))?
     } else {
         humantime::parse_duration(text).map_err(|error| match error {
-            humantime::DurationError::UnknownUnit { unit, .. } if unit.is_empty() => malformed("a time needs a unit"),
+            humantime::DurationError::UnknownUnit { unit, .. } if unit.is_empty() => {
+                malformed("a time needs a unit")
+            }
             _ => malformed("not a time"),
         })?
     };
-    if duration > MAX_DURATION { Err(malformed("longer than a hundred years")) } else { Ok(duration) }
+    if duration > MAX_DURATION {
+        Err(malformed("longer than a hundred years"))
+    } else {
+        Ok(duration)
+    }
 }
 
 fn malformed(what: &str) -> Malformed {
-    Malformed::new(format!("{what}; write a time such as `90s`, `1h30m`, `2d` or `1-12:00:00`"))
+    Malformed::new(format!(
+        "{what}; write a time such as `90s`, `1h30m`, `2d` or `1-12:00:00`"
+    ))
 }
 
 fn clock(text: &str) -> Option<Duration> {
     let (days, rest) = text.split_once('-').unwrap_or(("0", text));
     let fields: Vec<&str> = rest.split(':').collect();
-    let [hours, minutes, seconds] = fields.as_slice() else { return None };
+    let [hours, minutes, seconds] = fields.as_slice() else {
+        return None;
+    };
     let number = |field: &str| {
-        let digits = !field.is_empty() && field.len() <= 6 && field.bytes().all(|byte| byte.is_ascii_digit());
+        let digits = !field.is_empty()
+            && field.len() <= 6
+            && field.bytes().all(|byte| byte.is_ascii_digit());
         digits.then(|| field.parse::<u64>().ok()).flatten()
     };
-    let (days, hours, minutes, seconds) = (number(days)?, number(hours)?, number(minutes)?, number(seconds)?);
-    (minutes < 60 && seconds < 60).then(|| Duration::from_secs(((days * 24 + hours) * 60 + minutes) * 60 + seconds))
+    let (days, hours, minutes, seconds) = (
+        number(days)?,
+        number(hours)?,
+        number(minutes)?,
+        number(seconds)?,
+    );
+    (minutes < 60 && seconds < 60)
+        .then(|| Duration::from_secs(((days * 24 + hours) * 60 + minutes) * 60 + seconds))
 }
 
 /// A span as people say it, to two units: `3m12s`, `2d4h`.
@@ -66,14 +84,24 @@ pub fn exact(duration: Duration) -> String {
         (seconds % 60, "s"),
         (u64::from(duration.subsec_millis()), "ms"),
     ];
-    let written: String =
-        parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
-    if written.is_empty() { "0s".to_owned() } else { written }
+    let written: String = parts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, unit)| format!("{count}{unit}"))
+        .collect();
+    if written.is_empty() {
+        "0s".to_owned()
+    } else {
+        written
+    }
 }
 
 /// Converts a duration to the API's type.
 pub fn proto_duration(duration: Duration) -> prost_types::Duration {
-    prost_types::Duration { seconds: duration.as_secs() as i64, nanos: duration.subsec_nanos() as i32 }
+    prost_types::Duration {
+        seconds: duration.as_secs() as i64,
+        nanos: duration.subsec_nanos() as i32,
+    }
 }
 
 #[cfg(test)]
@@ -82,8 +110,13 @@ mod tests {
 
     #[test]
     fn what_is_written_exactly_is_read_as_the_same() {
-        let table =
-            [(200, "200ms"), (90_000, "1m30s"), (7_200_000, "2h"), (172_800_001, "2d1ms"), (5_400_000, "1h30m")];
+        let table = [
+            (200, "200ms"),
+            (90_000, "1m30s"),
+            (7_200_000, "2h"),
+            (172_800_001, "2d1ms"),
+            (5_400_000, "1h30m"),
+        ];
         for (milliseconds, expected) in table {
             let duration = Duration::from_millis(milliseconds);
             assert_eq!(exact(duration), expected);
@@ -94,7 +127,13 @@ mod tests {
 
     #[test]
     fn ages_have_two_units() {
-        let table = [(0, "0s"), (59, "59s"), (192, "3m12s"), (7260, "2h1m"), (187_200, "2d4h")];
+        let table = [
+            (0, "0s"),
+            (59, "59s"),
+            (192, "3m12s"),
+            (7260, "2h1m"),
+            (187_200, "2d4h"),
+        ];
         for (seconds, expected) in table {
             assert_eq!(short(Duration::from_secs(seconds)), expected);
         }

@@ -11,15 +11,21 @@ const MAX_AMOUNT: u64 = 10_000_000_000;
 /// An amount, which may be zero.
 pub fn nanos(text: &str) -> Result<u64, Malformed> {
     let amount = decimal(text).filter(|(value, scale)| *value <= u128::from(MAX_AMOUNT) * scale);
-    amount.map(|(value, scale)| (value * u128::from(NANOS_PER_UNIT) / scale) as u64).ok_or_else(|| {
-        Malformed::new(format!("expected an amount up to {MAX_AMOUNT} without a currency, e.g. `20` or `0.50`"))
-    })
+    amount
+        .map(|(value, scale)| (value * u128::from(NANOS_PER_UNIT) / scale) as u64)
+        .ok_or_else(|| {
+            Malformed::new(format!(
+                "expected an amount up to {MAX_AMOUNT} without a currency, e.g. `20` or `0.50`"
+            ))
+        })
 }
 
 /// The value of `--max-cost` in a submit.
 pub fn max_cost(text: &str) -> Result<u64, Malformed> {
     match nanos(text)? {
-        0 => Err(Malformed::new("the limit is zero; give more, or leave the option out for no limit")),
+        0 => Err(Malformed::new(
+            "the limit is zero; give more, or leave the option out for no limit",
+        )),
         nanos => Ok(nanos),
     }
 }
@@ -30,7 +36,9 @@ pub fn limit(text: &str) -> Result<u64, Malformed> {
         return Ok(0);
     }
     match nanos(text)? {
-        0 => Err(Malformed::new("the limit is zero; `none` removes it, and `millgrid job hold` holds the job")),
+        0 => Err(Malformed::new(
+            "the limit is zero; `none` removes it, and `millgrid job hold` holds the job",
+        )),
         nanos => Ok(nanos),
     }
 }

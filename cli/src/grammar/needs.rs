@@ -12,9 +12,13 @@ const MAX_VALUES: usize = proto::limits::CONSTRAINT_VALUES;
 /// `LABEL=V1,V2`, `LABEL!=V1,V2`, `LABEL` (it is there) or `!LABEL` (it isn't). `A|B` stands for either label.
 pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     let malformed = |what: &str| {
-        Malformed::new(format!("{what}; write `zone=a,b`, `lifecycle!=spot`, `gpu` (it has the label) or `!gpu`"))
+        Malformed::new(format!(
+            "{what}; write `zone=a,b`, `lifecycle!=spot`, `gpu` (it has the label) or `!gpu`"
+        ))
     };
-    let (bare, absent) = text.strip_prefix('!').map_or((text, false), |rest| (rest, true));
+    let (bare, absent) = text
+        .strip_prefix('!')
+        .map_or((text, false), |rest| (rest, true));
     let (label, values, negated) = match bare.split_once('=') {
         None => (bare, None, absent),
         Some(_) if absent => return Err(malformed("to negate a value, put `!` before the `=`")),
@@ -26,7 +30,9 @@ pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     if label.split('|').any(str::is_empty) || label.contains(['!', ',', ' ']) {
         return Err(malformed("invalid worker label"));
     }
-    let values: Vec<String> = values.map_or_else(Vec::new, |values| values.split(',').map(str::to_owned).collect());
+    let values: Vec<String> = values.map_or_else(Vec::new, |values| {
+        values.split(',').map(str::to_owned).collect()
+    });
     if values.iter().any(String::is_empty) {
         return Err(malformed("a value is empty"));
     }
@@ -35,12 +41,21 @@ pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     }
     let mut labels = label.split('|').map(str::to_owned);
     let label = labels.next().unwrap_or_default();
-    Ok(Constraint { label, values, negated, preferred: false, or_labels: labels.collect() })
+    Ok(Constraint {
+        label,
+        values,
+        negated,
+        preferred: false,
+        or_labels: labels.collect(),
+    })
 }
 
 /// Parses an alternative set of resources; omitted ones have their defaults.
 pub fn alternative(text: &str) -> Result<Resources, Malformed> {
-    let mut found = Resources { cpu_milli: DEFAULT_CPU_MILLI, ..Resources::default() };
+    let mut found = Resources {
+        cpu_milli: DEFAULT_CPU_MILLI,
+        ..Resources::default()
+    };
     let mut named = Vec::new();
     for word in text.split(',') {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
@@ -53,10 +68,13 @@ pub fn alternative(text: &str) -> Result<Resources, Malformed> {
             "scratch" => found.scratch_gib = resources::gib(value)?,
             "gpus" => {
                 let gpus = numbers::whole(value);
-                found.gpus = gpus.ok_or_else(|| Malformed::new(format!("`{value}` is not a number of GPUs")))?;
+                found.gpus = gpus
+                    .ok_or_else(|| Malformed::new(format!("`{value}` is not a number of GPUs")))?;
             }
             _ => {
-                let message = format!("invalid resource `{word}`; write e.g. `cpus=8,mem=16G,gpus=1,scratch=10G`");
+                let message = format!(
+                    "invalid resource `{word}`; write e.g. `cpus=8,mem=16G,gpus=1,scratch=10G`"
+                );
                 return Err(Malformed::new(message));
             }
         }
@@ -67,10 +85,16 @@ pub fn alternative(text: &str) -> Result<Resources, Malformed> {
 
 /// `NAME`, or `NAME=N` of them.
 pub fn license(text: &str) -> Result<(String, u32), Malformed> {
-    let (name, count) = text.split_once('=').map_or((text, Some(1)), |(name, count)| (name, numbers::whole(count)));
+    let (name, count) = text
+        .split_once('=')
+        .map_or((text, Some(1)), |(name, count)| {
+            (name, numbers::whole(count))
+        });
     match count.filter(|count| *count > 0) {
         Some(count) if !name.is_empty() => Ok((name.to_owned(), count)),
-        _ => Err(Malformed::new("expected a license name with an optional count; write `matlab` or `matlab=2`")),
+        _ => Err(Malformed::new(
+            "expected a license name with an optional count; write `matlab` or `matlab=2`",
+        )),
     }
 }
 
@@ -80,10 +104,19 @@ mod tests {
 
     #[test]
     fn alternatives_are_whole() {
-        let resources_of =
-            |cpu_milli, memory_mib, gpus, scratch_gib| Some(Resources { cpu_milli, memory_mib, gpus, scratch_gib });
+        let resources_of = |cpu_milli, memory_mib, gpus, scratch_gib| {
+            Some(Resources {
+                cpu_milli,
+                memory_mib,
+                gpus,
+                scratch_gib,
+            })
+        };
         for (text, expected) in [
-            ("cpus=8,mem=16G,gpus=1,scratch=10G", resources_of(8000, 16 << 10, 1, 10)),
+            (
+                "cpus=8,mem=16G,gpus=1,scratch=10G",
+                resources_of(8000, 16 << 10, 1, 10),
+            ),
             ("mem=4G", resources_of(1000, 4096, 0, 0)),
             ("cpus=0.5", resources_of(500, 0, 0, 0)),
             ("", None),

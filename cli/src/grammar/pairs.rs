@@ -26,17 +26,23 @@ impl Variable {
 pub fn label(text: &str) -> Result<(String, String), Malformed> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(Malformed::new("not a label; write `key=value`, e.g. `team=ml`")),
+        _ => Err(Malformed::new(
+            "not a label; write `key=value`, e.g. `team=ml`",
+        )),
     }
 }
 
 /// The value of `--secret`.
 pub fn secret(text: &str) -> Result<(String, String), Malformed> {
     match text.split_once('=') {
-        Some((name, source)) if secrets::is_variable(name) && secrets::Source::parse(source).is_some() => {
+        Some((name, source))
+            if secrets::is_variable(name) && secrets::Source::parse(source).is_some() =>
+        {
             Ok((name.to_owned(), source.to_owned()))
         }
-        _ => Err(Malformed::new("not a secret; write `NAME=ssm:/PATH`, or `NAME=file:NAME` for a file on the worker")),
+        _ => Err(Malformed::new(
+            "not a secret; write `NAME=ssm:/PATH`, or `NAME=file:NAME` for a file on the worker",
+        )),
     }
 }
 
@@ -53,9 +59,13 @@ pub fn webhook(text: &str) -> Result<String, Malformed> {
 
 /// The value of `--env`.
 pub fn variable(text: &str) -> Result<Variable, Malformed> {
-    let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
+    let (name, value) = text
+        .split_once('=')
+        .map_or((text, None), |(name, value)| (name, Some(value)));
     if !secrets::is_variable(name) {
-        return Err(Malformed::new("not a variable; write `NAME=value`, or `NAME` to pass on its current value"));
+        return Err(Malformed::new(
+            "not a variable; write `NAME=value`, or `NAME` to pass on its current value",
+        ));
     }
     Ok(match value {
         Some(value) => Variable::Given(name.to_owned(), value.to_owned()),
@@ -72,9 +82,17 @@ mod tests {
         assert_eq!(label("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
         assert_eq!(label("a="), Ok(("a".to_owned(), String::new())));
         assert!(label("a").is_err() && label("=b").is_err());
-        assert_eq!(variable("K=V=W"), Ok(Variable::Given("K".to_owned(), "V=W".to_owned())));
+        assert_eq!(
+            variable("K=V=W"),
+            Ok(Variable::Given("K".to_owned(), "V=W".to_owned()))
+        );
         assert_eq!(variable("K"), Ok(Variable::Copied("K".to_owned())));
-        assert_eq!(secret("DB=ssm:/lab/db"), Ok(("DB".to_owned(), "ssm:/lab/db".to_owned())));
-        assert!(secret("DB").is_err() && secret("DB=hunter2").is_err() && secret("1=file:x").is_err());
+        assert_eq!(
+            secret("DB=ssm:/lab/db"),
+            Ok(("DB".to_owned(), "ssm:/lab/db".to_owned()))
+        );
+        assert!(
+            secret("DB").is_err() && secret("DB=hunter2").is_err() && secret("1=file:x").is_err()
+        );
     }
 }

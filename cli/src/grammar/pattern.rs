@@ -22,11 +22,22 @@ impl FromStr for Pattern {
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
         let bytes = syntax::Config::new().unicode(false).utf8(false);
-        let built = Regex::builder().syntax(bytes).configure(Regex::config().utf8_empty(false)).build(text);
+        let built = Regex::builder()
+            .syntax(bytes)
+            .configure(Regex::config().utf8_empty(false))
+            .build(text);
         built.map(|regex| Self(Arc::new(regex))).map_err(|error| {
-            let problem = error.syntax_error().map_or("too large".to_owned(), ToString::to_string);
-            let problem = problem.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            Malformed::new(format!("{problem}; write a regular expression, with `\\` before a literal `(`, `[` or `*`"))
+            let problem = error
+                .syntax_error()
+                .map_or("too large".to_owned(), ToString::to_string);
+            let problem = problem
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .trim_start_matches("error: ");
+            Malformed::new(format!(
+                "{problem}; write a regular expression, with `\\` before a literal `(`, `[` or `*`"
+            ))
         })
     }
 }
@@ -46,8 +57,17 @@ mod tests {
             ("^b", b"ab", false),
         ];
         for (pattern, line, expected) in table {
-            assert_eq!(pattern.parse::<Pattern>().unwrap().matches(line), expected, "{pattern}");
+            assert_eq!(
+                pattern.parse::<Pattern>().unwrap().matches(line),
+                expected,
+                "{pattern}"
+            );
         }
-        assert!("(".parse::<Pattern>().unwrap_err().to_string().starts_with("unclosed group;"));
+        assert!(
+            "(".parse::<Pattern>()
+                .unwrap_err()
+                .to_string()
+                .starts_with("unclosed group;")
+        );
     }
 }

@@ -9,7 +9,11 @@ const MAX_CPUS: u128 = proto::limits::CPU_MILLI as u128 / 1_000;
 
 /// Cpus, in thousandths: `0.001` and up; a finer fraction is rounded up.
 pub fn cpu_milli(text: &str) -> Result<u64, Malformed> {
-    let malformed = |what: &str| Malformed::new(format!("{what}; give a number of cpus such as `4` or `0.5`"));
+    let malformed = |what: &str| {
+        Malformed::new(format!(
+            "{what}; give a number of cpus such as `4` or `0.5`"
+        ))
+    };
     let (value, scale) = decimal(text).ok_or_else(|| malformed("not a number"))?;
     if value == 0 {
         return Err(malformed("a task needs more than 0 cpus"));
@@ -36,13 +40,20 @@ pub fn gib(text: &str) -> Result<u64, Malformed> {
 /// A factor above 1 and up to 100, in thousandths; a finer fraction is rounded up.
 pub fn factor_milli(text: &str) -> Result<u32, Malformed> {
     let milli = decimal(text).map(|(value, scale)| (value * 1000).div_ceil(scale));
-    let within = milli.filter(|milli| (1001..=100_000).contains(milli)).and_then(|milli| u32::try_from(milli).ok());
-    within.ok_or_else(|| Malformed::new("expected a factor above 1 and at most 100, e.g. `1.5` or `1.5..32G`"))
+    let within = milli
+        .filter(|milli| (1001..=100_000).contains(milli))
+        .and_then(|milli| u32::try_from(milli).ok());
+    within.ok_or_else(|| {
+        Malformed::new("expected a factor above 1 and at most 100, e.g. `1.5` or `1.5..32G`")
+    })
 }
 
 fn bytes(text: &str) -> Result<u64, Malformed> {
-    sizes::bytes(text)
-        .map_err(|problem| Malformed::new(format!("{problem}; write a size such as `8G`, `512M` or `1.5TiB`")))
+    sizes::bytes(text).map_err(|problem| {
+        Malformed::new(format!(
+            "{problem}; write a size such as `8G`, `512M` or `1.5TiB`"
+        ))
+    })
 }
 
 #[cfg(test)]

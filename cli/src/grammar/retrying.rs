@@ -40,7 +40,12 @@ pub struct MemoryGrowth {
 
 /// The four causes that are tried again when nothing else is said.
 pub fn default_rules() -> Vec<RetryRule> {
-    CAUSES.map(|(_, cause)| RetryRule { cause: cause.into(), ..RetryRule::default() }).into()
+    CAUSES
+        .map(|(_, cause)| RetryRule {
+            cause: cause.into(),
+            ..RetryRule::default()
+        })
+        .into()
 }
 
 /// A comma list of causes. Behind `exit_code=`, numbers are its codes: `exit_code=75,76,signal` are two rules.
@@ -50,12 +55,16 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
         if let Some(code) = numbers::whole::<u32>(word) {
             let last = rules.last_mut().filter(|rule| !rule.exit_codes.is_empty());
             let rule = last.ok_or_else(|| {
-                Malformed::new(format!("`{word}` must follow `exit_code=`; write e.g. `exit_code=75,76`"))
+                Malformed::new(format!(
+                    "`{word}` must follow `exit_code=`; write e.g. `exit_code=75,76`"
+                ))
             })?;
             rule.exit_codes.push(exit_code(code)?);
             continue;
         }
-        let (name, code) = word.split_once('=').map_or((word, None), |(name, code)| (name, Some(code)));
+        let (name, code) = word
+            .split_once('=')
+            .map_or((word, None), |(name, code)| (name, Some(code)));
         let found = CAUSES.iter().find(|(known, _)| *known == name);
         let (_, cause) = found.ok_or_else(|| {
             Malformed::new(format!(
@@ -63,22 +72,33 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
                  time_limit (what the grid itself lost is tried again anyway)"
             ))
         })?;
-        let mut rule = RetryRule { cause: (*cause).into(), ..RetryRule::default() };
+        let mut rule = RetryRule {
+            cause: (*cause).into(),
+            ..RetryRule::default()
+        };
         match code {
             None => {}
             Some(_) if *cause != Cause::ExitCode => {
-                return Err(Malformed::new(format!("`{name}` takes no values; only `exit_code` does")));
+                return Err(Malformed::new(format!(
+                    "`{name}` takes no values; only `exit_code` does"
+                )));
             }
             Some(code) => {
-                let code =
-                    numbers::whole(code).ok_or_else(|| Malformed::new(format!("`{code}` is not an exit code")))?;
+                let code = numbers::whole(code)
+                    .ok_or_else(|| Malformed::new(format!("`{code}` is not an exit code")))?;
                 rule.exit_codes.push(exit_code(code)?);
             }
         }
         rules.push(rule);
     }
-    if rules.iter().any(|rule| rule.exit_codes.len() > numbers::MAX_EXIT_CODES) {
-        return Err(Malformed::new(format!("more than {} exit codes", numbers::MAX_EXIT_CODES)));
+    if rules
+        .iter()
+        .any(|rule| rule.exit_codes.len() > numbers::MAX_EXIT_CODES)
+    {
+        return Err(Malformed::new(format!(
+            "more than {} exit codes",
+            numbers::MAX_EXIT_CODES
+        )));
     }
     Ok(RetryOn(rules))
 }
@@ -86,8 +106,12 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
 fn exit_code(code: u32) -> Result<u32, Malformed> {
     match code {
         1..=255 => Ok(code),
-        0 => Err(Malformed::new("0 means success and is never retried; exit codes are 1 to 255")),
-        _ => Err(Malformed::new(format!("{code} is not an exit code; expected 1 to 255"))),
+        0 => Err(Malformed::new(
+            "0 means success and is never retried; exit codes are 1 to 255",
+        )),
+        _ => Err(Malformed::new(format!(
+            "{code} is not an exit code; expected 1 to 255"
+        ))),
     }
 }
 
@@ -96,7 +120,9 @@ pub fn backoff(text: &str) -> Result<Backoff, Malformed> {
     let (min, max) = text.split_once("..").unwrap_or((text, text));
     let (min, max) = (duration::parse(min)?, duration::parse(max)?);
     if min > max {
-        return Err(Malformed::new("the shorter time must come first, e.g. `30s..10m`"));
+        return Err(Malformed::new(
+            "the shorter time must come first, e.g. `30s..10m`",
+        ));
     }
     if max > MAX_BACKOFF {
         return Err(Malformed::new("longer than one day"));
@@ -107,10 +133,15 @@ pub fn backoff(text: &str) -> Result<Backoff, Malformed> {
 /// `1.5..32G`, or the factor alone.
 pub fn growth(text: &str) -> Result<MemoryGrowth, Malformed> {
     // A single point is a decimal point; two points end the factor.
-    let (factor, max) = text.split_once("..").map_or((text, None), |(factor, max)| (factor, Some(max)));
+    let (factor, max) = text
+        .split_once("..")
+        .map_or((text, None), |(factor, max)| (factor, Some(max)));
     let factor_milli = resources::factor_milli(factor)?;
     let max_mib = max.map_or(Ok(0), resources::mib)?;
-    Ok(MemoryGrowth { factor_milli, max_mib })
+    Ok(MemoryGrowth {
+        factor_milli,
+        max_mib,
+    })
 }
 
 #[cfg(test)]
@@ -121,6 +152,11 @@ mod tests {
     fn exit_codes_are_limited_and_a_lost_worker_needs_no_rule() {
         let many: Vec<String> = (1..=65).map(|code| code.to_string()).collect();
         assert!(retry_on(&format!("exit_code={}", many.join(","))).is_err());
-        assert!(retry_on("worker_lost").unwrap_err().to_string().contains("tried again anyway"));
+        assert!(
+            retry_on("worker_lost")
+                .unwrap_err()
+                .to_string()
+                .contains("tried again anyway")
+        );
     }
 }

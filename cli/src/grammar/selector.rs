@@ -42,8 +42,12 @@ impl FromStr for JobRef {
             return Ok(Self::Last);
         }
         let plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let id = plain.then(|| text.parse().ok()).flatten().filter(|id| *id > 0);
-        id.map(Self::Id).ok_or_else(|| Malformed::new("not a job; give its number, e.g. `42`, or `last`"))
+        let id = plain
+            .then(|| text.parse().ok())
+            .flatten()
+            .filter(|id| *id > 0);
+        id.map(Self::Id)
+            .ok_or_else(|| Malformed::new("not a job; give its number, e.g. `42`, or `last`"))
     }
 }
 
@@ -52,9 +56,17 @@ impl FromStr for Selector {
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
         // The AWS Batch API names a task `42:7`, and a node `42#1`.
-        let (job, tasks) = text.split_once(['.', ':', '#']).map_or((text, None), |(job, tasks)| (job, Some(tasks)));
-        let tasks = tasks.map(array::index_ranges).transpose()?.unwrap_or_default();
-        Ok(Self { job: job.parse()?, tasks })
+        let (job, tasks) = text
+            .split_once(['.', ':', '#'])
+            .map_or((text, None), |(job, tasks)| (job, Some(tasks)));
+        let tasks = tasks
+            .map(array::index_ranges)
+            .transpose()?
+            .unwrap_or_default();
+        Ok(Self {
+            job: job.parse()?,
+            tasks,
+        })
     }
 }
 
@@ -77,11 +89,21 @@ mod tests {
 
     #[test]
     fn selectors_are_read_and_written_alike() {
-        for text in ["42", "42.7", "42.0-9", "last", "last.3", "42.0-9,12", "42.0-8:2"] {
+        for text in [
+            "42",
+            "42.7",
+            "42.0-9",
+            "last",
+            "last.3",
+            "42.0-9,12",
+            "42.0-8:2",
+        ] {
             let selector: Selector = text.parse().unwrap();
             assert_eq!(selector.to_string(), text);
         }
-        for text in ["", "0", "-1", "fit", "42.", "42.x", ".7", "42.9-0", "4 2", "Last"] {
+        for text in [
+            "", "0", "-1", "fit", "42.", "42.x", ".7", "42.9-0", "4 2", "Last",
+        ] {
             assert!(text.parse::<Selector>().is_err(), "{text:?}");
         }
         for text in ["42.7", "42:7", "42#7"] {

@@ -20,14 +20,29 @@ const MAX_MINUTES: u64 = 100 * 366 * 24 * 60;
 /// `minutes`, `minutes:seconds`, `hours:minutes:seconds`, `days-hours`, `days-hours:minutes` or
 /// `days-hours:minutes:seconds`, rounded up to minutes as there. `None`: zero and `UNLIMITED` are no limit.
 pub fn time_limit(text: &str) -> Result<Option<Duration>, Malformed> {
-    if matches!(text.to_ascii_uppercase().as_str(), "UNLIMITED" | "INFINITE" | "-1") {
+    if matches!(
+        text.to_ascii_uppercase().as_str(),
+        "UNLIMITED" | "INFINITE" | "-1"
+    ) {
         return Ok(None);
     }
-    let malformed =
-        || Malformed::new(format!("`{text}` is not a time; Slurm accepts e.g. `90` (minutes), `1:30:00`, `2-12`"));
-    let (days, clock) = text.split_once('-').map_or((None, text), |(days, clock)| (Some(days), clock));
-    let number = |digits: &str| numbers::whole::<u64>(digits).filter(|_| digits.len() <= 9).ok_or_else(malformed);
-    let fields = clock.split(':').map(number).collect::<Result<Vec<u64>, _>>()?;
+    let malformed = || {
+        Malformed::new(format!(
+            "`{text}` is not a time; Slurm accepts e.g. `90` (minutes), `1:30:00`, `2-12`"
+        ))
+    };
+    let (days, clock) = text
+        .split_once('-')
+        .map_or((None, text), |(days, clock)| (Some(days), clock));
+    let number = |digits: &str| {
+        numbers::whole::<u64>(digits)
+            .filter(|_| digits.len() <= 9)
+            .ok_or_else(malformed)
+    };
+    let fields = clock
+        .split(':')
+        .map(number)
+        .collect::<Result<Vec<u64>, _>>()?;
     let (hours, minutes, seconds) = match (days, fields.as_slice()) {
         (None, [minutes]) => (0, *minutes, 0),
         (None, [minutes, seconds]) => (0, *minutes, *seconds),
@@ -51,7 +66,11 @@ pub fn mib(text: &str) -> Result<Option<u64>, Malformed> {
     if !digits.is_empty() && digits.bytes().all(|byte| byte == b'0') {
         return Ok(None);
     }
-    let unit = if numbers::whole::<u64>(text).is_some() { "M" } else { "" };
+    let unit = if numbers::whole::<u64>(text).is_some() {
+        "M"
+    } else {
+        ""
+    };
     resources::mib(&format!("{text}{unit}")).map(Some)
 }
 
@@ -72,20 +91,33 @@ pub fn gpus(text: &str) -> Result<Gpus, Malformed> {
         (None, Some(count)) => (None, Some(count)),
         (None, None) => (Some(text).filter(|model| *model != "gpu"), Some(1)),
     };
-    let is_name = |model: &str| !model.is_empty() && !model.contains([',', ' ']) && !model.starts_with('-');
+    let is_name =
+        |model: &str| !model.is_empty() && !model.contains([',', ' ']) && !model.starts_with('-');
     match count.filter(|_| model.is_none_or(is_name)) {
-        Some(count) => Ok(Gpus { count, model: model.map(str::to_ascii_lowercase) }),
-        None => Err(Malformed::new(format!("`{text}` is not a number of GPUs of one model; write `2` or `a100:2`"))),
+        Some(count) => Ok(Gpus {
+            count,
+            model: model.map(str::to_ascii_lowercase),
+        }),
+        None => Err(Malformed::new(format!(
+            "`{text}` is not a number of GPUs of one model; write `2` or `a100:2`"
+        ))),
     }
 }
 
 /// The value of `--gres`: `gpu`, `gpu:2`, `gpu:a100:2` or `none`.
 pub fn generic_resources(text: &str) -> Result<Gpus, Malformed> {
-    let text = text.strip_prefix("gres:").or(text.strip_prefix("gres/")).unwrap_or(text);
+    let text = text
+        .strip_prefix("gres:")
+        .or(text.strip_prefix("gres/"))
+        .unwrap_or(text);
     if text.eq_ignore_ascii_case("none") {
         return Ok(Gpus::default());
     }
-    match text.split(',').map(|part| part.split(':').next().unwrap_or_default()).find(|name| *name != "gpu") {
+    match text
+        .split(',')
+        .map(|part| part.split(':').next().unwrap_or_default())
+        .find(|name| *name != "gpu")
+    {
         None => gpus(text),
         Some(name) => Err(Malformed::new(format!(
             "`{name}` is not a resource of this grid, which counts only `gpu`; request disk space with `--tmp`, and \
@@ -105,18 +137,30 @@ pub fn count(text: &str) -> Result<u64, Malformed> {
 /// The value of `--nodes`: `4`, or `MIN-MAX`.
 pub fn node_range(text: &str) -> Result<RangeInclusive<u64>, Malformed> {
     let (least, most) = text.split_once('-').unwrap_or((text, text));
-    let range = count(least).ok().zip(count(most).ok()).map(|(least, most)| least..=most);
-    range.filter(|range| !range.is_empty()).ok_or(Malformed::new("expected a number of nodes, or `MIN-MAX`"))
+    let range = count(least)
+        .ok()
+        .zip(count(most).ok())
+        .map(|(least, most)| least..=most);
+    range
+        .filter(|range| !range.is_empty())
+        .ok_or(Malformed::new("expected a number of nodes, or `MIN-MAX`"))
 }
 
 /// Licenses, e.g. `matlab:2,solver`.
 pub fn licenses(text: &str) -> Result<Vec<(String, u32)>, Malformed> {
-    text.split(',').map(|part| needs::license(&part.replacen(':', "=", 1))).collect()
+    text.split(',')
+        .map(|part| needs::license(&part.replacen(':', "=", 1)))
+        .collect()
 }
 
 /// An account, a comment or a wckey as a label, cut to the length that one may have.
 pub fn label(name: &str, value: &str) -> Option<(String, String)> {
-    (!value.is_empty()).then(|| (name.to_owned(), value[..value.floor_char_boundary(LABEL_BYTES)].to_owned()))
+    (!value.is_empty()).then(|| {
+        (
+            name.to_owned(),
+            value[..value.floor_char_boundary(LABEL_BYTES)].to_owned(),
+        )
+    })
 }
 
 /// A signal that a job gets before its time is over.
@@ -132,34 +176,64 @@ pub struct Signal {
 
 /// `[B:]SIGNAL[@SECONDS]`: the value of `--signal`.
 pub fn signal(text: &str) -> Result<Signal, Malformed> {
-    let malformed = || Malformed::new(format!("`{text}` is not a signal; write e.g. `USR2@90`, or `B:USR2@90`"));
+    let malformed = || {
+        Malformed::new(format!(
+            "`{text}` is not a signal; write e.g. `USR2@90`, or `B:USR2@90`"
+        ))
+    };
     let (flags, rest) = text.rsplit_once(':').unwrap_or(("", text));
     let (name, seconds) = rest.split_once('@').unwrap_or((rest, "60"));
     let name = name.to_ascii_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let known = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+    let known = !name.is_empty()
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
     let flagged = flags.bytes().all(|flag| matches!(flag, b'B' | b'R'));
-    let seconds = numbers::whole(seconds).filter(|seconds| *seconds <= 65_535).ok_or_else(malformed)?;
+    let seconds = numbers::whole(seconds)
+        .filter(|seconds| *seconds <= 65_535)
+        .ok_or_else(malformed)?;
     if !known || !flagged {
         return Err(malformed());
     }
-    Ok(Signal { batch: flags.contains('B'), name: name.to_owned(), seconds })
+    Ok(Signal {
+        batch: flags.contains('B'),
+        name: name.to_owned(),
+        seconds,
+    })
 }
 
 /// `42`, `42_7`, `42_[0-3,5]` or a task's own number: a job, or some of its tasks.
 pub fn selector(text: &str) -> Result<Selector, Malformed> {
     let malformed = || Malformed::new(format!("Invalid job id {text}"));
     if let Some((job, index)) = numbers::whole(text).and_then(task_id::decode) {
-        return Ok(Selector { job: JobRef::Id(job), tasks: vec![IndexRange { first: index, last: index, step: 1 }] });
+        return Ok(Selector {
+            job: JobRef::Id(job),
+            tasks: vec![IndexRange {
+                first: index,
+                last: index,
+                step: 1,
+            }],
+        });
     }
-    let (job, tasks) = text.split_once('_').map_or((text, None), |(job, tasks)| (job, Some(tasks)));
-    let job = numbers::whole(job).filter(|job| *job > 0).map(JobRef::Id).ok_or_else(malformed)?;
+    let (job, tasks) = text
+        .split_once('_')
+        .map_or((text, None), |(job, tasks)| (job, Some(tasks)));
+    let job = numbers::whole(job)
+        .filter(|job| *job > 0)
+        .map(JobRef::Id)
+        .ok_or_else(malformed)?;
     let ranges = |tasks: &str| {
-        let list =
-            tasks.strip_prefix('[').map_or(Some(tasks), |tasks| tasks.strip_suffix(']')).ok_or_else(malformed)?;
+        let list = tasks
+            .strip_prefix('[')
+            .map_or(Some(tasks), |tasks| tasks.strip_suffix(']'))
+            .ok_or_else(malformed)?;
         array::index_ranges(list.split('%').next().unwrap_or_default()).map_err(|_| malformed())
     };
-    Ok(Selector { job, tasks: tasks.map(ranges).transpose()?.unwrap_or_default() })
+    Ok(Selector {
+        job,
+        tasks: tasks.map(ranges).transpose()?.unwrap_or_default(),
+    })
 }
 
 /// The condition of a dependency.
@@ -187,7 +261,9 @@ pub struct Dependencies {
 /// `afterok:41:42,afterany:43,singleton`: all of them must hold.
 pub fn dependencies(text: &str) -> Result<Dependencies, Malformed> {
     if text.contains('?') {
-        return Err(Malformed::new("`?` (any one of several jobs) is not supported; use `,` to wait for all of them"));
+        return Err(Malformed::new(
+            "`?` (any one of several jobs) is not supported; use `,` to wait for all of them",
+        ));
     }
     let mut all = Dependencies::default();
     for part in text.split(',') {
@@ -195,11 +271,13 @@ pub fn dependencies(text: &str) -> Result<Dependencies, Malformed> {
             all.singleton = true;
             continue;
         }
-        let (kind, jobs) = part.split_once(':').unwrap_or(match numbers::whole::<u64>(part) {
-            // A bare number is the old form of `afterany`.
-            Some(_) => ("afterany", part),
-            None => (part, ""),
-        });
+        let (kind, jobs) = part
+            .split_once(':')
+            .unwrap_or(match numbers::whole::<u64>(part) {
+                // A bare number is the old form of `afterany`.
+                Some(_) => ("afterany", part),
+                None => (part, ""),
+            });
         let kind = match kind.to_ascii_lowercase().as_str() {
             "afterok" => After::Success,
             "afterany" => After::Any,
@@ -207,15 +285,21 @@ pub fn dependencies(text: &str) -> Result<Dependencies, Malformed> {
             "aftercorr" => After::Element,
             _ => {
                 let known = "the supported types are afterok, afterany, afternotok, aftercorr and singleton";
-                return Err(Malformed::new(format!("`{part}` is not a supported dependency; {known}")));
+                return Err(Malformed::new(format!(
+                    "`{part}` is not a supported dependency; {known}"
+                )));
             }
         };
         for job in jobs.split(':') {
             if selector(job).is_ok_and(|selector| !selector.tasks.is_empty()) {
                 let way_out = "wait for the whole array, or task by task with aftercorr";
-                return Err(Malformed::new(format!("`{job}` is one element of an array; {way_out}")));
+                return Err(Malformed::new(format!(
+                    "`{job}` is one element of an array; {way_out}"
+                )));
             }
-            let job = job.parse().map_err(|problem| Malformed::new(format!("`{part}`: {problem}")))?;
+            let job = job
+                .parse()
+                .map_err(|problem| Malformed::new(format!("`{part}`: {problem}")))?;
             all.jobs.push((kind, job));
         }
     }
@@ -228,7 +312,8 @@ mod tests {
 
     #[test]
     fn gpus_and_signals_are_read_as_there() {
-        let words = |gpus: Gpus| format!("{} {}", gpus.count, gpus.model.as_deref().unwrap_or("any"));
+        let words =
+            |gpus: Gpus| format!("{} {}", gpus.count, gpus.model.as_deref().unwrap_or("any"));
         for (text, expected) in [
             ("gpu", Some("1 any")),
             ("gpu:3", Some("3 any")),
@@ -239,10 +324,18 @@ mod tests {
             ("gpu:a100:1,gpu:v100:1", None),
             ("gpu:", None),
         ] {
-            assert_eq!(generic_resources(text).ok().map(words).as_deref(), expected, "{text:?}");
+            assert_eq!(
+                generic_resources(text).ok().map(words).as_deref(),
+                expected,
+                "{text:?}"
+            );
         }
         assert_eq!(gpus("v100:2").ok().map(words).as_deref(), Some("2 v100"));
-        let signal = |text| signal(text).ok().map(|signal| (signal.batch, signal.name, signal.seconds));
+        let signal = |text| {
+            signal(text)
+                .ok()
+                .map(|signal| (signal.batch, signal.name, signal.seconds))
+        };
         assert_eq!(signal("USR2@90"), Some((false, "USR2".to_owned(), 90)));
         assert_eq!(signal("B:SIGUSR1"), Some((true, "USR1".to_owned(), 60)));
         assert_eq!(signal("10"), Some((false, "10".to_owned(), 60)));
@@ -266,7 +359,14 @@ mod tests {
             ("last", None),
             ("0", None),
         ] {
-            assert_eq!(selector(text).ok().map(|selector| selector.to_string()).as_deref(), expected, "{text:?}");
+            assert_eq!(
+                selector(text)
+                    .ok()
+                    .map(|selector| selector.to_string())
+                    .as_deref(),
+                expected,
+                "{text:?}"
+            );
         }
     }
 }

@@ -34,12 +34,17 @@ pub fn input(text: &str) -> Result<StagedInput, Malformed> {
         return Err(not_a_source());
     }
     // The `:` of a port stands before the checksum.
-    let from = text.rfind(web::CHECKSUM).filter(|_| scheme == web::SCHEME).unwrap_or(scheme.len());
+    let from = text
+        .rfind(web::CHECKSUM)
+        .filter(|_| scheme == web::SCHEME)
+        .unwrap_or(scheme.len());
     let (source, path) = match text[from..].rsplit_once(':') {
         Some((source, path)) => (&text[..from + source.len()], path),
         None => (text, ""),
     };
-    let job = source.strip_prefix("job:").and_then(|rest| rest.split(['.', '/']).next());
+    let job = source
+        .strip_prefix("job:")
+        .and_then(|rest| rest.split(['.', '/']).next());
     if job.is_some_and(|job| !matches!(job.parse(), Ok(JobRef::Id(_)))) {
         return Err(not_a_job());
     }
@@ -52,36 +57,64 @@ pub fn staged(source: &str, path: &str) -> Result<StagedInput, Malformed> {
     let scheme = scheme(source);
     // A leading placeholder may expand to any scheme. It can't name a local file, which is the same for all tasks.
     let first = proto::template::placeholders(source).into_iter().next();
-    let begins_with_placeholder = first.is_some_and(|name| source.starts_with(&format!("{{{name}}}")));
+    let begins_with_placeholder =
+        first.is_some_and(|name| source.starts_with(&format!("{{{name}}}")));
     let mut rest = &source[scheme.len()..];
     match scheme {
         "s3://" => check_bucket(rest)?,
         "job:" => check_job(rest)?,
-        web::SCHEME if web::is_source(source) => rest = rest.split(['?', '#']).next().unwrap_or(rest),
-        web::SCHEME => return Err(Malformed::new(format!("a file from the web needs its checksum; {}", web::HINT))),
-        _ if rest.is_empty() => return Err(Malformed::new("the source is missing; write `SOURCE:PATH`")),
+        web::SCHEME if web::is_source(source) => {
+            rest = rest.split(['?', '#']).next().unwrap_or(rest)
+        }
+        web::SCHEME => {
+            return Err(Malformed::new(format!(
+                "a file from the web needs its checksum; {}",
+                web::HINT
+            )));
+        }
+        _ if rest.is_empty() => {
+            return Err(Malformed::new("the source is missing; write `SOURCE:PATH`"));
+        }
         _ if begins_with_placeholder && path.is_empty() => {
-            return Err(Malformed::new(format!("`{source}` needs a destination, e.g. `{source}:reads.fq`")));
+            return Err(Malformed::new(format!(
+                "`{source}` needs a destination, e.g. `{source}:reads.fq`"
+            )));
         }
         "" if rest.contains("://") => return Err(not_a_source()),
         _ => {}
     }
-    let base = rest.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let base = rest
+        .trim_end_matches('/')
+        .rsplit('/')
+        .next()
+        .unwrap_or_default();
     let path = if path.is_empty() { base } else { path };
     check_path(path, "the destination")?;
     let path = path.to_owned();
     Ok(match scheme {
-        "" if !begins_with_placeholder => StagedInput::Local { file: PathBuf::from(source), path },
-        _ => StagedInput::Fetched(v1::Input { source: source.to_owned(), path, jobs_back: 0 }),
+        "" if !begins_with_placeholder => StagedInput::Local {
+            file: PathBuf::from(source),
+            path,
+        },
+        _ => StagedInput::Fetched(v1::Input {
+            source: source.to_owned(),
+            path,
+            jobs_back: 0,
+        }),
     })
 }
 
 fn not_a_source() -> Malformed {
-    Malformed::new("sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file")
+    Malformed::new(
+        "sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file",
+    )
 }
 
 fn scheme(source: &str) -> &'static str {
-    ["s3://", "job:", web::SCHEME].into_iter().find(|scheme| source.starts_with(scheme)).unwrap_or("")
+    ["s3://", "job:", web::SCHEME]
+        .into_iter()
+        .find(|scheme| source.starts_with(scheme))
+        .unwrap_or("")
 }
 
 /// The value of `--out`: split at the first `=s3://`, or a pattern alone.
@@ -94,20 +127,41 @@ pub fn output(text: &str) -> Result<v1::Output, Malformed> {
 }
 
 fn not_an_output() -> Malformed {
-    Malformed::new("not `GLOB` or `GLOB=s3://bucket/prefix/`, e.g. `results/` or `'res/*.bam=s3://lab/out/{job}/'`")
+    Malformed::new(
+        "not `GLOB` or `GLOB=s3://bucket/prefix/`, e.g. `results/` or `'res/*.bam=s3://lab/out/{job}/'`",
+    )
 }
 
 /// An output that publishes the files matching `glob` below `prefix`, or else in the grid's place for results.
 pub fn published(glob: &str, prefix: Option<&str>) -> Result<v1::Output, Malformed> {
     check_path(glob, "the pattern")?;
-    globset::Glob::new(glob)
-        .map_err(|error| Malformed::new(format!("the pattern `{glob}` can't be used: {}", error.kind())))?;
-    let output = v1::Output { glob: glob.to_owned(), ..v1::Output::default() };
-    let Some(prefix) = prefix else { return Ok(v1::Output { to_grid: true, ..output }) };
-    if prefix.strip_prefix("s3://").and_then(|rest| rest.split('/').next()).is_none_or(str::is_empty) {
+    globset::Glob::new(glob).map_err(|error| {
+        Malformed::new(format!(
+            "the pattern `{glob}` can't be used: {}",
+            error.kind()
+        ))
+    })?;
+    let output = v1::Output {
+        glob: glob.to_owned(),
+        ..v1::Output::default()
+    };
+    let Some(prefix) = prefix else {
+        return Ok(v1::Output {
+            to_grid: true,
+            ..output
+        });
+    };
+    if prefix
+        .strip_prefix("s3://")
+        .and_then(|rest| rest.split('/').next())
+        .is_none_or(str::is_empty)
+    {
         return Err(not_an_output());
     }
-    Ok(v1::Output { prefix: prefix.to_owned(), ..output })
+    Ok(v1::Output {
+        prefix: prefix.to_owned(),
+        ..output
+    })
 }
 
 /// The value of `--checkpoint`: a folder, and behind the first `:` the time between two saves.
@@ -115,19 +169,29 @@ pub fn checkpoint(text: &str) -> Result<v1::Checkpoint, Malformed> {
     let (path, interval) = text.split_once(':').unwrap_or((text, ""));
     check_path(path, "the folder")?;
     if interval.is_empty() {
-        return Ok(v1::Checkpoint { path: path.to_owned(), interval: None });
+        return Ok(v1::Checkpoint {
+            path: path.to_owned(),
+            interval: None,
+        });
     }
     let interval = duration::parse(interval)?;
     if interval.as_secs() == 0 {
-        return Err(Malformed::new("the interval is below a second; give e.g. `5m`"));
+        return Err(Malformed::new(
+            "the interval is below a second; give e.g. `5m`",
+        ));
     }
-    Ok(v1::Checkpoint { path: path.to_owned(), interval: interval.try_into().ok() })
+    Ok(v1::Checkpoint {
+        path: path.to_owned(),
+        interval: interval.try_into().ok(),
+    })
 }
 
 /// A path below the task's directory, and nowhere else.
 pub fn check_path(path: &str, what: &str) -> Result<(), Malformed> {
     if path.is_empty() {
-        return Err(Malformed::new(format!("{what} is missing; give a path below the task's directory")));
+        return Err(Malformed::new(format!(
+            "{what} is missing; give a path below the task's directory"
+        )));
     }
     if path.starts_with('/') {
         return Err(Malformed::new(format!(
@@ -135,7 +199,9 @@ pub fn check_path(path: &str, what: &str) -> Result<(), Malformed> {
         )));
     }
     if path.split('/').any(|component| component == "..") {
-        return Err(Malformed::new(format!("{what} `{path}` has `..`; give a path below the task's directory")));
+        return Err(Malformed::new(format!(
+            "{what} `{path}` has `..`; give a path below the task's directory"
+        )));
     }
     if path.contains('\0') {
         return Err(Malformed::new(format!("{what} has a NUL character")));
@@ -146,7 +212,9 @@ pub fn check_path(path: &str, what: &str) -> Result<(), Malformed> {
 fn check_bucket(rest: &str) -> Result<(), Malformed> {
     match rest.split_once('/') {
         Some((bucket, _)) if !bucket.is_empty() => Ok(()),
-        _ => Err(Malformed::new("not `s3://bucket/key`, or `s3://bucket/prefix/` for everything under a prefix")),
+        _ => Err(Malformed::new(
+            "not `s3://bucket/key`, or `s3://bucket/prefix/` for everything under a prefix",
+        )),
     }
 }
 
@@ -156,8 +224,11 @@ fn not_a_job() -> Malformed {
 
 fn check_job(rest: &str) -> Result<(), Malformed> {
     let (task, path) = rest.split_once('/').ok_or_else(not_a_job)?;
-    let (job, index) = task.split_once('.').map_or((task, None), |(job, index)| (job, Some(index)));
-    let known = job.parse::<JobRef>().is_ok() || job.contains(|letter: char| !letter.is_ascii_digit());
+    let (job, index) = task
+        .split_once('.')
+        .map_or((task, None), |(job, index)| (job, Some(index)));
+    let known =
+        job.parse::<JobRef>().is_ok() || job.contains(|letter: char| !letter.is_ascii_digit());
     // The index may be the task's own, as a placeholder.
     let index = index.is_none_or(|index| {
         !proto::template::placeholders(index).is_empty()
@@ -167,7 +238,11 @@ fn check_job(rest: &str) -> Result<(), Malformed> {
     if !known || (!index && job.parse::<JobRef>().is_ok()) {
         return Err(not_a_job());
     }
-    if path.is_empty() { Ok(()) } else { check_path(path, "the path") }
+    if path.is_empty() {
+        Ok(())
+    } else {
+        check_path(path, "the path")
+    }
 }
 
 #[cfg(test)]
@@ -180,12 +255,19 @@ mod tests {
             StagedInput::Local { file, path } => (file.display().to_string(), path),
             StagedInput::Former { job, path } => (job.to_string(), path),
         });
-        assert_eq!(parsed, expected.map(|(source, path)| (source.to_owned(), path.to_owned())), "{text:?}");
+        assert_eq!(
+            parsed,
+            expected.map(|(source, path)| (source.to_owned(), path.to_owned())),
+            "{text:?}"
+        );
     }
 
     #[test]
     fn inputs_are_split_at_the_last_colon_behind_the_scheme() {
-        check_input("s3://b/in/{index}.fq:reads.fq", Some(("s3://b/in/{index}.fq", "reads.fq")));
+        check_input(
+            "s3://b/in/{index}.fq:reads.fq",
+            Some(("s3://b/in/{index}.fq", "reads.fq")),
+        );
         check_input("s3://b/a:b/c:d/e", Some(("s3://b/a:b/c", "d/e")));
         check_input("s3://b/dir/:in", Some(("s3://b/dir/", "in")));
         check_input("job:41.7/x.txt:y", Some(("job:41.7/x.txt", "y")));
@@ -195,11 +277,20 @@ mod tests {
         let web = format!("https://x:8443/a/y.gz?v=1/2#sha256={}", "0f".repeat(32));
         check_input(&web, Some((&web, "y.gz")));
         check_input(&format!("{web}:z"), Some((&web, "z")));
-        check_input("https://x/{a}#sha256={b}:z", Some(("https://x/{a}#sha256={b}", "z")));
+        check_input(
+            "https://x/{a}#sha256={b}:z",
+            Some(("https://x/{a}#sha256={b}", "z")),
+        );
         check_input("/data/x.csv:in/y.csv", Some(("/data/x.csv", "in/y.csv")));
-        for text in
-            [":x", "s3://b/k:/abs", "s3://b/k:../up", "s3://b/k:a/../../b", "https://x/y#sha256=12:z", "x:..", ".."]
-        {
+        for text in [
+            ":x",
+            "s3://b/k:/abs",
+            "s3://b/k:../up",
+            "s3://b/k:a/../../b",
+            "https://x/y#sha256=12:z",
+            "x:..",
+            "..",
+        ] {
             check_input(text, None);
         }
     }

@@ -22,16 +22,26 @@ pub struct Axis {
 impl Axis {
     /// A warning of a value that is a range in another notation: `0-3` as in `--array`, `0:3` or `{0..3}`.
     pub fn warning(&self) -> Option<String> {
-        let Values::List(values) = &self.values else { return None };
+        let Values::List(values) = &self.values else {
+            return None;
+        };
         // Several such values, as in `18-25,26-35`, are labels.
         let mut texts = values.iter().filter(|value| value.starts_with('"'));
-        let value = texts.next().filter(|_| texts.next().is_none())?.trim_matches('"');
+        let value = texts
+            .next()
+            .filter(|_| texts.next().is_none())?
+            .trim_matches('"');
         let bare = value.trim_matches(['{', '}']);
-        let (first, rest) = ["..", "-", ":"].into_iter().find_map(|mark| bare.split_once(mark))?;
+        let (first, rest) = ["..", "-", ":"]
+            .into_iter()
+            .find_map(|mark| bare.split_once(mark))?;
         let range = format!("{first}..{rest}");
-        Range::parse(&range)?
-            .ok()
-            .map(|_| format!("`{0}={value}` is one value; for a range, write `{0}={range}`", self.name))
+        Range::parse(&range)?.ok().map(|_| {
+            format!(
+                "`{0}={value}` is one value; for a range, write `{0}={range}`",
+                self.name
+            )
+        })
     }
 }
 
@@ -65,20 +75,29 @@ impl Values {
 /// The value of `--sweep`.
 pub fn axis(text: &str) -> Result<Axis, Malformed> {
     let (name, values) = text.split_once('=').ok_or_else(|| {
-        Malformed::new("not `NAME=VALUES`; write e.g. `lr=0.1,0.01`, `seed=0..9` or `seed=0..100:10`")
+        Malformed::new(
+            "not `NAME=VALUES`; write e.g. `lr=0.1,0.01`, `seed=0..9` or `seed=0..100:10`",
+        )
     })?;
     check_name(name)?;
-    Ok(Axis { name: name.to_owned(), values: values_of(values)? })
+    Ok(Axis {
+        name: name.to_owned(),
+        values: values_of(values)?,
+    })
 }
 
 /// Checks that a name is a valid placeholder, and not a built-in one.
 pub fn check_name(name: &str) -> Result<(), Malformed> {
     if proto::template::placeholders(&format!("{{{name}}}")) != [name] {
         let rule = "a name can contain letters, digits, `_` and `.`, and must begin with a letter";
-        return Err(Malformed::new(format!("`{name}` is not a valid placeholder name; {rule}")));
+        return Err(Malformed::new(format!(
+            "`{name}` is not a valid placeholder name; {rule}"
+        )));
     }
     if RESERVED_NAMES.contains(&name) {
-        return Err(Malformed::new(format!("`{{{name}}}` is a built-in placeholder; choose another name")));
+        return Err(Malformed::new(format!(
+            "`{{{name}}}` is a built-in placeholder; choose another name"
+        )));
     }
     Ok(())
 }
@@ -86,23 +105,36 @@ pub fn check_name(name: &str) -> Result<(), Malformed> {
 /// Parses the text after `NAME=`.
 pub fn values_of(text: &str) -> Result<Values, Malformed> {
     if text.starts_with('[') {
-        let list: Vec<&RawValue> = serde_json::from_str(text)
-            .map_err(|error| Malformed::new(format!("not a JSON list such as `[0.1, \"auto\"]`: {error}")))?;
-        return listed(list.into_iter().map(|value| client::row::compact(value.get())).collect());
+        let list: Vec<&RawValue> = serde_json::from_str(text).map_err(|error| {
+            Malformed::new(format!(
+                "not a JSON list such as `[0.1, \"auto\"]`: {error}"
+            ))
+        })?;
+        return listed(
+            list.into_iter()
+                .map(|value| client::row::compact(value.get()))
+                .collect(),
+        );
     }
     if let Some(range) = Range::parse(text) {
         return range.map(Values::Range);
     }
     let values = text.split(',').map(|word| {
         if word.is_empty() {
-            return Err(Malformed::new("a value is empty; an empty string is written `[\"\"]`, as a JSON list"));
+            return Err(Malformed::new(
+                "a value is empty; an empty string is written `[\"\"]`, as a JSON list",
+            ));
         }
         if Range::parse(word).is_some() {
-            return Err(Malformed::new(format!("`{word}` is a range; give it alone, or list its values")));
+            return Err(Malformed::new(format!(
+                "`{word}` is a range; give it alone, or list its values"
+            )));
         }
         Ok(word_value(word).to_string())
     });
-    values.collect::<Result<Vec<String>, Malformed>>().and_then(listed)
+    values
+        .collect::<Result<Vec<String>, Malformed>>()
+        .and_then(listed)
 }
 
 /// Values that were written as a list, each as JSON.
@@ -115,7 +147,10 @@ pub fn listed(values: Vec<String>) -> Result<Values, Malformed> {
 
 /// A word becomes a number only if JSON prints that number identically, so that no digit is lost.
 fn word_value(word: &str) -> Value {
-    let number = word.parse::<Value>().ok().filter(|value| value.is_number() && format!("{value}") == word);
+    let number = word
+        .parse::<Value>()
+        .ok()
+        .filter(|value| value.is_number() && format!("{value}") == word);
     number.unwrap_or_else(|| Value::String(word.to_owned()))
 }
 
@@ -129,7 +164,15 @@ mod tests {
         for values in ["0-3", "0:3", "{0..3}", "0-3,7"] {
             assert!(warning(values).unwrap().ends_with("`x=0..3`"), "{values}");
         }
-        for values in ["0..3", "1e-3", "-3", "2024-03", "2024-03-01", "a-b", "18-25,26-35"] {
+        for values in [
+            "0..3",
+            "1e-3",
+            "-3",
+            "2024-03",
+            "2024-03-01",
+            "a-b",
+            "18-25,26-35",
+        ] {
             assert_eq!(warning(values), None, "{values}");
         }
     }
@@ -140,6 +183,9 @@ mod tests {
             assert!(axis(text).is_err(), "{text}");
         }
         assert_eq!(axis("x=a=b").unwrap().values.json(0), r#""a=b""#);
-        assert_eq!(axis("x=0..99999999999").unwrap().values.count(), 100_000_000_000);
+        assert_eq!(
+            axis("x=0..99999999999").unwrap().values.count(),
+            100_000_000_000
+        );
     }
 }

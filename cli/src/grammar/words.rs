@@ -1,8 +1,8 @@
 //! Lower-case names of states, causes and reasons (the enums' names without prefix), and suggestions for typos.
 
 use proto::v1::{
-    BudgetPeriod, Cause, DependencyCondition, JobState, Launch, Placement, TaskState, WaitReason, WebhookState,
-    WorkerState,
+    BudgetPeriod, Cause, DependencyCondition, JobState, Launch, Placement, TaskState, WaitReason,
+    WebhookState, WorkerState,
 };
 
 use super::Malformed;
@@ -40,11 +40,15 @@ words!(
 /// A state of a job by its word.
 pub fn job_state(text: &str) -> Result<JobState, Malformed> {
     let named = JobState::from_str_name(&format!("JOB_STATE_{}", text.to_ascii_uppercase()));
-    named.filter(|state| *state != JobState::Unspecified && text.to_ascii_lowercase() == text).ok_or_else(|| {
-        let known = "waiting, queued, running, succeeded, failed, cancelled, skipped";
-        let near = nearest(text, known.split(", ")).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
-        Malformed::new(format!("not a state; states are {known}{near}"))
-    })
+    named
+        .filter(|state| *state != JobState::Unspecified && text.to_ascii_lowercase() == text)
+        .ok_or_else(|| {
+            let known = "waiting, queued, running, succeeded, failed, cancelled, skipped";
+            let near = nearest(text, known.split(", "))
+                .map(|near| format!("; did you mean `{near}`?"))
+                .unwrap_or_default();
+            Malformed::new(format!("not a state; states are {known}{near}"))
+        })
 }
 
 /// The word that somebody may have meant, if one is near enough.
@@ -62,9 +66,16 @@ mod tests {
     #[test]
     fn enums_are_lower_case_words() {
         assert_eq!(Cause::OutOfMemory.word().as_deref(), Some("out_of_memory"));
-        assert_eq!(WaitReason::ResourcesCpu.word().as_deref(), Some("resources_cpu"));
+        assert_eq!(
+            WaitReason::ResourcesCpu.word().as_deref(),
+            Some("resources_cpu")
+        );
         assert_eq!(JobState::Unspecified.word(), None);
         assert_eq!(job_state("running"), Ok(JobState::Running));
-        assert!(job_state("done").is_err() && job_state("unspecified").is_err() && job_state("Running").is_err());
+        assert!(
+            job_state("done").is_err()
+                && job_state("unspecified").is_err()
+                && job_state("Running").is_err()
+        );
     }
 }

@@ -3,8 +3,8 @@
 use std::{env, time::Duration};
 
 use aws_config::{
-    Region, SdkConfig, environment::EnvironmentVariableRegionProvider, meta::region::RegionProviderChain,
-    profile::ProfileFileRegionProvider, timeout::TimeoutConfig,
+    Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
+    meta::region::RegionProviderChain, profile::ProfileFileRegionProvider, timeout::TimeoutConfig,
 };
 
 use super::{settings, state::GridRecord};
@@ -34,10 +34,21 @@ impl Account {
     /// Asks AWS whose credentials these are.
     pub async fn identify(region: &str) -> Result<Self, Failure> {
         let config = millgrid_aws::load(access(region)).await;
-        let identity = aws_sdk_sts::Client::new(&config).get_caller_identity().send().await;
+        let identity = aws_sdk_sts::Client::new(&config)
+            .get_caller_identity()
+            .send()
+            .await;
         let identity = identity.map_err(|error| failed("sts:GetCallerIdentity", &error))?;
-        let (id, caller) = (identity.account.unwrap_or_default(), identity.arn.unwrap_or_default());
-        Ok(Self { id, caller, region: region.to_owned(), config })
+        let (id, caller) = (
+            identity.account.unwrap_or_default(),
+            identity.arn.unwrap_or_default(),
+        );
+        Ok(Self {
+            id,
+            caller,
+            region: region.to_owned(),
+            config,
+        })
     }
 
     /// The account of an existing grid. With another account's credentials, Terraform would conclude that the grid is
@@ -49,9 +60,14 @@ impl Account {
         }
         let hint = match &record.profile {
             Some(profile) => format!("it was created with AWS_PROFILE={profile}"),
-            None => "use credentials for the grid's account; AWS_PROFILE selects a profile".to_owned(),
+            None => {
+                "use credentials for the grid's account; AWS_PROFILE selects a profile".to_owned()
+            }
         };
-        let message = format!("the grid is in the AWS account {}, but you are {}", record.account, account.caller);
+        let message = format!(
+            "the grid is in the AWS account {}, but you are {}",
+            record.account, account.caller
+        );
         Err(Failure::denied(message).hint(hint))
     }
 
@@ -62,16 +78,31 @@ impl Account {
 
     /// The configuration of the Price List and Free Tier clients; `None` outside AWS's commercial partition.
     pub fn billing_config(&self) -> Option<SdkConfig> {
-        let timeouts = TimeoutConfig::builder().operation_timeout(BILLING_TIMEOUT).build();
-        let config = self.config.to_builder().region(Region::new(GLOBAL_REGION)).timeout_config(timeouts);
+        let timeouts = TimeoutConfig::builder()
+            .operation_timeout(BILLING_TIMEOUT)
+            .build();
+        let config = self
+            .config
+            .to_builder()
+            .region(Region::new(GLOBAL_REGION))
+            .timeout_config(timeouts);
         self.caller.starts_with("arn:aws:").then(|| config.build())
     }
 
     /// Whether an IAM role exists. Roles are global, unlike most of a grid.
     pub async fn has_role(&self, name: &str) -> Result<bool, Failure> {
-        match aws_sdk_iam::Client::new(&self.config).get_role().role_name(name).send().await {
+        match aws_sdk_iam::Client::new(&self.config)
+            .get_role()
+            .role_name(name)
+            .send()
+            .await
+        {
             Ok(_) => Ok(true),
-            Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_entity_exception()) => {
+            Err(error)
+                if error
+                    .as_service_error()
+                    .is_some_and(|error| error.is_no_such_entity_exception()) =>
+            {
                 Ok(false)
             }
             Err(error) => Err(failed("iam:GetRole", &error)),
@@ -86,7 +117,11 @@ impl Account {
         let call = aws_sdk_iam::Client::new(&self.config).create_service_linked_role();
         match call.aws_service_name(service).send().await {
             // IAM reports a name that is taken as invalid input.
-            Err(error) if !error.as_service_error().is_some_and(|error| error.is_invalid_input_exception()) => {
+            Err(error)
+                if !error
+                    .as_service_error()
+                    .is_some_and(|error| error.is_invalid_input_exception()) =>
+            {
                 Err(failed("iam:CreateServiceLinkedRole", &error))
             }
             _ => Ok(()),
@@ -98,14 +133,22 @@ impl Account {
 pub async fn configured_region() -> Result<String, Failure> {
     let chain = RegionProviderChain::first_try(EnvironmentVariableRegionProvider::new())
         .or_else(ProfileFileRegionProvider::new());
-    let wrong = |message: String| Failure::usage("", message).hint("pass `--region`, such as `--region eu-central-1`");
-    let region = chain.region().await.ok_or_else(|| wrong("no AWS region is configured".to_owned()))?;
-    settings::region(region.as_ref()).map_err(|_| wrong(format!("the configured AWS region `{region}` is invalid")))
+    let wrong = |message: String| {
+        Failure::usage("", message).hint("pass `--region`, such as `--region eu-central-1`")
+    };
+    let region = chain
+        .region()
+        .await
+        .ok_or_else(|| wrong("no AWS region is configured".to_owned()))?;
+    settings::region(region.as_ref())
+        .map_err(|_| wrong(format!("the configured AWS region `{region}` is invalid")))
 }
 
 /// The profile that the environment selects.
 pub fn profile() -> Option<String> {
-    env::var("AWS_PROFILE").ok().filter(|profile| !profile.is_empty())
+    env::var("AWS_PROFILE")
+        .ok()
+        .filter(|profile| !profile.is_empty())
 }
 
 fn access(region: &str) -> millgrid_aws::Access {

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 pub use self::access::Access;
 
 /// An optional service, named as in Terraform.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Addon {
     /// Job events in EventBridge, SQS, SNS, Kinesis and DynamoDB, for about $12 a month
@@ -55,7 +57,9 @@ impl Addon {
             Self::Events => "with its table of ended jobs and all unread messages",
             Self::Traces => "but X-Ray keeps the traces that it has",
             Self::Accounting => "with its database; RDS keeps the backups until they expire",
-            Self::Accelerator => "with its addresses; contexts and tokens that name it stop working",
+            Self::Accelerator => {
+                "with its addresses; contexts and tokens that name it stop working"
+            }
             Self::StepFunctions => "with its running executions; their jobs continue",
         }
     }
@@ -66,13 +70,22 @@ impl AddonFacts {
     pub fn existing(&self, count: impl Fn(&str) -> u32) -> Self {
         let present = [
             (Addon::Events, count("aws_cloudwatch_event_bus") > 0),
-            (Addon::Traces, self.with.contains(&Addon::Traces) && count("aws_autoscaling_group.slot") > 0),
+            (
+                Addon::Traces,
+                self.with.contains(&Addon::Traces) && count("aws_autoscaling_group.slot") > 0,
+            ),
             (Addon::Accounting, count("aws_db_instance") > 0),
-            (Addon::Accelerator, count("aws_globalaccelerator_accelerator") > 0),
+            (
+                Addon::Accelerator,
+                count("aws_globalaccelerator_accelerator") > 0,
+            ),
             (Addon::StepFunctions, count("aws_lambda_function") > 0),
         ];
         Self {
-            with: present.into_iter().filter_map(|(addon, exists)| exists.then_some(addon)).collect(),
+            with: present
+                .into_iter()
+                .filter_map(|(addon, exists)| exists.then_some(addon))
+                .collect(),
             event_stream: count("aws_kinesis_stream") > 0,
             event_topic: count("aws_kms_key.topic") > 0,
             database: self.database.clone(),
@@ -90,7 +103,11 @@ pub fn kept_by_down(count: impl Fn(&str) -> u32, keep_data: bool) -> BTreeSet<Ad
 
 /// The names with commas, as `--with` takes them.
 pub fn list(addons: &BTreeSet<Addon>) -> String {
-    addons.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    addons
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 impl fmt::Display for Addon {

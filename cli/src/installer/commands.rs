@@ -96,7 +96,10 @@ pub async fn run(verb: Verb, globals: &Globals) -> Result<u8, Failure> {
     let invocation = |name: &str, yes: bool| {
         Ok::<_, Failure>(Invocation {
             state: StateDirectory::of(name)?,
-            console: Console { quiet: globals.quiet, yes },
+            console: Console {
+                quiet: globals.quiet,
+                yes,
+            },
             output: Formatter::new(globals.output),
             timeout: globals.timeout.unwrap_or(wait::DEFAULT_TIMEOUT),
         })
@@ -119,22 +122,40 @@ pub async fn run(verb: Verb, globals: &Globals) -> Result<u8, Failure> {
             exclusively(&invocation, async { export::run(&args, &invocation) }).await
         }
         Verb::Ls => {
-            Box::pin(ls::run(Console { quiet: globals.quiet, yes: false }, Formatter::new(globals.output))).await
+            Box::pin(ls::run(
+                Console {
+                    quiet: globals.quiet,
+                    yes: false,
+                },
+                Formatter::new(globals.output),
+            ))
+            .await
         }
         Verb::Status { name } => return Box::pin(status::run(&invocation(&name, false)?)).await,
-        Verb::Tunnel { endpoint, serve: true } => Box::pin(tunnel::server::serve(&endpoint.parse()?)).await,
-        Verb::Tunnel { endpoint, serve: false } => hold_tunnel(&endpoint.parse()?),
+        Verb::Tunnel {
+            endpoint,
+            serve: true,
+        } => Box::pin(tunnel::server::serve(&endpoint.parse()?)).await,
+        Verb::Tunnel {
+            endpoint,
+            serve: false,
+        } => hold_tunnel(&endpoint.parse()?),
     };
     done.map(|()| 0)
 }
 
 /// Runs a verb with the grid's lock, and leaves the grid in order if it fails or is interrupted.
-async fn exclusively(invocation: &Invocation, verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+async fn exclusively(
+    invocation: &Invocation,
+    verb: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
     let Invocation { state, console, .. } = invocation;
     let _lock = state.lock()?;
     let last_change = state.changed();
     let mut signals = Signals::new(&[libc::SIGINT, libc::SIGTERM])?;
-    let interrupted = || Failure::Interrupted { hint: "run the same command again to continue".to_owned() };
+    let interrupted = || Failure::Interrupted {
+        hint: "run the same command again to continue".to_owned(),
+    };
     // Dropping the verb asks its Terraform to stop.
     let mut result = tokio::select! {
         result = verb => result,
@@ -142,7 +163,9 @@ async fn exclusively(invocation: &Invocation, verb: impl Future<Output = Result<
     };
     let settle = async {
         if matches!(result, Err(Failure::Interrupted { .. })) {
-            StateFile::of(&state.terraform()).wait_until_unlocked(*console).await;
+            StateFile::of(&state.terraform())
+                .wait_until_unlocked(*console)
+                .await;
         }
         if state.changed() != last_change
             && let Err(failure) = finish_change(invocation, result.is_err()).await
@@ -164,17 +187,33 @@ async fn exclusively(invocation: &Invocation, verb: impl Future<Output = Result<
     // Someone who only mistyped an option needs no advice to delete a working grid.
     let is_intact = state.changed() == last_change
         && matches!(state.read(), Ok(Some(record)) if matches!(record.phase, Phase::Running | Phase::Stopped));
-    result.map_err(|failure| if is_intact { failure } else { with_billing(failure, invocation) })
+    result.map_err(|failure| {
+        if is_intact {
+            failure
+        } else {
+            with_billing(failure, invocation)
+        }
+    })
 }
 
 /// Restarts a coordinator whose replacement has failed halfway, and copies the state to the bucket.
 async fn finish_change(invocation: &Invocation, has_failed: bool) -> Result<(), Failure> {
     let Invocation { state, console, .. } = invocation;
-    let Some(record) = state.read()? else { return Ok(()) };
+    let Some(record) = state.read()? else {
+        return Ok(());
+    };
     let account = Account::of(&record).await;
-    if has_failed && matches!(record.phase, Phase::Upgrading | Phase::Reconfiguring | Phase::Growing) {
+    if has_failed
+        && matches!(
+            record.phase,
+            Phase::Upgrading | Phase::Reconfiguring | Phase::Growing
+        )
+    {
         let is_started = match &account {
-            Ok(account) => Groups::new(account, &state.name).start_stopped().await.is_ok(),
+            Ok(account) => Groups::new(account, &state.name)
+                .start_stopped()
+                .await
+                .is_ok(),
             Err(_) => false,
         };
         if !is_started {
@@ -186,12 +225,16 @@ async fn finish_change(invocation: &Invocation, has_failed: bool) -> Result<(), 
 
 /// Adds the running costs to the hint, which `--quiet` and JSON show too.
 fn with_billing(failure: Failure, invocation: &Invocation) -> Failure {
-    let Some(billing) = reminder::billing(&invocation.state) else { return failure };
+    let Some(billing) = reminder::billing(&invocation.state) else {
+        return failure;
+    };
     if matches!(failure, Failure::Grid(_)) {
         invocation.console.warn(&billing);
         return failure;
     }
-    let advice = Some(failure.hint_text()).filter(|hint| !hint.is_empty()).unwrap_or("run this command again");
+    let advice = Some(failure.hint_text())
+        .filter(|hint| !hint.is_empty())
+        .unwrap_or("run this command again");
     let hint = format!("{advice}. {billing}");
     failure.hint(hint)
 }
@@ -199,5 +242,7 @@ fn with_billing(failure: Failure, invocation: &Invocation) -> Failure {
 /// Serves clients in other languages, which run this verb as a child process.
 fn hold_tunnel(target: &Target) -> Result<(), Failure> {
     output::lines(Tunnels::default().resolve(&[target.to_string()])?)?;
-    io::copy(&mut io::stdin(), &mut io::sink()).map(drop).map_err(Failure::from)
+    io::copy(&mut io::stdin(), &mut io::sink())
+        .map(drop)
+        .map_err(Failure::from)
 }

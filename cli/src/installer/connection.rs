@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use proto::v1::{
-    ChangeMembersRequest, ClusterStatus, CreateBackupRequest, GetClusterStatusRequest, MemberStatus,
-    change_members_request::Change,
+    ChangeMembersRequest, ClusterStatus, CreateBackupRequest, GetClusterStatusRequest,
+    MemberStatus, change_members_request::Change,
 };
 use tokio::{sync::OnceCell, time::Instant};
 
@@ -36,36 +36,58 @@ pub struct Connection {
 
 /// The tunnel to a grid.
 pub fn tunnel(state: &StateDirectory, record: &GridRecord) -> Target {
-    Target { region: record.settings.region.clone(), grid: state.name.clone() }
+    Target {
+        region: record.settings.region.clone(),
+        grid: state.name.clone(),
+    }
 }
 
 impl Connection {
     /// Renews the admin's certificate if that is due.
-    pub fn new(state: &StateDirectory, record: &GridRecord, outputs: &Outputs) -> Result<Self, Failure> {
+    pub fn new(
+        state: &StateDirectory,
+        record: &GridRecord,
+        outputs: &Outputs,
+    ) -> Result<Self, Failure> {
         certificates::ensure_admin(state, &record.admin)?;
         // Until the coordinators are replaced, their certificates may lack the accelerator's name.
         let is_replacing = matches!(record.phase, Phase::Reconfiguring | Phase::Growing);
-        let accelerator = outputs.addons.accelerator_endpoint().filter(|_| !is_replacing);
+        let accelerator = outputs
+            .addons
+            .accelerator_endpoint()
+            .filter(|_| !is_replacing);
         let endpoint = accelerator
             .or_else(|| outputs.public_endpoint.clone())
             .unwrap_or_else(|| tunnel(state, record).to_string());
         let coordinators = record.settings.size.coordinators();
-        Ok(Self { endpoint, coordinators, files: certificates::admin_files(state), grid: OnceCell::new() })
+        Ok(Self {
+            endpoint,
+            coordinators,
+            files: certificates::admin_files(state),
+            grid: OnceCell::new(),
+        })
     }
 
     /// As [`Self::new`], but through the tunnel if the public load balancer doesn't answer, as when the user's address is
     /// no longer allowed. Fails unless the grid answers.
-    pub async fn any(state: &StateDirectory, record: &GridRecord, outputs: &Outputs) -> Result<Self, Failure> {
+    pub async fn any(
+        state: &StateDirectory,
+        record: &GridRecord,
+        outputs: &Outputs,
+    ) -> Result<Self, Failure> {
         let usual = Self::new(state, record, outputs)?;
-        let Err(failure) = usual.status().await else { return Ok(usual) };
+        let Err(failure) = usual.status().await else {
+            return Ok(usual);
+        };
         if outputs.public_endpoint.is_none() {
             return Err(failure);
         }
         let tunnelled = Self::new(state, record, &Outputs::default())?;
         match tunnelled.status().await {
             Ok(_) => Ok(tunnelled),
-            Err(second) => Err(Failure::unavailable(format!("{failure}; {second}"))
-                .hint("connect from a network in `--allow`, or install the Session Manager plugin")),
+            Err(second) => Err(Failure::unavailable(format!("{failure}; {second}")).hint(
+                "connect from a network in `--allow`, or install the Session Manager plugin",
+            )),
         }
     }
 
@@ -73,11 +95,20 @@ impl Connection {
     pub async fn grid(&self) -> Result<&client::Grid, Failure> {
         let connect = || async {
             let endpoints = [self.endpoint.clone()];
-            let resolved = tokio::task::spawn_blocking(move || Tunnels::default().resolve(&endpoints));
+            let resolved =
+                tokio::task::spawn_blocking(move || Tunnels::default().resolve(&endpoints));
             let endpoints = resolved.await.expect("opening a tunnel doesn't panic")?;
             let client::CertificateFiles { ca, cert, key } = &self.files;
-            let settings = client::Settings::new(endpoints, state::read(ca)?, state::read(cert)?, state::read(key)?);
-            Ok::<_, Failure>(client::Grid::connect(client::Settings { timeout: CALL_TIMEOUT, ..settings })?)
+            let settings = client::Settings::new(
+                endpoints,
+                state::read(ca)?,
+                state::read(cert)?,
+                state::read(key)?,
+            );
+            Ok::<_, Failure>(client::Grid::connect(client::Settings {
+                timeout: CALL_TIMEOUT,
+                ..settings
+            })?)
         };
         self.grid.get_or_try_init(connect).await
     }
@@ -85,7 +116,11 @@ impl Connection {
     /// Backs up the grid's state, and returns the backup's URL.
     pub async fn back_up(&self) -> Result<String, Failure> {
         let patient = self.grid().await?.until(Instant::now() + BACKUP_TIMEOUT);
-        Ok(patient.cluster().create_backup(CreateBackupRequest {}).await?.url)
+        Ok(patient
+            .cluster()
+            .create_backup(CreateBackupRequest {})
+            .await?
+            .url)
     }
 
     /// Lets the coordinators of a growing grid join, and returns the state of those that have. An invitation lapses, so
@@ -93,8 +128,13 @@ impl Connection {
     pub async fn invite_missing(&self) -> Result<ClusterStatus, Failure> {
         let status = self.status().await?;
         for name in self.coordinators {
-            if !status.leader.is_empty() && !status.members.iter().any(|member| member.name == *name) {
-                let request = ChangeMembersRequest { member: (*name).to_owned(), change: Change::Add.into() };
+            if !status.leader.is_empty()
+                && !status.members.iter().any(|member| member.name == *name)
+            {
+                let request = ChangeMembersRequest {
+                    member: (*name).to_owned(),
+                    change: Change::Add.into(),
+                };
                 self.grid().await?.cluster().change_members(request).await?;
             }
         }
@@ -103,17 +143,33 @@ impl Connection {
 
     /// The state of the coordinators.
     pub async fn status(&self) -> Result<ClusterStatus, Failure> {
-        Ok(self.grid().await?.cluster().status(GetClusterStatusRequest {}).await?)
+        Ok(self
+            .grid()
+            .await?
+            .cluster()
+            .status(GetClusterStatusRequest {})
+            .await?)
     }
 }
 
 /// The names of the voters that answer and have caught up with a leader.
 pub fn healthy_voters(status: &ClusterStatus) -> Vec<&str> {
-    let Some(leader) = status.members.iter().find(|member| member.name == status.leader && member.reachable) else {
+    let Some(leader) = status
+        .members
+        .iter()
+        .find(|member| member.name == status.leader && member.reachable)
+    else {
         return Vec::new();
     };
     let is_healthy = |member: &&MemberStatus| {
-        member.reachable && member.state == "voter" && member.applied_index + MAX_LAG_ENTRIES >= leader.commit_index
+        member.reachable
+            && member.state == "voter"
+            && member.applied_index + MAX_LAG_ENTRIES >= leader.commit_index
     };
-    status.members.iter().filter(is_healthy).map(|member| member.name.as_str()).collect()
+    status
+        .members
+        .iter()
+        .filter(is_healthy)
+        .map(|member| member.name.as_str())
+        .collect()
 }

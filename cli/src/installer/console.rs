@@ -43,34 +43,49 @@ impl Console {
 
     /// Prints what a question is about. `--quiet` hides it only if no question is asked.
     pub fn explain(self, lines: &[String]) {
-        lines.iter().for_each(|line| terminal::note(self.quiet && self.yes, line));
+        lines
+            .iter()
+            .for_each(|line| terminal::note(self.quiet && self.yes, line));
     }
 
     /// Begins a long step.
     pub fn step(self, text: &str) -> Step {
         self.say(text);
         let is_shown = !self.quiet && progress::has_terminal();
-        let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let style = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("the template is valid");
+        let target = if is_shown {
+            ProgressDrawTarget::stderr()
+        } else {
+            ProgressDrawTarget::hidden()
+        };
+        let style = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}")
+            .expect("the template is valid");
         let spinner = ProgressBar::with_draw_target(None, target).with_style(style);
         spinner.enable_steady_tick(Duration::from_millis(200));
-        Step { spinner, console: self }
+        Step {
+            spinner,
+            console: self,
+        }
     }
 
     /// Fails unless the user answers yes.
     pub async fn confirm(self, question: &str) -> Result<(), Failure> {
-        self.ask(&format!("{question} [y/N]"), |answer| ["y", "yes"].contains(&answer.to_lowercase().as_str())).await
+        self.ask(&format!("{question} [y/N]"), |answer| {
+            ["y", "yes"].contains(&answer.to_lowercase().as_str())
+        })
+        .await
     }
 
     /// Whether the user wants an optional step. A script that pipes its answers isn't asked, and declines.
     pub async fn offer(self, question: &str) -> bool {
         let agrees = |answer: &str| ["", "y", "yes"].contains(&answer.to_lowercase().as_str());
-        (self.yes || io::stdin().is_terminal()) && self.ask(&format!("{question} [Y/n]"), agrees).await.is_ok()
+        (self.yes || io::stdin().is_terminal())
+            && self.ask(&format!("{question} [Y/n]"), agrees).await.is_ok()
     }
 
     /// Fails unless the user types the grid's name.
     pub async fn confirm_name(self, name: &str) -> Result<(), Failure> {
-        self.ask("Type the grid's name to confirm:", |answer| answer == name).await
+        self.ask("Type the grid's name to confirm:", |answer| answer == name)
+            .await
     }
 
     async fn ask(self, prompt: &str, agrees: impl Fn(&str) -> bool) -> Result<(), Failure> {
@@ -80,17 +95,25 @@ impl Console {
         let _ = write!(io::stderr(), "{} ", terminal::one_line(prompt));
         let read = tokio::task::spawn_blocking(|| {
             let mut answer = String::new();
-            io::stdin().lock().take(MAX_ANSWER_BYTES).read_line(&mut answer).map(|_| answer)
+            io::stdin()
+                .lock()
+                .take(MAX_ANSWER_BYTES)
+                .read_line(&mut answer)
+                .map(|_| answer)
         });
         let answer = read.await.ok().and_then(Result::ok).unwrap_or_default();
         if answer.is_empty() || !io::stdin().is_terminal() {
             terminal::note(false, "");
         }
         match answer.as_str() {
-            "" => Err(Failure::usage("", "there is no answer on standard input, so nothing was changed")
-                .hint("run the command on a terminal, or pass `--yes`")),
+            "" => Err(Failure::usage(
+                "",
+                "there is no answer on standard input, so nothing was changed",
+            )
+            .hint("run the command on a terminal, or pass `--yes`")),
             answer if agrees(answer.trim()) => Ok(()),
-            _ => Err(Failure::local("not confirmed, so nothing was changed").hint("run the command again to continue")),
+            _ => Err(Failure::local("not confirmed, so nothing was changed")
+                .hint("run the command again to continue")),
         }
     }
 }
@@ -107,7 +130,8 @@ impl Step {
 
     /// Prints a line that stays.
     pub fn say(&self, text: &str) {
-        self.spinner.suspend(|| self.console.say(&format!("  {text}")));
+        self.spinner
+            .suspend(|| self.console.say(&format!("  {text}")));
     }
 }
 

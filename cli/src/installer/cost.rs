@@ -41,7 +41,8 @@ pub struct CostItem {
 impl CostItem {
     /// The price for people.
     pub fn price(&self) -> String {
-        self.dollars_per_month.map_or("extra".to_owned(), |dollars| format!("${dollars}"))
+        self.dollars_per_month
+            .map_or("extra".to_owned(), |dollars| format!("${dollars}"))
     }
 }
 
@@ -70,53 +71,113 @@ pub fn planned(facts: &Facts, prices: &Prices) -> Vec<CostItem> {
         keys: 1,
         is_monitored: true,
     };
-    resources.items(prices).chain(addons(&facts.addons)).chain(standing_workers(facts)).collect()
+    resources
+        .items(prices)
+        .chain(addons(&facts.addons))
+        .chain(standing_workers(facts))
+        .collect()
 }
 
 /// The same for the resources in Terraform's state, of which a failed or stopped grid has only some.
 pub fn current(state: &StateDirectory, record: &GridRecord) -> Result<Vec<CostItem>, Failure> {
     let file = StateFile::of(&state.terraform());
-    let (count, facts) = (file.counts()?, record.facts.clone().or(file.outputs()?.facts));
-    let usual = CoordinatorFacts { instance_type: INSTANCE_PRICES[0].0.to_owned(), count: 3, vcpus: 2, disk_gib: 66 };
+    let (count, facts) = (
+        file.counts()?,
+        record.facts.clone().or(file.outputs()?.facts),
+    );
+    let usual = CoordinatorFacts {
+        instance_type: INSTANCE_PRICES[0].0.to_owned(),
+        count: 3,
+        vcpus: 2,
+        disk_gib: 66,
+    };
     let shape = facts.as_ref().map_or(&usual, |facts| &facts.coordinators);
     let coordinators = count("aws_autoscaling_group.slot");
     // Machines create their volumes, which outlast them.
-    let volumes = if matches!(record.phase, Phase::Creating | Phase::Growing) { coordinators } else { shape.count };
+    let volumes = if matches!(record.phase, Phase::Creating | Phase::Growing) {
+        coordinators
+    } else {
+        shape.count
+    };
     let resources = Resources {
         coordinator_type: &shape.instance_type,
         coordinators,
-        disk_gib: coordinators * ROOT_DISK_GIB + volumes * shape.disk_gib.saturating_sub(ROOT_DISK_GIB),
+        disk_gib: coordinators * ROOT_DISK_GIB
+            + volumes * shape.disk_gib.saturating_sub(ROOT_DISK_GIB),
         nat_gateways: count("aws_nat_gateway"),
         load_balancers: count("aws_lb"),
-        addresses: count("aws_eip") + facts.as_ref().map_or(0, |facts| balancer_addresses(count("aws_lb"), facts)),
+        addresses: count("aws_eip")
+            + facts
+                .as_ref()
+                .map_or(0, |facts| balancer_addresses(count("aws_lb"), facts)),
         keys: count("aws_kms_key.this"),
         is_monitored: count("aws_cloudwatch_metric_alarm") > 0,
     };
-    let workers = facts.iter().filter(|_| coordinators > 0).flat_map(standing_workers);
-    let existing = facts.as_ref().map(|facts| facts.addons.existing(&count)).unwrap_or_default();
-    Ok(resources.items(&record.prices).chain(addons(&existing)).chain(workers).collect())
+    let workers = facts
+        .iter()
+        .filter(|_| coordinators > 0)
+        .flat_map(standing_workers);
+    let existing = facts
+        .as_ref()
+        .map(|facts| facts.addons.existing(&count))
+        .unwrap_or_default();
+    Ok(resources
+        .items(&record.prices)
+        .chain(addons(&existing))
+        .chain(workers)
+        .collect())
 }
 
 impl Resources<'_> {
     fn items(&self, prices: &Prices) -> impl Iterator<Item = CostItem> + use<> {
         let monthly = |hourly: f64| Some(hourly * HOURS_PER_MONTH);
         let several = |count: u32, noun: &str, price| (count, counted(count.into(), noun), price);
-        let listed = INSTANCE_PRICES.iter().find(|(name, _)| *name == self.coordinator_type).map(|(_, price)| *price);
-        let coordinators = format!("{} ({})", counted(self.coordinators.into(), "coordinator"), self.coordinator_type);
+        let listed = INSTANCE_PRICES
+            .iter()
+            .find(|(name, _)| *name == self.coordinator_type)
+            .map(|(_, price)| *price);
+        let coordinators = format!(
+            "{} ({})",
+            counted(self.coordinators.into(), "coordinator"),
+            self.coordinator_type
+        );
         let lines = [
-            (self.coordinators, coordinators, prices.coordinator.or(listed).and_then(monthly)),
-            (self.disk_gib, format!("{} GiB of disks", self.disk_gib), prices.disk_gib.or(Some(DISK_GIB))),
-            several(self.nat_gateways, "NAT gateway", monthly(prices.nat_gateway.unwrap_or(NAT_GATEWAY))),
-            several(self.load_balancers, "load balancer", monthly(prices.load_balancer.unwrap_or(LOAD_BALANCER))),
+            (
+                self.coordinators,
+                coordinators,
+                prices.coordinator.or(listed).and_then(monthly),
+            ),
+            (
+                self.disk_gib,
+                format!("{} GiB of disks", self.disk_gib),
+                prices.disk_gib.or(Some(DISK_GIB)),
+            ),
+            several(
+                self.nat_gateways,
+                "NAT gateway",
+                monthly(prices.nat_gateway.unwrap_or(NAT_GATEWAY)),
+            ),
+            several(
+                self.load_balancers,
+                "load balancer",
+                monthly(prices.load_balancer.unwrap_or(LOAD_BALANCER)),
+            ),
             several(self.addresses, "public IP", monthly(PUBLIC_ADDRESS)),
             several(self.keys, "KMS key", Some(KMS_KEY)),
-            (self.is_monitored.into(), "monitoring and DNS".to_owned(), Some(MONITORING)),
+            (
+                self.is_monitored.into(),
+                "monitoring and DNS".to_owned(),
+                Some(MONITORING),
+            ),
         ];
-        lines.into_iter().filter(|(count, ..)| *count > 0).map(|(count, item, price)| CostItem {
-            item,
-            dollars_per_month: price.map(|price| (f64::from(count) * price).round() as u32),
-            addon: None,
-        })
+        lines
+            .into_iter()
+            .filter(|(count, ..)| *count > 0)
+            .map(|(count, item, price)| CostItem {
+                item,
+                dollars_per_month: price.map(|price| (f64::from(count) * price).round() as u32),
+                addon: None,
+            })
     }
 }
 
@@ -133,9 +194,10 @@ fn addons(facts: &AddonFacts) -> impl Iterator<Item = CostItem> {
             ),
             Addon::Traces => ("$5 per million jobs", Some(0.0)),
             Addon::Accounting => ("PostgreSQL on RDS with 20 GiB", database(facts)),
-            Addon::Accelerator => {
-                ("plus $0.01 to $0.11 per GB", Some((ACCELERATOR + 2.0 * PUBLIC_ADDRESS) * HOURS_PER_MONTH))
-            }
+            Addon::Accelerator => (
+                "plus $0.01 to $0.11 per GB",
+                Some((ACCELERATOR + 2.0 * PUBLIC_ADDRESS) * HOURS_PER_MONTH),
+            ),
             Addon::StepFunctions => ("under a cent for a job of an hour", Some(0.0)),
         };
         CostItem {
@@ -148,7 +210,9 @@ fn addons(facts: &AddonFacts) -> impl Iterator<Item = CostItem> {
 
 fn database(facts: &AddonFacts) -> Option<f64> {
     let database = facts.database.as_ref()?;
-    let (_, hourly) = DATABASE_PRICES.iter().find(|(class, _)| *class == database.instance_class)?;
+    let (_, hourly) = DATABASE_PRICES
+        .iter()
+        .find(|(class, _)| *class == database.instance_class)?;
     Some((hourly * HOURS_PER_MONTH + DATABASE_DISK) * if database.multi_az { 2.0 } else { 1.0 })
 }
 
@@ -158,17 +222,28 @@ fn balancer_addresses(load_balancers: u32, facts: &Facts) -> u32 {
 }
 
 fn standing_workers(facts: &Facts) -> impl Iterator<Item = CostItem> {
-    facts.pools.iter().filter(|(_, pool)| pool.min_size > 0).map(|(name, pool)| CostItem {
-        item: format!("{} that the pool `{name}` always keeps", counted(pool.min_size.into(), "machine")),
-        dollars_per_month: None,
-        addon: None,
-    })
+    facts
+        .pools
+        .iter()
+        .filter(|(_, pool)| pool.min_size > 0)
+        .map(|(name, pool)| CostItem {
+            item: format!(
+                "{} that the pool `{name}` always keeps",
+                counted(pool.min_size.into(), "machine")
+            ),
+            dollars_per_month: None,
+            addon: None,
+        })
 }
 
 /// The total for people, such as `about $240 a month`.
 pub fn describe(items: &[CostItem]) -> String {
     let is_complete = items.iter().all(|item| item.dollars_per_month.is_some());
-    format!("{} ${} a month", if is_complete { "about" } else { "more than" }, total(items))
+    format!(
+        "{} ${} a month",
+        if is_complete { "about" } else { "more than" },
+        total(items)
+    )
 }
 
 /// The sum of the known prices.
@@ -190,7 +265,16 @@ mod tests {
         facts.coordinators.instance_type = "m7i.large".to_owned();
         facts.pools.get_mut("cpu").unwrap().min_size = 2;
         let items = idle(&facts);
-        assert_eq!(describe(&items), format!("more than ${} a month", 16 + 99 + 33 + 22 + 7));
-        assert_eq!(items.iter().filter(|item| item.dollars_per_month.is_none()).count(), 2);
+        assert_eq!(
+            describe(&items),
+            format!("more than ${} a month", 16 + 99 + 33 + 22 + 7)
+        );
+        assert_eq!(
+            items
+                .iter()
+                .filter(|item| item.dollars_per_month.is_none())
+                .count(),
+            2
+        );
     }
 }

@@ -36,7 +36,10 @@ pub fn below(directory: &str) -> Vec<File> {
         for entry in next.entries() {
             match entry {
                 DirEntry::Dir(inner) => pending.push(inner),
-                DirEntry::File(file) => found.push(File { path: file.path(), content: file.contents() }),
+                DirEntry::File(file) => found.push(File {
+                    path: file.path(),
+                    content: file.contents(),
+                }),
             }
         }
     }
@@ -68,7 +71,11 @@ pub fn write_modules(root: &Path) -> Result<(), Failure> {
         files::replace(&root.join("function.zip"), &function_zip()?, 0o600)?;
         below("terraform").iter().try_for_each(|file| {
             let path = root.join(file.path.strip_prefix("terraform").unwrap_or(file.path));
-            files::replace(&path, file.content, if file.is_script() { 0o700 } else { 0o600 })
+            files::replace(
+                &path,
+                file.content,
+                if file.is_script() { 0o700 } else { 0o600 },
+            )
         })
     };
     write().map_err(|error| Failure::file("write to", root, &error))
@@ -76,7 +83,9 @@ pub fn write_modules(root: &Path) -> Result<(), Failure> {
 
 /// The Lambda function's code. Terraform could pack it only with a second provider.
 fn function_zip() -> io::Result<Vec<u8>> {
-    let handler = EMBEDDED.get_file("terraform/modules/step-functions/handler.py").expect("the modules are embedded");
+    let handler = EMBEDDED
+        .get_file("terraform/modules/step-functions/handler.py")
+        .expect("the modules are embedded");
     let options = SimpleFileOptions::default()
         .compression_method(CompressionMethod::Stored)
         .last_modified_time(DateTime::default())
@@ -93,11 +102,19 @@ mod tests {
 
     #[test]
     fn modules_and_units_are_embedded_without_tests() {
-        let paths: Vec<String> = below("").iter().map(|file| file.path.display().to_string()).collect();
+        let paths: Vec<String> = below("")
+            .iter()
+            .map(|file| file.path.display().to_string())
+            .collect();
         let unit = "packer/files/etc/systemd/system/millgrid-worker.service";
         for expected in ["terraform/main.tf", "terraform/modules/grid/main.tf", unit] {
             assert!(paths.iter().any(|path| path == expected), "{expected}");
         }
-        assert_eq!(paths.iter().find(|path| path.contains("/tests/") || path.contains("/examples/")), None);
+        assert_eq!(
+            paths
+                .iter()
+                .find(|path| path.contains("/tests/") || path.contains("/examples/")),
+            None
+        );
     }
 }

@@ -57,7 +57,10 @@ impl Groups {
         &self,
         pools: impl IntoIterator<Item = (&'a String, &'a String)>,
     ) -> Result<BTreeMap<String, Group>, Failure> {
-        let mut names: Vec<String> = COORDINATORS.into_iter().map(|member| self.name(member)).collect();
+        let mut names: Vec<String> = COORDINATORS
+            .into_iter()
+            .map(|member| self.name(member))
+            .collect();
         let mut groups = BTreeMap::new();
         for (pool, group) in pools {
             match Tasks::of(&self.ecs, group) {
@@ -66,10 +69,17 @@ impl Groups {
             }
         }
         for some in names.chunks(GROUPS_PER_CALL) {
-            let call = self.scaling.describe_auto_scaling_groups().set_auto_scaling_group_names(Some(some.to_vec()));
+            let call = self
+                .scaling
+                .describe_auto_scaling_groups()
+                .set_auto_scaling_group_names(Some(some.to_vec()));
             let found = call.into_paginator().items().send().try_collect().await;
-            for group in found.map_err(|error| failed("autoscaling:DescribeAutoScalingGroups", &error))? {
-                let name = group.auto_scaling_group_name().and_then(|name| name.strip_prefix(&self.name("")));
+            for group in
+                found.map_err(|error| failed("autoscaling:DescribeAutoScalingGroups", &error))?
+            {
+                let name = group
+                    .auto_scaling_group_name()
+                    .and_then(|name| name.strip_prefix(&self.name("")));
                 let desired = group.desired_capacity().unwrap_or(0).unsigned_abs();
                 let instances = group.instances().iter().map(Instance::from).collect();
                 groups.extend(name.map(|name| (name.to_owned(), Group { desired, instances })));
@@ -81,26 +91,45 @@ impl Groups {
     /// Auto Scaling's explanation if the group's latest finished activity has failed, and began after `since`.
     pub async fn launch_failure(&self, member: &str, since: SystemTime) -> Option<String> {
         use ScalingActivityStatusCode::{Cancelled, Failed, Successful};
-        let call = self.scaling.describe_scaling_activities().auto_scaling_group_name(self.name(member));
+        let call = self
+            .scaling
+            .describe_scaling_activities()
+            .auto_scaling_group_name(self.name(member));
         let found = call.max_records(SEARCHED_ACTIVITIES).send().await.ok()?;
-        let is_finished =
-            |activity: &&types::Activity| matches!(activity.status_code(), Some(Successful | Failed | Cancelled));
+        let is_finished = |activity: &&types::Activity| {
+            matches!(
+                activity.status_code(),
+                Some(Successful | Failed | Cancelled)
+            )
+        };
         let latest = found.activities().iter().find(is_finished)?;
-        let is_recent = SystemTime::try_from(*latest.start_time()?).is_ok_and(|start| start >= since);
+        let is_recent =
+            SystemTime::try_from(*latest.start_time()?).is_ok_and(|start| start >= since);
         let has_failed = latest.status_code() != Some(&Successful);
-        latest.status_message().filter(|_| is_recent && has_failed).map(str::to_owned)
+        latest
+            .status_message()
+            .filter(|_| is_recent && has_failed)
+            .map(str::to_owned)
     }
 
     /// Terminates a coordinator's instance, and leaves its group empty until [`Self::start`].
     pub async fn stop(&self, instance: &str) -> Result<(), Failure> {
-        let call = self.scaling.terminate_instance_in_auto_scaling_group().instance_id(instance);
+        let call = self
+            .scaling
+            .terminate_instance_in_auto_scaling_group()
+            .instance_id(instance);
         let stopped = call.should_decrement_desired_capacity(true).send().await;
-        stopped.map(drop).map_err(|error| failed("autoscaling:TerminateInstanceInAutoScalingGroup", &error))
+        stopped
+            .map(drop)
+            .map_err(|error| failed("autoscaling:TerminateInstanceInAutoScalingGroup", &error))
     }
 
     /// Has a coordinator's group keep one instance.
     pub async fn start(&self, coordinator: &str) -> Result<(), Failure> {
-        let call = self.scaling.set_desired_capacity().auto_scaling_group_name(self.name(coordinator));
+        let call = self
+            .scaling
+            .set_desired_capacity()
+            .auto_scaling_group_name(self.name(coordinator));
         call.desired_capacity(1)
             .send()
             .await
@@ -110,7 +139,12 @@ impl Groups {
 
     /// Starts every coordinator that is stopped.
     pub async fn start_stopped(&self) -> Result<(), Failure> {
-        for (coordinator, _) in self.describe([]).await?.iter().filter(|(_, group)| group.desired == 0) {
+        for (coordinator, _) in self
+            .describe([])
+            .await?
+            .iter()
+            .filter(|(_, group)| group.desired == 0)
+        {
             self.start(coordinator).await?;
         }
         Ok(())
@@ -126,7 +160,11 @@ impl From<&types::Instance> for Instance {
         Self {
             id: instance.instance_id().unwrap_or_default().to_owned(),
             in_service: instance.lifecycle_state() == Some(&LifecycleState::InService),
-            version: instance.launch_template().and_then(|template| template.version()).unwrap_or_default().to_owned(),
+            version: instance
+                .launch_template()
+                .and_then(|template| template.version())
+                .unwrap_or_default()
+                .to_owned(),
         }
     }
 }

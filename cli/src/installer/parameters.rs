@@ -27,16 +27,30 @@ pub struct Parameters<'a> {
 impl<'a> Parameters<'a> {
     /// Makes no call yet.
     pub fn new(account: &'a Account, state: &'a StateDirectory) -> Self {
-        Self { ssm: Client::new(&account.config), state, region: &account.region }
+        Self {
+            ssm: Client::new(&account.config),
+            state,
+            region: &account.region,
+        }
     }
 
     /// The names of the coordinators' parameters that exist.
     pub async fn existing(&self) -> Result<BTreeSet<String>, Failure> {
         let mut existing = BTreeSet::new();
         for coordinator in COORDINATORS {
-            let found = self.ssm.get_parameters().set_names(Some(self.names(coordinator))).send().await;
+            let found = self
+                .ssm
+                .get_parameters()
+                .set_names(Some(self.names(coordinator)))
+                .send()
+                .await;
             let found = found.map_err(|error| failed("ssm:GetParameters", &error))?;
-            existing.extend(found.parameters().iter().filter_map(|parameter| parameter.name().map(str::to_owned)));
+            existing.extend(
+                found
+                    .parameters()
+                    .iter()
+                    .filter_map(|parameter| parameter.name().map(str::to_owned)),
+            );
         }
         Ok(existing)
     }
@@ -54,7 +68,11 @@ impl<'a> Parameters<'a> {
                 if existing.contains(&cert_name) {
                     self.delete(vec![cert_name.clone()]).await?;
                 }
-                let hosts = if role == Role::Renewer { self.hosts(coordinator) } else { Vec::new() };
+                let hosts = if role == Role::Renewer {
+                    self.hosts(coordinator)
+                } else {
+                    Vec::new()
+                };
                 let key = client::new_key();
                 let cert = certificates::sign(self.state, role, coordinator, &hosts, &key)?;
                 self.put(&key_name, &key).await?;
@@ -73,14 +91,19 @@ impl<'a> Parameters<'a> {
                 continue;
             }
             let mut hosts = certificates::hosts(&self.get(&cert_name).await?).ok_or_else(|| {
-                Failure::conflict(format!("the parameter `{cert_name}` is not a certificate with host names"))
-                    .hint("delete it, and run this command again to issue a new one")
+                Failure::conflict(format!(
+                    "the parameter `{cert_name}` is not a certificate with host names"
+                ))
+                .hint("delete it, and run this command again to issue a new one")
             })?;
             if !hosts.iter().any(|host| host == ACCELERATOR_HOST) {
                 hosts.push(ACCELERATOR_HOST.to_owned());
                 let key = self.get(&key_name).await?;
-                self.put(&cert_name, &certificates::sign(self.state, Role::Renewer, coordinator, &hosts, &key)?)
-                    .await?;
+                self.put(
+                    &cert_name,
+                    &certificates::sign(self.state, Role::Renewer, coordinator, &hosts, &key)?,
+                )
+                .await?;
             }
         }
         Ok(())
@@ -96,9 +119,22 @@ impl<'a> Parameters<'a> {
 
     /// The names of all parameters below `/NAME/`, as far as they can be listed.
     pub async fn remaining(&self) -> Vec<String> {
-        let call = self.ssm.get_parameters_by_path().path(format!("/{}", self.state.name)).recursive(true);
-        let pages = call.into_paginator().send().try_collect().await.unwrap_or_default();
-        pages.iter().flat_map(|page| page.parameters()).filter_map(|one| one.name().map(str::to_owned)).collect()
+        let call = self
+            .ssm
+            .get_parameters_by_path()
+            .path(format!("/{}", self.state.name))
+            .recursive(true);
+        let pages = call
+            .into_paginator()
+            .send()
+            .try_collect()
+            .await
+            .unwrap_or_default();
+        pages
+            .iter()
+            .flat_map(|page| page.parameters())
+            .filter_map(|one| one.name().map(str::to_owned))
+            .collect()
     }
 
     /// The wildcards cover the public load balancer and the accelerator, which may be added later, under names of AWS's choice.
@@ -123,22 +159,46 @@ impl<'a> Parameters<'a> {
     }
 
     fn names(&self, coordinator: &str) -> Vec<String> {
-        AUTHORITIES.iter().flat_map(|(_, prefix)| self.pair(coordinator, prefix)).collect()
+        AUTHORITIES
+            .iter()
+            .flat_map(|(_, prefix)| self.pair(coordinator, prefix))
+            .collect()
     }
 
     async fn get(&self, name: &str) -> Result<String, Failure> {
-        let found = self.ssm.get_parameter().name(name).with_decryption(true).send().await;
+        let found = self
+            .ssm
+            .get_parameter()
+            .name(name)
+            .with_decryption(true)
+            .send()
+            .await;
         let found = found.map_err(|error| failed("ssm:GetParameter", &error))?;
-        Ok(found.parameter.and_then(|parameter| parameter.value).unwrap_or_default())
+        Ok(found
+            .parameter
+            .and_then(|parameter| parameter.value)
+            .unwrap_or_default())
     }
 
     async fn put(&self, name: &str, value: &str) -> Result<(), Failure> {
-        let call = self.ssm.put_parameter().name(name).value(value).r#type(ParameterType::SecureString).overwrite(true);
-        call.send().await.map(drop).map_err(|error| failed("ssm:PutParameter", &error))
+        let call = self
+            .ssm
+            .put_parameter()
+            .name(name)
+            .value(value)
+            .r#type(ParameterType::SecureString)
+            .overwrite(true);
+        call.send()
+            .await
+            .map(drop)
+            .map_err(|error| failed("ssm:PutParameter", &error))
     }
 
     async fn delete(&self, names: Vec<String>) -> Result<(), Failure> {
         let call = self.ssm.delete_parameters().set_names(Some(names));
-        call.send().await.map(drop).map_err(|error| failed("ssm:DeleteParameters", &error))
+        call.send()
+            .await
+            .map(drop)
+            .map_err(|error| failed("ssm:DeleteParameters", &error))
     }
 }

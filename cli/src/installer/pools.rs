@@ -87,7 +87,12 @@ impl PoolChoice {
 impl Pool {
     /// The options of the default pools, unless the user changes them.
     pub fn default_options() -> Self {
-        Self { spot: true, shared_limit: Some(DEFAULT_LIMIT.to_owned()), if_offered: true, ..Self::default() }
+        Self {
+            spot: true,
+            shared_limit: Some(DEFAULT_LIMIT.to_owned()),
+            if_offered: true,
+            ..Self::default()
+        }
     }
 
     /// The architecture of its instances; `None` on Fargate, whose containers have the grid's.
@@ -99,26 +104,48 @@ impl Pool {
     /// A default pool with these options. [`limit_defaults`] sets its maximum.
     pub fn with_shape(&self, shape: &DefaultPool, architecture: Architecture) -> Self {
         let instance_types = match architecture {
-            Architecture::Amd64 => shape.instance_types.iter().map(|name| (*name).to_owned()).collect(),
+            Architecture::Amd64 => shape
+                .instance_types
+                .iter()
+                .map(|name| (*name).to_owned())
+                .collect(),
             Architecture::Arm64 => {
-                let (family, size) = shape.instance_types[0].split_once('.').expect("an instance type has a size");
-                GRAVITON_GENERATIONS.iter().map(|generation| format!("{family:.1}{generation}.{size}")).collect()
+                let (family, size) = shape.instance_types[0]
+                    .split_once('.')
+                    .expect("an instance type has a size");
+                GRAVITON_GENERATIONS
+                    .iter()
+                    .map(|generation| format!("{family:.1}{generation}.{size}"))
+                    .collect()
             }
         };
-        Self { instance_types, ..self.clone() }
+        Self {
+            instance_types,
+            ..self.clone()
+        }
     }
 }
 
 /// The default pools that have no GPU.
 pub fn cpu_defaults(options: &Pool, architecture: Architecture) -> BTreeMap<String, Pool> {
     let shapes = DEFAULT_POOLS.iter().filter(|shape| shape.gpus == 0);
-    shapes.map(|shape| (shape.name.to_owned(), options.with_shape(shape, architecture))).collect()
+    shapes
+        .map(|shape| {
+            (
+                shape.name.to_owned(),
+                options.with_shape(shape, architecture),
+            )
+        })
+        .collect()
 }
 
 /// Keeps each default pool within the shared limit on its own too, since older coordinators ignore that limit.
 pub fn limit_defaults(pools: &mut BTreeMap<String, Pool>, max_cpus: u32) {
     for shape in &DEFAULT_POOLS {
-        if let Some(pool) = pools.get_mut(shape.name).filter(|pool| pool.shared_limit.is_some()) {
+        if let Some(pool) = pools
+            .get_mut(shape.name)
+            .filter(|pool| pool.shared_limit.is_some())
+        {
             pool.max_size = (max_cpus / shape.cpus).clamp(1, MAX_MACHINES);
         }
     }
@@ -132,17 +159,24 @@ pub fn parse(text: &str) -> Result<PoolChoice, Malformed> {
     }
     let options = with_options(Pool::default_options(), parts)?;
     if options.efa {
-        return Err(Malformed::new("most default pools have no EFA; add a pool such as `mpi=c6in.32xlarge:0..4:efa`"));
+        return Err(Malformed::new(
+            "most default pools have no EFA; add a pool such as `mpi=c6in.32xlarge:0..4:efa`",
+        ));
     }
     Ok(PoolChoice::Defaults(options))
 }
 
 fn named(text: &str) -> Result<(String, Pool), Malformed> {
-    let syntax =
-        || Malformed::new("expected NAME=TYPE:MIN..MAX[:OPTION]..., such as `cpu=m7i.xlarge:0..10:spot`, or `default`");
+    let syntax = || {
+        Malformed::new(
+            "expected NAME=TYPE:MIN..MAX[:OPTION]..., such as `cpu=m7i.xlarge:0..10:spot`, or `default`",
+        )
+    };
     let (name, rest) = text.split_once('=').ok_or_else(syntax)?;
     // An image's name may contain colons, so it is the last option.
-    let (rest, image) = rest.split_once(":image=").map_or((rest, None), |(rest, image)| (rest, Some(image)));
+    let (rest, image) = rest
+        .split_once(":image=")
+        .map_or((rest, None), |(rest, image)| (rest, Some(image)));
     let mut parts = rest.split(':');
     let (types, sizes) = parts.next().zip(parts.next()).ok_or_else(syntax)?;
     let options = with_options(Pool::default(), parts)?;
@@ -152,40 +186,78 @@ fn named(text: &str) -> Result<(String, Pool), Malformed> {
         ));
     }
     let (min, max) = sizes.split_once("..").ok_or_else(syntax)?;
-    let (min_size, max_size): (u32, u32) = (min.parse().map_err(|_| syntax())?, max.parse().map_err(|_| syntax())?);
+    let (min_size, max_size): (u32, u32) = (
+        min.parse().map_err(|_| syntax())?,
+        max.parse().map_err(|_| syntax())?,
+    );
     if min_size > max_size || !(1..=MAX_MACHINES).contains(&max_size) {
-        return Err(Malformed::new(format!("MAX must be between 1 and {MAX_MACHINES}, and at least MIN")));
+        return Err(Malformed::new(format!(
+            "MAX must be between 1 and {MAX_MACHINES}, and at least MIN"
+        )));
     }
-    let pool = Pool { min_size, max_size, ..options };
+    let pool = Pool {
+        min_size,
+        max_size,
+        ..options
+    };
     let pool = match image {
-        _ if types.split(',').any(|name| name.starts_with(fargate::PREFIX)) => on_fargate(pool, types, image)?,
-        Some(_) => return Err(Malformed::new("`image` is for Fargate pools; on EC2, pass `--image` to each job")),
-        None => Pool { instance_types: instance_types(types)?, ..pool },
+        _ if types
+            .split(',')
+            .any(|name| name.starts_with(fargate::PREFIX)) =>
+        {
+            on_fargate(pool, types, image)?
+        }
+        Some(_) => {
+            return Err(Malformed::new(
+                "`image` is for Fargate pools; on EC2, pass `--image` to each job",
+            ));
+        }
+        None => Pool {
+            instance_types: instance_types(types)?,
+            ..pool
+        },
     };
     Ok((name.to_owned(), pool))
 }
 
 fn on_fargate(pool: Pool, size: &str, image: Option<&str>) -> Result<Pool, Malformed> {
     if size.contains(',') {
-        return Err(Malformed::new("a Fargate pool has one size; add a pool for each other one"));
+        return Err(Malformed::new(
+            "a Fargate pool has one size; add a pool for each other one",
+        ));
     }
     if pool.efa || pool.placement_group {
-        return Err(Malformed::new("Fargate has no EFA and no placement groups; use `gangs` for multi-node jobs"));
+        return Err(Malformed::new(
+            "Fargate has no EFA and no placement groups; use `gangs` for multi-node jobs",
+        ));
     }
     if image.is_some() && !pool.packages.is_empty() {
-        return Err(Malformed::new("a pool with its own image installs no packages; build them into the image"));
+        return Err(Malformed::new(
+            "a pool with its own image installs no packages; build them into the image",
+        ));
     }
     let container_image = image.map(container_image).transpose()?;
-    Ok(Pool { instance_types: vec![fargate::size(size)?], container_image, ..pool })
+    Ok(Pool {
+        instance_types: vec![fargate::size(size)?],
+        container_image,
+        ..pool
+    })
 }
 
 fn container_image(text: &str) -> Result<String, Malformed> {
-    if text.rsplit_once(':').is_some_and(|(_, last)| with_options(Pool::default(), [last].into_iter()).is_ok()) {
-        return Err(Malformed::new("put `image=IMAGE` after the pool's other options"));
+    if text
+        .rsplit_once(':')
+        .is_some_and(|(_, last)| with_options(Pool::default(), [last].into_iter()).is_ok())
+    {
+        return Err(Malformed::new(
+            "put `image=IMAGE` after the pool's other options",
+        ));
     }
     let is_valid = text.len() <= MAX_IMAGE_BYTES
         && text.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._/:@-".contains(&byte));
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._/:@-".contains(&byte));
     if !is_valid {
         return Err(Malformed::new(format!(
             "expected an image of up to {MAX_IMAGE_BYTES} bytes, such as `python:3.13`"
@@ -202,15 +274,25 @@ fn instance_types(types: &str) -> Result<Vec<String>, Malformed> {
         }
     }
     if instance_types.len() > MAX_INSTANCE_TYPES {
-        return Err(Malformed::new(format!("a pool can have at most {MAX_INSTANCE_TYPES} instance types")));
+        return Err(Malformed::new(format!(
+            "a pool can have at most {MAX_INSTANCE_TYPES} instance types"
+        )));
     }
-    if instance_types.iter().any(|name| Architecture::of_type(name) != Architecture::of_type(&instance_types[0])) {
-        return Err(Malformed::new("a pool can't mix x86-64 and arm64 instance types; add a pool for each"));
+    if instance_types
+        .iter()
+        .any(|name| Architecture::of_type(name) != Architecture::of_type(&instance_types[0]))
+    {
+        return Err(Malformed::new(
+            "a pool can't mix x86-64 and arm64 instance types; add a pool for each",
+        ));
     }
     Ok(instance_types)
 }
 
-fn with_options<'a>(mut pool: Pool, options: impl Iterator<Item = &'a str>) -> Result<Pool, Malformed> {
+fn with_options<'a>(
+    mut pool: Pool,
+    options: impl Iterator<Item = &'a str>,
+) -> Result<Pool, Malformed> {
     for option in options {
         match (option, option.split_once('=')) {
             ("spot", _) => pool.spot = true,
@@ -231,14 +313,18 @@ fn with_options<'a>(mut pool: Pool, options: impl Iterator<Item = &'a str>) -> R
         }
     }
     if pool.packages.join(" ").len() > MAX_PACKAGES_BYTES {
-        return Err(Malformed::new(format!("the packages' names exceed {MAX_PACKAGES_BYTES} bytes; use an image")));
+        return Err(Malformed::new(format!(
+            "the packages' names exceed {MAX_PACKAGES_BYTES} bytes; use an image"
+        )));
     }
     Ok(pool)
 }
 
 fn is_package(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte))
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte))
 }
 
 #[cfg(test)]
@@ -250,8 +336,17 @@ mod tests {
     #[test]
     fn a_pool_has_types_sizes_and_a_market() {
         let instance_types = vec!["g5.2xlarge".to_owned(), "g6.2xlarge".to_owned()];
-        let expected = Pool { instance_types, min_size: 1, max_size: 4, spot: true, ..Pool::default() };
-        assert_eq!(named("gpu=g5.2xlarge,g6.2xlarge,g5.2xlarge:1..4:spot"), Ok(("gpu".to_owned(), expected)));
+        let expected = Pool {
+            instance_types,
+            min_size: 1,
+            max_size: 4,
+            spot: true,
+            ..Pool::default()
+        };
+        assert_eq!(
+            named("gpu=g5.2xlarge,g6.2xlarge,g5.2xlarge:1..4:spot"),
+            Ok(("gpu".to_owned(), expected))
+        );
         for wrong in [
             "cpu",
             "cpu=m7i.large",
@@ -274,7 +369,8 @@ mod tests {
 
     #[test]
     fn a_fargate_pool_has_one_valid_size_and_may_end_with_an_image() {
-        let (_, pool) = named("burst=fargate-8cpu-20g:0..50:spot:image=registry:5000/python:3.13").unwrap();
+        let (_, pool) =
+            named("burst=fargate-8cpu-20g:0..50:spot:image=registry:5000/python:3.13").unwrap();
         assert!(pool.spot && pool.instance_types == ["fargate-8cpu-20G"]);
         assert_eq!(json!(pool)["container_image"], "registry:5000/python:3.13");
         for (wrong, cause) in [
@@ -285,7 +381,10 @@ mod tests {
             ("m7i.large,fargate-1cpu-2G:0..1", "one size"),
             ("fargate-1cpu-2G:0..1:efa", "no EFA"),
             ("fargate-1cpu-2G:0..1:image=", "expected an image"),
-            ("fargate-1cpu-2G:0..1:image=python:spot", "after the pool's other options"),
+            (
+                "fargate-1cpu-2G:0..1:image=python:spot",
+                "after the pool's other options",
+            ),
             ("fargate-1cpu-2G:0..1:packages=R:image=python", "build them"),
             ("m7i.large:0..1:image=python", "for Fargate pools"),
         ] {
@@ -299,21 +398,37 @@ mod tests {
         let variables = |text| json!(named(text).unwrap().1);
         let mut expected = json!({ "instance_types": ["p5.48xlarge"], "min_size": 0, "max_size": 4, "spot": false });
         assert_eq!(variables("mpi=p5.48xlarge:0..4"), expected);
-        ["gangs", "placement_group", "efa"].into_iter().for_each(|option| expected[option] = true.into());
+        ["gangs", "placement_group", "efa"]
+            .into_iter()
+            .for_each(|option| expected[option] = true.into());
         expected["packages"] = json!(["gcc-c++"]);
         expected["zone"] = "us-east-1b".into();
         assert_eq!(
-            variables("mpi=p5.48xlarge:0..4:efa:gangs:placement_group:zone=us-east-1b:package=gcc-c++"),
+            variables(
+                "mpi=p5.48xlarge:0..4:efa:gangs:placement_group:zone=us-east-1b:package=gcc-c++"
+            ),
             expected
         );
     }
 
     #[test]
     fn the_default_pools_take_options_and_follow_the_architecture() {
-        let Ok(PoolChoice::Defaults(options)) = parse("default:on_demand:packages=R,cmake") else { panic!() };
+        let Ok(PoolChoice::Defaults(options)) = parse("default:on_demand:packages=R,cmake") else {
+            panic!()
+        };
         let pools = cpu_defaults(&options, Architecture::Arm64);
-        assert_eq!(pools["mem32"].instance_types, ["r7g.8xlarge", "r6g.8xlarge", "r8g.8xlarge"]);
-        assert!(pools.values().all(|pool| !pool.spot && pool.min_size == 0 && pool.packages == ["R", "cmake"]));
-        assert!(matches!(parse("default=m7i.large:0..1"), Ok(PoolChoice::Named(..))));
+        assert_eq!(
+            pools["mem32"].instance_types,
+            ["r7g.8xlarge", "r6g.8xlarge", "r8g.8xlarge"]
+        );
+        assert!(
+            pools
+                .values()
+                .all(|pool| !pool.spot && pool.min_size == 0 && pool.packages == ["R", "cmake"])
+        );
+        assert!(matches!(
+            parse("default=m7i.large:0..1"),
+            Ok(PoolChoice::Named(..))
+        ));
     }
 }

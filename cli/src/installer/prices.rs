@@ -25,21 +25,53 @@ pub struct Prices {
 impl Prices {
     /// Asks for the prices in the account's region. A failure only leaves a price unknown.
     pub async fn fetch(account: &Account, coordinator_type: &str) -> Self {
-        let Some(config) = account.billing_config() else { return Self::default() };
+        let Some(config) = account.billing_config() else {
+            return Self::default();
+        };
         let (client, region) = (&Client::new(&config), account.region.as_str());
         let instance = [&[("instanceType", coordinator_type)][..], &PLAIN_LINUX[..]].concat();
         let (coordinator, nat_gateway, load_balancer, disk_gib) = tokio::join!(
             price(client, region, "AmazonEC2", &instance, None),
-            price(client, region, "AmazonEC2", &[("productFamily", "NAT Gateway")], Some("NatGateway-Hours")),
-            price(client, region, "AWSELB", &[("productFamily", "Load Balancer-Network")], Some("LoadBalancerUsage")),
-            price(client, region, "AmazonEC2", &[("volumeApiName", "gp3")], Some("EBS:VolumeUsage.gp3")),
+            price(
+                client,
+                region,
+                "AmazonEC2",
+                &[("productFamily", "NAT Gateway")],
+                Some("NatGateway-Hours")
+            ),
+            price(
+                client,
+                region,
+                "AWSELB",
+                &[("productFamily", "Load Balancer-Network")],
+                Some("LoadBalancerUsage")
+            ),
+            price(
+                client,
+                region,
+                "AmazonEC2",
+                &[("volumeApiName", "gp3")],
+                Some("EBS:VolumeUsage.gp3")
+            ),
         );
-        Self { coordinator, nat_gateway, load_balancer, disk_gib }
+        Self {
+            coordinator,
+            nat_gateway,
+            load_balancer,
+            disk_gib,
+        }
     }
 
     /// Whether all prices are known.
     pub fn is_complete(&self) -> bool {
-        [self.coordinator, self.nat_gateway, self.load_balancer, self.disk_gib].iter().all(Option::is_some)
+        [
+            self.coordinator,
+            self.nat_gateway,
+            self.load_balancer,
+            self.disk_gib,
+        ]
+        .iter()
+        .all(Option::is_some)
     }
 }
 
@@ -53,8 +85,21 @@ async fn price(
 ) -> Option<f64> {
     let mut call = client.get_products().service_code(service);
     for (field, value) in attributes.iter().copied().chain([("regionCode", region)]) {
-        call = call.filters(Filter::builder().r#type(FilterType::TermMatch).field(field).value(value).build().ok()?);
+        call = call.filters(
+            Filter::builder()
+                .r#type(FilterType::TermMatch)
+                .field(field)
+                .value(value)
+                .build()
+                .ok()?,
+        );
     }
-    let products = call.into_paginator().items().send().try_collect().await.ok()?;
+    let products = call
+        .into_paginator()
+        .items()
+        .send()
+        .try_collect()
+        .await
+        .ok()?;
     price_list::on_demand(&products, usage_type, "USD")
 }

@@ -24,8 +24,18 @@ const USAGE_WINDOW: Duration = Duration::from_secs(5 * 60);
 /// The instance families that share a vCPU quota: their name, the letters that their types begin with, and the codes of
 /// their On-Demand and Spot quotas.
 const FAMILIES: [(&str, &[&str], &str, Option<&str>); 10] = [
-    ("Standard", &["a", "c", "d", "h", "i", "im", "is", "m", "r", "t", "z"], "L-1216C47A", Some("L-34B43A08")),
-    ("G and VT", &["g", "gr", "vt"], "L-DB2E81BA", Some("L-3819A6DF")),
+    (
+        "Standard",
+        &["a", "c", "d", "h", "i", "im", "is", "m", "r", "t", "z"],
+        "L-1216C47A",
+        Some("L-34B43A08"),
+    ),
+    (
+        "G and VT",
+        &["g", "gr", "vt"],
+        "L-DB2E81BA",
+        Some("L-3819A6DF"),
+    ),
     ("P", &["p"], "L-417A185B", Some("L-7212CCBC")),
     ("Inf", &["inf"], "L-1945791B", Some("L-B5D1601B")),
     ("Trn", &["trn"], "L-2C3B7624", Some("L-6B0D517C")),
@@ -72,7 +82,17 @@ impl QuotaDemand {
 
     /// Elastic IP addresses for a grid that has `own` of the region's `existing` ones.
     pub fn addresses(count: u32, own: u32, existing: u32) -> Self {
-        Self { own, ..Self::counted("ec2", "L-0263D0A3", "EC2-VPC Elastic IPs", "addresses", count, existing) }
+        Self {
+            own,
+            ..Self::counted(
+                "ec2",
+                "L-0263D0A3",
+                "EC2-VPC Elastic IPs",
+                "addresses",
+                count,
+                existing,
+            )
+        }
     }
 
     fn counted(
@@ -84,30 +104,70 @@ impl QuotaDemand {
         used: u32,
     ) -> Self {
         let (name, users) = (name.to_owned(), vec!["the network".to_owned()]);
-        Self { service, code, name, unit, users, required: count, wanted: count, used: Some(used), ..Self::default() }
+        Self {
+            service,
+            code,
+            name,
+            unit,
+            users,
+            required: count,
+            wanted: count,
+            used: Some(used),
+            ..Self::default()
+        }
     }
 
     /// The vCPUs of the coordinators and pools, by quota. `groups` has the grid's present instances, and `max_cpus` is
     /// the limit of the default pools.
     pub fn vcpus(facts: &Facts, groups: &BTreeMap<String, Group>, max_cpus: u32) -> Vec<Self> {
-        let running = |name: &str| groups.get(name).map_or(0, |group| group.instances.len() as u32);
+        let running = |name: &str| {
+            groups
+                .get(name)
+                .map_or(0, |group| group.instances.len() as u32)
+        };
         let mut needs: BTreeMap<&str, (Self, u32)> = BTreeMap::new();
-        let CoordinatorFacts { instance_type, count, vcpus, .. } = &facts.coordinators;
+        let CoordinatorFacts {
+            instance_type,
+            count,
+            vcpus,
+            ..
+        } = &facts.coordinators;
         if let Some(need) = Self::of_type(instance_type, false) {
             let (users, required) = (vec!["the coordinators".to_owned()], count * vcpus);
             let own = COORDINATORS.into_iter().map(running).sum::<u32>() * vcpus;
-            needs.insert(need.code, (Self { users, required, wanted: required, own, ..need }, 0));
+            needs.insert(
+                need.code,
+                (
+                    Self {
+                        users,
+                        required,
+                        wanted: required,
+                        own,
+                        ..need
+                    },
+                    0,
+                ),
+            );
         }
         for (name, pool) in &facts.pools {
-            let Some(new) = pool.instance_types.first().and_then(|first| Self::of_type(first, pool.spot)) else {
+            let Some(new) = pool
+                .instance_types
+                .first()
+                .and_then(|first| Self::of_type(first, pool.spot))
+            else {
                 continue;
             };
             let (need, spare) = needs.entry(new.code).or_insert((new, 0));
             need.own += running(name) * pool.vcpus;
             need.required += pool.min_size * pool.vcpus;
             if pool.shared_limit.as_deref() == Some(DEFAULT_LIMIT) {
-                need.wanted += if need.smallest_default.is_none() { max_cpus } else { 0 };
-                need.smallest_default = Some(need.smallest_default.unwrap_or(u32::MAX).min(pool.vcpus));
+                need.wanted += if need.smallest_default.is_none() {
+                    max_cpus
+                } else {
+                    0
+                };
+                need.smallest_default =
+                    Some(need.smallest_default.unwrap_or(u32::MAX).min(pool.vcpus));
                 continue;
             }
             need.users.push(format!("the pool `{name}`"));
@@ -117,29 +177,68 @@ impl QuotaDemand {
                 *spare = pool.vcpus.max(*spare);
             }
         }
-        needs.into_values().map(|(need, spare)| Self { required: need.required + spare, ..need }).collect()
+        needs
+            .into_values()
+            .map(|(need, spare)| Self {
+                required: need.required + spare,
+                ..need
+            })
+            .collect()
     }
 
     /// No demand yet on the quota that an instance type counts against.
     fn of_type(instance_type: &str, spot: bool) -> Option<Self> {
         if instance_type.starts_with(fargate::PREFIX) {
-            let (code, market) = if spot { ("L-36FBB829", "Spot") } else { ("L-3032A538", "On-Demand") };
+            let (code, market) = if spot {
+                ("L-36FBB829", "Spot")
+            } else {
+                ("L-3032A538", "On-Demand")
+            };
             let name = format!("Fargate {market} vCPU resource count");
-            return Some(Self { service: "fargate", code, name, unit: "vCPUs", ..Self::default() });
+            return Some(Self {
+                service: "fargate",
+                code,
+                name,
+                unit: "vCPUs",
+                ..Self::default()
+            });
         }
         let (code, name) = vcpu_quota(instance_type, spot)?;
-        Some(Self { service: "ec2", code, name, unit: "vCPUs", ..Self::default() })
+        Some(Self {
+            service: "ec2",
+            code,
+            name,
+            unit: "vCPUs",
+            ..Self::default()
+        })
     }
 
     fn judge(&self, limit: u32, others: u32) -> QuotaVerdict {
-        let Self { name, code, unit, required, wanted, .. } = self;
-        let taken = if others > 0 { format!(", of which {others} are in use") } else { String::new() };
+        let Self {
+            name,
+            code,
+            unit,
+            required,
+            wanted,
+            ..
+        } = self;
+        let taken = if others > 0 {
+            format!(", of which {others} are in use")
+        } else {
+            String::new()
+        };
         let quota = format!("the quota \"{name}\" ({code}) is {limit} {unit}{taken}");
         let (free, users) = (limit.saturating_sub(others), self.users.join(" and "));
         if free < *required {
-            QuotaVerdict::TooLow(format!("{quota}, but the grid needs {required} for {users}"))
+            QuotaVerdict::TooLow(format!(
+                "{quota}, but the grid needs {required} for {users}"
+            ))
         } else if let Some(smallest) = self.smallest_default.filter(|_| free < *wanted) {
-            let effect = if free < required + smallest { "leaves no room for" } else { "limits" };
+            let effect = if free < required + smallest {
+                "leaves no room for"
+            } else {
+                "limits"
+            };
             QuotaVerdict::LimitsPools(format!("{quota}, which {effect} the default pools"))
         } else if free < *wanted {
             QuotaVerdict::LimitsPools(format!(
@@ -161,8 +260,12 @@ pub struct QuotaReport {
 
 /// Whether the quota is known to allow one machine of this type.
 pub async fn allows(account: &Account, instance_type: &str, spot: bool, vcpus: u32) -> bool {
-    let Some(need) = QuotaDemand::of_type(instance_type, spot) else { return false };
-    read_quota(account, &need).await.is_ok_and(|quota| quota.value() >= Some(f64::from(vcpus)))
+    let Some(need) = QuotaDemand::of_type(instance_type, spot) else {
+        return false;
+    };
+    read_quota(account, &need)
+        .await
+        .is_ok_and(|quota| quota.value() >= Some(f64::from(vcpus)))
 }
 
 /// Compares demands with the quotas. Unless `is_strict`, one that is too low is only a warning.
@@ -172,14 +275,20 @@ pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool) ->
         let quota = match read_quota(account, need).await {
             Ok(quota) => quota,
             Err(failure) => {
-                warnings.push(format!("can't check the quota \"{}\" ({}): {failure}", need.name, need.code));
+                warnings.push(format!(
+                    "can't check the quota \"{}\" ({}): {failure}",
+                    need.name, need.code
+                ));
                 continue;
             }
         };
         let Some(limit) = quota.value() else { continue };
         let used = match (need.used, quota.usage_metric()) {
             (None, Some(metric)) => read_usage(account, metric).await.unwrap_or_else(|failure| {
-                warnings.push(format!("can't tell how much of the quota \"{}\" is in use: {failure}", need.name));
+                warnings.push(format!(
+                    "can't tell how much of the quota \"{}\" is in use: {failure}",
+                    need.name
+                ));
                 0
             }),
             (used, _) => used.unwrap_or(0),
@@ -215,9 +324,12 @@ pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool) ->
 
 /// The code and name of the quota that an instance type counts against.
 fn vcpu_quota(instance_type: &str, spot: bool) -> Option<(&'static str, String)> {
-    let letters = instance_type.split(|letter: char| !letter.is_ascii_lowercase()).next()?;
-    let (family, _, on_demand, spot_code) =
-        FAMILIES.into_iter().find(|(_, prefixes, ..)| prefixes.contains(&letters))?;
+    let letters = instance_type
+        .split(|letter: char| !letter.is_ascii_lowercase())
+        .next()?;
+    let (family, _, on_demand, spot_code) = FAMILIES
+        .into_iter()
+        .find(|(_, prefixes, ..)| prefixes.contains(&letters))?;
     if spot {
         Some((spot_code?, format!("All {family} Spot Instance Requests")))
     } else {
@@ -227,12 +339,28 @@ fn vcpu_quota(instance_type: &str, spot: bool) -> Option<(&'static str, String)>
 
 async fn read_quota(account: &Account, need: &QuotaDemand) -> Result<ServiceQuota, Failure> {
     let quotas = aws_sdk_servicequotas::Client::new(&account.config);
-    let quota = match quotas.get_service_quota().service_code(need.service).quota_code(need.code).send().await {
+    let quota = match quotas
+        .get_service_quota()
+        .service_code(need.service)
+        .quota_code(need.code)
+        .send()
+        .await
+    {
         Ok(applied) => applied.quota,
         // A quota that was never changed may have only its default.
-        Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_resource_exception()) => {
-            let call = quotas.get_aws_default_service_quota().service_code(need.service).quota_code(need.code);
-            call.send().await.map_err(|error| failed("servicequotas:GetAWSDefaultServiceQuota", &error))?.quota
+        Err(error)
+            if error
+                .as_service_error()
+                .is_some_and(|error| error.is_no_such_resource_exception()) =>
+        {
+            let call = quotas
+                .get_aws_default_service_quota()
+                .service_code(need.service)
+                .quota_code(need.code);
+            call.send()
+                .await
+                .map_err(|error| failed("servicequotas:GetAWSDefaultServiceQuota", &error))?
+                .quota
         }
         Err(error) => return Err(failed("servicequotas:GetServiceQuota", &error)),
     };
@@ -241,7 +369,8 @@ async fn read_quota(account: &Account, need: &QuotaDemand) -> Result<ServiceQuot
 
 async fn read_usage(account: &Account, metric: &MetricInfo) -> Result<u32, Failure> {
     let dimensions = metric.metric_dimensions().into_iter().flatten();
-    let dimensions = dimensions.map(|(name, value)| Dimension::builder().name(name).value(value).build());
+    let dimensions =
+        dimensions.map(|(name, value)| Dimension::builder().name(name).value(value).build());
     let now = SystemTime::now();
     let call = aws_sdk_cloudwatch::Client::new(&account.config)
         .get_metric_statistics()
@@ -252,8 +381,14 @@ async fn read_usage(account: &Account, metric: &MetricInfo) -> Result<u32, Failu
         .end_time(now.into())
         .period(60)
         .statistics(Statistic::Maximum);
-    let found = call.send().await.map_err(|error| failed("cloudwatch:GetMetricStatistics", &error))?;
-    let latest = found.datapoints().iter().max_by_key(|point| point.timestamp().map(|time| time.secs()));
+    let found = call
+        .send()
+        .await
+        .map_err(|error| failed("cloudwatch:GetMetricStatistics", &error))?;
+    let latest = found
+        .datapoints()
+        .iter()
+        .max_by_key(|point| point.timestamp().map(|time| time.secs()));
     Ok(latest.and_then(|point| point.maximum()).unwrap_or(0.0) as u32)
 }
 
@@ -265,9 +400,18 @@ mod tests {
     #[test]
     fn each_family_and_market_has_its_quota() {
         let code = |instance_type, spot| vcpu_quota(instance_type, spot).map(|(code, _)| code);
-        assert_eq!([code("t3.medium", false), code("im4gn.large", true)], [Some("L-1216C47A"), Some("L-34B43A08")]);
-        assert_eq!([code("g5.xlarge", false), code("p4d.24xlarge", true)], [Some("L-DB2E81BA"), Some("L-7212CCBC")]);
-        assert_eq!([code("inf2.xlarge", false), code("trn1.2xlarge", false)], [Some("L-1945791B"), Some("L-2C3B7624")]);
+        assert_eq!(
+            [code("t3.medium", false), code("im4gn.large", true)],
+            [Some("L-1216C47A"), Some("L-34B43A08")]
+        );
+        assert_eq!(
+            [code("g5.xlarge", false), code("p4d.24xlarge", true)],
+            [Some("L-DB2E81BA"), Some("L-7212CCBC")]
+        );
+        assert_eq!(
+            [code("inf2.xlarge", false), code("trn1.2xlarge", false)],
+            [Some("L-1945791B"), Some("L-2C3B7624")]
+        );
         assert_eq!(code("mac2.metal", false), None);
     }
 
@@ -275,11 +419,26 @@ mod tests {
     fn a_small_grid_fits_five_vcpus_and_default_pools_only_warn() {
         let mut facts = Facts::example().as_small();
         facts.pools.get_mut("cpu").unwrap().shared_limit = Some(DEFAULT_LIMIT.to_owned());
-        facts.pools.insert("large".to_owned(), PoolFacts { vcpus: 96, ..facts.pools["cpu"].clone() });
-        let [on_demand, spot] = &QuotaDemand::vcpus(&facts, &BTreeMap::new(), 512)[..] else { panic!() };
-        assert_eq!([on_demand.judge(5, 0), spot.judge(512, 0)], [QuotaVerdict::Enough, QuotaVerdict::Enough]);
-        assert!(matches!(spot.judge(5, 0), QuotaVerdict::LimitsPools(text) if text.contains("limits the default")));
-        assert!(matches!(spot.judge(0, 0), QuotaVerdict::LimitsPools(text) if text.contains("no room")));
+        facts.pools.insert(
+            "large".to_owned(),
+            PoolFacts {
+                vcpus: 96,
+                ..facts.pools["cpu"].clone()
+            },
+        );
+        let [on_demand, spot] = &QuotaDemand::vcpus(&facts, &BTreeMap::new(), 512)[..] else {
+            panic!()
+        };
+        assert_eq!(
+            [on_demand.judge(5, 0), spot.judge(512, 0)],
+            [QuotaVerdict::Enough, QuotaVerdict::Enough]
+        );
+        assert!(
+            matches!(spot.judge(5, 0), QuotaVerdict::LimitsPools(text) if text.contains("limits the default"))
+        );
+        assert!(
+            matches!(spot.judge(0, 0), QuotaVerdict::LimitsPools(text) if text.contains("no room"))
+        );
     }
 
     #[test]
@@ -290,7 +449,10 @@ mod tests {
         };
         let refusal = "the quota \"Running On-Demand Standard instances\" (L-1216C47A) is 5 vCPUs, but the grid needs 6 \
                        for the coordinators";
-        assert_eq!(on_demand.judge(5, 0), QuotaVerdict::TooLow(refusal.to_owned()));
+        assert_eq!(
+            on_demand.judge(5, 0),
+            QuotaVerdict::TooLow(refusal.to_owned())
+        );
         assert_eq!(on_demand.judge(6, 0), QuotaVerdict::Enough);
         assert!(matches!(on_demand.judge(32, 28), QuotaVerdict::TooLow(_)));
         assert!(matches!(
@@ -299,9 +461,27 @@ mod tests {
         ));
 
         facts.pools.get_mut("cpu").unwrap().spot = false;
-        let instances = vec![Instance { id: String::new(), in_service: true, version: String::new() }];
-        let groups = ["c1", "cpu"].map(|name| (name.to_owned(), Group { desired: 1, instances: instances.clone() }));
+        let instances = vec![Instance {
+            id: String::new(),
+            in_service: true,
+            version: String::new(),
+        }];
+        let groups = ["c1", "cpu"].map(|name| {
+            (
+                name.to_owned(),
+                Group {
+                    desired: 1,
+                    instances: instances.clone(),
+                },
+            )
+        });
         let needs = QuotaDemand::vcpus(&facts, &groups.into(), 0);
-        assert_eq!(needs.iter().map(|need| (need.required, need.wanted, need.own)).collect::<Vec<_>>(), [(10, 46, 6)]);
+        assert_eq!(
+            needs
+                .iter()
+                .map(|need| (need.required, need.wanted, need.own))
+                .collect::<Vec<_>>(),
+            [(10, 46, 6)]
+        );
     }
 }

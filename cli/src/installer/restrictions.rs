@@ -8,8 +8,14 @@ use super::{account::Account, console::Console, terraform::Facts};
 use crate::failure::{Failure, aws::failed};
 
 /// The only instance types that an account on the Free plan may launch.
-const FREE_PLAN_TYPES: [&str; 6] =
-    ["t3.micro", "t3.small", "t4g.micro", "t4g.small", "c7i-flex.large", "m7i-flex.large"];
+const FREE_PLAN_TYPES: [&str; 6] = [
+    "t3.micro",
+    "t3.small",
+    "t4g.micro",
+    "t4g.small",
+    "c7i-flex.large",
+    "m7i-flex.large",
+];
 const UPGRADE_ADVICE: &str = "move the account to the Paid plan in the Billing console";
 
 const RESTRICTIONS: [Restriction; 6] = [
@@ -20,7 +26,11 @@ const RESTRICTIONS: [Restriction; 6] = [
         needs_action: true,
     },
     Restriction {
-        phrases: &["InsufficientDBInstanceCapacity", "sufficient capacity for VPC", "RDS does not support creating"],
+        phrases: &[
+            "InsufficientDBInstanceCapacity",
+            "sufficient capacity for VPC",
+            "RDS does not support creating",
+        ],
         advice: "RDS lacks this class here; put `accounting_database = { instance_class = \"db.t3.micro\" }` or another \
                  class into `terraform/custom.auto.tfvars` in the grid's state directory",
         needs_action: true,
@@ -37,7 +47,11 @@ const RESTRICTIONS: [Restriction; 6] = [
                  `--size small`, which needs none",
         needs_action: true,
     },
-    Restriction { phrases: &["not eligible for Free Tier"], advice: UPGRADE_ADVICE, needs_action: true },
+    Restriction {
+        phrases: &["not eligible for Free Tier"],
+        advice: UPGRADE_ADVICE,
+        needs_action: true,
+    },
     Restriction {
         phrases: &[
             "VcpuLimitExceeded",
@@ -64,19 +78,37 @@ pub struct Restriction {
 impl Restriction {
     /// The restriction that an error of AWS reports.
     pub fn find(error: &str) -> Option<Self> {
-        RESTRICTIONS.into_iter().find(|known| known.phrases.iter().any(|phrase| error.contains(phrase)))
+        RESTRICTIONS
+            .into_iter()
+            .find(|known| known.phrases.iter().any(|phrase| error.contains(phrase)))
     }
 }
 
 /// Fails if the account is on the Free plan and the grid has an instance type that the plan forbids.
-pub async fn check_account_plan(account: &Account, facts: &Facts, console: Console) -> Result<(), Failure> {
-    let Some(config) = account.billing_config() else { return Ok(()) };
-    match aws_sdk_freetier::Client::new(&config).get_account_plan_state().send().await {
+pub async fn check_account_plan(
+    account: &Account,
+    facts: &Facts,
+    console: Console,
+) -> Result<(), Failure> {
+    let Some(config) = account.billing_config() else {
+        return Ok(());
+    };
+    match aws_sdk_freetier::Client::new(&config)
+        .get_account_plan_state()
+        .send()
+        .await
+    {
         Ok(state) if *state.account_plan_type() == AccountPlanType::Free => check_free_types(facts),
         // Older accounts and members of an organization have no plan.
-        Err(error) if !error.as_service_error().is_some_and(|error| error.is_resource_not_found_exception()) => {
+        Err(error)
+            if !error
+                .as_service_error()
+                .is_some_and(|error| error.is_resource_not_found_exception()) =>
+        {
             let failure = failed("freetier:GetAccountPlanState", &error);
-            console.warn(&format!("can't tell whether the account is on AWS's Free plan: {failure}"));
+            console.warn(&format!(
+                "can't tell whether the account is on AWS's Free plan: {failure}"
+            ));
             Ok(())
         }
         _ => Ok(()),
@@ -84,9 +116,15 @@ pub async fn check_account_plan(account: &Account, facts: &Facts, console: Conso
 }
 
 fn check_free_types(facts: &Facts) -> Result<(), Failure> {
-    let workers = facts.pools.values().filter(|pool| !pool.is_on_ecs()).flat_map(|pool| &pool.instance_types);
+    let workers = facts
+        .pools
+        .values()
+        .filter(|pool| !pool.is_on_ecs())
+        .flat_map(|pool| &pool.instance_types);
     let mut types = iter::once(&facts.coordinators.instance_type).chain(workers);
-    let Some(forbidden) = types.find(|name| !FREE_PLAN_TYPES.contains(&name.as_str())) else { return Ok(()) };
+    let Some(forbidden) = types.find(|name| !FREE_PLAN_TYPES.contains(&name.as_str())) else {
+        return Ok(());
+    };
     let allowed = FREE_PLAN_TYPES.join(", ");
     Err(Failure::conflict(format!("the account is on AWS's Free plan, which can't launch {forbidden}, only {allowed}"))
         .hint(format!(

@@ -91,9 +91,15 @@ impl Architecture {
     /// The architecture of an EC2 instance type. Graviton has a `g` after the generation, as in `m7g` and `c6gn`.
     pub fn of_type(instance_type: &str) -> Self {
         let family = instance_type.split('.').next().unwrap_or_default();
-        let options = family.trim_start_matches(char::is_alphabetic).trim_start_matches(char::is_numeric);
+        let options = family
+            .trim_start_matches(char::is_alphabetic)
+            .trim_start_matches(char::is_numeric);
         // `a1` is the first Graviton, and `-gb200` is NVIDIA's Grace.
-        if options.starts_with('g') || family == "a1" || family.contains("-gb") { Self::Arm64 } else { Self::Amd64 }
+        if options.starts_with('g') || family == "a1" || family.contains("-gb") {
+            Self::Arm64
+        } else {
+            Self::Amd64
+        }
     }
 
     /// The other of the two.
@@ -155,7 +161,10 @@ impl Settings {
     /// The paths of the release archives in use, relative to the root module's directory.
     pub fn release_files(&self) -> Vec<String> {
         match &self.software {
-            Software::Release(sha256) => [release_file(sha256)].into_iter().chain(self.pool_release()).collect(),
+            Software::Release(sha256) => [release_file(sha256)]
+                .into_iter()
+                .chain(self.pool_release())
+                .collect(),
             Software::Image(_) => Vec::new(),
         }
     }
@@ -198,29 +207,45 @@ pub fn release_file(sha256: &str) -> String {
 /// Parses the name of a grid.
 pub fn name(text: &str) -> Result<String, Malformed> {
     if !is_name(text, 16) || text.len() < 2 || text.ends_with('-') {
-        return Err(Malformed::new("use 2 to 16 lower-case letters, digits and `-`, beginning with a letter"));
+        return Err(Malformed::new(
+            "use 2 to 16 lower-case letters, digits and `-`, beginning with a letter",
+        ));
     }
     if text.starts_with("aws") || text.starts_with("ssm") {
-        return Err(Malformed::new("AWS reserves names that begin with `aws` or `ssm`"));
+        return Err(Malformed::new(
+            "AWS reserves names that begin with `aws` or `ssm`",
+        ));
     }
     if text == DEV_CONTEXT {
-        return Err(Malformed::new("the context `dev` belongs to `millgrid dev`; choose another name"));
+        return Err(Malformed::new(
+            "the context `dev` belongs to `millgrid dev`; choose another name",
+        ));
     }
     Ok(text.to_owned())
 }
 
 /// Parses a region.
 pub fn region(text: &str) -> Result<String, Malformed> {
-    let is_region =
-        is_name(text, 32) && text.split('-').count() >= 3 && text.ends_with(|last: char| last.is_ascii_digit());
-    is_region.then(|| text.to_owned()).ok_or_else(|| Malformed::new("expected an AWS region, such as `eu-central-1`"))
+    let is_region = is_name(text, 32)
+        && text.split('-').count() >= 3
+        && text.ends_with(|last: char| last.is_ascii_digit());
+    is_region
+        .then(|| text.to_owned())
+        .ok_or_else(|| Malformed::new("expected an AWS region, such as `eu-central-1`"))
 }
 
 /// Parses the ID of a machine image.
 pub fn image(text: &str) -> Result<String, Malformed> {
-    let is_id =
-        |id: &str| (8..=17).contains(&id.len()) && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let id = text.strip_prefix("ami-").is_some_and(is_id).then(|| text.to_owned());
+    let is_id = |id: &str| {
+        (8..=17).contains(&id.len())
+            && id
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    let id = text
+        .strip_prefix("ami-")
+        .is_some_and(is_id)
+        .then(|| text.to_owned());
     id.ok_or_else(|| Malformed::new("expected the ID of an image, such as `ami-0123456789abcdef0`"))
 }
 
@@ -238,12 +263,18 @@ pub fn allow(text: &str) -> Result<Allow, Malformed> {
     if text == "none" {
         return Ok(Allow::None);
     }
-    let network = text.parse::<Ipv4Net>().ok().or_else(|| text.parse::<Ipv4Addr>().ok().map(Ipv4Net::from));
-    let network = network
-        .ok_or_else(|| Malformed::new("expected an IPv4 address, a network such as `203.0.113.0/24`, or `none`"))?;
+    let network = text
+        .parse::<Ipv4Net>()
+        .ok()
+        .or_else(|| text.parse::<Ipv4Addr>().ok().map(Ipv4Net::from));
+    let network = network.ok_or_else(|| {
+        Malformed::new("expected an IPv4 address, a network such as `203.0.113.0/24`, or `none`")
+    })?;
     if network != network.trunc() {
         let (whole, address) = (network.trunc(), network.addr());
-        return Err(Malformed::new(format!("write `{whole}` for the network, or `{address}` for that address alone")));
+        return Err(Malformed::new(format!(
+            "write `{whole}` for the network, or `{address}` for that address alone"
+        )));
     }
     Ok(Allow::Network(network))
 }
@@ -251,29 +282,43 @@ pub fn allow(text: &str) -> Result<Allow, Malformed> {
 /// Parses an instance type.
 pub fn instance_type(text: &str) -> Result<String, Malformed> {
     let is_size = |size: &str| is_name(&format!("x{size}"), 32) && !size.is_empty();
-    if text.split_once('.').is_some_and(|(family, size)| is_name(family, 32) && is_size(size)) {
+    if text
+        .split_once('.')
+        .is_some_and(|(family, size)| is_name(family, 32) && is_size(size))
+    {
         return Ok(text.to_owned());
     }
-    Err(Malformed::new(format!("`{text}` is not an instance type, such as `m7i.xlarge`")))
+    Err(Malformed::new(format!(
+        "`{text}` is not an instance type, such as `m7i.xlarge`"
+    )))
 }
 
 /// Parses an email address or `none`.
 pub fn email(text: &str) -> Result<String, Malformed> {
-    let is_part =
-        |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_graphic() && !b"@,;<>".contains(&byte));
-    let is_address =
-        text.split_once('@').is_some_and(|(user, host)| is_part(user) && is_part(host) && host.contains('.'));
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && !b"@,;<>".contains(&byte))
+    };
+    let is_address = text
+        .split_once('@')
+        .is_some_and(|(user, host)| is_part(user) && is_part(host) && host.contains('.'));
     if text == "none" || (is_address && text.len() <= MAX_EMAIL_BYTES) {
         return Ok(text.to_owned());
     }
-    Err(Malformed::new("expected one email address, such as `ops@example.com`, or `none`"))
+    Err(Malformed::new(
+        "expected one email address, such as `ops@example.com`, or `none`",
+    ))
 }
 
 /// Whether the text has only lower-case letters, digits and `-`, and begins with a letter.
 pub fn is_name(text: &str, max_bytes: usize) -> bool {
     text.len() <= max_bytes
         && text.starts_with(|first: char| first.is_ascii_lowercase())
-        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
 impl fmt::Display for Size {
@@ -314,16 +359,37 @@ mod tests {
             "region": "eu-west-1", "allow": [], "pools": pools, "architecture": "amd64", "software": { "release": "0" },
         });
         let variables = Settings::deserialize(stored).unwrap().variables("lab");
-        let kept = ["size", "pools", "auto_prices", "owner_folders", "coordinator_type"].map(|name| &variables[name]);
+        let kept = [
+            "size",
+            "pools",
+            "auto_prices",
+            "owner_folders",
+            "coordinator_type",
+        ]
+        .map(|name| &variables[name]);
         assert_eq!(json!(kept), json!(["standard", pools, false, null, null]));
     }
 
     #[test]
     fn the_name_of_an_instance_type_tells_its_architecture() {
-        for name in ["m7g.large", "c6gn.metal", "g5g.xlarge", "is4gen.large", "a1.large", "p6e-gb200.36xlarge"] {
+        for name in [
+            "m7g.large",
+            "c6gn.metal",
+            "g5g.xlarge",
+            "is4gen.large",
+            "a1.large",
+            "p6e-gb200.36xlarge",
+        ] {
             assert_eq!(Architecture::of_type(name), Architecture::Arm64, "{name}");
         }
-        for name in ["m7i-flex.large", "g5.xlarge", "g4dn.xlarge", "gr6.4xlarge", "p6-b200.48xlarge", "u-6tb1.metal"] {
+        for name in [
+            "m7i-flex.large",
+            "g5.xlarge",
+            "g4dn.xlarge",
+            "gr6.4xlarge",
+            "p6-b200.48xlarge",
+            "u-6tb1.metal",
+        ] {
             assert_eq!(Architecture::of_type(name), Architecture::Amd64, "{name}");
         }
     }
@@ -332,7 +398,12 @@ mod tests {
     fn a_network_is_never_widened_silently() {
         assert_eq!(allow("203.0.113.7"), allow("203.0.113.7/32"));
         assert_eq!(allow("none"), Ok(Allow::None));
-        assert!(allow("203.0.113.7/0").unwrap_err().to_string().contains("`0.0.0.0/0` for the network"));
+        assert!(
+            allow("203.0.113.7/0")
+                .unwrap_err()
+                .to_string()
+                .contains("`0.0.0.0/0` for the network")
+        );
         assert!(allow("2001:db8::/32").is_err());
     }
 }

@@ -83,16 +83,21 @@ pub enum Phase {
 impl Phase {
     /// Whether the grid has coordinators that may be running jobs.
     pub fn is_live(self) -> bool {
-        matches!(self, Self::Running | Self::Changing | Self::Reconfiguring | Self::Growing | Self::Upgrading)
+        matches!(
+            self,
+            Self::Running | Self::Changing | Self::Reconfiguring | Self::Growing | Self::Upgrading
+        )
     }
 
     /// The command that continues from here, if the grid isn't simply running.
     pub fn next_command(self, name: &str) -> Option<String> {
         match self {
             Self::Running => None,
-            Self::Creating | Self::Changing | Self::Reconfiguring | Self::Growing | Self::Stopped => {
-                Some(format!("millgrid aws up {name}"))
-            }
+            Self::Creating
+            | Self::Changing
+            | Self::Reconfiguring
+            | Self::Growing
+            | Self::Stopped => Some(format!("millgrid aws up {name}")),
             Self::Upgrading => Some(format!("millgrid aws upgrade {name}")),
             Self::Stopping => Some(format!("millgrid aws down {name} --keep-data")),
             Self::Deleting | Self::DeletingData => Some(format!("millgrid aws down {name}")),
@@ -121,15 +126,25 @@ impl StateDirectory {
             Failure::usage("", "HOME is not set, so the grid's state can't be stored")
                 .hint("set HOME to a directory that you own")
         })?;
-        Ok(Self { name: name.to_owned(), path: state.join("aws").join(name) })
+        Ok(Self {
+            name: name.to_owned(),
+            path: state.join("aws").join(name),
+        })
     }
 
     /// The directories that have a record, ordered by name.
     pub fn all() -> Vec<Self> {
         let entries = user_state::folder().and_then(|state| fs::read_dir(state.join("aws")).ok());
-        let entries = entries.into_iter().flatten().flatten().filter(|entry| entry.path().join(RECORD_FILE).exists());
+        let entries = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| entry.path().join(RECORD_FILE).exists());
         let mut all: Vec<Self> = entries
-            .map(|entry| Self { name: entry.file_name().to_string_lossy().into_owned(), path: entry.path() })
+            .map(|entry| Self {
+                name: entry.file_name().to_string_lossy().into_owned(),
+                path: entry.path(),
+            })
             .collect();
         all.sort_by_key(|state| state.name.clone());
         all
@@ -137,13 +152,21 @@ impl StateDirectory {
 
     /// The time at which the record was last written.
     pub fn changed(&self) -> Option<SystemTime> {
-        fs::metadata(self.path.join(RECORD_FILE)).and_then(|file| file.modified()).ok()
+        fs::metadata(self.path.join(RECORD_FILE))
+            .and_then(|file| file.modified())
+            .ok()
     }
 
     /// The names of the user's own variable files in [`Self::terraform`].
     pub fn variable_files(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.terraform()).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_variable_file(name)).collect()
+        let entries = fs::read_dir(self.terraform())
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| is_variable_file(name))
+            .collect()
     }
 
     /// The directory of `ca.pem` and `ca.key`.
@@ -158,14 +181,21 @@ impl StateDirectory {
 
     /// Creates the directory if needed, makes it private, and locks it.
     pub fn lock(&self) -> Result<Lock, Failure> {
-        let opened = files::create_private_directory(&self.path).and_then(|()| File::open(&self.path));
+        let opened =
+            files::create_private_directory(&self.path).and_then(|()| File::open(&self.path));
         let directory = opened.map_err(|error| Failure::file("create", &self.path, &error))?;
         match directory.try_lock() {
-            Ok(()) => Ok(Lock { _directory: directory }),
-            Err(TryLockError::WouldBlock) => {
-                Err(Failure::conflict(format!("another `millgrid aws` command is working on `{}`", self.name))
-                    .hint(format!("wait for it to end; `millgrid aws status {}` shows its progress", self.name)))
-            }
+            Ok(()) => Ok(Lock {
+                _directory: directory,
+            }),
+            Err(TryLockError::WouldBlock) => Err(Failure::conflict(format!(
+                "another `millgrid aws` command is working on `{}`",
+                self.name
+            ))
+            .hint(format!(
+                "wait for it to end; `millgrid aws status {}` shows its progress",
+                self.name
+            ))),
             Err(TryLockError::Error(error)) => Err(Failure::file("lock", &self.path, &error)),
         }
     }
@@ -177,8 +207,11 @@ impl StateDirectory {
             Failure::conflict(format!("`{}` {problem}", path.display()))
                 .hint("restore it from your backup, or use the `millgrid` that wrote it; don't delete the directory")
         };
-        match files::if_there(files::read_settings(&path)).map_err(|error| Failure::file("read", &path, &error))? {
-            Some(text) => serde_json::from_slice(&text).map_err(|error| damaged(format!("is invalid: {error}"))),
+        match files::if_there(files::read_settings(&path))
+            .map_err(|error| Failure::file("read", &path, &error))?
+        {
+            Some(text) => serde_json::from_slice(&text)
+                .map_err(|error| damaged(format!("is invalid: {error}"))),
             None if self.has_terraform_state() => Err(damaged("is missing".to_owned())),
             None => Ok(None),
         }
@@ -213,9 +246,13 @@ impl StateDirectory {
 
     /// Removes the directory of a deleted grid. Terraform's state goes first, because it is an error without the record.
     pub fn remove(&self) -> Result<(), Failure> {
-        [self.terraform(), self.path.clone()].iter().try_for_each(|path| {
-            files::if_there(fs::remove_dir_all(path)).map(drop).map_err(|error| Failure::file("remove", path, &error))
-        })
+        [self.terraform(), self.path.clone()]
+            .iter()
+            .try_for_each(|path| {
+                files::if_there(fs::remove_dir_all(path))
+                    .map(drop)
+                    .map_err(|error| Failure::file("remove", path, &error))
+            })
     }
 
     fn has_terraform_state(&self) -> bool {
@@ -235,7 +272,10 @@ pub fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
 
 /// As [`write()`], for a value in JSON.
 pub fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Failure> {
-    write(path, (serde_json::to_string_pretty(value).expect("all keys are strings") + "\n").as_bytes())
+    write(
+        path,
+        (serde_json::to_string_pretty(value).expect("all keys are strings") + "\n").as_bytes(),
+    )
 }
 
 /// Reads a file that must exist.
@@ -267,19 +307,34 @@ mod tests {
     #[test]
     fn a_directory_is_private_and_has_one_user_at_a_time() {
         let home = tempfile::tempdir().unwrap();
-        let state = StateDirectory { name: "lab".to_owned(), path: home.path().join("aws/lab") };
+        let state = StateDirectory {
+            name: "lab".to_owned(),
+            path: home.path().join("aws/lab"),
+        };
         fs::create_dir_all(&state.path).unwrap();
         let _lock = state.lock().unwrap();
-        assert_eq!(fs::metadata(&state.path).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            fs::metadata(&state.path).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
         assert_eq!(state.lock().err().unwrap().exit_code(), 6);
     }
 
     #[test]
     fn a_directory_that_lost_its_record_is_neither_new_nor_discarded() {
         let home = tempfile::tempdir().unwrap();
-        let state = StateDirectory { name: "lab".to_owned(), path: home.path().join("lab") };
+        let state = StateDirectory {
+            name: "lab".to_owned(),
+            path: home.path().join("lab"),
+        };
         write(&state.terraform().join("terraform.tfstate"), b"{}").unwrap();
-        assert!(state.read().unwrap_err().to_string().ends_with("is missing"));
+        assert!(
+            state
+                .read()
+                .unwrap_err()
+                .to_string()
+                .ends_with("is missing")
+        );
         state.discard_if_unused();
         assert!(state.has_terraform_state());
     }

@@ -69,9 +69,16 @@ impl Terraform {
             };
             let report: Value = serde_json::from_slice(&output).unwrap_or_default();
             let version = report["terraform_version"].as_str().unwrap_or("unknown");
-            let numbers: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
+            let numbers: Vec<u32> = version
+                .split('.')
+                .map_while(|part| part.parse().ok())
+                .collect();
             if numbers[..] >= OLDEST_VERSION[..] {
-                return Ok(Self { program, root, console });
+                return Ok(Self {
+                    program,
+                    root,
+                    console,
+                });
             }
             problem = format!("the version of `{program}` is {version}");
         }
@@ -96,27 +103,37 @@ impl Terraform {
 
     /// Whether [`Self::recover`] has anything to do.
     pub fn needs_recovery(&self) -> bool {
-        self.state().holder().is_some() || !adopt::suspects(self).is_ok_and(|suspects| suspects.is_empty())
+        self.state().holder().is_some()
+            || !adopt::suspects(self).is_ok_and(|suspects| suspects.is_empty())
     }
 
     /// Writes this program's modules, and installs their provider.
     pub async fn init(&self) -> Result<(), Failure> {
-        let _step = self.console.step("Preparing Terraform and its AWS provider");
+        let _step = self
+            .console
+            .step("Preparing Terraform and its AWS provider");
         embedded::write_modules(&self.root)?;
         let log = self.root.join("init.log");
-        let first = self.run(&self.root, &["init", "-no-color"], &log, |_| {}).await?.succeeded("init");
+        let first = self
+            .run(&self.root, &["init", "-no-color"], &log, |_| {})
+            .await?
+            .succeeded("init");
         if first.is_ok() || !self.root.join(PROVIDER_LOCK).exists() {
             return first;
         }
         // These modules may need a newer provider than the pinned one.
-        self.run(&self.root, &["init", "-no-color", "-upgrade"], &log, |_| {}).await?.succeeded("init")
+        self.run(&self.root, &["init", "-no-color", "-upgrade"], &log, |_| {})
+            .await?
+            .succeeded("init")
     }
 
     /// Plans with these variables and options, for [`Self::apply`].
     pub async fn plan(&self, variables: &Value, options: &[&str]) -> Result<Plan, Failure> {
         let _step = self.console.step("Planning");
         write_json(&self.root.join(VARIABLES_FILE), variables)?;
-        self.run_plan(&self.root, options).await?.succeeded("plan")?;
+        self.run_plan(&self.root, options)
+            .await?
+            .succeeded("plan")?;
         Plan::parse(self.show_plan(&self.root).await?)
     }
 
@@ -129,19 +146,30 @@ impl Terraform {
     pub async fn count_networks(&self, region: &str) -> Result<[Option<u32>; 2], Failure> {
         let queries = ["aws_vpcs", "aws_eips"].map(|source| (source, serde_json::json!({})));
         let found = probe::read(self, region, &queries).await?;
-        let count = |at: usize, list: &str| Some(found[at].as_ref().ok()?[list].as_array()?.len() as u32);
+        let count =
+            |at: usize, list: &str| Some(found[at].as_ref().ok()?[list].as_array()?.len() as u32);
         Ok([count(0, "ids"), count(1, "allocation_ids")])
     }
 
     /// The architecture of a machine image, as EC2 names it.
     pub async fn image_architecture(&self, region: &str, id: &str) -> Result<String, Failure> {
         let filter = serde_json::json!([{ "name": "image-id", "values": [id] }]);
-        let query = ("aws_ami", serde_json::json!({ "filter": filter, "include_deprecated": true }));
+        let query = (
+            "aws_ami",
+            serde_json::json!({ "filter": filter, "include_deprecated": true }),
+        );
         match probe::read(self, region, &[query]).await?.remove(0) {
-            Ok(image) => Ok(image["architecture"].as_str().unwrap_or_default().to_owned()),
-            Err(ProbeError::NotFound) => Err(Failure::not_found(format!("there is no image {id} in {region}"))
-                .hint("build it in this region, or leave `--image` out")),
-            Err(ProbeError::Failed(problem)) => Err(Failure::local(format!("can't look up the image {id}: {problem}"))),
+            Ok(image) => Ok(image["architecture"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()),
+            Err(ProbeError::NotFound) => Err(Failure::not_found(format!(
+                "there is no image {id} in {region}"
+            ))
+            .hint("build it in this region, or leave `--image` out")),
+            Err(ProbeError::Failed(problem)) => Err(Failure::local(format!(
+                "can't look up the image {id}: {problem}"
+            ))),
         }
     }
 
@@ -154,25 +182,43 @@ impl Terraform {
                 step.show(&format!("[{done}/{total}] {activity}"));
             }
         };
-        let log = self.run(&self.root, &["apply", "-json", PLAN_FILE], &self.root.join(log), show).await?;
+        let log = self
+            .run(
+                &self.root,
+                &["apply", "-json", PLAN_FILE],
+                &self.root.join(log),
+                show,
+            )
+            .await?;
         self.state().sync()?;
         log.succeeded("apply")
     }
 
     async fn run_plan(&self, directory: &Path, options: &[&str]) -> Result<Log, Failure> {
         let plan = directory.join(PLAN_FILE);
-        files::if_there(fs::remove_file(&plan)).map_err(|error| Failure::file("remove", &plan, &error))?;
-        let arguments = [&["plan", "-json", "-lock-timeout=60s", "-out", PLAN_FILE][..], options].concat();
-        self.run(directory, &arguments, &directory.join("plan.log"), |_| {}).await
+        files::if_there(fs::remove_file(&plan))
+            .map_err(|error| Failure::file("remove", &plan, &error))?;
+        let arguments = [
+            &["plan", "-json", "-lock-timeout=60s", "-out", PLAN_FILE][..],
+            options,
+        ]
+        .concat();
+        self.run(directory, &arguments, &directory.join("plan.log"), |_| {})
+            .await
     }
 
     async fn show_plan(&self, directory: &Path) -> Result<Value, Failure> {
         let mut show = command(self.program);
-        let output = show.args(["show", "-no-color", "-json", PLAN_FILE]).current_dir(directory).output().await;
+        let output = show
+            .args(["show", "-no-color", "-json", PLAN_FILE])
+            .current_dir(directory)
+            .output()
+            .await;
         let output = output.map_err(|error| self.cannot_run(&error))?;
         serde_json::from_slice(&output.stdout).map_err(|_| {
             let said = String::from_utf8_lossy(&output.stderr);
-            Failure::local(format!("`{} show` failed", self.program)).excerpt(said.lines().map(str::to_owned).collect())
+            Failure::local(format!("`{} show` failed", self.program))
+                .excerpt(said.lines().map(str::to_owned).collect())
         })
     }
 
@@ -188,14 +234,24 @@ impl Terraform {
         let output = File::create(path).map_err(unwritable)?;
         let mut reader = File::open(path).map_err(unwritable)?;
         let mut terraform = command(self.program);
-        terraform.args(arguments).current_dir(directory).process_group(0);
-        terraform.stderr(output.try_clone().map_err(unwritable)?).stdout(output);
-        let mut running = TerraformProcess(terraform.spawn().map_err(|error| self.cannot_run(&error))?);
+        terraform
+            .args(arguments)
+            .current_dir(directory)
+            .process_group(0);
+        terraform
+            .stderr(output.try_clone().map_err(unwritable)?)
+            .stdout(output);
+        let mut running =
+            TerraformProcess(terraform.spawn().map_err(|error| self.cannot_run(&error))?);
         let mut log = Log::new(self.program, path);
         loop {
-            let ended = tokio::time::timeout(LOG_INTERVAL, running.0.wait()).await.ok();
+            let ended = tokio::time::timeout(LOG_INTERVAL, running.0.wait())
+                .await
+                .ok();
             let mut bytes = Vec::new();
-            reader.read_to_end(&mut bytes).map_err(|error| Failure::file("read", path, &error))?;
+            reader
+                .read_to_end(&mut bytes)
+                .map_err(|error| Failure::file("read", path, &error))?;
             log.extend(&bytes).iter().for_each(&mut on_event);
             if let Some(status) = ended {
                 return Ok(log.ended(status.map_err(|error| self.cannot_run(&error))?));
@@ -204,7 +260,8 @@ impl Terraform {
     }
 
     fn cannot_run(&self, error: &io::Error) -> Failure {
-        Failure::local(format!("can't run `{}`: {error}", self.program)).hint("check its installation")
+        Failure::local(format!("can't run `{}`: {error}", self.program))
+            .hint("check its installation")
     }
 }
 
@@ -212,12 +269,27 @@ impl Terraform {
 fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
-        let prefixes = ["TF_CLI_ARGS", "TF_VAR_", "TF_WORKSPACE", "TF_DATA_DIR", "TF_ENCRYPTION"];
-        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+        let prefixes = [
+            "TF_CLI_ARGS",
+            "TF_VAR_",
+            "TF_WORKSPACE",
+            "TF_DATA_DIR",
+            "TF_ENCRYPTION",
+        ];
+        if prefixes
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
             command.env_remove(name);
         }
     }
-    command.envs([("TF_IN_AUTOMATION", "1"), ("TF_INPUT", "0"), ("CHECKPOINT_DISABLE", "1")]).stdin(Stdio::null());
+    command
+        .envs([
+            ("TF_IN_AUTOMATION", "1"),
+            ("TF_INPUT", "0"),
+            ("CHECKPOINT_DISABLE", "1"),
+        ])
+        .stdin(Stdio::null());
     command
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use proto::v1::{CancelJobRequest, ExplainJobRequest, GetJobRequest, JobSpec, JobState, SubmitJobRequest};
+use proto::v1::{
+    CancelJobRequest, ExplainJobRequest, GetJobRequest, JobSpec, JobState, SubmitJobRequest,
+};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +31,10 @@ pub struct TestJob {
 
 /// Whether the test would cost only cents.
 pub fn is_cheap(facts: &Facts) -> bool {
-    facts.pools.values().any(|pool| pool.gpus == 0 && pool.vcpus <= CHEAP_VCPUS)
+    facts
+        .pools
+        .values()
+        .any(|pool| pool.gpus == 0 && pool.vcpus <= CHEAP_VCPUS)
 }
 
 impl TestJob {
@@ -41,17 +46,37 @@ impl TestJob {
             queue_time_limit: Some(proto_duration(QUEUE_TIME_LIMIT)),
             ..JobSpec::default()
         };
-        let job_id = match grid.jobs().submit(SubmitJobRequest { spec: Some(spec.into()), ..Default::default() }).await
+        let job_id = match grid
+            .jobs()
+            .submit(SubmitJobRequest {
+                spec: Some(spec.into()),
+                ..Default::default()
+            })
+            .await
         {
             Ok(job) => job.id,
-            Err(error) => return Self { id: None, problem: Some(error.to_string()) },
+            Err(error) => {
+                return Self {
+                    id: None,
+                    problem: Some(error.to_string()),
+                };
+            }
         };
         let problem = wait(grid, job_id, step, timeout).await.err();
         if problem.is_some() {
             // If this fails, the job has ended or will reach its time limit.
-            let _ = grid.jobs().cancel(CancelJobRequest { job_id, ..CancelJobRequest::default() }).await;
+            let _ = grid
+                .jobs()
+                .cancel(CancelJobRequest {
+                    job_id,
+                    ..CancelJobRequest::default()
+                })
+                .await;
         }
-        Self { id: Some(job_id), problem }
+        Self {
+            id: Some(job_id),
+            problem,
+        }
     }
 
     /// The problem with its way out, if the job didn't succeed.
@@ -61,16 +86,30 @@ impl TestJob {
                      --instance-id ID` shows how an EC2 instance boots";
         let advice = Restriction::find(problem).map_or(usual, |restriction| restriction.advice);
         let failure = Failure::local(format!("the test job didn't succeed: {problem}"));
-        Some(failure.hint(format!("{advice}; `millgrid aws up {grid} --test` tries again")))
+        Some(failure.hint(format!(
+            "{advice}; `millgrid aws up {grid} --test` tries again"
+        )))
     }
 }
 
-async fn wait(grid: &client::Grid, job_id: u64, step: &Step, timeout: Duration) -> Result<(), String> {
+async fn wait(
+    grid: &client::Grid,
+    job_id: u64,
+    step: &Step,
+    timeout: Duration,
+) -> Result<(), String> {
     let began = Instant::now();
     // A pool that tries again reports only that it is starting a machine.
     let mut refusal = None;
     loop {
-        let progress = match grid.jobs().get(GetJobRequest { job_id, ..GetJobRequest::default() }).await {
+        let progress = match grid
+            .jobs()
+            .get(GetJobRequest {
+                job_id,
+                ..GetJobRequest::default()
+            })
+            .await
+        {
             Ok(job) if job.state() == JobState::Succeeded => return Ok(()),
             Ok(job) if job_ended(&job) => return Err(explain(grid, job_id).await),
             Ok(_) => explain(grid, job_id).await,
@@ -81,7 +120,11 @@ async fn wait(grid: &client::Grid, job_id: u64, step: &Step, timeout: Duration) 
             refusal = Some(progress.clone());
         }
         if began.elapsed() >= timeout {
-            return Err(format!("after {}, {}", duration::short(timeout), refusal.unwrap_or(progress)));
+            return Err(format!(
+                "after {}, {}",
+                duration::short(timeout),
+                refusal.unwrap_or(progress)
+            ));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -89,14 +132,31 @@ async fn wait(grid: &client::Grid, job_id: u64, step: &Step, timeout: Duration) 
 
 /// The grid's explanation in one line.
 async fn explain(grid: &client::Grid, job_id: u64) -> String {
-    let explanation = match grid.jobs().explain(ExplainJobRequest { job_id, index: None }).await {
+    let explanation = match grid
+        .jobs()
+        .explain(ExplainJobRequest {
+            job_id,
+            index: None,
+        })
+        .await
+    {
         Ok(explanation) => explanation,
         Err(error) => return error.to_string(),
     };
-    let mut parts: Vec<&str> = explanation.reasons.iter().map(|reason| reason.detail.as_str()).collect();
+    let mut parts: Vec<&str> = explanation
+        .reasons
+        .iter()
+        .map(|reason| reason.detail.as_str())
+        .collect();
     if parts.is_empty() {
         parts.push(&explanation.summary);
     }
-    parts.extend(explanation.attempts.last().map(|attempt| attempt.detail.as_str()).filter(|text| !text.is_empty()));
+    parts.extend(
+        explanation
+            .attempts
+            .last()
+            .map(|attempt| attempt.detail.as_str())
+            .filter(|text| !text.is_empty()),
+    );
     parts.join("; ")
 }

@@ -27,7 +27,11 @@ pub const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs `work`, and meanwhile prints each new reason why a coordinator's instance can't be launched.
-pub async fn reporting_launches<T>(groups: &Groups, step: &Step, work: impl Future<Output = T>) -> T {
+pub async fn reporting_launches<T>(
+    groups: &Groups,
+    step: &Step,
+    work: impl Future<Output = T>,
+) -> T {
     tokio::select! {
         result = work => result,
         never = report_launches(groups, step) => match never {},
@@ -42,7 +46,9 @@ async fn report_launches(groups: &Groups, step: &Step) -> Infallible {
             if let Some(reason) = groups.launch_failure(coordinator, since).await
                 && reported.insert(coordinator, reason.clone()).as_ref() != Some(&reason)
             {
-                step.say(&format!("AWS can't launch {coordinator}, and will try again: {reason}"));
+                step.say(&format!(
+                    "AWS can't launch {coordinator}, and will try again: {reason}"
+                ));
                 if let Some(restriction) = Restriction::find(&reason) {
                     step.say(&format!("hint: {}", restriction.advice));
                 }
@@ -66,13 +72,18 @@ pub async fn until_ready(
         let progress = match readiness(connection, groups, outputs, since).await {
             Ok(Readiness::Ready) => return Ok(()),
             Ok(Readiness::Waiting(progress)) => progress,
-            Ok(Readiness::Refused(reason)) => return Err(with_advice(Failure::local(reason), outputs)),
+            Ok(Readiness::Refused(reason)) => {
+                return Err(with_advice(Failure::local(reason), outputs));
+            }
             // Waiting doesn't grant an AWS permission.
             Err(failure @ Failure::Local(_)) if failure.exit_code() == 4 => return Err(failure),
             Err(failure) => format!("no answer yet, which is normal while they boot ({failure})"),
         };
         if Instant::now() >= deadline {
-            let message = format!("the coordinators aren't ready after {}: {progress}", duration::short(timeout));
+            let message = format!(
+                "the coordinators aren't ready after {}: {progress}",
+                duration::short(timeout)
+            );
             return Err(with_advice(Failure::timed_out(message), outputs));
         }
         step.show(&progress);
@@ -82,15 +93,21 @@ pub async fn until_ready(
 
 fn with_advice(failure: Failure, outputs: &Outputs) -> Failure {
     match Restriction::find(&failure.to_string()) {
-        Some(restriction) => failure.hint(format!("{}, and run this command again", restriction.advice)),
+        Some(restriction) => failure.hint(format!(
+            "{}, and run this command again",
+            restriction.advice
+        )),
         None => failure.hint(boot_hint(outputs)),
     }
 }
 
 /// Where to look when a coordinator doesn't come up.
 pub fn boot_hint(outputs: &Outputs) -> String {
-    let allow =
-        if outputs.public_endpoint.is_some() { "check that `--allow` includes your public address; " } else { "" };
+    let allow = if outputs.public_endpoint.is_some() {
+        "check that `--allow` includes your public address; "
+    } else {
+        ""
+    };
     format!(
         "{allow}`millgrid aws status` lists the instances, and `aws ec2 get-console-output --latest --instance-id ID` \
          shows how one boots; run this command again to keep waiting"
@@ -110,24 +127,55 @@ async fn readiness(
     since: SystemTime,
 ) -> Result<Readiness, Failure> {
     let found = groups.describe([]).await?;
-    let is_launched =
-        |name: &str| found.get(name).is_some_and(|group| group.instances.iter().any(|one| one.in_service));
-    if let Some(name) = connection.coordinators.iter().find(|name| !is_launched(name)) {
+    let is_launched = |name: &str| {
+        found
+            .get(name)
+            .is_some_and(|group| group.instances.iter().any(|one| one.in_service))
+    };
+    if let Some(name) = connection
+        .coordinators
+        .iter()
+        .find(|name| !is_launched(name))
+    {
         let Some(reason) = groups.launch_failure(name, SystemTime::UNIX_EPOCH).await else {
             return Ok(Readiness::Waiting(format!("{name} isn't launched yet")));
         };
-        let is_final = Restriction::find(&reason).is_some_and(|restriction| restriction.needs_action)
+        let is_final = Restriction::find(&reason)
+            .is_some_and(|restriction| restriction.needs_action)
             && groups.launch_failure(name, since).await.is_some();
         let reason = format!("AWS can't launch {name}: {reason}");
-        return Ok(if is_final { Readiness::Refused(reason) } else { Readiness::Waiting(reason) });
+        return Ok(if is_final {
+            Readiness::Refused(reason)
+        } else {
+            Readiness::Waiting(reason)
+        });
     }
-    let (voters, all) = (healthy_voters(&connection.invite_missing().await?).len(), connection.coordinators.len());
+    let (voters, all) = (
+        healthy_voters(&connection.invite_missing().await?).len(),
+        connection.coordinators.len(),
+    );
     if voters < all {
-        return Ok(Readiness::Waiting(format!("{voters} of {all} coordinators are voters")));
+        return Ok(Readiness::Waiting(format!(
+            "{voters} of {all} coordinators are voters"
+        )));
     }
-    let known = connection.grid().await?.workers().pools(ListPoolsRequest {}).await?.pools;
-    Ok(match outputs.pool_groups.keys().find(|name| !known.iter().any(|pool| pool.name == **name)) {
-        Some(name) => Readiness::Waiting(format!("the coordinators haven't read the pool `{name}` yet")),
-        None => Readiness::Ready,
-    })
+    let known = connection
+        .grid()
+        .await?
+        .workers()
+        .pools(ListPoolsRequest {})
+        .await?
+        .pools;
+    Ok(
+        match outputs
+            .pool_groups
+            .keys()
+            .find(|name| !known.iter().any(|pool| pool.name == **name))
+        {
+            Some(name) => Readiness::Waiting(format!(
+                "the coordinators haven't read the pool `{name}` yet"
+            )),
+            None => Readiness::Ready,
+        },
+    )
 }

@@ -11,8 +11,11 @@ use crate::failure::Failure;
 /// place of the file itself is harmless: a download replaces it.
 pub fn below(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     let refused = || {
-        Failure::local(format!("`{name}` would be written outside the directory `{}`", folder.display()))
-            .hint("choose an empty directory, or copy that object separately with `millgrid cp`")
+        Failure::local(format!(
+            "`{name}` would be written outside the directory `{}`",
+            folder.display()
+        ))
+        .hint("choose an empty directory, or copy that object separately with `millgrid cp`")
     };
     let mut file = folder.to_owned();
     for component in Path::new(name).components() {
@@ -22,7 +25,11 @@ pub fn below(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
             _ => return Err(refused()),
         }
     }
-    if file == folder { Err(refused()) } else { Ok(file) }
+    if file == folder {
+        Err(refused())
+    } else {
+        Ok(file)
+    }
 }
 
 #[cfg(test)]
@@ -33,11 +40,29 @@ mod tests {
     fn no_name_leads_out_of_the_folder() {
         let folder = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/", folder.path().join("link")).unwrap();
-        for name in ["", ".", "..", "../x", "a/../../x", "/etc/x", "//x", "link/x", "./link/a/x"] {
+        for name in [
+            "",
+            ".",
+            "..",
+            "../x",
+            "a/../../x",
+            "/etc/x",
+            "//x",
+            "link/x",
+            "./link/a/x",
+        ] {
             assert!(below(folder.path(), name).is_err(), "{name:?}");
         }
-        for (name, file) in [("x", "x"), ("./a//b", "a/b"), ("..x", "..x"), ("link", "link")] {
-            assert_eq!(below(folder.path(), name).unwrap(), folder.path().join(file));
+        for (name, file) in [
+            ("x", "x"),
+            ("./a//b", "a/b"),
+            ("..x", "..x"),
+            ("link", "link"),
+        ] {
+            assert_eq!(
+                below(folder.path(), name).unwrap(),
+                folder.path().join(file)
+            );
         }
     }
 }

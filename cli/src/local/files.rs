@@ -27,7 +27,9 @@ pub fn read_bounded(path: Option<&Path>, limit_bytes: usize) -> io::Result<Vec<u
         None => Box::new(io::stdin()),
     };
     let mut content = Vec::new();
-    source.take(limit_bytes as u64 + 1).read_to_end(&mut content)?;
+    source
+        .take(limit_bytes as u64 + 1)
+        .read_to_end(&mut content)?;
     Ok(content)
 }
 
@@ -51,7 +53,12 @@ fn within_settings_limit(content: Vec<u8>) -> io::Result<Vec<u8>> {
 
 /// Writes a file that must not exist yet.
 pub fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?.write_all(content)
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?
+        .write_all(content)
 }
 
 /// Writes a file atomically, and makes its folder first.
@@ -81,6 +88,9 @@ pub fn sync(path: &Path) -> io::Result<()> {
 
 /// Creates a directory that only its owner can enter, or restricts an existing one.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))
 }

@@ -14,18 +14,29 @@ pub const HEAD_BYTES: usize = 256 << 10;
 
 /// Opens a file; `-` is standard input.
 pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
-    Ok(if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) })
+    Ok(if path == Path::new("-") {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(path)?)
+    })
 }
 
 /// A file's name in messages.
 pub fn name(path: &Path) -> String {
-    if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() }
+    if path == Path::new("-") {
+        "stdin".to_owned()
+    } else {
+        path.display().to_string()
+    }
 }
 
 /// The first [`HEAD_BYTES`] of some content, and a reader of all of it.
 pub fn peek(mut content: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
     let mut head = Vec::new();
-    content.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    content
+        .by_ref()
+        .take(HEAD_BYTES as u64)
+        .read_to_end(&mut head)?;
     Ok((head.clone(), Box::new(Cursor::new(head).chain(content))))
 }
 
@@ -51,10 +62,16 @@ pub fn decode(content: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
         _ => None,
     };
     let mut decoder = DecodeReaderBytesBuilder::new();
-    decoder.encoding(unmarked).utf8_passthru(true).strip_bom(true);
+    decoder
+        .encoding(unmarked)
+        .utf8_passthru(true)
+        .strip_bom(true);
     let (head, content) = peek(Box::new(decoder.build(content)))?;
     let count = |wanted: u8| head.iter().filter(|byte| **byte == wanted).count();
-    let first_end = head.iter().position(|byte| matches!(byte, b'\r' | b'\n')).map(|at| &head[at..]);
+    let first_end = head
+        .iter()
+        .position(|byte| matches!(byte, b'\r' | b'\n'))
+        .map(|at| &head[at..]);
     Ok(match first_end {
         Some([b'\r', b'\n', ..]) => Box::new(LineEnds::new(content)),
         Some([b'\r', ..]) if count(b'\r') > count(b'\n') => Box::new(LineEnds::new(content)),
@@ -65,7 +82,9 @@ pub fn decode(content: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
 /// Reads a text file to at most one byte past the limit: enough to detect an excess.
 pub fn read_bounded(path: &Path, limit_bytes: usize) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    decode(open(path)?)?.take(limit_bytes as u64 + 1).read_to_end(&mut text)?;
+    decode(open(path)?)?
+        .take(limit_bytes as u64 + 1)
+        .read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -77,13 +96,17 @@ struct LineEnds {
 
 impl LineEnds {
     fn new(content: Box<dyn Read>) -> Self {
-        Self { content: BufReader::new(content), is_after_return: false }
+        Self {
+            content: BufReader::new(content),
+            is_after_return: false,
+        }
     }
 }
 
 impl Read for LineEnds {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if std::mem::take(&mut self.is_after_return) && self.content.fill_buf()?.starts_with(b"\n") {
+        if std::mem::take(&mut self.is_after_return) && self.content.fill_buf()?.starts_with(b"\n")
+        {
             self.content.consume(1);
         }
         let (length, mut kept) = (self.content.read(buffer)?, 0);
@@ -106,14 +129,19 @@ mod tests {
 
     fn decoded(bytes: Vec<u8>) -> Vec<u8> {
         let mut text = Vec::new();
-        decode(Box::new(Cursor::new(bytes))).unwrap().read_to_end(&mut text).unwrap();
+        decode(Box::new(Cursor::new(bytes)))
+            .unwrap()
+            .read_to_end(&mut text)
+            .unwrap();
         text
     }
 
     #[test]
     fn every_form_of_a_text_reads_alike() {
         let text = "sample,größe\nA1,7\n".repeat(20_000);
-        let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| {
+            text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>()
+        };
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         packed.write_all(text.as_bytes()).unwrap();
         let (marked, dos) = (format!("\u{feff}{text}"), text.replace('\n', "\r\n"));
@@ -121,7 +149,10 @@ mod tests {
             ("mark", marked.clone().into_bytes()),
             ("CRLF", dos.clone().into_bytes()),
             ("CR", text.replace('\n', "\r").into_bytes()),
-            ("UTF-16LE", utf16(&format!("\u{feff}{dos}"), u16::to_le_bytes)),
+            (
+                "UTF-16LE",
+                utf16(&format!("\u{feff}{dos}"), u16::to_le_bytes),
+            ),
             ("UTF-16BE", utf16(&marked, u16::to_be_bytes)),
             ("UTF-16 without a mark", utf16(&text, u16::to_le_bytes)),
             ("gzip", packed.finish().unwrap()),

@@ -11,10 +11,17 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// The folder; none without a home.
 pub fn folder() -> Option<PathBuf> {
-    let set = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let set = |name: &str| {
+        env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     // The XDG specification has relative paths ignored.
     let base = set("XDG_STATE_HOME").filter(|path| path.is_absolute());
-    Some(base.or_else(|| set("HOME").map(|home| home.join(".local/state")))?.join("millgrid"))
+    Some(
+        base.or_else(|| set("HOME").map(|home| home.join(".local/state")))?
+            .join("millgrid"),
+    )
 }
 
 /// The path where the cluster behind each endpoint is recorded.
@@ -36,10 +43,16 @@ fn is_due_in(folder: &Path, remark: &str) -> bool {
     let path = folder.join(format!("said-{remark}"));
     let said = fs::metadata(&path).and_then(|file| file.modified());
     // A timestamp in the future does not suppress the remark.
-    let recent = said.is_ok_and(|said| SystemTime::now().duration_since(said).is_ok_and(|since| since < DAY));
+    let recent = said.is_ok_and(|said| {
+        SystemTime::now()
+            .duration_since(said)
+            .is_ok_and(|since| since < DAY)
+    });
     if !recent {
         // A failure here only repeats the remark.
-        let _ = fs::create_dir_all(folder).and_then(|()| File::create(&path)).map(drop);
+        let _ = fs::create_dir_all(folder)
+            .and_then(|()| File::create(&path))
+            .map(drop);
     }
     !recent
 }
@@ -52,8 +65,15 @@ mod tests {
     fn a_remark_is_made_once_a_day() {
         let folder = tempfile::tempdir().unwrap();
         let state = folder.path().join("state");
-        assert!(is_due_in(&state, "certificate") && !is_due_in(&state, "certificate") && is_due_in(&state, "other"));
-        let file = File::options().write(true).open(state.join("said-certificate")).unwrap();
+        assert!(
+            is_due_in(&state, "certificate")
+                && !is_due_in(&state, "certificate")
+                && is_due_in(&state, "other")
+        );
+        let file = File::options()
+            .write(true)
+            .open(state.join("said-certificate"))
+            .unwrap();
         file.set_modified(SystemTime::now() - DAY * 2).unwrap();
         assert!(is_due_in(&state, "certificate"));
     }

@@ -40,7 +40,10 @@ pub struct Connection {
 
 impl Connections {
     pub fn new(max_signed_in: usize) -> Self {
-        Self(Arc::new(Mutex::new(Table { max_signed_in, ..Table::default() })))
+        Self(Arc::new(Mutex::new(Table {
+            max_signed_in,
+            ..Table::default()
+        })))
     }
 
     /// Adds an anonymous connection.
@@ -52,12 +55,20 @@ impl Connections {
         table.last_id += 1;
         let id = table.last_id;
         table.anonymous.insert(id, (Instant::now(), evict));
-        Arc::new(Connection { id, all: self.clone(), is_evicted })
+        Arc::new(Connection {
+            id,
+            all: self.clone(),
+            is_evicted,
+        })
     }
 
     /// Evicts the oldest anonymous connection, unless it signs in within its grace.
     pub async fn evict_oldest(&self) {
-        let oldest = self.lock().anonymous.first_key_value().map(|(id, (since, _))| (*id, *since));
+        let oldest = self
+            .lock()
+            .anonymous
+            .first_key_value()
+            .map(|(id, (since, _))| (*id, *since));
         let Some((id, since)) = oldest else { return };
         sleep_until(since + GRACE).await;
         if let Some((_, evict)) = self.lock().anonymous.remove(&id) {
@@ -74,7 +85,8 @@ impl Connection {
     /// Protects the connection from eviction. Returns false if too many have signed in.
     pub fn sign_in(&self) -> bool {
         let mut table = self.all.lock();
-        if table.signed_in.len() < table.max_signed_in && table.anonymous.remove(&self.id).is_some() {
+        if table.signed_in.len() < table.max_signed_in && table.anonymous.remove(&self.id).is_some()
+        {
             table.signed_in.insert(self.id);
         }
         table.signed_in.contains(&self.id)
@@ -82,7 +94,12 @@ impl Connection {
 
     /// Returns when the connection must be closed.
     pub async fn evicted(&self) {
-        let has_signed_in = self.is_evicted.clone().wait_for(|is_evicted| *is_evicted).await.is_err();
+        let has_signed_in = self
+            .is_evicted
+            .clone()
+            .wait_for(|is_evicted| *is_evicted)
+            .await
+            .is_err();
         if has_signed_in {
             pending::<()>().await;
         }
@@ -109,7 +126,10 @@ mod tests {
         for _ in 0..=MAX_ANONYMOUS {
             others.push(connections.admit().await);
         }
-        assert_eq!([&user, &others[0], &others[1]].map(|one| *one.is_evicted.borrow()), [false, true, false]);
+        assert_eq!(
+            [&user, &others[0], &others[1]].map(|one| *one.is_evicted.borrow()),
+            [false, true, false]
+        );
         assert!(user.sign_in() && !others[1].sign_in());
         drop(user);
         assert!(!others[0].sign_in() && others[1].sign_in());

@@ -9,7 +9,8 @@ pub struct Secret(String);
 impl Secret {
     pub fn random<const BYTES: usize>() -> Self {
         let mut bytes = [0; BYTES];
-        getrandom::fill(&mut bytes).expect("the operating system has randomness once it has booted");
+        getrandom::fill(&mut bytes)
+            .expect("the operating system has randomness once it has booted");
         Self(hex::encode(bytes))
     }
 

@@ -25,8 +25,7 @@ pub(super) const SYNTAX: Syntax = Syntax {
 
 const FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF: &str = "JobID,State,ExitCode";
-const LONG: &str =
-    "JobID,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,Submit,Start,End,NodeList";
+const LONG: &str = "JobID,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,Submit,Start,End,NodeList";
 
 /// The way in which the cells of a line are joined.
 enum Join {
@@ -57,12 +56,19 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let in_mib = given.flag("noconvert");
     let (first, second) = (given.flag("parsable"), given.flag("parsable2"));
     let delimiter = given.take("delimiter").unwrap_or_else(|| "|".to_owned());
-    let join = if first | second { Join::By(delimiter, !second) } else { Join::Aligned };
+    let join = if first | second {
+        Join::By(delimiter, !second)
+    } else {
+        Join::Aligned
+    };
     let jobs = given.list("jobs");
     // Steps of `srun` have no records here, and `42.0` asks for no other step.
     let is_numbered = |job: &String| job.split_once('.').is_some_and(|(_, step)| step != "batch");
     let without_script = !jobs.is_empty() && jobs.iter().all(is_numbered);
-    let selectors = listing::selectors(jobs.iter().map(|job| job.split('.').next().unwrap_or_default()))?;
+    let selectors = listing::selectors(
+        jobs.iter()
+            .map(|job| job.split('.').next().unwrap_or_default()),
+    )?;
     let (names, partitions) = (given.list("name"), given.list("partition"));
     let mut users = given.list("user");
     // The default is the caller's own jobs of today.
@@ -73,11 +79,18 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let time = |text: Option<String>| text.map(|text| moment(&text, &now)).transpose();
     let start = time(given.take("starttime"))?;
     let end = time(given.take("endtime"))?;
-    let today = now.start_of_day().map_or(now.timestamp(), |today| today.timestamp());
-    let states = given.take("state").map_or(Ok(States::ALL), |states| States::parse(&states))?;
+    let today = now
+        .start_of_day()
+        .map_or(now.timestamp(), |today| today.timestamp());
+    let states = given
+        .take("state")
+        .map_or(Ok(States::ALL), |states| States::parse(&states))?;
     let (whole, spread) = (given.flag("allocations"), given.flag("array"));
     let headers = !given.flag("noheader");
-    let (accounts, nodes) = (given.list("accounts"), listing::nodes(&mut given, "nodelist")?);
+    let (accounts, nodes) = (
+        given.list("accounts"),
+        listing::nodes(&mut given, "nodelist")?,
+    );
     given.pass_own_cluster();
     given.finish("sacct", "allclusters allusers local verbose");
     let filter = Filter {
@@ -98,7 +111,12 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if headers {
         write(&cells, &join, |(name, _)| name.to_owned())?;
         if let Join::Aligned = join {
-            output::line(&cells.iter().map(|cell| "-".repeat(cell.width) + " ").collect::<String>())?;
+            output::line(
+                &cells
+                    .iter()
+                    .map(|cell| "-".repeat(cell.width) + " ")
+                    .collect::<String>(),
+            )?;
         }
     }
     for line in &lines {
@@ -118,13 +136,22 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
 fn step(line: &Line, column: Column) -> String {
     match column {
         Column::Id => format!("{}.batch", line.id()),
-        Column::TresAllocated => {
-            columns::tres(line.job.spec.as_ref().and_then(|spec| spec.resources).unwrap_or_default(), 1)
-        }
+        Column::TresAllocated => columns::tres(
+            line.job
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.resources)
+                .unwrap_or_default(),
+            1,
+        ),
         // The script runs on the first node alone.
         Column::NodeCount | Column::Processes => "1".to_owned(),
         Column::Cpus => columns::value(line, Column::CpusPerNode, ColumnStyle::Accounting),
-        Column::Nodes if line.job.nodes > 1 => line.tasks().first().map(|task| task.worker.clone()).unwrap_or_default(),
+        Column::Nodes if line.job.nodes > 1 => line
+            .tasks()
+            .first()
+            .map(|task| task.worker.clone())
+            .unwrap_or_default(),
         Column::Name => "batch".to_owned(),
         Column::Partition
         | Column::User
@@ -146,15 +173,26 @@ impl layout::Field for Field {
 }
 
 fn field(name: &str) -> Option<(Field, usize, bool)> {
-    let found = columns::ACCOUNTING.iter().find(|(one, ..)| one.eq_ignore_ascii_case(name));
+    let found = columns::ACCOUNTING
+        .iter()
+        .find(|(one, ..)| one.eq_ignore_ascii_case(name));
     // Only job ids are left-aligned.
     found.map(|(name, width, column)| ((*name, *column), *width, !name.starts_with("JobID")))
 }
 
-fn write(cells: &[Cell<Field>], join: &Join, value: impl Fn(Field) -> String) -> Result<(), Failure> {
+fn write(
+    cells: &[Cell<Field>],
+    join: &Join,
+    value: impl Fn(Field) -> String,
+) -> Result<(), Failure> {
     output::line(&match join {
-        Join::Aligned => cells.iter().map(|cell| cell.write(&value(cell.column), true) + " ").collect::<String>(),
-        Join::By(delimiter, last) => layout::delimited(cells, delimiter, value) + if *last { delimiter } else { "" },
+        Join::Aligned => cells
+            .iter()
+            .map(|cell| cell.write(&value(cell.column), true) + " ")
+            .collect::<String>(),
+        Join::By(delimiter, last) => {
+            layout::delimited(cells, delimiter, value) + if *last { delimiter } else { "" }
+        }
     })
 }
 
@@ -173,12 +211,16 @@ fn moment(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Failure> {
             Some(span) => ago(span).and_then(|span| now.checked_sub(span).ok()),
             None => {
                 let zone = now.time_zone().clone();
-                let date = text
-                    .parse::<civil::DateTime>()
-                    .or_else(|_| text.parse::<civil::Date>().map(|date| date.to_datetime(civil::Time::midnight())));
-                date.or_else(|_| text.parse::<civil::Time>().map(|time| now.date().to_datetime(time)))
-                    .ok()
-                    .and_then(|date| date.to_zoned_datetime(zone).ok())
+                let date = text.parse::<civil::DateTime>().or_else(|_| {
+                    text.parse::<civil::Date>()
+                        .map(|date| date.to_datetime(civil::Time::midnight()))
+                });
+                date.or_else(|_| {
+                    text.parse::<civil::Time>()
+                        .map(|time| now.date().to_datetime(time))
+                })
+                .ok()
+                .and_then(|date| date.to_zoned_datetime(zone).ok())
             }
         },
     };
@@ -188,7 +230,10 @@ fn moment(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Failure> {
 /// `2days`, `30minutes`, `90`: seconds without a unit.
 fn ago(text: &str) -> Option<Span> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let count = text[..digits].parse::<i64>().ok().filter(|count| *count < 1_000_000)?;
+    let count = text[..digits]
+        .parse::<i64>()
+        .ok()
+        .filter(|count| *count < 1_000_000)?;
     match text[digits..].trim_end_matches('s') {
         "" | "second" => Some(count.seconds()),
         "minute" => Some(count.minutes()),
@@ -216,7 +261,14 @@ mod tests {
             ("09:15", Some("2026-12-22T09:15:00Z")),
             ("yesterdayish", None),
         ] {
-            assert_eq!(moment(text, &now).ok().map(|time| time.to_string()).as_deref(), expected, "{text}");
+            assert_eq!(
+                moment(text, &now)
+                    .ok()
+                    .map(|time| time.to_string())
+                    .as_deref(),
+                expected,
+                "{text}"
+            );
         }
     }
 }

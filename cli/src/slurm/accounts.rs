@@ -8,7 +8,10 @@ pub const NAMES: [&str; 2] = ["sacctmgr", "sshare"];
 
 /// Lists nothing and says why; refuses changes.
 pub fn run(name: &str, words: &[String]) -> Result<u8, Failure> {
-    let verb = words.iter().find(|word| !word.starts_with('-')).map(|verb| verb.to_ascii_lowercase());
+    let verb = words
+        .iter()
+        .find(|word| !word.starts_with('-'))
+        .map(|verb| verb.to_ascii_lowercase());
     if name == "sacctmgr" && !matches!(verb.as_deref(), Some("list" | "show")) {
         return Err(Failure::usage("", "a grid has no accounts to manage")
             .hint("shares and limits are set by `millgrid queue`, rights by `millgrid role`"));

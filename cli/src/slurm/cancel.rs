@@ -32,13 +32,22 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         let name = signal.trim_start_matches("SIG");
         grace = matches!(name, "KILL" | "9").then(proto::Duration::default);
         if !matches!(name, "TERM" | "15" | "KILL" | "9") {
-            return Err(Failure::usage("", format!("--signal={signal}: a running job can't be sent a signal here"))
-                .hint("a plain `scancel` sends TERM, then KILL"));
+            return Err(Failure::usage(
+                "",
+                format!("--signal={signal}: a running job can't be sent a signal here"),
+            )
+            .hint("a plain `scancel` sends TERM, then KILL"));
         }
     }
     let quiet = given.flag("quiet");
-    let (names, partitions) = ([given.list("name"), given.list("jobname")].concat(), given.list("partition"));
-    let (accounts, nodes) = (given.list("account"), listing::nodes(&mut given, "nodelist")?);
+    let (names, partitions) = (
+        [given.list("name"), given.list("jobname")].concat(),
+        given.list("partition"),
+    );
+    let (accounts, nodes) = (
+        given.list("account"),
+        listing::nodes(&mut given, "nodelist")?,
+    );
     let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {
@@ -51,8 +60,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if let Some(remark) = given.remark() {
         return Err(Failure::usage("", remark).hint("nothing was cancelled"));
     }
-    let filtered =
-        states.is_some() || [&names, &partitions, &users, &accounts, &nodes].iter().any(|list| !list.is_empty());
+    let filtered = states.is_some()
+        || [&names, &partitions, &users, &accounts, &nodes]
+            .iter()
+            .any(|list| !list.is_empty());
     if selectors.is_empty() && !filtered {
         return Err(Failure::usage("", "No job identification provided"));
     }
@@ -77,15 +88,32 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
             reasons: false,
         };
         let lines = listing::lines(&grid, &filter).await?;
-        let id = |line: &Line| if whole { line.job.id.to_string() } else { line.id() };
+        let id = |line: &Line| {
+            if whole {
+                line.job.id.to_string()
+            } else {
+                line.id()
+            }
+        };
         selectors = listing::selectors(lines.iter().map(id))?;
         selectors.dedup();
     }
     let mut code = 0;
     for Selector { job, tasks } in selectors {
         let JobRef::Id(job_id) = job else { continue };
-        let request = CancelJobRequest { job_id, ranges: tasks, ..CancelJobRequest::default() };
-        let answer = match grid.jobs().cancel(CancelJobRequest { grace, ..request.clone() }).await {
+        let request = CancelJobRequest {
+            job_id,
+            ranges: tasks,
+            ..CancelJobRequest::default()
+        };
+        let answer = match grid
+            .jobs()
+            .cancel(CancelJobRequest {
+                grace,
+                ..request.clone()
+            })
+            .await
+        {
             // Before rules 9 a grace period can't be shortened.
             Err(error) if grace.is_some() && error.code() == Code::FailedPrecondition => {
                 grid.jobs().cancel(request).await

@@ -70,7 +70,11 @@ pub enum Column {
 impl Column {
     /// The column that takes this one's place, given whether `--noconvert` is set.
     pub fn unconverted(self, is_set: bool) -> Self {
-        if is_set && self == Self::Memory { Self::MemoryMib } else { self }
+        if is_set && self == Self::Memory {
+            Self::MemoryMib
+        } else {
+            self
+        }
     }
 }
 
@@ -193,19 +197,40 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
     let spec = job.spec.as_ref();
     let state = line.state();
     let resources = spec.and_then(|spec| spec.resources).unwrap_or_default();
-    let constraints = spec.map(|spec| spec.constraints.as_slice()).unwrap_or_default();
+    let constraints = spec
+        .map(|spec| spec.constraints.as_slice())
+        .unwrap_or_default();
     let label = |name: &str| job.labels.get(name).cloned();
     let span = |time| span(time, manner);
     let width = u64::from(job.nodes.max(1));
-    let workers = line.tasks().iter().map(|task| task.worker.as_str()).filter(|worker| !worker.is_empty());
-    let nodes = || Some(workers.clone().collect::<Vec<_>>().join(",")).filter(|list| !list.is_empty());
+    let workers = line
+        .tasks()
+        .iter()
+        .map(|task| task.worker.as_str())
+        .filter(|worker| !worker.is_empty());
+    let nodes =
+        || Some(workers.clone().collect::<Vec<_>>().join(",")).filter(|list| !list.is_empty());
     // A pending job shows why it waits; an ended job shows why it ended.
-    let reason = if state == state::PENDING { line.reason } else { state.reason };
-    let limit =
-        spec.and_then(|spec| spec.time_limit.as_ref()).map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
-    let reserved_seconds = || elapsed(line).as_secs().saturating_mul(cpus(resources) * width);
-    let or_null =
-        |text: String| if text.is_empty() && manner == ColumnStyle::Queue { "(null)".to_owned() } else { text };
+    let reason = if state == state::PENDING {
+        line.reason
+    } else {
+        state.reason
+    };
+    let limit = spec
+        .and_then(|spec| spec.time_limit.as_ref())
+        .map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
+    let reserved_seconds = || {
+        elapsed(line)
+            .as_secs()
+            .saturating_mul(cpus(resources) * width)
+    };
+    let or_null = |text: String| {
+        if text.is_empty() && manner == ColumnStyle::Queue {
+            "(null)".to_owned()
+        } else {
+            text
+        }
+    };
     match column {
         Column::Account => or_null(label("account").unwrap_or_default()),
         Column::ArrayJob => job.id.to_string(),
@@ -220,12 +245,21 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
         Column::CpusPerNode => cpus(resources).to_string(),
         Column::CpuSeconds => reserved_seconds().to_string(),
         Column::CpuTime => span(Duration::from_secs(reserved_seconds())),
-        Column::CpuUsed => {
-            span(Duration::from_secs(line.tasks().iter().map(|task| task.cpu_seconds).sum::<f64>() as u64))
-        }
+        Column::CpuUsed => span(Duration::from_secs(
+            line.tasks()
+                .iter()
+                .map(|task| task.cpu_seconds)
+                .sum::<f64>() as u64,
+        )),
         Column::Dependency => {
             let after = spec.map(|spec| spec.after.as_slice()).unwrap_or_default();
-            or_null(after.iter().map(|after| after.job_id.to_string()).collect::<Vec<_>>().join(","))
+            or_null(
+                after
+                    .iter()
+                    .map(|after| after.job_id.to_string())
+                    .collect::<Vec<_>>()
+                    .join(","),
+            )
         }
         Column::Elapsed => span(elapsed(line)),
         Column::ElapsedSeconds => elapsed(line).as_secs().to_string(),
@@ -233,14 +267,29 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
         Column::End => time(times(line).1, manner),
         Column::ExitCode => exit_code(line),
         Column::Features => {
-            let is_feature =
-                |one: &&Constraint| !one.preferred && ![GPU_MODEL_LABEL, WORKER_LABEL].contains(&&*one.label);
-            or_null(constraints.iter().filter(is_feature).map(Constraint::text).collect::<Vec<_>>().join("&"))
+            let is_feature = |one: &&Constraint| {
+                !one.preferred && ![GPU_MODEL_LABEL, WORKER_LABEL].contains(&&*one.label)
+            };
+            or_null(
+                constraints
+                    .iter()
+                    .filter(is_feature)
+                    .map(Constraint::text)
+                    .collect::<Vec<_>>()
+                    .join("&"),
+            )
         }
         Column::Gpus if resources.gpus == 0 => "N/A".to_owned(),
         Column::Gpus => {
-            let model = constraints.iter().find(|one| one.label == GPU_MODEL_LABEL).and_then(|one| one.values.first());
-            format!("gres:gpu:{}{}", model.map(|model| format!("{model}:")).unwrap_or_default(), resources.gpus)
+            let model = constraints
+                .iter()
+                .find(|one| one.label == GPU_MODEL_LABEL)
+                .and_then(|one| one.values.first());
+            format!(
+                "gres:gpu:{}{}",
+                model.map(|model| format!("{model}:")).unwrap_or_default(),
+                resources.gpus
+            )
         }
         Column::Id => line.id(),
         Column::Memory => memory(resources.memory_mib),
@@ -248,7 +297,8 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
         Column::MemoryMib => format!("{}M", resources.memory_mib),
         Column::MemoryUsed => {
             let most = line.tasks().iter().map(|task| task.max_memory_mib).max();
-            most.map(|mib| format!("{}K", mib << 10)).unwrap_or_default()
+            most.map(|mib| format!("{}K", mib << 10))
+                .unwrap_or_default()
         }
         Column::Name => job.name.clone(),
         Column::Nodes => nodes().unwrap_or_else(|| match manner {
@@ -256,7 +306,9 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
             ColumnStyle::Accounting => "None assigned".to_owned(),
         }),
         Column::NodeCount => width.to_string(),
-        Column::Processes => (width * u64::from(spec.map_or(1, |spec| spec.procs.max(1)))).to_string(),
+        Column::Processes => {
+            (width * u64::from(spec.map_or(1, |spec| spec.procs.max(1)))).to_string()
+        }
         Column::NodesOrReason if state == state::RUNNING => nodes().unwrap_or_default(),
         Column::NodesOrReason => format!("({reason})"),
         Column::Nothing => String::new(),
@@ -272,19 +324,29 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
         Column::State => state.word.to_owned(),
         Column::StateCode => state.code.to_owned(),
         Column::Submit => time(moment(job.create_time), manner),
-        Column::TimeLeft => limit.map_or("UNLIMITED".to_owned(), |limit| span(limit.saturating_sub(elapsed(line)))),
+        Column::TimeLeft => limit.map_or("UNLIMITED".to_owned(), |limit| {
+            span(limit.saturating_sub(elapsed(line)))
+        }),
         Column::TimeLimit => limit.map_or("UNLIMITED".to_owned(), span),
-        Column::TimeLimitMinutes => {
-            limit.map_or("UNLIMITED".to_owned(), |limit| limit.as_secs().div_ceil(60).to_string())
-        }
+        Column::TimeLimitMinutes => limit.map_or("UNLIMITED".to_owned(), |limit| {
+            limit.as_secs().div_ceil(60).to_string()
+        }),
         Column::TresAllocated if nodes().is_none() => String::new(),
         Column::TresAllocated | Column::TresRequested => {
-            format!("billing={},{}", cpus(resources) * width, tres(resources, width))
+            format!(
+                "billing={},{}",
+                cpus(resources) * width,
+                tres(resources, width)
+            )
         }
         Column::User => line.user.clone(),
         Column::WorkDir => {
-            let recorded = line.variable(wrapper::WORK_DIR).or_else(|| line.variable("SLURM_SUBMIT_DIR"));
-            recorded.or_else(|| spec.map(|spec| spec.chdir.clone())).unwrap_or_default()
+            let recorded = line
+                .variable(wrapper::WORK_DIR)
+                .or_else(|| line.variable("SLURM_SUBMIT_DIR"));
+            recorded
+                .or_else(|| spec.map(|spec| spec.chdir.clone()))
+                .unwrap_or_default()
         }
     }
 }
@@ -293,7 +355,11 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
 pub fn sort_key(line: &Line, column: Column) -> (i64, u64, String) {
     let text = value(line, column.unconverted(true), ColumnStyle::Accounting);
     match column {
-        Column::Id | Column::Number => (line.job.id as i64, line.task().map_or(u64::MAX, |task| task.index), text),
+        Column::Id | Column::Number => (
+            line.job.id as i64,
+            line.task().map_or(u64::MAX, |task| task.index),
+            text,
+        ),
         Column::Memory | Column::Elapsed | Column::TimeLeft | Column::TimeLimit => {
             ((text == "UNLIMITED").into(), text.len() as u64, text)
         }
@@ -304,7 +370,9 @@ pub fn sort_key(line: &Line, column: Column) -> (i64, u64, String) {
 
 /// The line with which `--long` begins.
 pub fn date_line() -> String {
-    jiff::ZonedDateTime::now().strftime("%a %b %d %H:%M:%S %Y").to_string()
+    jiff::ZonedDateTime::now()
+        .strftime("%a %b %d %H:%M:%S %Y")
+        .to_string()
 }
 
 /// A size in MiB, as Slurm writes it.
@@ -318,14 +386,26 @@ pub fn memory(mib: u64) -> String {
 
 /// The resources of several nodes as Slurm's trackable resources (TRES): `cpu=2,gres/gpu=1,mem=4G,node=1`.
 pub fn tres(each: Resources, nodes: u64) -> String {
-    let gpus = if each.gpus > 0 { format!("gres/gpu={},", u64::from(each.gpus) * nodes) } else { String::new() };
-    let memory = if each.memory_mib > 0 { format!("mem={},", memory(each.memory_mib * nodes)) } else { String::new() };
+    let gpus = if each.gpus > 0 {
+        format!("gres/gpu={},", u64::from(each.gpus) * nodes)
+    } else {
+        String::new()
+    };
+    let memory = if each.memory_mib > 0 {
+        format!("mem={},", memory(each.memory_mib * nodes))
+    } else {
+        String::new()
+    };
     format!("cpu={},{gpus}{memory}node={nodes}", cpus(each) * nodes)
 }
 
 /// Whole cpus, as Slurm counts them.
 pub fn cpus(resources: Resources) -> u64 {
-    let milli = if resources.cpu_milli == 0 { DEFAULT_CPU_MILLI } else { resources.cpu_milli };
+    let milli = if resources.cpu_milli == 0 {
+        DEFAULT_CPU_MILLI
+    } else {
+        resources.cpu_milli
+    };
     milli.div_ceil(1000)
 }
 
@@ -339,7 +419,9 @@ fn times(line: &Line) -> (Moment, Moment) {
 
 fn elapsed(line: &Line) -> Duration {
     let (start, end) = times(line);
-    start.map(|start| between(start, end.unwrap_or_else(Timestamp::now))).unwrap_or_default()
+    start
+        .map(|start| between(start, end.unwrap_or_else(Timestamp::now)))
+        .unwrap_or_default()
 }
 
 /// `CODE:SIGNAL`.
@@ -349,23 +431,38 @@ fn exit_code(line: &Line) -> String {
         None => (line.job.exit_code, line.job.signal, line.job.cause()),
     };
     // A task that could not be launched has no exit code, and is shown with 1.
-    let launched =
-        !matches!(cause, Cause::StageIn | Cause::CommandNotFound | Cause::CommandNotExecutable | Cause::Infeasible);
+    let launched = !matches!(
+        cause,
+        Cause::StageIn | Cause::CommandNotFound | Cause::CommandNotExecutable | Cause::Infeasible
+    );
     format!("{}:{signal}", code.unwrap_or(i32::from(!launched)))
 }
 
 /// Local time without an offset.
 pub fn time(moment: Moment, manner: ColumnStyle) -> String {
-    let unknown = if manner == ColumnStyle::Queue { "N/A" } else { "Unknown" };
-    let text =
-        moment.map(|moment| moment.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string());
+    let unknown = if manner == ColumnStyle::Queue {
+        "N/A"
+    } else {
+        "Unknown"
+    };
+    let text = moment.map(|moment| {
+        moment
+            .to_zoned_datetime(TimeZone::system())
+            .strftime("%Y-%m-%dT%H:%M:%S")
+            .to_string()
+    });
     text.unwrap_or_else(|| unknown.to_owned())
 }
 
 /// `[D-][HH:]M:SS`, or `[D-]HH:MM:SS`.
 pub fn span(span: Duration, manner: ColumnStyle) -> String {
     let seconds = span.as_secs();
-    let (days, hours, minutes, seconds) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let (days, hours, minutes, seconds) = (
+        seconds / 86_400,
+        seconds / 3600 % 24,
+        seconds / 60 % 60,
+        seconds % 60,
+    );
     match (days, hours) {
         (0, 0) if manner == ColumnStyle::Queue => format!("{minutes}:{seconds:02}"),
         (0, _) if manner == ColumnStyle::Queue => format!("{hours}:{minutes:02}:{seconds:02}"),

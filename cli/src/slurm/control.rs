@@ -5,8 +5,8 @@ mod show;
 use std::{borrow::Cow, process::Stdio};
 
 use proto::v1::{
-    HoldJobRequest, IndexRange, ListTasksRequest, ReleaseJobRequest, RequeueJobRequest, RetryJobRequest, SetJobRequest,
-    TaskState,
+    HoldJobRequest, IndexRange, ListTasksRequest, ReleaseJobRequest, RequeueJobRequest,
+    RetryJobRequest, SetJobRequest, TaskState,
 };
 use tonic::Code;
 
@@ -44,7 +44,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         "update" => update(&rest, context).await,
         "ping" => {
             let leader = context.grid()?.cluster().leader().await?;
-            output::line(&format!("Slurmctld(primary) at {} is UP", leader.unwrap_or_else(|| "no leader".to_owned())))?;
+            output::line(&format!(
+                "Slurmctld(primary) at {} is UP",
+                leader.unwrap_or_else(|| "no leader".to_owned())
+            ))?;
             Ok(0)
         }
         "version" => {
@@ -59,7 +62,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
 /// Holds, releases or requeues jobs.
 async fn change(verb: &str, jobs: &[String], context: &Context) -> Result<u8, Failure> {
     if jobs.is_empty() {
-        return Err(Failure::usage("", format!("too few arguments for keyword:{verb}")));
+        return Err(Failure::usage(
+            "",
+            format!("too few arguments for keyword:{verb}"),
+        ));
     }
     let mut code = 0;
     for text in jobs.iter().flat_map(|list| list.split(',')) {
@@ -80,7 +86,9 @@ async fn change(verb: &str, jobs: &[String], context: &Context) -> Result<u8, Fa
 }
 
 async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Result<(), Failure> {
-    let JobRef::Id(job_id) = selector.job else { return Ok(()) };
+    let JobRef::Id(job_id) = selector.job else {
+        return Ok(());
+    };
     if verb != "requeue" && !selector.tasks.is_empty() {
         return Err(Failure::usage(
             "",
@@ -89,8 +97,16 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
     }
     let (grid, request_id) = (context.grid()?, String::new());
     match verb {
-        "hold" | "uhold" => grid.jobs().hold(HoldJobRequest { request_id, job_id }).await?,
-        "release" => grid.jobs().release(ReleaseJobRequest { request_id, job_id }).await?,
+        "hold" | "uhold" => {
+            grid.jobs()
+                .hold(HoldJobRequest { request_id, job_id })
+                .await?
+        }
+        "release" => {
+            grid.jobs()
+                .release(ReleaseJobRequest { request_id, job_id })
+                .await?
+        }
         _ => return requeue(&grid, job_id, selector.tasks.clone()).await,
     };
     Ok(())
@@ -101,7 +117,12 @@ async fn requeue(grid: &client::Grid, job_id: u64, ranges: Vec<IndexRange>) -> R
     // The grid refuses each call that finds no task to act on, so the tasks are looked up first.
     let has_any = async |states: &[TaskState]| {
         let states = states.iter().map(|state| i32::from(*state)).collect();
-        let request = ListTasksRequest { job_id, ranges: ranges.clone(), states, ..ListTasksRequest::default() };
+        let request = ListTasksRequest {
+            job_id,
+            ranges: ranges.clone(),
+            states,
+            ..ListTasksRequest::default()
+        };
         let mut found = false;
         let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
             found = !tasks.is_empty();
@@ -111,24 +132,47 @@ async fn requeue(grid: &client::Grid, job_id: u64, ranges: Vec<IndexRange>) -> R
         Ok::<_, Failure>(found)
     };
     let runs = has_any(&[TaskState::Leased, TaskState::Running]).await?;
-    let ended = has_any(&[TaskState::Succeeded, TaskState::Failed, TaskState::Cancelled, TaskState::Skipped]).await?;
+    let ended = has_any(&[
+        TaskState::Succeeded,
+        TaskState::Failed,
+        TaskState::Cancelled,
+        TaskState::Skipped,
+    ])
+    .await?;
     if !runs && !ended {
-        return Err(Failure::conflict(format!("Job is pending execution for job {job_id}"))
-            .hint("only running and finished jobs can be requeued"));
+        return Err(
+            Failure::conflict(format!("Job is pending execution for job {job_id}"))
+                .hint("only running and finished jobs can be requeued"),
+        );
     }
     if runs {
-        grid.jobs().requeue(RequeueJobRequest { request_id: String::new(), job_id, ranges: ranges.clone() }).await?;
+        grid.jobs()
+            .requeue(RequeueJobRequest {
+                request_id: String::new(),
+                job_id,
+                ranges: ranges.clone(),
+            })
+            .await?;
     }
     if ended {
-        grid.jobs().retry(RetryJobRequest { job_id, ranges, ..RetryJobRequest::default() }).await?;
+        grid.jobs()
+            .retry(RetryJobRequest {
+                job_id,
+                ranges,
+                ..RetryJobRequest::default()
+            })
+            .await?;
     }
     Ok(())
 }
 
 /// Whether this is called within the job that it names.
 fn is_self(selector: &Selector) -> bool {
-    let own = ["SLURM_JOB_ID", "SLURM_JOBID"].into_iter().filter_map(|name| std::env::var(name).ok());
-    own.filter_map(|id| slurm::selector(&id).ok()).any(|own| own.to_string() == selector.to_string())
+    let own = ["SLURM_JOB_ID", "SLURM_JOBID"]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok());
+    own.filter_map(|id| slurm::selector(&id).ok())
+        .any(|own| own.to_string() == selector.to_string())
 }
 
 /// Asks the wrapper script to have the job restarted once the batch script has ended.
@@ -138,10 +182,14 @@ fn ask_for_requeue() -> Result<(), Failure> {
             .hint("submit it with --requeue or --signal, and without --no-requeue"));
     };
     // The wrapper script runs on the first node.
-    let quoted = shlex::try_quote(&path.to_string_lossy()).map(Cow::into_owned).unwrap_or_default();
+    let quoted = shlex::try_quote(&path.to_string_lossy())
+        .map(Cow::into_owned)
+        .unwrap_or_default();
     if let Some(mut command) = step::on_first_node(&format!(": > {quoted}"))? {
         let reached = command.stdin(Stdio::null()).status()?.success();
-        return reached.then_some(()).ok_or_else(|| Failure::local("can't reach the job's first node"));
+        return reached
+            .then_some(())
+            .ok_or_else(|| Failure::local("can't reach the job's first node"));
     }
     std::fs::write(&path, "").map_err(|error| Failure::file("write", path.as_ref(), &error))
 }
@@ -153,16 +201,24 @@ async fn update(words: &[String], context: &Context) -> Result<u8, Failure> {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
         let invalid = || Failure::usage("", format!("Invalid value: {word}"));
         match name.to_ascii_lowercase().as_str() {
-            "jobid" | "job" => match slurm::selector(value).map_err(|problem| Failure::usage("", problem))? {
-                Selector { job: JobRef::Id(id), tasks } if tasks.is_empty() => request.job_id = id,
-                _ => return Err(invalid()),
-            },
+            "jobid" | "job" => {
+                match slurm::selector(value).map_err(|problem| Failure::usage("", problem))? {
+                    Selector {
+                        job: JobRef::Id(id),
+                        tasks,
+                    } if tasks.is_empty() => request.job_id = id,
+                    _ => return Err(invalid()),
+                }
+            }
             "timelimit" => {
-                let limit = slurm::time_limit(value).map_err(|problem| Failure::usage("", problem))?;
+                let limit =
+                    slurm::time_limit(value).map_err(|problem| Failure::usage("", problem))?;
                 request.time_limit = Some(proto_duration(limit.unwrap_or_default()));
             }
             "priority" => request.priority = Some(value.parse().map_err(|_| invalid())?),
-            "arraytaskthrottle" => request.max_running = Some(value.parse().map_err(|_| invalid())?),
+            "arraytaskthrottle" => {
+                request.max_running = Some(value.parse().map_err(|_| invalid())?)
+            }
             _ => {
                 return Err(Failure::usage("", format!("{name} can't be changed here"))
                     .hint("supported fields: JobId, TimeLimit, Priority, ArrayTaskThrottle"));
@@ -170,7 +226,8 @@ async fn update(words: &[String], context: &Context) -> Result<u8, Failure> {
         }
     }
     if request.job_id == 0 {
-        return Err(Failure::usage("", "no job is named").hint("e.g. scontrol update JobId=42 TimeLimit=2:00:00"));
+        return Err(Failure::usage("", "no job is named")
+            .hint("e.g. scontrol update JobId=42 TimeLimit=2:00:00"));
     }
     context.grid()?.jobs().set(request).await?;
     Ok(0)

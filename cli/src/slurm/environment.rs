@@ -23,7 +23,10 @@ pub struct Export {
 impl Export {
     /// `ALL`, `NONE`, `ALL,A=1,B`, `A,B`.
     pub fn parse(text: &str) -> Result<Self, Malformed> {
-        let mut export = Self { all: false, named: Vec::new() };
+        let mut export = Self {
+            all: false,
+            named: Vec::new(),
+        };
         // As in Slurm, quotes protect commas and stay in the value.
         let (mut quote, mut previous) = (None, ',');
         let separates = |letter: char| {
@@ -36,22 +39,39 @@ impl Export {
             letter == ',' && quote.is_none()
         };
         for part in text.split(separates).filter(|part| !part.is_empty()) {
-            let (name, value) = part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value)));
+            let (name, value) = part
+                .split_once('=')
+                .map_or((part, None), |(name, value)| (name, Some(value)));
             match part.to_ascii_uppercase().as_str() {
                 "ALL" => export.all = true,
                 "NONE" | "NIL" => {}
-                _ if is_variable(name) => export.named.push((name.to_owned(), value.map(str::to_owned))),
-                _ => return Err(Malformed::new(format!("`{part}` is no variable; write `ALL,NAME=VALUE,NAME`"))),
+                _ if is_variable(name) => export
+                    .named
+                    .push((name.to_owned(), value.map(str::to_owned))),
+                _ => {
+                    return Err(Malformed::new(format!(
+                        "`{part}` is no variable; write `ALL,NAME=VALUE,NAME`"
+                    )));
+                }
             }
         }
         Ok(export)
     }
 
     /// Turns the environment of `srun` into that of a step. With `ALL`, Slurm lets a variable that is set keep its value.
-    pub fn apply(&self, variables: &mut BTreeMap<OsString, OsString>, is_kept: impl Fn(&OsString) -> bool) {
-        let is_named = |name: &OsStr| self.named.iter().any(|(one, value)| name == one.as_str() && value.is_none());
+    pub fn apply(
+        &self,
+        variables: &mut BTreeMap<OsString, OsString>,
+        is_kept: impl Fn(&OsString) -> bool,
+    ) {
+        let is_named = |name: &OsStr| {
+            self.named
+                .iter()
+                .any(|(one, value)| name == one.as_str() && value.is_none())
+        };
         variables.retain(|name, value| {
-            let is_needed = name == "PATH" || name == "TMPDIR" || stays(name) || belongs_to_node(name, value);
+            let is_needed =
+                name == "PATH" || name == "TMPDIR" || stays(name) || belongs_to_node(name, value);
             self.all || is_needed || is_kept(name) || is_named(name) || belongs_to_job(name, value)
         });
         for (name, value) in &self.named {
@@ -66,7 +86,10 @@ impl Export {
 
 impl Default for Export {
     fn default() -> Self {
-        Self { all: true, named: Vec::new() }
+        Self {
+            all: true,
+            named: Vec::new(),
+        }
     }
 }
 
@@ -75,15 +98,33 @@ fn stays(name: &OsStr) -> bool {
     let name = name.as_bytes();
     let theirs = |prefix: &&[u8]| name.starts_with(prefix);
     matches!(name, b"_" | b"SHLVL" | b"PWD" | b"OLDPWD")
-        || [b"SLURM".as_slice(), b"SBATCH_", b"MILLGRID_"].iter().any(theirs)
+        || [b"SLURM".as_slice(), b"SBATCH_", b"MILLGRID_"]
+            .iter()
+            .any(theirs)
 }
 
 /// The variables by which the worker tells each node of a multi-node job its own rank and devices.
-const NODE_VARIABLES: [&str; 8] =
-    ["RANK", "NODE_RANK", "PET_NODE_RANK", "CUDA_VISIBLE_DEVICES", "USER", "LOGNAME", "SLURM_TASK_PID", "PWD"];
+const NODE_VARIABLES: [&str; 8] = [
+    "RANK",
+    "NODE_RANK",
+    "PET_NODE_RANK",
+    "CUDA_VISIBLE_DEVICES",
+    "USER",
+    "LOGNAME",
+    "SLURM_TASK_PID",
+    "PWD",
+];
 /// The variables, and prefixes of variables, by which the worker describes a multi-node job to PyTorch and MPI.
-const JOB_VARIABLES: [&str; 8] =
-    ["WORLD_SIZE", "LOCAL_RANK", "MASTER_ADDR", "MASTER_PORT", "PET_", "OMPI_MCA_", "PRTE_MCA_", "HYDRA_"];
+const JOB_VARIABLES: [&str; 8] = [
+    "WORLD_SIZE",
+    "LOCAL_RANK",
+    "MASTER_ADDR",
+    "MASTER_PORT",
+    "PET_",
+    "OMPI_MCA_",
+    "PRTE_MCA_",
+    "HYDRA_",
+];
 
 /// Whether a variable of this process would be wrong on another node of its job.
 pub fn belongs_to_node(name: &OsStr, value: &OsStr) -> bool {
@@ -95,8 +136,11 @@ pub fn belongs_to_node(name: &OsStr, value: &OsStr) -> bool {
 
 /// Whether a variable describes the multi-node job that this process is part of, and so would mislead a new job.
 fn belongs_to_job(name: &OsStr, value: &OsStr) -> bool {
-    let is_meant = |one: &&str| name == *one || (one.ends_with('_') && name.as_bytes().starts_with(one.as_bytes()));
-    env::var_os("MILLGRID_NODES").is_some() && (belongs_to_node(name, value) || JOB_VARIABLES.iter().any(is_meant))
+    let is_meant = |one: &&str| {
+        name == *one || (one.ends_with('_') && name.as_bytes().starts_with(one.as_bytes()))
+    };
+    env::var_os("MILLGRID_NODES").is_some()
+        && (belongs_to_node(name, value) || JOB_VARIABLES.iter().any(is_meant))
 }
 
 /// The script. It ends with a function, `slurm_start`, which becomes the program that it is given.
@@ -104,10 +148,15 @@ pub fn script(export: &Export) -> Vec<u8> {
     // Equal environments are stored once, whatever order they had.
     let mut variables = BTreeMap::new();
     if export.all {
-        variables.extend(env::vars_os().filter(|(name, value)| !stays(name) && !belongs_to_job(name, value)));
+        variables.extend(
+            env::vars_os().filter(|(name, value)| !stays(name) && !belongs_to_job(name, value)),
+        );
     }
     for (name, value) in &export.named {
-        let value = value.clone().map(OsString::from).or_else(|| env::var_os(name));
+        let value = value
+            .clone()
+            .map(OsString::from)
+            .or_else(|| env::var_os(name));
         variables.extend(value.map(|value| (OsString::from(name), value)));
     }
     write(&Vec::from_iter(variables))
@@ -119,16 +168,28 @@ fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
     for (name, value) in variables {
         let quoted = quoted(value.as_bytes());
         let set = |before: &[u8], name: &str, after: &[u8]| {
-            [before, b"export ", name.as_bytes(), b"=", &quoted, after, b"\n"].concat()
+            [
+                before,
+                b"export ",
+                name.as_bytes(),
+                b"=",
+                &quoted,
+                after,
+                b"\n",
+            ]
+            .concat()
         };
-        let only_if = |test: &[u8; 2]| [b"[ ! ".as_slice(), test, b" ", &quoted, b" ] || "].concat();
+        let only_if =
+            |test: &[u8; 2]| [b"[ ! ".as_slice(), test, b" ", &quoted, b" ] || "].concat();
         match name.to_str().filter(|name| is_variable(name)) {
             // The worker's `PATH` is appended to the submitter's.
             Some("PATH") => lines.extend(set(b"", "PATH", b"\"${PATH:+:$PATH}\"")),
             // If the submitter's folder doesn't exist on the worker, the worker's value is kept.
             Some("HOME") => lines.extend(set(&only_if(b"-d"), "HOME", b"")),
             // Slurm too replaces a `TMPDIR` that the job can't write to.
-            Some("TMPDIR") => lines.extend(set(&[b"-d", b"-w"].map(only_if).concat(), "TMPDIR", b"")),
+            Some("TMPDIR") => {
+                lines.extend(set(&[b"-d", b"-w"].map(only_if).concat(), "TMPDIR", b""))
+            }
             Some(name) => lines.extend(set(b"", name, b"")),
             // Functions of bash, for example: `sh` can't export them, `env` can.
             None => {
@@ -136,7 +197,9 @@ fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
                     start.extend(b" env");
                 }
                 start.push(b' ');
-                start.extend(self::quoted(&[name.as_bytes(), b"=", value.as_bytes()].concat()));
+                start.extend(self::quoted(
+                    &[name.as_bytes(), b"=", value.as_bytes()].concat(),
+                ));
             }
         }
     }
@@ -147,7 +210,9 @@ fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
 
 /// Quotes a word for `sh`. Only zero bytes can't be quoted, and an environment has none.
 fn quoted(value: &[u8]) -> Vec<u8> {
-    shlex::bytes::try_quote(value).map(std::borrow::Cow::into_owned).unwrap_or_default()
+    shlex::bytes::try_quote(value)
+        .map(std::borrow::Cow::into_owned)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -182,13 +247,27 @@ mod tests {
         let script = folder.path().join("environment");
         std::fs::write(&script, write(&variables)).unwrap();
         let mut shell = Command::new("/bin/sh");
-        shell.arg("-c").arg(". \"$0\"; slurm_start /usr/bin/env -0").arg(&script);
-        let output = shell.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", "/worker").output().unwrap();
+        shell
+            .arg("-c")
+            .arg(". \"$0\"; slurm_start /usr/bin/env -0")
+            .arg(&script);
+        let output = shell
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("HOME", "/worker")
+            .output()
+            .unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
-        let found = |name: &str| text.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        let found = |name: &str| {
+            text.split('\0')
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
+        };
         assert_eq!(found("A"), variables[0].1.to_str());
         assert_eq!(found("BASH_FUNC_greet%%"), Some(function));
         assert_eq!(found("TMPDIR"), None);
-        assert_eq!((found("HOME"), found("PATH")), (Some("/worker"), Some("/mine:/usr/bin:/bin")));
+        assert_eq!(
+            (found("HOME"), found("PATH")),
+            (Some("/worker"), Some("/mine:/usr/bin:/bin"))
+        );
     }
 }

@@ -27,13 +27,22 @@ pub enum Verb {
 
 /// Makes the links.
 pub fn run(verb: &Verb, context: &Context) -> Result<(), Failure> {
-    let Verb::Install { directory, accounts } = verb;
-    let names = NAMES.into_iter().chain(super::accounts::NAMES.into_iter().filter(|_| *accounts));
-    let program =
-        std::env::current_exe().map_err(|error| Failure::local(format!("can't find this program: {error}")))?;
-    fs::create_dir_all(directory).map_err(|error| Failure::file("create the directory", directory, &error))?;
+    let Verb::Install {
+        directory,
+        accounts,
+    } = verb;
+    let names = NAMES
+        .into_iter()
+        .chain(super::accounts::NAMES.into_iter().filter(|_| *accounts));
+    let program = std::env::current_exe()
+        .map_err(|error| Failure::local(format!("can't find this program: {error}")))?;
+    fs::create_dir_all(directory)
+        .map_err(|error| Failure::file("create the directory", directory, &error))?;
     // All paths are checked before any link is made; other programs' files are never replaced.
-    let strange = names.clone().map(|name| directory.join(name)).find(|path| !is_free(path, &program));
+    let strange = names
+        .clone()
+        .map(|name| directory.join(name))
+        .find(|path| !is_free(path, &program));
     if let Some(path) = strange {
         return Err(Failure::conflict(format!(
             "`{}` already exists, and was not installed by Millgrid",
@@ -45,11 +54,17 @@ pub fn run(verb: &Verb, context: &Context) -> Result<(), Failure> {
         link(&program, &directory.join(name))?;
         output::line(&directory.join(name).display().to_string())?;
     }
-    let found = std::env::var_os("PATH")
-        .and_then(|path| std::env::split_paths(&path).map(|folder| folder.join("sbatch")).find(|path| path.exists()));
+    let found = std::env::var_os("PATH").and_then(|path| {
+        std::env::split_paths(&path)
+            .map(|folder| folder.join("sbatch"))
+            .find(|path| path.exists())
+    });
     let ours = directory.join("sbatch");
     if found.is_none_or(|found| fs::canonicalize(found).ok() != fs::canonicalize(&ours).ok()) {
-        context.note(&format!("`sbatch` is not on your PATH yet: put `{}` at the front of it", directory.display()));
+        context.note(&format!(
+            "`sbatch` is not on your PATH yet: put `{}` at the front of it",
+            directory.display()
+        ));
     }
     Ok(())
 }

@@ -12,18 +12,29 @@ pub trait Field: Copy {
 
 /// The text with `_` in place of anything that a parser could take for this delimiter or for a part of it.
 pub fn without_delimiter(text: &str, delimiter: &str) -> String {
-    let mark = if delimiter.contains('_') { "\u{fffd}" } else { "_" };
+    let mark = if delimiter.contains('_') {
+        "\u{fffd}"
+    } else {
+        "_"
+    };
     if !delimiter.is_empty() && delimiter.chars().all(char::is_alphanumeric) {
         return text.replace(delimiter, mark);
     }
     // Parsers that split at blanks split at any white space.
     let blank = delimiter.contains(char::is_whitespace);
     let splits = |letter: char| !letter.is_alphanumeric() && delimiter.contains(letter);
-    text.replace(|letter: char| splits(letter) || (blank && letter.is_whitespace()), mark)
+    text.replace(
+        |letter: char| splits(letter) || (blank && letter.is_whitespace()),
+        mark,
+    )
 }
 
 /// The fields of `sacct --parsable2`, joined by the delimiter.
-pub fn delimited<T: Field>(cells: &[Cell<T>], delimiter: &str, value: impl Fn(T) -> String) -> String {
+pub fn delimited<T: Field>(
+    cells: &[Cell<T>],
+    delimiter: &str,
+    value: impl Fn(T) -> String,
+) -> String {
     let field = |cell: &Cell<T>| match value(cell.column) {
         text if cell.column.is_free_text() => without_delimiter(&text, delimiter),
         text => text,
@@ -56,7 +67,11 @@ impl<T> Cell<T> {
             return kept.chain(mark.then_some('+')).collect();
         }
         let room = repeat_n(' ', self.width - length);
-        if self.right { room.chain(text.chars()).collect() } else { text.chars().chain(room).collect() }
+        if self.right {
+            room.chain(text.chars()).collect()
+        } else {
+            text.chars().chain(room).collect()
+        }
     }
 }
 
@@ -77,13 +92,25 @@ impl<T: Field> Letters<T> {
             let (right, rest) = (rest.is_some(), rest.unwrap_or(part));
             let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
             let letter = rest[digits..].chars().next();
-            let found = letter.and_then(|letter| Some((column(letter)?, &rest[digits + letter.len_utf8()..])));
-            let (column, text) =
-                found.ok_or_else(|| Failure::usage("", format!("Invalid job format specification: %{part}")))?;
+            let found = letter
+                .and_then(|letter| Some((column(letter)?, &rest[digits + letter.len_utf8()..])));
+            let (column, text) = found.ok_or_else(|| {
+                Failure::usage("", format!("Invalid job format specification: %{part}"))
+            })?;
             let width = rest[..digits].parse().unwrap_or(0).min(MAX_WIDTH);
-            Ok((Cell { column, width, right }, text.to_owned()))
+            Ok((
+                Cell {
+                    column,
+                    width,
+                    right,
+                },
+                text.to_owned(),
+            ))
         };
-        Ok(Self(parts.map(cell).collect::<Result<_, Failure>>()?, before))
+        Ok(Self(
+            parts.map(cell).collect::<Result<_, Failure>>()?,
+            before,
+        ))
     }
 
     /// The columns, in order.
@@ -104,7 +131,14 @@ impl<T: Field> Letters<T> {
             if cell.column.is_free_text() {
                 for (_, delimiter) in &self.0[..last] {
                     // A blank in the last field shifts nothing.
-                    text = without_delimiter(&text, if at == last { delimiter.trim() } else { delimiter });
+                    text = without_delimiter(
+                        &text,
+                        if at == last {
+                            delimiter.trim()
+                        } else {
+                            delimiter
+                        },
+                    );
                 }
             }
             cell.write(&text, false) + after
@@ -114,19 +148,37 @@ impl<T: Field> Letters<T> {
 }
 
 /// The cells of a list such as `jobid,state%20,name%-8`; a colon does what `%` does.
-pub fn list<T>(text: &str, find: impl Fn(&str) -> Option<(T, usize, bool)>) -> Result<Vec<Cell<T>>, Failure> {
+pub fn list<T>(
+    text: &str,
+    find: impl Fn(&str) -> Option<(T, usize, bool)>,
+) -> Result<Vec<Cell<T>>, Failure> {
     let cell = |part: &str| {
-        let (name, width) = part.split_once(['%', ':']).map_or((part, None), |(name, width)| (name, Some(width)));
+        let (name, width) = part
+            .split_once(['%', ':'])
+            .map_or((part, None), |(name, width)| (name, Some(width)));
         let invalid = || Failure::usage("", format!("Invalid field requested: \"{part}\""));
         let (column, usual, right) = find(name).ok_or_else(invalid)?;
         let left = width.is_some_and(|width| width.starts_with('-'));
         let right = right || width.is_some_and(|width| width.starts_with('.'));
         let width = width
-            .map(|width| width.trim_start_matches(['-', '.']).parse::<usize>().map_err(|_| invalid()))
+            .map(|width| {
+                width
+                    .trim_start_matches(['-', '.'])
+                    .parse::<usize>()
+                    .map_err(|_| invalid())
+            })
             .transpose()?;
-        Ok(Cell { column, width: width.unwrap_or(usual).min(MAX_WIDTH), right: right && !left })
+        Ok(Cell {
+            column,
+            width: width.unwrap_or(usual).min(MAX_WIDTH),
+            right: right && !left,
+        })
     };
-    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(cell).collect()
+    text.split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .map(cell)
+        .collect()
 }
 
 #[cfg(test)]
@@ -135,15 +187,30 @@ mod tests {
 
     #[test]
     fn letters_have_their_room() {
-        let write = |format: &str| Letters::parse(format, Some).unwrap().write(|letter| format!("{letter}23456"));
-        assert_eq!(write("%.8i|%8j|%3T|%.3T|%x"), "  i23456|j23456  |T23|T23|x23456");
+        let write = |format: &str| {
+            Letters::parse(format, Some)
+                .unwrap()
+                .write(|letter| format!("{letter}23456"))
+        };
+        assert_eq!(
+            write("%.8i|%8j|%3T|%.3T|%x"),
+            "  i23456|j23456  |T23|T23|x23456"
+        );
         assert_eq!(write("job %i, %t"), "job i23456, t23456");
-        assert!(Letters::parse("%5", Some).is_err() && Letters::parse("%i", |_| None::<char>).is_err());
+        assert!(
+            Letters::parse("%5", Some).is_err() && Letters::parse("%i", |_| None::<char>).is_err()
+        );
     }
 
     #[test]
     fn free_text_never_contains_a_delimiter() {
-        let value = |letter| if letter == 'N' { "a|b c:d_\n".to_owned() } else { "0:05".to_owned() };
+        let value = |letter| {
+            if letter == 'N' {
+                "a|b c:d_\n".to_owned()
+            } else {
+                "0:05".to_owned()
+            }
+        };
         for (format, expected) in [
             ("%N", "a|b c:d_\u{fffd}"),
             ("%M|%N", "0:05|a_b c:d_\u{fffd}"),
@@ -152,7 +219,11 @@ mod tests {
             ("%M %N", "0:05 a|b c:d_\u{fffd}"),
             ("%N_%M", "a|b c:d\u{fffd}\u{fffd}_0:05"),
         ] {
-            assert_eq!(Letters::parse(format, Some).unwrap().write(value), expected, "{format}");
+            assert_eq!(
+                Letters::parse(format, Some).unwrap().write(value),
+                expected,
+                "{format}"
+            );
         }
         assert_eq!(without_delimiter("a|", "||"), "a_");
         assert_eq!(without_delimiter("SaSEPb", "SEP"), "Sa_b");

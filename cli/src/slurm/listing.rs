@@ -10,7 +10,8 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use proto::v1::{
-    ExplainJobRequest, GetCallerRequest, Job, JobState, ListJobsRequest, ListTasksRequest, Task, TaskState,
+    ExplainJobRequest, GetCallerRequest, Job, JobState, ListJobsRequest, ListTasksRequest, Task,
+    TaskState,
 };
 use tonic::Code;
 
@@ -131,7 +132,10 @@ impl Line {
     /// A variable that the job was submitted with.
     pub fn variable(&self, name: &str) -> Option<String> {
         let text = self.job.spec.as_ref()?.env.get(name)?;
-        Some(proto::template::expand(text, |_| None).map_or_else(|_| text.clone(), |text| text.to_string()))
+        Some(
+            proto::template::expand(text, |_| None)
+                .map_or_else(|_| text.clone(), |text| text.to_string()),
+        )
     }
 
     /// The line's Slurm state.
@@ -146,32 +150,54 @@ impl Line {
 
 /// Reads ids of jobs: `42`, `42_7`.
 pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<Selector>, Failure> {
-    ids.into_iter().map(|id| slurm::selector(id.as_ref()).map_err(|problem| Failure::usage("", problem))).collect()
+    ids.into_iter()
+        .map(|id| slurm::selector(id.as_ref()).map_err(|problem| Failure::usage("", problem)))
+        .collect()
 }
 
 /// Takes an option that lists nodes.
 pub fn nodes(given: &mut ParsedArgs, option: &'static str) -> Result<Vec<String>, Failure> {
-    Ok(sbatch::read(given, option, sbatch::hosts).map_err(OptionError::into_failure)?.unwrap_or_default())
+    Ok(sbatch::read(given, option, sbatch::hosts)
+        .map_err(OptionError::into_failure)?
+        .unwrap_or_default())
 }
 
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
     let (own, me) = (crate::local::user::name(), caller(grid).await);
     let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
-    let user = |job: &Job| if is_mine(job) && !own.is_empty() { own.clone() } else { job.owner.clone() };
+    let user = |job: &Job| {
+        if is_mine(job) && !own.is_empty() {
+            own.clone()
+        } else {
+            job.owner.clone()
+        }
+    };
     // If only the caller's jobs are wanted, the grid can do the filtering.
-    let mine = !filter.users.is_empty() && filter.users.iter().all(|user| *user == own || Some(user) == me.as_ref());
+    let mine = !filter.users.is_empty()
+        && filter
+            .users
+            .iter()
+            .all(|user| *user == own || Some(user) == me.as_ref());
     let chosen = jobs(grid, filter, mine).await?;
     let wanted = |(job, _): &(Job, Vec<_>)| {
-        let among = |list: &[String], word: &str| list.is_empty() || list.iter().any(|one| one == word);
+        let among =
+            |list: &[String], word: &str| list.is_empty() || list.iter().any(|one| one == word);
         among(&filter.names, &job.name)
             && among(&filter.partitions, &job.queue)
-            && among(&filter.accounts, job.labels.get("account").map_or("", String::as_str))
+            && among(
+                &filter.accounts,
+                job.labels.get("account").map_or("", String::as_str),
+            )
             && (among(&filter.users, &user(job)) || among(&filter.users, &job.owner))
     };
     let chosen: Vec<_> = chosen.into_iter().filter(wanted).collect();
     let parts = chosen.into_iter().map(|(job, ranges)| async move {
-        let job = if job.spec.is_some() { job } else { context::job(grid, job.id).await? };
+        let job = if job.spec.is_some() {
+            job
+        } else {
+            context::job(grid, job.id).await?
+        };
         let parts = parts(grid, &job, ranges, filter).await?;
         Ok::<_, Failure>((Arc::new(job), parts))
     });
@@ -179,13 +205,31 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
     let mut found = pin!(stream::iter(parts).buffered(PARALLEL_CALLS));
     while let Some((job, parts)) = found.try_next().await? {
         let user = user(&job);
-        let line = |part| Line { job: job.clone(), part, user: user.clone(), reason: "None" };
-        let is_there = |line: &Line| {
-            filter.nodes.is_empty() || line.tasks().iter().any(|task| filter.nodes.contains(&task.worker))
+        let line = |part| Line {
+            job: job.clone(),
+            part,
+            user: user.clone(),
+            reason: "None",
         };
-        lines.extend(parts.into_iter().map(line).filter(is_there).filter(|line| filter.states.contain(line.state())));
+        let is_there = |line: &Line| {
+            filter.nodes.is_empty()
+                || line
+                    .tasks()
+                    .iter()
+                    .any(|task| filter.nodes.contains(&task.worker))
+        };
+        lines.extend(
+            parts
+                .into_iter()
+                .map(line)
+                .filter(is_there)
+                .filter(|line| filter.states.contain(line.state())),
+        );
         if lines.len() > MAX_LINES {
-            return Err(Failure::usage("", format!("more than {MAX_LINES} lines; name jobs, or elements: 42_[0-999]")));
+            return Err(Failure::usage(
+                "",
+                format!("more than {MAX_LINES} lines; name jobs, or elements: 42_[0-999]"),
+            ));
         }
     }
     if filter.reasons {
@@ -196,7 +240,11 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
 
 /// The caller's name in the grid. If the call fails, no job counts as the caller's.
 async fn caller(grid: &client::Grid) -> Option<String> {
-    grid.identities().caller(GetCallerRequest {}).await.ok().map(|caller| caller.name)
+    grid.identities()
+        .caller(GetCallerRequest {})
+        .await
+        .ok()
+        .map(|caller| caller.name)
 }
 
 type SelectedJobs = Vec<(Job, Vec<proto::v1::IndexRange>)>;
@@ -205,7 +253,9 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Select
     if !filter.selectors.is_empty() {
         let mut named: BTreeMap<u64, Vec<_>> = BTreeMap::new();
         for selector in &filter.selectors {
-            let JobRef::Id(id) = selector.job else { continue };
+            let JobRef::Id(id) = selector.job else {
+                continue;
+            };
             match named.entry(id) {
                 Entry::Vacant(new) => _ = new.insert(selector.tasks.clone()),
                 // A selector for the whole job overrides selectors for some of its tasks.
@@ -222,18 +272,37 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Select
                 Err(failure) => Err(failure),
             }
         });
-        let found: Vec<Option<_>> = stream::iter(found).buffered(PARALLEL_CALLS).try_collect().await?;
+        let found: Vec<Option<_>> = stream::iter(found)
+            .buffered(PARALLEL_CALLS)
+            .try_collect()
+            .await?;
         return Ok(found.into_iter().flatten().collect());
     }
     let states = |states: &[JobState]| states.iter().map(|state| i32::from(*state)).collect();
-    let request = ListJobsRequest { all: !mine, states: states(ACTIVE_STATES), ..ListJobsRequest::default() };
+    let request = ListJobsRequest {
+        all: !mine,
+        states: states(ACTIVE_STATES),
+        ..ListJobsRequest::default()
+    };
     let mut found = grid.jobs().list_up_to(request, None).await?;
     if filter.states.any_ended() {
-        let created_after = filter.ended_since.checked_sub(MAX_LOOKBACK).ok().map(proto_time);
-        let request =
-            ListJobsRequest { all: !mine, states: states(FINAL_STATES), created_after, ..ListJobsRequest::default() };
+        let created_after = filter
+            .ended_since
+            .checked_sub(MAX_LOOKBACK)
+            .ok()
+            .map(proto_time);
+        let request = ListJobsRequest {
+            all: !mine,
+            states: states(FINAL_STATES),
+            created_after,
+            ..ListJobsRequest::default()
+        };
         let ended = grid.jobs().list_up_to(request, None).await?;
-        found.extend(ended.into_iter().filter(|job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since)));
+        found.extend(
+            ended
+                .into_iter()
+                .filter(|job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since)),
+        );
     }
     found.sort_by_key(|job| job.id);
     // A job that ended between the two listings is in both.
@@ -248,13 +317,23 @@ async fn parts(
     ranges: Vec<proto::v1::IndexRange>,
     filter: &Filter,
 ) -> Result<Vec<Part>, Failure> {
-    let request = ListTasksRequest { job_id: job.id, ranges, ..ListTasksRequest::default() };
+    let request = ListTasksRequest {
+        job_id: job.id,
+        ranges,
+        ..ListTasksRequest::default()
+    };
     if job.nodes > 0 {
         let mut nodes = Vec::new();
-        let pages = grid.jobs().each_page_of_tasks(ListTasksRequest { ranges: Vec::new(), ..request }, |tasks| {
-            nodes.extend(tasks);
-            true
-        });
+        let pages = grid.jobs().each_page_of_tasks(
+            ListTasksRequest {
+                ranges: Vec::new(),
+                ..request
+            },
+            |tasks| {
+                nodes.extend(tasks);
+                true
+            },
+        );
         pages.await?;
         return Ok(vec![Part::Nodes(nodes)]);
     }
@@ -263,17 +342,24 @@ async fn parts(
         return Ok(vec![Part::Whole(tasks.into_iter().next().map(Box::new))]);
     }
     let started = [TaskState::Leased, TaskState::Running].into_iter();
-    let ended = [TaskState::Succeeded, TaskState::Failed, TaskState::Cancelled, TaskState::Skipped];
+    let ended = [
+        TaskState::Succeeded,
+        TaskState::Failed,
+        TaskState::Cancelled,
+        TaskState::Skipped,
+    ];
     let ended = ended.into_iter().filter(|_| filter.states.any_ended());
     let states: Vec<i32> = started.chain(ended).map(i32::from).collect();
     let mut parts = Vec::new();
     if filter.states.contain(state::PENDING) {
         parts = waiting(grid, job, request.clone(), filter.spread).await?;
     }
-    let pages = grid.jobs().each_page_of_tasks(ListTasksRequest { states, ..request }, |tasks| {
-        parts.extend(tasks.into_iter().map(|task| Part::Element(Box::new(task))));
-        parts.len() <= MAX_LINES
-    });
+    let pages = grid
+        .jobs()
+        .each_page_of_tasks(ListTasksRequest { states, ..request }, |tasks| {
+            parts.extend(tasks.into_iter().map(|task| Part::Element(Box::new(task))));
+            parts.len() <= MAX_LINES
+        });
     pages.await?;
     Ok(parts)
 }
@@ -288,17 +374,24 @@ async fn waiting(
     if counts.waiting + counts.queued == 0 {
         return Ok(Vec::new());
     }
-    let states = [TaskState::Waiting, TaskState::Queued].map(i32::from).to_vec();
+    let states = [TaskState::Waiting, TaskState::Queued]
+        .map(i32::from)
+        .to_vec();
     let (mut tasks, mut pages) = (Vec::new(), 0);
-    let all = grid.jobs().each_page_of_tasks(ListTasksRequest { states, ..request }, |page| {
-        tasks.extend(page);
-        pages += 1;
-        pages < PENDING_PAGES || (spread && tasks.len() <= MAX_LINES)
-    });
+    let all = grid
+        .jobs()
+        .each_page_of_tasks(ListTasksRequest { states, ..request }, |page| {
+            tasks.extend(page);
+            pages += 1;
+            pages < PENDING_PAGES || (spread && tasks.len() <= MAX_LINES)
+        });
     all.await?;
     // The last element that waits has a line of its own, as in Slurm.
     if spread || (tasks.len() == 1 && job.task_count > 1) {
-        return Ok(tasks.into_iter().map(|task| Part::Element(Box::new(task))).collect());
+        return Ok(tasks
+            .into_iter()
+            .map(|task| Part::Element(Box::new(task)))
+            .collect());
     }
     if tasks.is_empty() {
         return Ok(Vec::new());
@@ -327,13 +420,21 @@ fn ranges(indexes: impl Iterator<Item = u64>) -> String {
             _ => runs.push((index, index)),
         }
     }
-    let run = |(first, last): &(u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let run = |(first, last): &(u64, u64)| {
+        if first == last {
+            first.to_string()
+        } else {
+            format!("{first}-{last}")
+        }
+    };
     runs.iter().map(run).collect::<Vec<_>>().join(",")
 }
 
 /// Fills in why the first pending jobs wait. A failed call doesn't fail the listing.
 async fn explain(grid: &client::Grid, lines: &mut [Line]) {
-    let waiting = lines.iter_mut().filter(|line| line.state() == state::PENDING);
+    let waiting = lines
+        .iter_mut()
+        .filter(|line| line.state() == state::PENDING);
     let asked = waiting.enumerate().map(|(position, line)| async move {
         line.reason = "Priority";
         // A job with a cost may have been held by its cost limit, which only the explanation tells.
@@ -343,12 +444,23 @@ async fn explain(grid: &client::Grid, lines: &mut [Line]) {
             line.reason = "BeginTime";
         } else if position < EXPLAINED_JOBS {
             let index = line.task().map(|task| task.index);
-            let answer = grid.jobs().explain(ExplainJobRequest { job_id: line.job.id, index }).await;
-            let first = answer.ok().and_then(|answer| answer.reasons.first().map(|one| one.reason()));
+            let answer = grid
+                .jobs()
+                .explain(ExplainJobRequest {
+                    job_id: line.job.id,
+                    index,
+                })
+                .await;
+            let first = answer
+                .ok()
+                .and_then(|answer| answer.reasons.first().map(|one| one.reason()));
             line.reason = first.map_or("None", state::reason);
         }
     });
-    stream::iter(asked).buffer_unordered(PARALLEL_CALLS).collect::<()>().await;
+    stream::iter(asked)
+        .buffer_unordered(PARALLEL_CALLS)
+        .collect::<()>()
+        .await;
 }
 
 #[cfg(test)]
@@ -357,9 +469,12 @@ mod tests {
 
     #[test]
     fn waiting_elements_are_told_in_ranges() {
-        for (indexes, expected) in
-            [(&[2, 3][..], "2-3"), (&[1, 3, 5, 9], "1,3,5,9"), (&[0, 1, 2, 7], "0-2,7"), (&[4], "4")]
-        {
+        for (indexes, expected) in [
+            (&[2, 3][..], "2-3"),
+            (&[1, 3, 5, 9], "1,3,5,9"),
+            (&[0, 1, 2, 7], "0-2,7"),
+            (&[4], "4"),
+        ] {
             assert_eq!(ranges(indexes.iter().copied()), expected);
         }
     }

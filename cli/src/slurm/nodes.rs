@@ -39,7 +39,9 @@ struct Row<'a> {
 
 /// Runs `sinfo`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?.or_variables("partition=SINFO_PARTITION sort=SINFO_SORT");
+    let mut given = SYNTAX
+        .parse(words)?
+        .or_variables("partition=SINFO_PARTITION sort=SINFO_SORT");
     let (by_node, summary) = (given.flag("Node"), given.flag("summarize"));
     let (long, exact) = (given.flag("long"), given.flag("exact"));
     let usual = match (by_node, long) {
@@ -49,25 +51,49 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         (false, true) => LONG,
         (false, false) => FORMAT,
     };
-    let named = given.take("Format").map(|names| as_letters(&names)).transpose()?;
-    let format = given.take("format").or(named).or_else(|| std::env::var("SINFO_FORMAT").ok());
+    let named = given
+        .take("Format")
+        .map(|names| as_letters(&names))
+        .transpose()?;
+    let format = given
+        .take("format")
+        .or(named)
+        .or_else(|| std::env::var("SINFO_FORMAT").ok());
     let headers = !given.flag("noheader");
     let partitions = given.take("partition");
-    let states = given.take("states").map(|states| states.to_ascii_lowercase());
+    let states = given
+        .take("states")
+        .map(|states| states.to_ascii_lowercase());
     let nodes = listing::nodes(&mut given, "nodes")?;
     given.pass_own_cluster();
     given.finish("sinfo", "all hide local noconvert verbose");
-    let among =
-        |list: &Option<String>, word: &str| list.as_ref().is_none_or(|list| list.split(',').any(|one| one == word));
+    let among = |list: &Option<String>, word: &str| {
+        list.as_ref()
+            .is_none_or(|list| list.split(',').any(|one| one == word))
+    };
     // `alloc` is `allocated`, too.
     let in_state = |worker: &Worker| {
-        states.as_ref().is_none_or(|states| states.split(',').any(|one| one.starts_with(state(worker))))
+        states
+            .as_ref()
+            .is_none_or(|states| states.split(',').any(|one| one.starts_with(state(worker))))
     };
     let grid = context.grid()?;
     let (queues, workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
     let first = match by_node {
-        true => format!("%{}N", workers.iter().map(|worker| worker.name.len() + 1).fold(9, usize::max)),
-        false => format!("%{}P", queues.iter().map(|queue| queue.name.len()).fold(9, usize::max)),
+        true => format!(
+            "%{}N",
+            workers
+                .iter()
+                .map(|worker| worker.name.len() + 1)
+                .fold(9, usize::max)
+        ),
+        false => format!(
+            "%{}P",
+            queues
+                .iter()
+                .map(|queue| queue.name.len())
+                .fold(9, usize::max)
+        ),
     };
     let letters = Letters::parse(&format.unwrap_or(first + usual), column)?;
     if headers && long {
@@ -77,24 +103,48 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         letters.line(|letter| header(letter).to_owned())?;
     }
     // A summary, or a format without per-node columns, does not split a queue's workers by state.
-    let whole =
-        letters.columns().all(|letter| !matches!(letter, 't' | 'T' | 'N' | 'n' | 'c' | 'm' | 'C' | 'O')) || summary;
+    let whole = letters
+        .columns()
+        .all(|letter| !matches!(letter, 't' | 'T' | 'N' | 'n' | 'c' | 'm' | 'C' | 'O'))
+        || summary;
     let shows = |wanted: &str| letters.columns().any(|letter| wanted.contains(letter));
-    for queue in queues.iter().filter(|queue| among(&partitions, &queue.name)) {
+    for queue in queues
+        .iter()
+        .filter(|queue| among(&partitions, &queue.name))
+    {
         let mut groups: BTreeMap<_, Vec<&Worker>> = BTreeMap::new();
-        for worker in
-            workers.iter().filter(|worker| (nodes.is_empty() || nodes.contains(&worker.name)) && in_state(worker))
+        for worker in workers
+            .iter()
+            .filter(|worker| (nodes.is_empty() || nodes.contains(&worker.name)) && in_state(worker))
         {
-            let size = worker.capacity.filter(|_| exact && shows("cm")).map(|all| (all.cpu_milli, all.memory_mib));
-            let name = if by_node || shows("n") { worker.name.as_str() } else { "" };
-            let kind = (gpus(worker).filter(|_| shows("G")), features(worker).filter(|_| shows("fb")), size);
-            groups.entry((if whole { "" } else { state(worker) }, name, kind)).or_default().push(worker);
+            let size = worker
+                .capacity
+                .filter(|_| exact && shows("cm"))
+                .map(|all| (all.cpu_milli, all.memory_mib));
+            let name = if by_node || shows("n") {
+                worker.name.as_str()
+            } else {
+                ""
+            };
+            let kind = (
+                gpus(worker).filter(|_| shows("G")),
+                features(worker).filter(|_| shows("fb")),
+                size,
+            );
+            groups
+                .entry((if whole { "" } else { state(worker) }, name, kind))
+                .or_default()
+                .push(worker);
         }
         if groups.is_empty() && !by_node {
             groups.insert(("n/a", "", (None, None, None)), Vec::new());
         }
         for ((state, ..), workers) in groups {
-            let row = Row { queue, state, workers };
+            let row = Row {
+                queue,
+                state,
+                workers,
+            };
             letters.line(|letter| row.value(letter))?;
         }
     }
@@ -156,26 +206,52 @@ const COLUMNS: [(char, &str, &str); 32] = [
 ];
 
 fn column(letter: char) -> Option<char> {
-    COLUMNS.iter().any(|(known, ..)| *known == letter).then_some(letter)
+    COLUMNS
+        .iter()
+        .any(|(known, ..)| *known == letter)
+        .then_some(letter)
 }
 
 fn header(letter: char) -> &'static str {
-    COLUMNS.iter().find(|(known, ..)| *known == letter).map_or("", |(.., header)| header)
+    COLUMNS
+        .iter()
+        .find(|(known, ..)| *known == letter)
+        .map_or("", |(.., header)| header)
 }
 
 /// The letters that say the same as the long names of `--Format`.
 fn as_letters(names: &str) -> Result<String, Failure> {
     let find = |name: &str| {
-        COLUMNS.iter().find(|(_, known, _)| known.eq_ignore_ascii_case(name)).map(|(letter, ..)| (*letter, 20, false))
+        COLUMNS
+            .iter()
+            .find(|(_, known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(letter, ..)| (*letter, 20, false))
     };
-    let letters = |cell: Cell<char>| format!("%{}{}{}", if cell.right { "." } else { "" }, cell.width, cell.column);
-    Ok(layout::list(names, find)?.into_iter().map(letters).collect())
+    let letters = |cell: Cell<char>| {
+        format!(
+            "%{}{}{}",
+            if cell.right { "." } else { "" },
+            cell.width,
+            cell.column
+        )
+    };
+    Ok(layout::list(names, find)?
+        .into_iter()
+        .map(letters)
+        .collect())
 }
 
 /// `gpu:a100:4`.
 fn gpus(worker: &Worker) -> Option<String> {
-    let model = worker.labels.get(GPU_MODEL_LABEL).map(|model| format!("{model}:")).unwrap_or_default();
-    worker.capacity.filter(|capacity| capacity.gpus > 0).map(|capacity| format!("gpu:{model}{}", capacity.gpus))
+    let model = worker
+        .labels
+        .get(GPU_MODEL_LABEL)
+        .map(|model| format!("{model}:"))
+        .unwrap_or_default();
+    worker
+        .capacity
+        .filter(|capacity| capacity.gpus > 0)
+        .map(|capacity| format!("gpu:{model}{}", capacity.gpus))
 }
 
 /// The labels that `--constraint` can name.
@@ -186,14 +262,26 @@ fn features(worker: &Worker) -> Option<String> {
 
 impl Row<'_> {
     fn value(&self, letter: char) -> String {
-        let count = |states: &[&str]| self.workers.iter().filter(|worker| states.contains(&state(worker))).count();
+        let count = |states: &[&str]| {
+            self.workers
+                .iter()
+                .filter(|worker| states.contains(&state(worker)))
+                .count()
+        };
         let (busy, idle) = (count(&["alloc", "mix"]), count(&["idle"]));
         let total = self.workers.len();
         let least = |of: fn(&proto::v1::Capacity) -> u64| {
-            self.workers.iter().map(|worker| of(&worker.capacity.unwrap_or_default())).min().unwrap_or(0)
+            self.workers
+                .iter()
+                .map(|worker| of(&worker.capacity.unwrap_or_default()))
+                .min()
+                .unwrap_or(0)
         };
         let first = |of: fn(&Worker) -> Option<String>, none: &str| {
-            self.workers.first().and_then(|worker| of(worker)).unwrap_or_else(|| none.to_owned())
+            self.workers
+                .first()
+                .and_then(|worker| of(worker))
+                .unwrap_or_else(|| none.to_owned())
         };
         match letter {
             // The asterisk marks the default partition.
@@ -213,11 +301,18 @@ impl Row<'_> {
                 "drain" => "drained".to_owned(),
                 other => other.to_owned(),
             },
-            'N' | 'n' => self.workers.iter().map(|worker| worker.name.as_str()).collect::<Vec<_>>().join(","),
+            'N' | 'n' => self
+                .workers
+                .iter()
+                .map(|worker| worker.name.as_str())
+                .collect::<Vec<_>>()
+                .join(","),
             'c' | 'X' => (least(|capacity| capacity.cpu_milli) / 1000).to_string(),
             'm' => least(|capacity| capacity.memory_mib).to_string(),
             'C' => {
-                let sum = |of: fn(&Worker) -> u64| self.workers.iter().map(|worker| of(worker)).sum::<u64>() / 1000;
+                let sum = |of: fn(&Worker) -> u64| {
+                    self.workers.iter().map(|worker| of(worker)).sum::<u64>() / 1000
+                };
                 let all = sum(|worker| worker.capacity.unwrap_or_default().cpu_milli);
                 let free = sum(|worker| worker.free.unwrap_or_default().cpu_milli);
                 format!("{}/{free}/0/{all}", all.saturating_sub(free))
@@ -235,7 +330,10 @@ impl Row<'_> {
                 .min()
                 .unwrap_or(0)
                 .to_string(),
-            'E' => first(|worker| Some(worker.reason.clone()).filter(|reason| !reason.is_empty()), "none"),
+            'E' => first(
+                |worker| Some(worker.reason.clone()).filter(|reason| !reason.is_empty()),
+                "none",
+            ),
             'f' | 'b' => first(features, "(null)"),
             'G' => first(gpus, "(null)"),
             'g' => "all".to_owned(),

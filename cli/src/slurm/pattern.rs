@@ -35,7 +35,10 @@ pub fn pieces(name: &str) -> Vec<Piece> {
                 if !text.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut text)));
                 }
-                pieces.push(Piece::Value(letter, rest[1..=digits].parse().unwrap_or(0).min(MAX_WIDTH)));
+                pieces.push(Piece::Value(
+                    letter,
+                    rest[1..=digits].parse().unwrap_or(0).min(MAX_WIDTH),
+                ));
                 rest = &rest[digits + 2..];
             }
             _ => {
@@ -57,7 +60,9 @@ pub fn expand(name: &str, value: impl Fn(char) -> String) -> String {
         Piece::Text(text) => text,
         // Zeros go in front of numbers alone.
         Piece::Value(letter, width) => match value(letter) {
-            number if number.bytes().all(|byte| byte.is_ascii_digit()) => format!("{number:0>width$}"),
+            number if number.bytes().all(|byte| byte.is_ascii_digit()) => {
+                format!("{number:0>width$}")
+            }
             other => other,
         },
     };
@@ -72,13 +77,27 @@ mod tests {
     fn names_are_those_that_slurm_gives() {
         // Each case has a pattern, and the file that Slurm made for element 1 of the array 23.
         let value = |letter| {
-            let values = [('x', "arr"), ('A', "23"), ('a', "1"), ('j', "25"), ('u', "root"), ('t', "0"), ('n', "0")];
+            let values = [
+                ('x', "arr"),
+                ('A', "23"),
+                ('a', "1"),
+                ('j', "25"),
+                ('u', "root"),
+                ('t', "0"),
+                ('n', "0"),
+            ];
             let others = [('N', "vm"), ('J', "25"), ('s', "batch")];
-            let found = values.into_iter().chain(others).find(|(one, _)| *one == letter);
+            let found = values
+                .into_iter()
+                .chain(others)
+                .find(|(one, _)| *one == letter);
             found.map(|(_, value)| value.to_owned()).unwrap_or_default()
         };
         for (pattern, file) in [
-            ("%x-%A_%a-%j-%u-%t-%n-%N-%4a-%b-%J-%s-%%.out", "arr-23_1-25-root-0-0-vm-0001-%b-25-batch-%.out"),
+            (
+                "%x-%A_%a-%j-%u-%t-%n-%N-%4a-%b-%J-%s-%%.out",
+                "arr-23_1-25-root-0-0-vm-0001-%b-25-batch-%.out",
+            ),
             ("slurm-%A_%a.out", "slurm-23_1.out"),
             ("%", "%"),
             ("100%x", "100arr"),

@@ -48,7 +48,10 @@ impl layout::Field for (Column, &'static str) {
 
 /// Runs `squeue`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?.without_words()?.or_variables(VARIABLES);
+    let mut given = SYNTAX
+        .parse(words)?
+        .without_words()?
+        .or_variables(VARIABLES);
     let selectors = listing::selectors(given.list("jobs"))?;
     let start = given.flag("start");
     let states = match given.take("states") {
@@ -68,7 +71,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         (Some(names), None) => Table::Names(layout::list(&names, by_name)?),
         (_, letters) => {
             let letters = letters.or_else(|| std::env::var("SQUEUE_FORMAT").ok());
-            Table::Letters(Letters::parse(letters.as_deref().unwrap_or(usual), by_letter)?)
+            Table::Letters(Letters::parse(
+                letters.as_deref().unwrap_or(usual),
+                by_letter,
+            )?)
         }
     };
     let mut users = given.list("users");
@@ -78,7 +84,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");
-    let (accounts, nodes) = (given.list("account"), listing::nodes(&mut given, "nodelist")?);
+    let (accounts, nodes) = (
+        given.list("account"),
+        listing::nodes(&mut given, "nodelist")?,
+    );
     let (order, in_mib) = (order(&mut given), given.flag("noconvert"));
     given.pass_own_cluster();
     // These options change nothing: all visible jobs are always shown, in their current state.
@@ -114,7 +123,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         table.line(|(_, header)| header.to_owned())?;
     }
     lines.iter().try_for_each(|line: &Line| {
-        table.line(|(column, _)| columns::value(line, column.unconverted(in_mib), ColumnStyle::Queue))
+        table.line(|(column, _)| {
+            columns::value(line, column.unconverted(in_mib), ColumnStyle::Queue)
+        })
     })?;
     Ok(0)
 }
@@ -136,21 +147,35 @@ async fn exists(context: &Context, filter: &Filter) -> Result<bool, Failure> {
 /// The columns of `--sort=P,-i`, each with whether it descends.
 fn order(given: &mut ParsedArgs) -> Vec<(Column, bool)> {
     let key = |key: &String| {
-        let letter = key.trim_start_matches(['+', '-']).replace('p', "Q").parse().ok()?;
+        let letter = key
+            .trim_start_matches(['+', '-'])
+            .replace('p', "Q")
+            .parse()
+            .ok()?;
         Some((by_letter(letter)?.0, key.starts_with('-')))
     };
-    given.list("sort").iter().map(key).collect::<Option<_>>().unwrap_or_else(|| {
-        given.decline("sort");
-        Vec::new()
-    })
+    given
+        .list("sort")
+        .iter()
+        .map(key)
+        .collect::<Option<_>>()
+        .unwrap_or_else(|| {
+            given.decline("sort");
+            Vec::new()
+        })
 }
 
 fn by_letter(letter: char) -> Option<(Column, &'static str)> {
-    columns::QUEUE.iter().find(|(one, ..)| *one == letter).map(|(_, _, header, column)| (*column, *header))
+    columns::QUEUE
+        .iter()
+        .find(|(one, ..)| *one == letter)
+        .map(|(_, _, header, column)| (*column, *header))
 }
 
 fn by_name(name: &str) -> Option<((Column, &'static str), usize, bool)> {
-    let found = columns::QUEUE.iter().find(|(_, one, ..)| one.eq_ignore_ascii_case(name));
+    let found = columns::QUEUE
+        .iter()
+        .find(|(_, one, ..)| one.eq_ignore_ascii_case(name));
     found.map(|(_, _, header, column)| ((*column, *header), 20, false))
 }
 
@@ -158,15 +183,20 @@ impl Table {
     fn line(&self, value: impl Fn((Column, &'static str)) -> String) -> Result<(), Failure> {
         match self {
             Self::Letters(letters) => letters.line(value),
-            Self::Names(cells) => {
-                output::line(&cells.iter().map(|cell| cell.write(&value(cell.column), false)).collect::<String>())
-            }
+            Self::Names(cells) => output::line(
+                &cells
+                    .iter()
+                    .map(|cell| cell.write(&value(cell.column), false))
+                    .collect::<String>(),
+            ),
         }
     }
 
     fn tells(&self, columns: &[Column]) -> bool {
         match self {
-            Self::Letters(letters) => letters.columns().any(|(column, _)| columns.contains(&column)),
+            Self::Letters(letters) => letters
+                .columns()
+                .any(|(column, _)| columns.contains(&column)),
             Self::Names(cells) => cells.iter().any(|cell| columns.contains(&cell.column.0)),
         }
     }
@@ -182,18 +212,36 @@ mod tests {
 
     #[test]
     fn a_listing_is_what_slurm_itself_writes() {
-        let job = Job { id: 1, name: "arr".to_owned(), queue: "main".to_owned(), ..Job::default() };
+        let job = Job {
+            id: 1,
+            name: "arr".to_owned(),
+            queue: "main".to_owned(),
+            ..Job::default()
+        };
         let running = |index| {
             let (state, start_time) = (TaskState::Running.into(), Some(SystemTime::now().into()));
-            Part::Element(Box::new(Task { index, state, worker: "node1".to_owned(), start_time, ..Task::default() }))
+            Part::Element(Box::new(Task {
+                index,
+                state,
+                worker: "node1".to_owned(),
+                start_time,
+                ..Task::default()
+            }))
         };
         let parts = [Part::Waiting("2-3%2".to_owned()), running(0), running(1)];
         let letters = Letters::parse(FORMAT, by_letter).unwrap();
         let mut text = letters.write(|(_, header)| header.to_owned()) + "\n";
         for part in parts {
             let (job, user) = (Arc::new(job.clone()), "root".to_owned());
-            let line = Line { job, part, user, reason: "JobArrayTaskLimit" };
-            text += &(letters.write(|(column, _)| columns::value(&line, column, ColumnStyle::Queue)) + "\n");
+            let line = Line {
+                job,
+                part,
+                user,
+                reason: "JobArrayTaskLimit",
+            };
+            text += &(letters
+                .write(|(column, _)| columns::value(&line, column, ColumnStyle::Queue))
+                + "\n");
         }
         assert_eq!(text, include_str!("testdata/squeue.txt"));
     }

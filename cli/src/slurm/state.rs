@@ -35,8 +35,18 @@ const NODE_FAIL: State = state("NODE_FAIL", "NF", "NodeDown");
 const PREEMPTED: State = state("PREEMPTED", "PR", "None");
 const DEADLINE: State = state("DEADLINE", "DL", "DeadLine");
 
-const ALL: [State; 10] =
-    [PENDING, RUNNING, COMPLETED, CANCELLED, FAILED, TIMEOUT, OUT_OF_MEMORY, NODE_FAIL, PREEMPTED, DEADLINE];
+const ALL: [State; 10] = [
+    PENDING,
+    RUNNING,
+    COMPLETED,
+    CANCELLED,
+    FAILED,
+    TIMEOUT,
+    OUT_OF_MEMORY,
+    NODE_FAIL,
+    PREEMPTED,
+    DEADLINE,
+];
 
 /// Slurm states that never occur in Millgrid.
 const UNUSED_STATES: [(&str, &str); 14] = [
@@ -89,9 +99,11 @@ fn failed(cause: Cause) -> State {
         Cause::QueueTimeLimit => DEADLINE,
         Cause::SpotReclaimed | Cause::Preempted => PREEMPTED,
         Cause::WorkerLost => NODE_FAIL,
-        Cause::StageIn | Cause::StageOut | Cause::CommandNotFound | Cause::CommandNotExecutable | Cause::Infeasible => {
-            NOT_LAUNCHED
-        }
+        Cause::StageIn
+        | Cause::StageOut
+        | Cause::CommandNotFound
+        | Cause::CommandNotExecutable
+        | Cause::Infeasible => NOT_LAUNCHED,
         Cause::Cancelled => CANCELLED,
         Cause::Dependency => SKIPPED,
     }
@@ -147,12 +159,17 @@ impl States {
         }
         let mut states = Vec::new();
         for word in text.split(',') {
-            let is = |name: &str, code: &str| word.eq_ignore_ascii_case(name) || word.eq_ignore_ascii_case(code);
+            let is = |name: &str, code: &str| {
+                word.eq_ignore_ascii_case(name) || word.eq_ignore_ascii_case(code)
+            };
             states.extend(ALL.into_iter().filter(|state| is(state.word, state.code)));
             if !ALL.iter().any(|state| is(state.word, state.code))
                 && !UNUSED_STATES.iter().any(|(name, code)| is(name, code))
             {
-                return Err(Failure::usage("", format!("Invalid job state specified: {word}")));
+                return Err(Failure::usage(
+                    "",
+                    format!("Invalid job state specified: {word}"),
+                ));
             }
         }
         Ok(Self(Some(states)))
@@ -160,12 +177,18 @@ impl States {
 
     /// Whether the set contains this state.
     pub fn contain(&self, state: State) -> bool {
-        self.0.as_ref().is_none_or(|states| states.iter().any(|one| one.code == state.code))
+        self.0
+            .as_ref()
+            .is_none_or(|states| states.iter().any(|one| one.code == state.code))
     }
 
     /// Whether the set contains a final state.
     pub fn any_ended(&self) -> bool {
-        self.0.as_ref().is_none_or(|states| states.iter().any(|state| ![PENDING, RUNNING].contains(state)))
+        self.0.as_ref().is_none_or(|states| {
+            states
+                .iter()
+                .any(|state| ![PENDING, RUNNING].contains(state))
+        })
     }
 }
 
@@ -177,9 +200,15 @@ mod tests {
     fn states_are_chosen_by_word_and_by_code() {
         let states = States::parse("PD,running,cg").unwrap();
         assert!(
-            states.contain(PENDING) && states.contain(RUNNING) && !states.contain(COMPLETED) && !states.any_ended()
+            states.contain(PENDING)
+                && states.contain(RUNNING)
+                && !states.contain(COMPLETED)
+                && !states.any_ended()
         );
-        assert!(States::parse("f").unwrap().contain(KILLED) && States::parse("all").unwrap().any_ended());
+        assert!(
+            States::parse("f").unwrap().contain(KILLED)
+                && States::parse("all").unwrap().any_ended()
+        );
         assert!(States::parse("done").is_err());
     }
 }

@@ -118,7 +118,10 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
         return Ok(0);
     }
     if settings.leaves_gpus(&given, &layout) {
-        tell!("srun: warning: concurrent steps share the job's GPUs; set {} for each", variables::DEVICES);
+        tell!(
+            "srun: warning: concurrent steps share the job's GPUs; set {} for each",
+            variables::DEVICES
+        );
     }
     let mut step = Step::new(command, layout, settings, &mut given);
     let mpi = given.take("mpi");
@@ -143,7 +146,12 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
 }
 
 impl Step {
-    fn new(command: Vec<String>, layout: Layout, settings: Settings, given: &mut ParsedArgs) -> Self {
+    fn new(
+        command: Vec<String>,
+        layout: Layout,
+        settings: Settings,
+        given: &mut ParsedArgs,
+    ) -> Self {
         let mut file = |name: &str| match given.take(name).unwrap_or_default() {
             name if name == "all" => String::new(),
             name if name == "none" => "/dev/null".to_owned(),
@@ -155,7 +163,11 @@ impl Step {
         Self {
             command,
             layout,
-            error: if error.is_empty() && settings.only[1].is_none() { output.clone() } else { error },
+            error: if error.is_empty() && settings.only[1].is_none() {
+                output.clone()
+            } else {
+                error
+            },
             output,
             input,
             append: mode.is_some_and(|mode| mode.starts_with('a')),
@@ -170,7 +182,10 @@ impl Step {
     /// One of its processes, without its files.
     fn process(&self, rank: u32) -> Command {
         let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).env_clear().envs(variables::of_rank(self, rank));
+        command
+            .args(&self.command[1..])
+            .env_clear()
+            .envs(variables::of_rank(self, rank));
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
         }
@@ -199,17 +214,30 @@ impl Step {
 }
 
 fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
-    if ["pty", "multi-prog"].into_iter().any(|name| given.flag(name)) {
+    if ["pty", "multi-prog"]
+        .into_iter()
+        .any(|name| given.flag(name))
+    {
         return Err(Failure::usage(
             "",
             "--pty and --multi-prog are not supported: a task has no terminal, and runs one program",
         )
         .hint("`millgrid logs -f` shows what a task writes"));
     }
-    let is_own = |id: &String| ["SLURM_JOB_ID", "MILLGRID_JOB_ID"].iter().any(|name| env::var(name).as_ref() == Ok(id));
+    let is_own = |id: &String| {
+        ["SLURM_JOB_ID", "MILLGRID_JOB_ID"]
+            .iter()
+            .any(|name| env::var(name).as_ref() == Ok(id))
+    };
     if let Some(id) = given.take("jobid").filter(|id| !is_own(id)) {
-        return Err(Failure::usage("", format!("--jobid={id}: a step can only be started from within its job"))
-            .hint(format!("run a command there with `millgrid task exec {} -- COMMAND`", id.replace('_', "."))));
+        return Err(Failure::usage(
+            "",
+            format!("--jobid={id}: a step can only be started from within its job"),
+        )
+        .hint(format!(
+            "run a command there with `millgrid task exec {} -- COMMAND`",
+            id.replace('_', ".")
+        )));
     }
     let command = std::mem::take(&mut given.words);
     if command.is_empty() {
@@ -220,15 +248,33 @@ fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
 
 /// Submits the command as a job, mirrors what it writes, and exits as it does.
 pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let given = SYNTAX.parse(words)?.or_variables(VARIABLES).or_variables("mem=SLURM_MEM_PER_NODE nodes=SLURM_NNODES");
-    let mut given = given.over(SYNTAX.environment("SRUN_")).over(SYNTAX.environment("SLURM_"));
+    let given = SYNTAX
+        .parse(words)?
+        .or_variables(VARIABLES)
+        .or_variables("mem=SLURM_MEM_PER_NODE nodes=SLURM_NNODES");
+    let mut given = given
+        .over(SYNTAX.environment("SRUN_"))
+        .over(SYNTAX.environment("SLURM_"));
     let arguments = command(&mut given)?;
-    let name = arguments[0].rsplit('/').next().unwrap_or_default().to_owned();
+    let name = arguments[0]
+        .rsplit('/')
+        .next()
+        .unwrap_or_default()
+        .to_owned();
     let mut passed = Vec::from_iter(given.flag("label").then(|| "--label".to_owned()));
     for option in ["mpi", "distribution", "kill-on-bad-exit", "wait"] {
-        passed.extend(given.take(option).map(|value| format!("--{option}={value}")));
+        passed.extend(
+            given
+                .take(option)
+                .map(|value| format!("--{option}={value}")),
+        );
     }
-    let (tests, signal) = (given.flag("test-only"), given.get("signal").and_then(|text| slurm::signal(text).ok()));
+    let (tests, signal) = (
+        given.flag("test-only"),
+        given
+            .get("signal")
+            .and_then(|text| slurm::signal(text).ok()),
+    );
     let mut asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
     // Several processes are a step of their own, which needs this program on the worker too.
@@ -239,15 +285,30 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
         }
         count => {
             let setup = &mut asked.surroundings;
-            let files = [("output", &mut setup.output), ("error", &mut setup.error), ("input", &mut setup.input)];
+            let files = [
+                ("output", &mut setup.output),
+                ("error", &mut setup.error),
+                ("input", &mut setup.input),
+            ];
             if files.iter().any(|(_, name)| !streams::is_shared(name)) {
-                passed.extend(files.map(|(option, name)| format!("--{option}={}", std::mem::take(name))));
+                passed.extend(
+                    files.map(|(option, name)| format!("--{option}={}", std::mem::take(name))),
+                );
             }
             let passed = shlex::try_join(passed.iter().map(String::as_str)).unwrap_or_default();
             format!("#!/bin/sh\nexec srun --ntasks={count} {passed} \"$@\"\n")
         }
     };
-    let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, context).await?;
+    let built = batch::build(
+        asked,
+        Script {
+            name,
+            body: body.into_bytes(),
+            arguments,
+        },
+        context,
+    )
+    .await?;
     built.notes.iter().for_each(|note| tell!("srun: {note}"));
     if tests {
         return batch::test("srun", built, context).await;

@@ -80,8 +80,12 @@ impl ScriptSetup {
                 "  echo \"slurm: the output is in $slurm_output${slurm_error:+ and $slurm_error}\" >&2".to_owned(),
             );
             // As in Slurm, each start empties the files, and jobs that share one append to it.
-            lines.push(format!("  exec {write}\"$slurm_output\" >>\"$slurm_output\" 2>&1"));
-            lines.push(format!("  [ -z \"$slurm_error\" ] || exec 2{write}\"$slurm_error\" 2>>\"$slurm_error\""));
+            lines.push(format!(
+                "  exec {write}\"$slurm_output\" >>\"$slurm_output\" 2>&1"
+            ));
+            lines.push(format!(
+                "  [ -z \"$slurm_error\" ] || exec 2{write}\"$slurm_error\" 2>>\"$slurm_error\""
+            ));
             lines.push("else".to_owned());
             lines.push(
                 "  echo \"slurm: $slurm_output can't be written on this worker: the output is in the grid's log\" >&2"
@@ -89,7 +93,10 @@ impl ScriptSetup {
             );
             lines.push("fi".to_owned());
         } else if !self.error.is_empty() {
-            lines.push(format!("! slurm_writes {0} || exec 2{write}{0}", file(&self.error)));
+            lines.push(format!(
+                "! slurm_writes {0} || exec 2{write}{0}",
+                file(&self.error)
+            ));
         }
         if self.warning.is_none() && !self.requeue {
             lines.push("slurm_start \"$slurm_script\" \"$@\"".to_owned());
@@ -144,20 +151,30 @@ fn file(name: &str) -> String {
                 'x' => "$SLURM_JOB_NAME",
                 _ => "0",
             };
-            let value = if letter == 'A' { "${SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID}" } else { value };
+            let value = if letter == 'A' {
+                "${SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID}"
+            } else {
+                value
+            };
             let number = matches!(letter, 'A' | 'a' | 'n' | 't');
             if width > 1 && matches!(letter, 'j' | 'J') {
                 // An element whose index is too large for a number has the id `42_7`.
                 return format!("\"$(printf %{width}s \"{value}\" | tr ' ' 0)\"");
             }
-            if width > 1 && number { format!("\"$(printf %0{width}d \"{value}\")\"") } else { format!("\"{value}\"") }
+            if width > 1 && number {
+                format!("\"$(printf %0{width}d \"{value}\")\"")
+            } else {
+                format!("\"{value}\"")
+            }
         }
     };
     pattern::pieces(name).into_iter().map(piece).collect()
 }
 
 fn quoted(text: &str) -> String {
-    shlex::try_quote(text).map(std::borrow::Cow::into_owned).unwrap_or_default()
+    shlex::try_quote(text)
+        .map(std::borrow::Cow::into_owned)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -175,14 +192,40 @@ mod tests {
         fs::set_permissions(path(SCRIPT), fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(path(ENVIRONMENT), "slurm_start() { exec \"$@\"; }\n").unwrap();
         let within = |name: &str| name.replace("DIR", folder.path().to_str().unwrap());
-        let (directory, output) = (within(&surroundings.directory), within(&surroundings.output));
-        fs::write(path("start"), ScriptSetup { directory, output, ..surroundings.clone() }.script()).unwrap();
+        let (directory, output) = (
+            within(&surroundings.directory),
+            within(&surroundings.output),
+        );
+        fs::write(
+            path("start"),
+            ScriptSetup {
+                directory,
+                output,
+                ..surroundings.clone()
+            }
+            .script(),
+        )
+        .unwrap();
         let mut shell = Command::new("/bin/sh");
-        let values = [("SLURM_JOB_ID", "42_7"), ("SLURM_ARRAY_JOB_ID", "42"), ("SLURM_ARRAY_TASK_ID", "7")];
-        shell.arg("start").arg("a b").current_dir(folder.path()).envs(values).env_remove("MILLGRID_DEADLINE");
+        let values = [
+            ("SLURM_JOB_ID", "42_7"),
+            ("SLURM_ARRAY_JOB_ID", "42"),
+            ("SLURM_ARRAY_TASK_ID", "7"),
+        ];
+        shell
+            .arg("start")
+            .arg("a b")
+            .current_dir(folder.path())
+            .envs(values)
+            .env_remove("MILLGRID_DEADLINE");
         let ended = shell.output().unwrap();
-        let log = String::from_utf8(ended.stderr).unwrap() + &String::from_utf8(ended.stdout).unwrap();
-        (ended.status.code(), log, fs::read_to_string(path("run/42_007.out")).unwrap_or_default())
+        let log =
+            String::from_utf8(ended.stderr).unwrap() + &String::from_utf8(ended.stdout).unwrap();
+        (
+            ended.status.code(),
+            log,
+            fs::read_to_string(path("run/42_007.out")).unwrap_or_default(),
+        )
     }
 
     #[test]
@@ -199,17 +242,37 @@ mod tests {
 
     #[test]
     fn without_its_directory_it_runs_all_the_same() {
-        let (directory, output) = ("/no/such place".to_owned(), "/no/such place/%j.out".to_owned());
-        let (code, log, _) = run(&ScriptSetup { directory, output, ..ScriptSetup::default() }, "echo here; exit 3");
+        let (directory, output) = (
+            "/no/such place".to_owned(),
+            "/no/such place/%j.out".to_owned(),
+        );
+        let (code, log, _) = run(
+            &ScriptSetup {
+                directory,
+                output,
+                ..ScriptSetup::default()
+            },
+            "echo here; exit 3",
+        );
         assert_eq!(code, Some(3));
-        assert!(log.contains("/no/such place is not on this worker") && log.ends_with("here\n"), "{log}");
+        assert!(
+            log.contains("/no/such place is not on this worker") && log.ends_with("here\n"),
+            "{log}"
+        );
     }
 
     #[test]
     fn it_is_started_again_when_it_asks_for_it() {
-        let requeue = ScriptSetup { directory: "DIR/run".to_owned(), requeue: true, ..ScriptSetup::default() };
+        let requeue = ScriptSetup {
+            directory: "DIR/run".to_owned(),
+            requeue: true,
+            ..ScriptSetup::default()
+        };
         let code = |body: &str| run(&requeue, body).0;
-        assert_eq!(code(&format!("touch \"${REQUEUE}\"; exit 3")), Some(REQUEUE_CODE as i32));
+        assert_eq!(
+            code(&format!("touch \"${REQUEUE}\"; exit 3")),
+            Some(REQUEUE_CODE as i32)
+        );
         assert_eq!(code(&format!("exit {REQUEUE_CODE}")), Some(1));
         assert_eq!((code("exit 3"), code("exit 0")), (Some(3), Some(0)));
         // The wrapper dies by the signal that ended the script.

@@ -57,8 +57,12 @@ impl Source {
     }
 
     fn changed(&self) -> Failure {
-        let message = format!("`{}` changed while it was read; no job was submitted", self.local.display());
-        Failure::local(message).hint("submit again when nothing writes to it, or list such files in `.millgridignore`")
+        let message = format!(
+            "`{}` changed while it was read; no job was submitted",
+            self.local.display()
+        );
+        Failure::local(message)
+            .hint("submit again when nothing writes to it, or list such files in `.millgridignore`")
     }
 }
 
@@ -82,7 +86,8 @@ impl Archives {
         for (spec, sources) in jobs {
             let mut used = Vec::new();
             for source in sources {
-                let canonical = fs::canonicalize(&source.local).map_err(|error| source.unreadable(&error))?;
+                let canonical =
+                    fs::canonicalize(&source.local).map_err(|error| source.unreadable(&error))?;
                 let position = match positions.entry((canonical.clone(), source.is_project())) {
                     btree_map::Entry::Occupied(known) => *known.get(),
                     btree_map::Entry::Vacant(new) => {
@@ -94,13 +99,21 @@ impl Archives {
             }
             uses.push((spec, used));
         }
-        let hashed = listed.into_iter().map(|(source, listing)| hash(source, listing, context));
+        let hashed = listed
+            .into_iter()
+            .map(|(source, listing)| hash(source, listing, context));
         let mut packed = hashed.collect::<Result<Vec<HashedArchive>, Failure>>()?;
         for (spec, used) in uses {
-            spec.archives.extend(used.into_iter().map(|(position, path)| {
-                let HashedArchive { listing, hash, .. } = &packed[position];
-                Archive { hash: hash.clone(), size: listing.size, path, format: listing.format.into() }
-            }));
+            spec.archives
+                .extend(used.into_iter().map(|(position, path)| {
+                    let HashedArchive { listing, hash, .. } = &packed[position];
+                    Archive {
+                        hash: hash.clone(),
+                        size: listing.size,
+                        path,
+                        format: listing.format.into(),
+                    }
+                }));
         }
         // The largest go first, so that the others don't expire meanwhile.
         packed.sort_by_key(|one| Reverse(one.listing.size));
@@ -129,7 +142,11 @@ impl Archives {
     /// Refuses what [`Archives::upload`] would, and says what it would do.
     pub async fn plan(&self, grid: &client::Grid, context: &Context) -> Result<(), Failure> {
         for packed in &self.0 {
-            let fate = if upload::is_stored(packed, grid).await? { "is already stored" } else { "would be uploaded" };
+            let fate = if upload::is_stored(packed, grid).await? {
+                "is already stored"
+            } else {
+                "would be uploaded"
+            };
             context.note(&packed.describe(fate));
         }
         Ok(())
@@ -140,8 +157,16 @@ impl HashedArchive {
     /// A sentence such as "`data` (3 files, 120.00 MiB) would be uploaded".
     fn describe(&self, fate: &str) -> String {
         let (name, Listing { size, .. }) = (self.source.local.display(), &self.listing);
-        let largest = if *size >= BIG_BYTES { self.listing.largest() } else { String::new() };
-        format!("`{name}` ({}, {}) {fate}{largest}", view::counted(self.listing.files(), "file"), HumanBytes(*size))
+        let largest = if *size >= BIG_BYTES {
+            self.listing.largest()
+        } else {
+            String::new()
+        };
+        format!(
+            "`{name}` ({}, {}) {fate}{largest}",
+            view::counted(self.listing.files(), "file"),
+            HumanBytes(*size)
+        )
     }
 
     fn bar(&self, verb: &str, context: &Context) -> ProgressBar {
@@ -150,36 +175,66 @@ impl HashedArchive {
 }
 
 fn list(source: &Source, canonical: PathBuf, context: &Context) -> Result<Listing, Failure> {
-    let listing = Listing::of(canonical, source.is_project()).map_err(|failure| failure.of_option(source.option()))?;
+    let listing = Listing::of(canonical, source.is_project())
+        .map_err(|failure| failure.of_option(source.option()))?;
     let name = source.local.display();
     if listing.size > ARCHIVE_BYTES {
         let (size, most) = (HumanBytes(listing.size), ARCHIVE_BYTES >> 30);
-        let message = format!("`{name}` has {size}, and the limit is {most} GiB{}", listing.largest());
-        let advice = if source.is_project() { "list large files in `.millgridignore`; " } else { "" };
-        return Err(Failure::usage(source.option(), message)
-            .hint(format!("{advice}copy large data to S3 with `millgrid cp`, and stage it with `--in s3://...`")));
+        let message = format!(
+            "`{name}` has {size}, and the limit is {most} GiB{}",
+            listing.largest()
+        );
+        let advice = if source.is_project() {
+            "list large files in `.millgridignore`; "
+        } else {
+            ""
+        };
+        return Err(Failure::usage(source.option(), message).hint(format!(
+            "{advice}copy large data to S3 with `millgrid cp`, and stage it with `--in s3://...`"
+        )));
     }
-    listing.notes().iter().for_each(|note| context.note(&format!("`{name}`: {note}")));
+    listing
+        .notes()
+        .iter()
+        .for_each(|note| context.note(&format!("`{name}`: {note}")));
     Ok(listing)
 }
 
 fn hash(source: Source, listing: Listing, context: &Context) -> Result<HashedArchive, Failure> {
     let bar = bar(&source, listing.size, "reading", context);
     let mut hasher = blake3::Hasher::new();
-    let read = hasher.update_reader(bar.wrap_read(Content::of(&listing))).map(drop);
-    read.map_err(|error| Failure::usage(source.option(), error).hint("make the file readable, or leave it out"))?;
+    let read = hasher
+        .update_reader(bar.wrap_read(Content::of(&listing)))
+        .map(drop);
+    read.map_err(|error| {
+        Failure::usage(source.option(), error).hint("make the file readable, or leave it out")
+    })?;
     if hasher.count() != listing.size {
         return Err(source.changed());
     }
-    Ok(HashedArchive { source, listing, hash: Bytes::copy_from_slice(hasher.finalize().as_bytes()) })
+    Ok(HashedArchive {
+        source,
+        listing,
+        hash: Bytes::copy_from_slice(hasher.finalize().as_bytes()),
+    })
 }
 
 fn bar(source: &Source, size: u64, verb: &str, context: &Context) -> ProgressBar {
     let is_shown = size >= NOTABLE_BYTES && !context.globals.quiet && progress::has_terminal();
-    let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let bar = ProgressBar::with_draw_target(Some(size), target).with_finish(ProgressFinish::AndClear);
-    if let Ok(style) = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}  {bytes_per_sec}") {
+    let target = if is_shown {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    };
+    let bar =
+        ProgressBar::with_draw_target(Some(size), target).with_finish(ProgressFinish::AndClear);
+    if let Ok(style) =
+        ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}  {bytes_per_sec}")
+    {
         bar.set_style(style);
     }
-    bar.with_message(format!("{verb} {}", crate::terminal::one_line(&source.local.to_string_lossy())))
+    bar.with_message(format!(
+        "{verb} {}",
+        crate::terminal::one_line(&source.local.to_string_lossy())
+    ))
 }

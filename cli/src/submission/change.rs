@@ -12,10 +12,17 @@ use crate::{connection::context::Context, failure::Failure, grammar::pairs::Vari
 
 /// The change that sets variables of the job `spec`.
 pub fn variables(env: Vec<Variable>, spec: &JobSpec) -> Result<JobChange, Failure> {
-    let new = Options { env, ..Options::default() }.spec()?;
+    let new = Options {
+        env,
+        ..Options::default()
+    }
+    .spec()?;
     let rows = spec.array.as_ref().and_then(|array| array.rows.as_ref());
     placeholders::check(&new, rows.map_or(&[], |rows| &rows.placeholders))?;
-    Ok(JobChange { env: new.env, ..JobChange::default() })
+    Ok(JobChange {
+        env: new.env,
+        ..JobChange::default()
+    })
 }
 
 /// A directory that replaces the project of one or more jobs.
@@ -28,7 +35,10 @@ pub struct NewProject<'a> {
 impl<'a> NewProject<'a> {
     /// Reads nothing yet.
     pub fn new(directory: &'a Path) -> Self {
-        Self { directory, stored: None }
+        Self {
+            directory,
+            stored: None,
+        }
     }
 
     /// Uploads the project and the files of its environment for the job `old`, and adds them to `change`.
@@ -43,7 +53,12 @@ impl<'a> NewProject<'a> {
         let new = match self.stored.take() {
             Some((known, new)) if known == *environment => new,
             _ => {
-                let built = build::assemble(self.options(environment.as_ref()), None, vec!["true".to_owned()], None)?;
+                let built = build::assemble(
+                    self.options(environment.as_ref()),
+                    None,
+                    vec!["true".to_owned()],
+                    None,
+                )?;
                 built.notes.iter().for_each(|note| context.note(note));
                 send::store(vec![built], grid, context).await?.remove(0)
             }
@@ -56,14 +71,21 @@ impl<'a> NewProject<'a> {
         } else if !old.script.is_empty() {
             context.note("warning: the job's script didn't come from its project, and stays as it was submitted");
         }
-        let archives = old.archives.iter().map(|archive| &archive.path).filter(|path| *path != PROJECT_PATH);
+        let archives = old
+            .archives
+            .iter()
+            .map(|archive| &archive.path)
+            .filter(|path| *path != PROJECT_PATH);
         for path in old.files.iter().map(|file| &file.path).chain(archives) {
-            let is_environment =
-                environment.as_ref().is_some_and(|one| [&one.requirements, &one.conda].contains(&path));
+            let is_environment = environment
+                .as_ref()
+                .is_some_and(|one| [&one.requirements, &one.conda].contains(&path));
             match new.files.iter().find(|file| file.path == *path) {
                 Some(file) => change.files.push(file.clone()),
                 None if is_environment || self.directory.join(path).exists() => {
-                    context.note(&format!("`{path}` was sent apart from the project, and stays as it was submitted"));
+                    context.note(&format!(
+                        "`{path}` was sent apart from the project, and stays as it was submitted"
+                    ));
                 }
                 None => {}
             }
@@ -78,20 +100,41 @@ impl<'a> NewProject<'a> {
         if path.is_empty() {
             return Ok(None);
         }
-        let mut script = script::read(&self.directory.join(path).to_string_lossy()).map_err(|failure| {
-            failure.hint("the job runs this script of its project; correct it, or submit a new job")
-        })?;
-        script.choose_interpreter(Some(self.directory), old.image.is_none() && old.chdir.is_empty());
+        let mut script =
+            script::read(&self.directory.join(path).to_string_lossy()).map_err(|failure| {
+                failure.hint(
+                    "the job runs this script of its project; correct it, or submit a new job",
+                )
+            })?;
+        script.choose_interpreter(
+            Some(self.directory),
+            old.image.is_none() && old.chdir.is_empty(),
+        );
         Ok(script.path_in(Some(self.directory)).map(|_| script.body))
     }
 
     /// The options that would submit this project with such an environment.
     fn options(&self, environment: Option<&PythonEnvironment>) -> Options {
-        let options = Options { ship: Some(Upload::Local(self.directory.to_owned())), ..Options::default() };
-        let Some(environment) = environment else { return options };
-        let file = |path: &str| Some(self.directory.join(path)).filter(|file| file.is_file()).map(Upload::Local);
+        let options = Options {
+            ship: Some(Upload::Local(self.directory.to_owned())),
+            ..Options::default()
+        };
+        let Some(environment) = environment else {
+            return options;
+        };
+        let file = |path: &str| {
+            Some(self.directory.join(path))
+                .filter(|file| file.is_file())
+                .map(Upload::Local)
+        };
         Options {
-            uv: [&environment.requirements, &environment.conda, &environment.pixi].iter().all(|name| name.is_empty()),
+            uv: [
+                &environment.requirements,
+                &environment.conda,
+                &environment.pixi,
+            ]
+            .iter()
+            .all(|name| name.is_empty()),
             requirements: file(&environment.requirements),
             conda: file(&environment.conda),
             pixi: !environment.pixi.is_empty(),

@@ -29,7 +29,12 @@ pub struct Chunks {
 
 impl Default for Chunks {
     fn default() -> Self {
-        Self { content: SpooledTempFile::new(IN_MEMORY_BYTES), lengths: Vec::new(), hashes: BTreeSet::new(), bytes: 0 }
+        Self {
+            content: SpooledTempFile::new(IN_MEMORY_BYTES),
+            lengths: Vec::new(),
+            hashes: BTreeSet::new(),
+            bytes: 0,
+        }
     }
 }
 
@@ -40,12 +45,16 @@ impl Chunks {
         if self.hashes.insert(hash) {
             self.bytes += piece.len() as u64;
             if self.bytes > BLOBS_BYTES {
-                let message = format!("the local files and rows take more than {} GiB together", BLOBS_BYTES >> 30);
-                return Err(
-                    Failure::usage("", message).hint("copy the data to S3 with `millgrid cp`, and stage it from there")
+                let message = format!(
+                    "the local files and rows take more than {} GiB together",
+                    BLOBS_BYTES >> 30
                 );
+                return Err(Failure::usage("", message)
+                    .hint("copy the data to S3 with `millgrid cp`, and stage it from there"));
             }
-            self.content.write_all(piece).map_err(|error| unwritable(&error))?;
+            self.content
+                .write_all(piece)
+                .map_err(|error| unwritable(&error))?;
             self.lengths.push(piece.len());
         }
         Ok(Bytes::copy_from_slice(&hash))
@@ -53,8 +62,14 @@ impl Chunks {
 
     /// Keeps any bytes, cut where a piece is full.
     pub fn add_all(&mut self, content: &[u8]) -> Result<Blob, Failure> {
-        let chunk_hashes = content.chunks(CHUNK_BYTES).map(|piece| self.add(piece)).collect::<Result<_, Failure>>()?;
-        Ok(Blob { chunk_hashes, size: content.len() as u64 })
+        let chunk_hashes = content
+            .chunks(CHUNK_BYTES)
+            .map(|piece| self.add(piece))
+            .collect::<Result<_, Failure>>()?;
+        Ok(Blob {
+            chunk_hashes,
+            size: content.len() as u64,
+        })
     }
 
     /// Keeps the pieces of `other` too.
@@ -63,7 +78,9 @@ impl Chunks {
             *self = other;
             return Ok(());
         }
-        other.read()?.try_for_each(|piece| self.add(&piece?).map(drop))
+        other
+            .read()?
+            .try_for_each(|piece| self.add(&piece?).map(drop))
     }
 
     /// All pieces in the order in which they came, one in memory at a time.
@@ -72,7 +89,9 @@ impl Chunks {
         let mut content = self.content;
         Ok(self.lengths.into_iter().map(move |length| {
             let mut piece = vec![0; length];
-            content.read_exact(&mut piece).map_err(|error| unwritable(&error))?;
+            content
+                .read_exact(&mut piece)
+                .map_err(|error| unwritable(&error))?;
             Ok(Bytes::from(piece))
         }))
     }
@@ -80,8 +99,11 @@ impl Chunks {
 
 fn unwritable(error: &io::Error) -> Failure {
     let folder = std::env::temp_dir();
-    Failure::local(format!("can't keep the rows in a temporary file in `{}`: {error}", folder.display()))
-        .hint("set TMPDIR to a directory with free space")
+    Failure::local(format!(
+        "can't keep the rows in a temporary file in `{}`: {error}",
+        folder.display()
+    ))
+    .hint("set TMPDIR to a directory with free space")
 }
 
 #[cfg(test)]
@@ -93,18 +115,29 @@ mod tests {
         let mut chunks = Chunks::default();
         let content = vec![7u8; CHUNK_BYTES * 2 + 1];
         let blob = chunks.add_all(&content).unwrap();
-        assert_eq!((blob.chunk_hashes.len(), blob.size), (3, content.len() as u64));
+        assert_eq!(
+            (blob.chunk_hashes.len(), blob.size),
+            (3, content.len() as u64)
+        );
         assert_eq!(chunks.add_all(&[]).unwrap(), Blob::default());
         let pieces: Vec<Bytes> = chunks.read().unwrap().collect::<Result<_, _>>().unwrap();
-        assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [CHUNK_BYTES, 1]);
-        assert_eq!(blob.chunk_hashes[2], &blake3::hash(&pieces[1]).as_bytes()[..]);
+        assert_eq!(
+            pieces.iter().map(Bytes::len).collect::<Vec<_>>(),
+            [CHUNK_BYTES, 1]
+        );
+        assert_eq!(
+            blob.chunk_hashes[2],
+            &blake3::hash(&pieces[1]).as_bytes()[..]
+        );
     }
 
     #[test]
     fn many_pieces_come_back_from_a_file() {
         let mut chunks = Chunks::default();
         let pieces: Vec<Vec<u8>> = (0..40u8).map(|number| vec![number; CHUNK_BYTES]).collect();
-        pieces.iter().for_each(|piece| drop(chunks.add(piece).unwrap()));
+        pieces
+            .iter()
+            .for_each(|piece| drop(chunks.add(piece).unwrap()));
         let read: Vec<Bytes> = chunks.read().unwrap().collect::<Result<_, _>>().unwrap();
         assert!(read == pieces);
     }

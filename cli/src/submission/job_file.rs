@@ -50,7 +50,13 @@ const MAX_SUBMIT_BYTES: usize = 16 << 20;
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct JobFileArgs {
     /// Submit the jobs of a job file (- is stdin); command-line options override the file
-    #[arg(short, long, env = "MILLGRID_SUBMIT_FILE", hide_env = true, value_name = "JOB.toml")]
+    #[arg(
+        short,
+        long,
+        env = "MILLGRID_SUBMIT_FILE",
+        hide_env = true,
+        value_name = "JOB.toml"
+    )]
     pub file: Option<PathBuf>,
     /// Set or override a variable of the job file; may be repeated
     #[arg(long, env = "MILLGRID_SUBMIT_SET", hide_env = true, value_parser = variable, value_name = "NAME=VALUE")]
@@ -58,7 +64,9 @@ pub struct JobFileArgs {
 }
 
 fn variable(text: &str) -> Result<(String, String), Malformed> {
-    let (name, value) = text.split_once('=').ok_or_else(|| Malformed::new("not `NAME=VALUE`, e.g. `lr=0.3`"))?;
+    let (name, value) = text
+        .split_once('=')
+        .ok_or_else(|| Malformed::new("not `NAME=VALUE`, e.g. `lr=0.3`"))?;
     crate::grammar::sweep::check_name(name)?;
     Ok((name.to_owned(), value.to_owned()))
 }
@@ -79,17 +87,33 @@ pub struct Flow {
 }
 
 /// Reads a file, `-` being stdin. `above` are options of the command line, `queue` is the configuration's.
-pub fn read(path: &Path, set: &[(String, String)], above: &Options, queue: Option<&str>) -> Result<Flow, Failure> {
+pub fn read(
+    path: &Path,
+    set: &[(String, String)],
+    above: &Options,
+    queue: Option<&str>,
+) -> Result<Flow, Failure> {
     let name = crate::local::text::name(path);
     let text = crate::local::text::read_bounded(path, MAX_BYTES)
         .map_err(|error| Failure::file("read the job file", path, &error))?;
     if text.len() > MAX_BYTES {
-        return Err(Failure::usage("", format!("{name}: more than 64 MiB")).hint("split it into several files"));
+        return Err(Failure::usage("", format!("{name}: more than 64 MiB"))
+            .hint("split it into several files"));
     }
-    let text = String::from_utf8(text)
-        .map_err(|_| Failure::usage("", format!("{name}: it is not UTF-8 text")).hint("save it as UTF-8"))?;
+    let text = String::from_utf8(text).map_err(|_| {
+        Failure::usage("", format!("{name}: it is not UTF-8 text")).hint("save it as UTF-8")
+    })?;
     let folder = path.parent().unwrap_or(Path::new(""));
-    of_text(Document { name: &name, text: &text }, folder, set, above, queue)
+    of_text(
+        Document {
+            name: &name,
+            text: &text,
+        },
+        folder,
+        set,
+        above,
+        queue,
+    )
 }
 
 fn of_text(
@@ -103,28 +127,44 @@ fn of_text(
     split_resources(parsed.get_mut());
     let mut vars = variables(&Field::root(document, &parsed, &Vars::default()))?;
     let declared: Vec<String> = vars.names().map(str::to_owned).collect();
-    set.iter().for_each(|(name, value)| vars.set(name, value.clone()));
+    set.iter()
+        .for_each(|(name, value)| vars.set(name, value.clone()));
     let (top, mut read) = tables(&Field::root(document, &parsed, &vars), folder, above)?;
     if read.is_empty() {
-        return Err(Failure::usage("", format!("{}: there is no job", document.name))
-            .hint("add a `[[job]]` table with a command: `command = [\"echo\", \"hello\"]`"));
+        return Err(
+            Failure::usage("", format!("{}: there is no job", document.name))
+                .hint("add a `[[job]]` table with a command: `command = [\"echo\", \"hello\"]`"),
+        );
     }
     let (order, edges) = flow::order(&mut read)?;
     let mut positions = vec![0; read.len()];
-    order.iter().enumerate().for_each(|(position, job)| positions[*job] = position);
+    order
+        .iter()
+        .enumerate()
+        .for_each(|(position, job)| positions[*job] = position);
     let mut jobs: Vec<Option<PreparedJob>> = Vec::with_capacity(read.len());
     let (mut chunks, mut bytes) = (Chunks::default(), 0);
     let scheduled = above.scheduled || top.schedule.is_some();
     for job in read {
-        let above = Options { name: None, scheduled, ..above.clone() };
+        let above = Options {
+            name: None,
+            scheduled,
+            ..above.clone()
+        };
         let built = build::assemble(above.over(job.options), job.script, job.command, queue);
         let mut built = built.map_err(|failure| job::locate(&job.field, failure))?;
         built.notes.extend(vars.hidden_columns(&built));
         bytes += built.spec.encoded_len();
         if bytes > MAX_SUBMIT_BYTES {
             let most = MAX_SUBMIT_BYTES >> 20;
-            return Err(Failure::usage("", format!("{}: the jobs take more than {most} MiB together", document.name))
-                .hint("split the file, or pass a long script as an input, which is stored once"));
+            return Err(Failure::usage(
+                "",
+                format!(
+                    "{}: the jobs take more than {most} MiB together",
+                    document.name
+                ),
+            )
+            .hint("split the file, or pass a long script as an input, which is stored once"));
         }
         let rows = vars.charge(built.first_rows.iter().map(String::len).sum());
         rows.map_err(|problem| Failure::usage("", format!("{}: {problem}", document.name)))?;
@@ -134,49 +174,90 @@ fn of_text(
     }
     for (name, _) in set {
         if !vars.was_used(name) && !declared.contains(name) {
-            let known: Vec<String> =
-                vars.names().filter(|known| known != name).map(|name| format!("`{name}`")).collect();
+            let known: Vec<String> = vars
+                .names()
+                .filter(|known| known != name)
+                .map(|name| format!("`{name}`"))
+                .collect();
             let known = if known.is_empty() {
                 "it has no variables".to_owned()
             } else {
                 format!("there are {}", known.join(", "))
             };
-            return Err(Failure::usage("set", format!("nothing in {} is called `{{{name}}}`; {known}", document.name))
-                .hint("use it as a placeholder in the file, or leave this `--set` out"));
+            return Err(Failure::usage(
+                "set",
+                format!(
+                    "nothing in {} is called `{{{name}}}`; {known}",
+                    document.name
+                ),
+            )
+            .hint("use it as a placeholder in the file, or leave this `--set` out"));
         }
     }
-    let mut jobs: Vec<PreparedJob> = order.into_iter().filter_map(|job| jobs[job].take()).collect();
+    let mut jobs: Vec<PreparedJob> = order
+        .into_iter()
+        .filter_map(|job| jobs[job].take())
+        .collect();
     flow::check_outputs(&jobs).map_err(|failure| failure.at(document.name))?;
     jobs[0].chunks = chunks;
-    Ok(Flow { jobs, edges, positions, request_id: top.request_id, schedule: top.schedule })
+    Ok(Flow {
+        jobs,
+        edges,
+        positions,
+        request_id: top.request_id,
+        schedule: top.schedule,
+    })
 }
 
 /// Rewrites `resources = [a, b, c]` as `resources = a` and `alternatives = [b, c]`, so that each has its own default.
 fn split_resources(value: &mut DeValue<'_>) {
     let table = match value {
-        DeValue::Array(jobs) => return jobs.iter_mut().for_each(|job| split_resources(job.get_mut())),
+        DeValue::Array(jobs) => {
+            return jobs
+                .iter_mut()
+                .for_each(|job| split_resources(job.get_mut()));
+        }
         DeValue::Table(table) => table,
         _ => return,
     };
     for key in ["defaults", "job"] {
-        table.get_mut(key).into_iter().for_each(|inner| split_resources(inner.get_mut()));
+        table
+            .get_mut(key)
+            .into_iter()
+            .for_each(|inner| split_resources(inner.get_mut()));
     }
-    let Some(resources) = table.get_mut("resources") else { return };
-    let Some([first, rest @ ..]) = resources.get_ref().as_array().map(|list| &list[..]) else { return };
-    let (span, rest) = (resources.span(), DeValue::Array(rest.iter().cloned().collect()));
+    let Some(resources) = table.get_mut("resources") else {
+        return;
+    };
+    let Some([first, rest @ ..]) = resources.get_ref().as_array().map(|list| &list[..]) else {
+        return;
+    };
+    let (span, rest) = (
+        resources.span(),
+        DeValue::Array(rest.iter().cloned().collect()),
+    );
     *resources = first.clone();
     while let Some(inner) = resources.get_ref().as_array().and_then(|list| list.first()) {
         *resources = inner.clone();
     }
-    if table.get("alternatives").is_none_or(|other| other.span().start < span.start) {
-        table.insert(Spanned::new(span.clone(), "alternatives".into()), Spanned::new(span, rest));
+    if table
+        .get("alternatives")
+        .is_none_or(|other| other.span().start < span.start)
+    {
+        table.insert(
+            Spanned::new(span.clone(), "alternatives".into()),
+            Spanned::new(span, rest),
+        );
     }
 }
 
 /// The file's `vars`.
 fn variables(root: &Field<'_>) -> Result<Vars, Failure> {
     let mut vars = Vars::default();
-    for field in root.get("vars").map_or(Ok(Vec::new()), |table| table.entries())? {
+    for field in root
+        .get("vars")
+        .map_or(Ok(Vec::new()), |table| table.entries())?
+    {
         crate::grammar::sweep::check_name(field.key).map_err(|problem| field.wrong(problem))?;
         vars.set(field.key, field.word()?);
     }
@@ -184,16 +265,26 @@ fn variables(root: &Field<'_>) -> Result<Vars, Failure> {
 }
 
 /// The top-level settings of a file, and its jobs with their defaults.
-fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFile, Vec<Job<'d>>), Failure> {
+fn tables<'d>(
+    root: &Field<'d>,
+    folder: &Path,
+    above: &Options,
+) -> Result<(JobFile, Vec<Job<'d>>), Failure> {
     if let Some(version) = root.get("schema")
         && version.text()? != SCHEMA
     {
         return Err(version.wrong(format!("this release reads \"{SCHEMA}\"")));
     }
     let schema = json_schema();
-    let belongs_to = |table: &str, field: &Field<'_>| schema["$defs"][table]["properties"].get(field.key).is_some();
-    let (mut shared, others): (Vec<_>, Vec<_>) =
-        root.entries()?.into_iter().partition(|field| belongs_to("shared", field));
+    let belongs_to = |table: &str, field: &Field<'_>| {
+        schema["$defs"][table]["properties"]
+            .get(field.key)
+            .is_some()
+    };
+    let (mut shared, others): (Vec<_>, Vec<_>) = root
+        .entries()?
+        .into_iter()
+        .partition(|field| belongs_to("shared", field));
     if let Some(field) = others.iter().find(|field| belongs_to("job", field)) {
         return Err(field.wrong("this field belongs to a job; put it below a line `[[job]]`"));
     }
@@ -201,17 +292,28 @@ fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFi
     let name = above.name.as_ref().or(top.name.as_ref());
     if let Some(schedule) = &mut top.schedule {
         schedule.name = schedule.name.take().or(name.cloned());
-        if !matches!(schedule.overlap.as_deref(), None | Some("skip" | "queue" | "replace" | "allow")) {
-            return Err(root.nearest(["schedule", "overlap"]).wrong("expected one of skip, queue, replace, allow"));
+        if !matches!(
+            schedule.overlap.as_deref(),
+            None | Some("skip" | "queue" | "replace" | "allow")
+        ) {
+            return Err(root
+                .nearest(["schedule", "overlap"])
+                .wrong("expected one of skip, queue, replace, allow"));
         }
     }
     if let Some(mut defaults) = root.get("defaults") {
         defaults.inherited = inheritable(shared);
         shared = defaults.entries()?;
     }
-    let Some(mut jobs) = root.get("job") else { return Ok((top, Vec::new())) };
+    let Some(mut jobs) = root.get("job") else {
+        return Ok((top, Vec::new()));
+    };
     match jobs.value.get_ref().as_array().map(|all| all.len()) {
-        None => return Err(jobs.wrong("not a list of jobs; begin each with `[[job]]`, in double brackets")),
+        None => {
+            return Err(
+                jobs.wrong("not a list of jobs; begin each with `[[job]]`, in double brackets")
+            );
+        }
         Some(..=MAX_JOBS) => jobs.inherited = inheritable(shared),
         Some(count) => {
             return Err(jobs
@@ -226,8 +328,12 @@ fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFi
 
 /// Drops an environment's file that a later `uv` or `pixi` has replaced, so that a job's `uv = false` doesn't restore it.
 fn inheritable(fields: Vec<Field<'_>>) -> Rc<[Field<'_>]> {
-    let replaces =
-        |field: &Field<'_>| matches!((field.key, field.value.get_ref()), ("uv" | "pixi", DeValue::Boolean(true)));
+    let replaces = |field: &Field<'_>| {
+        matches!(
+            (field.key, field.value.get_ref()),
+            ("uv" | "pixi", DeValue::Boolean(true))
+        )
+    };
     let last = fields.iter().rposition(replaces);
     let kept = fields
         .into_iter()

@@ -10,12 +10,22 @@ use crate::failure::Failure;
 const MAX_CONSTRAINTS: usize = proto::limits::CONSTRAINTS;
 
 /// The required constraints, then the preferred ones.
-pub fn constraints(required: Vec<Constraint>, preferred: Vec<Constraint>) -> Result<Vec<Constraint>, Failure> {
-    let preferred = preferred.into_iter().map(|one| Constraint { preferred: true, ..one });
+pub fn constraints(
+    required: Vec<Constraint>,
+    preferred: Vec<Constraint>,
+) -> Result<Vec<Constraint>, Failure> {
+    let preferred = preferred.into_iter().map(|one| Constraint {
+        preferred: true,
+        ..one
+    });
     let all: Vec<Constraint> = required.into_iter().chain(preferred).collect();
     if all.len() > MAX_CONSTRAINTS {
-        let message = format!("{} constraints, with those of `--prefer`; {MAX_CONSTRAINTS} at most", all.len());
-        return Err(Failure::usage("constraint", message).hint("list a label's values in one constraint: `zone=a,b`"));
+        let message = format!(
+            "{} constraints, with those of `--prefer`; {MAX_CONSTRAINTS} at most",
+            all.len()
+        );
+        return Err(Failure::usage("constraint", message)
+            .hint("list a label's values in one constraint: `zone=a,b`"));
     }
     Ok(all)
 }
@@ -26,7 +36,8 @@ pub fn check_licenses(named: &[(String, u32)]) -> Result<(), Failure> {
     for (name, _) in named {
         if !licenses.insert(name) {
             let message = format!("the license `{name}` is named twice");
-            return Err(Failure::usage("license", message).hint(format!("give a count instead: `--license {name}=N`")));
+            return Err(Failure::usage("license", message)
+                .hint(format!("give a count instead: `--license {name}=N`")));
         }
     }
     Ok(())

@@ -25,13 +25,20 @@ pub fn launch(text: &str) -> Result<Launch, Malformed> {
 /// Parses a time from a second to a day.
 pub fn ready_time(text: &str) -> Result<Duration, Malformed> {
     let allowed = Duration::from_secs(1)..=Duration::from_millis(limits::LONGEST_READY_MS);
-    Some(duration::parse(text)?).filter(|time| allowed.contains(time)).ok_or(Malformed::new("not between 1s and 1d"))
+    Some(duration::parse(text)?)
+        .filter(|time| allowed.contains(time))
+        .ok_or(Malformed::new("not between 1s and 1d"))
 }
 
 impl Options {
     /// Checks the options of multi-node jobs against the rest of the spec.
     pub(super) fn check_nodes(&self, spec: &JobSpec) -> Result<(), Failure> {
-        let first = |options: &[(&'static str, bool)]| options.iter().find(|(_, given)| *given).map(|(name, _)| *name);
+        let first = |options: &[(&'static str, bool)]| {
+            options
+                .iter()
+                .find(|(_, given)| *given)
+                .map(|(name, _)| *name)
+        };
         if self.nodes.is_none() {
             let given = [
                 ("procs", self.procs.is_some()),
@@ -39,13 +46,17 @@ impl Options {
                 ("ready-time", self.ready_time.is_some()),
             ];
             return first(&given).map_or(Ok(()), |option| {
-                Err(Failure::usage(option, "it applies only to a multi-node job")
-                    .hint("add `--nodes`, or leave it out"))
+                Err(
+                    Failure::usage(option, "it applies only to a multi-node job")
+                        .hint("add `--nodes`, or leave it out"),
+                )
             });
         }
         if self.tasks.is_array() {
-            return Err(Failure::usage("nodes", "a multi-node job can't be an array or a sweep")
-                .hint("submit one job for each element"));
+            return Err(
+                Failure::usage("nodes", "a multi-node job can't be an array or a sweep")
+                    .hint("submit one job for each element"),
+            );
         }
         let mut rules = spec.retry.iter().flat_map(|retry| &retry.rules);
         let excluded = [

@@ -18,9 +18,20 @@ pub async fn plans(
 ) -> Result<Vec<JobPlan>, Failure> {
     let (mut plans, mut at_once) = (Vec::new(), specs.len());
     while plans.len() < specs.len() {
-        let request = part(specs, edges, plans.len()..specs.len().min(plans.len() + at_once));
+        let request = part(
+            specs,
+            edges,
+            plans.len()..specs.len().min(plans.len() + at_once),
+        );
         let count = request.specs.len();
-        if count > 1 && request.specs.iter().map(JobSpec::encoded_len).sum::<usize>() > MAX_REQUEST_BYTES {
+        if count > 1
+            && request
+                .specs
+                .iter()
+                .map(JobSpec::encoded_len)
+                .sum::<usize>()
+                > MAX_REQUEST_BYTES
+        {
             at_once = count.div_ceil(2);
             continue;
         }
@@ -41,8 +52,16 @@ pub async fn plans(
 /// The request for some of the jobs, without their references to the others.
 fn part(specs: &[&JobSpec], edges: &[Edge], positions: Range<usize>) -> PlanJobsRequest {
     let (start, end) = (positions.start as u32, positions.end as u32);
-    let within = edges.iter().filter(|edge| edge.from >= start && edge.to < end);
-    let edges = within.map(|edge| Edge { from: edge.from - start, to: edge.to - start, ..edge.clone() }).collect();
+    let within = edges
+        .iter()
+        .filter(|edge| edge.from >= start && edge.to < end);
+    let edges = within
+        .map(|edge| Edge {
+            from: edge.from - start,
+            to: edge.to - start,
+            ..edge.clone()
+        })
+        .collect();
     let mut specs: Vec<JobSpec> = specs[positions].iter().copied().cloned().collect();
     for (spec, position) in specs.iter_mut().zip(0..) {
         spec.inputs.retain(|input| input.jobs_back <= position);

@@ -27,30 +27,53 @@ pub enum Upload {
 impl Upload {
     /// The path, if it is local.
     pub fn local(&self) -> Option<&Path> {
-        if let Self::Local(path) = self { Some(path) } else { None }
+        if let Self::Local(path) = self {
+            Some(path)
+        } else {
+            None
+        }
     }
 
     /// The earlier job, if there is one.
     pub fn former(&self) -> Option<u64> {
-        if let Self::Former(job) = self { Some(*job) } else { None }
+        if let Self::Former(job) = self {
+            Some(*job)
+        } else {
+            None
+        }
     }
 }
 
 impl Options {
     /// Checks the project, and returns the job's environment. The files that it needs are added to the inputs.
     pub(super) fn environment(&mut self) -> Result<Option<PythonEnvironment>, Failure> {
-        let project = self.ship.as_ref().and_then(Upload::local).map(directory).transpose()?;
+        let project = self
+            .ship
+            .as_ref()
+            .and_then(Upload::local)
+            .map(directory)
+            .transpose()?;
         if let Some(Upload::Former(job)) = self.ship {
-            self.input.push(StagedInput::Former { job, path: PROJECT_PATH.to_owned() });
+            self.input.push(StagedInput::Former {
+                job,
+                path: PROJECT_PATH.to_owned(),
+            });
         }
         self.check_choices()?;
         // An earlier job's environment is taken over whole, whatever its kind.
-        self.requirements = self.requirements.take().or(self.conda.take_if(|file| file.former().is_some()));
+        self.requirements = self
+            .requirements
+            .take()
+            .or(self.conda.take_if(|file| file.former().is_some()));
         let mut environment = PythonEnvironment {
             extras: self.extra.clone(),
             groups: self.group.clone(),
             package: self.package.clone().unwrap_or_default(),
-            pixi: if self.pixi { self.pixi_env.as_deref().unwrap_or(PIXI_DEFAULT).to_owned() } else { String::new() },
+            pixi: if self.pixi {
+                self.pixi_env.as_deref().unwrap_or(PIXI_DEFAULT).to_owned()
+            } else {
+                String::new()
+            },
             ..PythonEnvironment::default()
         };
         let (option, file, path) = match (&self.requirements, &self.conda) {
@@ -60,7 +83,10 @@ impl Options {
         };
         *path = place_of(file, project.as_deref()).map_err(|failure| failure.of_option(option))?;
         // The file is sent by itself, so that it also arrives without a project, or if it is ignored.
-        let input = StagedInput::Local { file: file.clone(), path: path.clone() };
+        let input = StagedInput::Local {
+            file: file.clone(),
+            path: path.clone(),
+        };
         if !self.input.contains(&input) {
             self.input.push(input);
         }
@@ -68,13 +94,28 @@ impl Options {
     }
 
     /// Checks the files that define the job's environment, and returns warnings.
-    pub(super) fn environment_notes(&self, environment: Option<&PythonEnvironment>) -> Result<Vec<String>, Failure> {
-        let (Some(environment), None) = (environment, self.ship.as_ref().and_then(Upload::former)) else {
+    pub(super) fn environment_notes(
+        &self,
+        environment: Option<&PythonEnvironment>,
+    ) -> Result<Vec<String>, Failure> {
+        let (Some(environment), None) = (environment, self.ship.as_ref().and_then(Upload::former))
+        else {
             return Ok(Vec::new());
         };
-        let file = self.requirements.as_ref().or(self.conda.as_ref()).and_then(Upload::local);
-        let mut notes = check(environment, self.ship.as_ref().and_then(Upload::local), file)?;
-        let names_cuda = self.env.iter().any(|variable| variable.name() == "CONDA_OVERRIDE_CUDA");
+        let file = self
+            .requirements
+            .as_ref()
+            .or(self.conda.as_ref())
+            .and_then(Upload::local);
+        let mut notes = check(
+            environment,
+            self.ship.as_ref().and_then(Upload::local),
+            file,
+        )?;
+        let names_cuda = self
+            .env
+            .iter()
+            .any(|variable| variable.name() == "CONDA_OVERRIDE_CUDA");
         if (self.pixi || self.conda.is_some()) && self.resources.gpus > Some(0) && !names_cuda {
             notes.push("a build may not see the GPUs, and then finds no packages for CUDA; name the driver's version, e.g. `--env CONDA_OVERRIDE_CUDA=12.8`".to_owned());
         }
@@ -89,7 +130,9 @@ impl Options {
             ("conda", self.conda.is_some()),
             ("pixi", self.pixi),
         ];
-        all.into_iter().filter_map(|(option, is_given)| is_given.then_some(option)).collect()
+        all.into_iter()
+            .filter_map(|(option, is_given)| is_given.then_some(option))
+            .collect()
     }
 
     /// Drops the choices of an environment other than `option`, with their settings.
@@ -108,8 +151,11 @@ impl Options {
         let choices = self.environment_choices();
         match choices[..] {
             [one, other, ..] => {
-                return Err(Failure::usage(one, format!("`--{one}` and `--{other}` each name an environment"))
-                    .hint("use only one of them"));
+                return Err(Failure::usage(
+                    one,
+                    format!("`--{one}` and `--{other}` each name an environment"),
+                )
+                .hint("use only one of them"));
             }
             [option @ ("uv" | "pixi")] if self.ship.is_none() => {
                 return Err(Failure::usage(option, "there is no project to build")
@@ -124,11 +170,15 @@ impl Options {
             ("pixi-env", self.pixi_env.as_slice(), "pixi"),
         ] {
             if !names.is_empty() && choices != [tool] {
-                return Err(Failure::usage(option, format!("it selects a part of a {tool} project"))
-                    .hint(format!("use it with `--{tool}`")));
+                return Err(Failure::usage(
+                    option,
+                    format!("it selects a part of a {tool} project"),
+                )
+                .hint(format!("use it with `--{tool}`")));
             }
             if names.iter().any(String::is_empty) {
-                return Err(Failure::usage(option, "the name is empty").hint("give a name, or leave the option out"));
+                return Err(Failure::usage(option, "the name is empty")
+                    .hint("give a name, or leave the option out"));
             }
         }
         Ok(())
@@ -143,25 +193,36 @@ pub fn check(
     file: Option<&Path>,
 ) -> Result<Vec<String>, Failure> {
     let project = project.map(directory).transpose()?;
-    let place = if environment.conda.is_empty() { &environment.requirements } else { &environment.conda };
+    let place = if environment.conda.is_empty() {
+        &environment.requirements
+    } else {
+        &environment.conda
+    };
     match project.as_deref() {
         Some(project) if !environment.pixi.is_empty() => manifests::pixi(project),
         Some(project) if place.is_empty() => manifests::uv(project),
         project => {
-            let file = file.map(Path::to_owned).or(project.map(|project| project.join(place)));
-            Ok(Vec::from_iter(file.and_then(|file| manifests::listed(&file, place, project))))
+            let file = file
+                .map(Path::to_owned)
+                .or(project.map(|project| project.join(place)));
+            Ok(Vec::from_iter(
+                file.and_then(|file| manifests::listed(&file, place, project)),
+            ))
         }
     }
 }
 
 /// The canonical path of a project's directory.
 fn directory(path: &Path) -> Result<PathBuf, Failure> {
-    let found = fs::canonicalize(path).map_err(|error| Failure::file("read", path, &error).of_option("ship"))?;
+    let found = fs::canonicalize(path)
+        .map_err(|error| Failure::file("read", path, &error).of_option("ship"))?;
     if found.is_dir() {
         return Ok(found);
     }
-    Err(Failure::usage("ship", format!("`{}` is not a directory", path.display()))
-        .hint("ship the directory that contains it, or send one file with `--in`"))
+    Err(
+        Failure::usage("ship", format!("`{}` is not a directory", path.display()))
+            .hint("ship the directory that contains it, or send one file with `--in`"),
+    )
 }
 
 /// The path of a requirements or conda file in the task's directory: its place in the project, or else its name.
@@ -171,7 +232,10 @@ fn place_of(file: &Path, project: Option<&Path>) -> Result<String, Failure> {
         return Err(unreadable(std::io::ErrorKind::IsADirectory.into()));
     }
     let name = Path::new(file.file_name().unwrap_or_default());
-    let parent = fs::canonicalize(Path::new(".").join(file).with_file_name("")).map_err(unreadable)?;
-    let inside = project.and_then(|project| parent.strip_prefix(project).ok()).unwrap_or(Path::new(""));
+    let parent =
+        fs::canonicalize(Path::new(".").join(file).with_file_name("")).map_err(unreadable)?;
+    let inside = project
+        .and_then(|project| parent.strip_prefix(project).ok())
+        .unwrap_or(Path::new(""));
     Ok(inside.join(name).to_string_lossy().into_owned())
 }

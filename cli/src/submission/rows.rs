@@ -66,8 +66,14 @@ pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Tabl
     notes.extend(writer.overwrites.warning());
     // A table may have thousands of columns, and a job has room for few names.
     let used: BTreeSet<&str> = placeholders::used(spec).collect();
-    let names = names_of(&columns).into_iter().filter(|name| used.contains(name.as_str())).collect();
-    Ok(Table { notes, ..writer.end(names)? })
+    let names = names_of(&columns)
+        .into_iter()
+        .filter(|name| used.contains(name.as_str()))
+        .collect();
+    Ok(Table {
+        notes,
+        ..writer.end(names)?
+    })
 }
 
 /// The result of a row reader.
@@ -100,8 +106,17 @@ struct Writer<'a> {
 impl<'a> Writer<'a> {
     fn new(option: &'static str, spec: &'a JobSpec, chunks: &'a mut Chunks) -> Self {
         let built_in = placeholders::built_in(spec);
-        let has_column = |source: &&str| template::placeholders(source).iter().any(|name| !built_in.contains(name));
-        let sources = spec.inputs.iter().map(|input| input.source.as_str()).filter(has_column).collect();
+        let has_column = |source: &&str| {
+            template::placeholders(source)
+                .iter()
+                .any(|name| !built_in.contains(name))
+        };
+        let sources = spec
+            .inputs
+            .iter()
+            .map(|input| input.source.as_str())
+            .filter(has_column)
+            .collect();
         let chunk = Vec::with_capacity(CHUNK_BYTES);
         let (blob, rows_in_chunk, first) = (Blob::default(), Vec::new(), Vec::new());
         Self {
@@ -142,8 +157,10 @@ impl<'a> Writer<'a> {
         self.rows += 1;
         self.total += 1;
         if self.total > MAX_ARRAY_TASKS {
-            return Err(Failure::usage(self.option, format!("more than {MAX_ARRAY_TASKS} rows"))
-                .hint("split them into several jobs"));
+            return Err(
+                Failure::usage(self.option, format!("more than {MAX_ARRAY_TASKS} rows"))
+                    .hint("split them into several jobs"),
+            );
         }
         Ok(())
     }
@@ -162,12 +179,30 @@ impl<'a> Writer<'a> {
 
     fn end(mut self, placeholders: Vec<String>) -> Result<Table, Failure> {
         if self.total == 0 {
-            return Err(Failure::usage(self.option, "the array is empty: there is no row").hint("give at least one"));
+            return Err(
+                Failure::usage(self.option, "the array is empty: there is no row")
+                    .hint("give at least one"),
+            );
         }
         self.flush()?;
-        let rows = Rows { blob: Some(self.blob), rows_in_chunk: self.rows_in_chunk, placeholders };
-        let ranges = vec![IndexRange { first: 0, last: self.total - 1, step: 1 }];
-        Ok(Table { array: TaskArray { ranges, rows: Some(rows) }, first: self.first, notes: Vec::new() })
+        let rows = Rows {
+            blob: Some(self.blob),
+            rows_in_chunk: self.rows_in_chunk,
+            placeholders,
+        };
+        let ranges = vec![IndexRange {
+            first: 0,
+            last: self.total - 1,
+            step: 1,
+        }];
+        Ok(Table {
+            array: TaskArray {
+                ranges,
+                rows: Some(rows),
+            },
+            first: self.first,
+            notes: Vec::new(),
+        })
     }
 }
 
@@ -183,8 +218,12 @@ fn check_sources(sources: &[&str], built_in: &[&str], row: &str) -> Result<(), S
             }
             Some(value.to_owned())
         });
-        if let Some(name) = empty.filter(|_| filled.is_empty() || (filled.ends_with('/') && !source.ends_with('/'))) {
-            return Err(format!("`{{{name}}}` is empty, so the input `{source}` names no file"));
+        if let Some(name) =
+            empty.filter(|_| filled.is_empty() || (filled.ends_with('/') && !source.ends_with('/')))
+        {
+            return Err(format!(
+                "`{{{name}}}` is empty, so the input `{source}` names no file"
+            ));
         }
     }
     Ok(())
@@ -196,7 +235,10 @@ fn open(option: &'static str, file: &Path) -> Result<(Origin, Box<dyn Read>), Fa
         return Err(Failure::usage(option, format!("`{}` is a directory", file.display()))
             .hint("name a file; for a task per file in it: `ls DIR | millgrid submit --each-line - ...`"));
     }
-    let origin = Origin { option, name: text::name(file) };
+    let origin = Origin {
+        option,
+        name: text::name(file),
+    };
     let content = text::open(file).map_err(|error| origin.unreadable(&error))?;
     Ok((origin, content))
 }
@@ -213,7 +255,11 @@ impl Input {
     fn open(option: &'static str, file: &Path) -> Result<Self, Failure> {
         let (origin, content) = open(option, file)?;
         let content = text::decode(content).map_err(|error| origin.unreadable(&error))?;
-        Ok(Self { origin, content: BufReader::with_capacity(CHUNK_BYTES, content), line: 0 })
+        Ok(Self {
+            origin,
+            content: BufReader::with_capacity(CHUNK_BYTES, content),
+            line: 0,
+        })
     }
 
     /// The next line without its end; `None` behind the last.
@@ -221,19 +267,26 @@ impl Input {
         buffer.clear();
         self.line += 1;
         let mut bounded = self.content.by_ref().take(CHUNK_BYTES as u64 + 2);
-        let length = bounded.read_until(b'\n', buffer).map_err(|error| self.origin.unreadable(&error))?;
+        let length = bounded
+            .read_until(b'\n', buffer)
+            .map_err(|error| self.origin.unreadable(&error))?;
         if length == 0 {
             return Ok(None);
         }
         let buffer: &'b [u8] = buffer;
-        let line = buffer.strip_suffix(b"\n").map_or(buffer, |line| line.strip_suffix(b"\r").unwrap_or(line));
+        let line = buffer
+            .strip_suffix(b"\n")
+            .map_or(buffer, |line| line.strip_suffix(b"\r").unwrap_or(line));
         if line.len() > CHUNK_BYTES {
             return Err(too_long(self.origin.option, &self.place()));
         }
         match std::str::from_utf8(line) {
             Ok(line) => Ok(Some(line)),
             Err(error) => {
-                let column = String::from_utf8_lossy(&line[..error.valid_up_to()]).chars().count() + 1;
+                let column = String::from_utf8_lossy(&line[..error.valid_up_to()])
+                    .chars()
+                    .count()
+                    + 1;
                 Err(self.origin.not_utf8(&format!("{}:{column}", self.line)))
             }
         }
@@ -252,8 +305,13 @@ fn too_long(option: &str, place: &str) -> Failure {
 
 /// The placeholders of columns. A column whose name is not valid in braces has none.
 fn names_of(columns: &[String]) -> Vec<String> {
-    let can_stand = |name: &String| template::placeholders(&format!("{{{name}}}")) == [name.as_str()];
-    columns.iter().flat_map(|column| [format!("row.{column}"), column.clone()]).filter(can_stand).collect()
+    let can_stand =
+        |name: &String| template::placeholders(&format!("{{{name}}}")) == [name.as_str()];
+    columns
+        .iter()
+        .flat_map(|column| [format!("row.{column}"), column.clone()])
+        .filter(can_stand)
+        .collect()
 }
 
 /// Warns of columns that the job names in braces, where those braces mean something else.

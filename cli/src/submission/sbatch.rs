@@ -20,11 +20,21 @@ use crate::{failure::Failure, grammar::needs::DEFAULT_CPU_MILLI};
 /// The request of a script's `#SBATCH` lines for `submit`, with a warning that names the ignored options; `None` if the
 /// script has no such lines.
 pub fn of_script(name: &str, head: &str) -> Result<Option<(Request, Option<String>)>, Failure> {
-    let Some(mut header) = Header::read(name, head)? else { return Ok(None) };
+    let Some(mut header) = Header::read(name, head)? else {
+        return Ok(None);
+    };
     let request = Request::take(&mut header.given).map_err(|invalid| header.failure(&invalid))?;
-    let ignored: Vec<String> = header.given.names().map(|option| format!("--{option}")).collect();
-    let note = (!ignored.is_empty())
-        .then(|| format!("`{name}`: these options of its #SBATCH lines have no meaning here: {}", ignored.join(", ")));
+    let ignored: Vec<String> = header
+        .given
+        .names()
+        .map(|option| format!("--{option}"))
+        .collect();
+    let note = (!ignored.is_empty()).then(|| {
+        format!(
+            "`{name}`: these options of its #SBATCH lines have no meaning here: {}",
+            ignored.join(", ")
+        )
+    });
     Ok(Some((request, note)))
 }
 
@@ -38,12 +48,17 @@ pub fn complete(options: &mut Options, shape: Shape, mut placement: Placement) -
     placement.all_cpus &= options.resources.cpus == shape.cpu_milli;
     placement.all_memory &= options.resources.mem.is_none();
     if options.resources.mem.is_none() {
-        options.resources.mem = shape
-            .memory(options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.resources.gpus.unwrap_or_default());
+        options.resources.mem = shape.memory(
+            options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI),
+            options.resources.gpus.unwrap_or_default(),
+        );
         placement.shape = shape;
     }
     let env = variables::basic(options, &shape);
-    *options = std::mem::take(options).over(Options { env, ..Options::default() });
+    *options = std::mem::take(options).over(Options {
+        env,
+        ..Options::default()
+    });
     placement
 }
 
@@ -72,15 +87,31 @@ module load x
 
     #[test]
     fn what_means_the_same_is_read_and_the_rest_is_named() {
-        let (Request { options, placement, .. }, note) = of_script("job.sh", SCRIPT).unwrap().unwrap();
+        let (
+            Request {
+                options, placement, ..
+            },
+            note,
+        ) = of_script("job.sh", SCRIPT).unwrap().unwrap();
         assert_eq!(options.name.as_deref(), Some("fit{{job}}"));
         assert_eq!(
-            (options.resources.cpus, options.resources.mem, options.priority),
+            (
+                options.resources.cpus,
+                options.resources.mem,
+                options.priority
+            ),
             (Some(4000), Some(4000), Some(-100))
         );
         assert_eq!(options.time, Some(Duration::from_secs(36 * 3600)));
         let array = options.tasks.array.unwrap();
-        assert_eq!((array.ranges[0].last, array.ranges[0].step, array.max_running), (99, 3, Some(10)));
+        assert_eq!(
+            (
+                array.ranges[0].last,
+                array.ranges[0].step,
+                array.max_running
+            ),
+            (99, 3, Some(10))
+        );
         assert_eq!((options.after.len(), options.after_any.len()), (2, 1));
         assert_eq!(
             (placement.partitions.join(" "), placement.excluded.join(" ")),
@@ -89,17 +120,38 @@ module load x
         assert!(placement.singleton && placement.all_cpus);
         let note = note.unwrap();
         assert!(note.ends_with(": --mail-type, --output"), "{note}");
-        assert!(of_script("job.sh", "#!/bin/sh\necho\n#SBATCH --mem=9G\n").unwrap().is_none());
+        assert!(
+            of_script("job.sh", "#!/bin/sh\necho\n#SBATCH --mem=9G\n")
+                .unwrap()
+                .is_none()
+        );
     }
 
     /// The cpus, memory in MiB, GPUs and constraints of a header, under the options of a command line.
     fn size(header: &str, command_line: Options) -> String {
-        let (Request { options, shape, placement }, _) = of_script("s", &format!("#SBATCH {header}")).unwrap().unwrap();
+        let (
+            Request {
+                options,
+                shape,
+                placement,
+            },
+            _,
+        ) = of_script("s", &format!("#SBATCH {header}"))
+            .unwrap()
+            .unwrap();
         let mut options = command_line.over(options);
         complete(&mut options, shape, placement);
         let constraints: String = options.constraint.iter().map(Constraint::text).collect();
-        let (cpus, gpus) = (options.resources.cpus.unwrap_or(1000) / 1000, options.resources.gpus.unwrap_or(0));
-        format!("{cpus} {} {gpus} {constraints}", options.resources.mem.unwrap_or(0)).trim_end().to_owned()
+        let (cpus, gpus) = (
+            options.resources.cpus.unwrap_or(1000) / 1000,
+            options.resources.gpus.unwrap_or(0),
+        );
+        format!(
+            "{cpus} {} {gpus} {constraints}",
+            options.resources.mem.unwrap_or(0)
+        )
+        .trim_end()
+        .to_owned()
     }
 
     /// The expected values are what Slurm 22.05 allocates.
@@ -112,7 +164,10 @@ module load x
             ("-n 4 -c 2 --overcommit", "2 0 0"),
             ("--mincpus=6 -n 2", "6 0 0"),
             ("--gpus-per-node=2 --cpus-per-gpu=8", "16 0 2"),
-            ("--gres=gpu:a100 --mem-per-gpu=3G", "1 3072 1 gpu_model=a100"),
+            (
+                "--gres=gpu:a100 --mem-per-gpu=3G",
+                "1 3072 1 gpu_model=a100",
+            ),
             ("--gpus=a100:2 --ntasks-per-gpu=2", "4 0 2 gpu_model=a100"),
             ("-n 4 --ntasks-per-gpu=2", "4 0 2"),
             ("--gpus-per-task=a100:1 -n 3", "3 0 3 gpu_model=a100"),
@@ -128,14 +183,29 @@ module load x
 
     /// Nodes x processes, the cpus and GPUs of one node, and `SLURM_TASKS_PER_NODE`.
     fn spread(header: &str, nodes: Option<u32>) -> String {
-        let (Request { mut options, shape, placement }, _) =
-            of_script("s", &format!("#SBATCH {header}")).unwrap().unwrap();
+        let (
+            Request {
+                mut options,
+                shape,
+                placement,
+            },
+            _,
+        ) = of_script("s", &format!("#SBATCH {header}"))
+            .unwrap()
+            .unwrap();
         options.nodes = nodes.or(options.nodes);
         complete(&mut options, shape, placement);
-        let Some((count, procs)) = options.nodes.zip(options.procs) else { return "one".to_owned() };
+        let Some((count, procs)) = options.nodes.zip(options.procs) else {
+            return "one".to_owned();
+        };
         assert_eq!(options.launch, Some(Launch::First));
-        let shares = options.env.iter().find(|variable| variable.name() == "SLURM_TASKS_PER_NODE");
-        let Some(Variable::Given(_, shares)) = shares else { panic!("{header}: no tasks per node") };
+        let shares = options
+            .env
+            .iter()
+            .find(|variable| variable.name() == "SLURM_TASKS_PER_NODE");
+        let Some(Variable::Given(_, shares)) = shares else {
+            panic!("{header}: no tasks per node")
+        };
         format!(
             "{count}x{procs} {} {} {shares}",
             options.resources.cpus.unwrap_or(1000) / 1000,
@@ -171,13 +241,28 @@ module load x
             ("\n#SBATCH --mem=much\n#SBATCH -c 2\n", "s:2: --mem: "),
             ("#SBATCH --array\n", "s:1: "),
             ("#SBATCH --cpus-per-tsk=8\n", "s:1: "),
-            ("#SBATCH -d after:3\n", "s:1: --dependency: `after:3` is not a supported dependency"),
+            (
+                "#SBATCH -d after:3\n",
+                "s:1: --dependency: `after:3` is not a supported dependency",
+            ),
             ("#SBATCH --comment='x\n", "s:1: a quote"),
             ("#SBATCH -N 257\n", "s:1: --nodes: this asks for 257 nodes"),
-            ("#SBATCH -N 4-2\n", "s:1: --nodes: expected a number of nodes"),
-            ("#SBATCH -N2 -n8\n#SBATCH --ntasks-per-node=2\n", "s:2: --ntasks-per-node: the tasks of --ntasks need 4"),
-            ("#SBATCH -N2 -n9000\n", "s:1: --ntasks: a multi-node job has at most 4096"),
-            ("#SBATCH --gres=lscratch:10\n", "s:1: --gres: `lscratch` is not a resource"),
+            (
+                "#SBATCH -N 4-2\n",
+                "s:1: --nodes: expected a number of nodes",
+            ),
+            (
+                "#SBATCH -N2 -n8\n#SBATCH --ntasks-per-node=2\n",
+                "s:2: --ntasks-per-node: the tasks of --ntasks need 4",
+            ),
+            (
+                "#SBATCH -N2 -n9000\n",
+                "s:1: --ntasks: a multi-node job has at most 4096",
+            ),
+            (
+                "#SBATCH --gres=lscratch:10\n",
+                "s:1: --gres: `lscratch` is not a resource",
+            ),
             ("#SBATCH --begin=25:00\n", "s:1: --begin: "),
         ] {
             let refused = of_script("s", lines).unwrap_err().to_string();

@@ -8,8 +8,13 @@ use crate::{failure::Failure, local::files};
 /// The mark that some editors put in front of UTF-8 text. No interpreter's line begins with it.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The programs that run a file without a `#!` line, by its extension. A worker gives any other to `sh`.
-const INTERPRETERS: [(&str, &str); 5] =
-    [("py", "python3"), ("r", "Rscript"), ("jl", "julia"), ("pl", "perl"), ("rb", "ruby")];
+const INTERPRETERS: [(&str, &str); 5] = [
+    ("py", "python3"),
+    ("r", "Rscript"),
+    ("jl", "julia"),
+    ("pl", "perl"),
+    ("rb", "ruby"),
+];
 
 /// A script, and what its lines ask for.
 #[derive(Debug)]
@@ -33,7 +38,11 @@ impl Script {
     /// there, so that it finds the modules beside it. So does a Python file with that line, if the job `is_plain`: it has
     /// no image, which may lack a shell, and no other working directory.
     pub fn choose_interpreter(&mut self, project: Option<&Path>, is_plain: bool) {
-        let extension = self.file.as_deref().and_then(Path::extension).unwrap_or_default();
+        let extension = self
+            .file
+            .as_deref()
+            .and_then(Path::extension)
+            .unwrap_or_default();
         let text = String::from_utf8_lossy(&self.body).into_owned();
         if let Some(line) = text.lines().next().and_then(|line| line.strip_prefix("#!")) {
             // The kernel passes everything after the interpreter as one argument.
@@ -47,7 +56,10 @@ impl Script {
             }
             return;
         }
-        let Some((_, program)) = INTERPRETERS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) else {
+        let Some((_, program)) = INTERPRETERS
+            .iter()
+            .find(|(known, _)| extension.eq_ignore_ascii_case(known))
+        else {
             return;
         };
         if let Some(path) = self.path_in(project)
@@ -57,8 +69,10 @@ impl Script {
             return;
         }
         let line = format!("#!/usr/bin/env {program}");
-        self.notes
-            .push(format!("`{}` has no `#!` line, so `{line}` is added; its line numbers grow by one", self.name));
+        self.notes.push(format!(
+            "`{}` has no `#!` line, so `{line}` is added; its line numbers grow by one",
+            self.name
+        ));
         self.body = [line.as_bytes(), b"\n", &self.body].concat();
     }
 
@@ -66,7 +80,9 @@ impl Script {
     pub fn path_in(&self, project: Option<&Path>) -> Option<String> {
         let (project, file) = (project?, self.file.as_ref()?.canonicalize().ok()?);
         let path = file.strip_prefix(project.canonicalize().ok()?).ok()?;
-        archive::lines_to_ship(project, path)?.is_empty().then_some(path.to_str()?.to_owned())
+        archive::lines_to_ship(project, path)?
+            .is_empty()
+            .then_some(path.to_str()?.to_owned())
     }
 }
 
@@ -75,19 +91,35 @@ pub fn read(path: &str) -> Result<Script, Failure> {
     let file = Path::new(path);
     let (name, body) = if path == "-" {
         let body = files::read_bounded(None, proto::limits::SPEC_BYTES);
-        ("stdin".to_owned(), body.map_err(|error| Failure::file("read the script from", Path::new("stdin"), &error))?)
+        (
+            "stdin".to_owned(),
+            body.map_err(|error| {
+                Failure::file("read the script from", Path::new("stdin"), &error)
+            })?,
+        )
     } else {
         let body = files::read_bounded(Some(file), proto::limits::SPEC_BYTES).map_err(|error| {
-            Failure::file("read the script", file, &error)
-                .hint(format!("to run a command that is installed on the worker, put `--` before it: `-- {path}`"))
+            Failure::file("read the script", file, &error).hint(format!(
+                "to run a command that is installed on the worker, put `--` before it: `-- {path}`"
+            ))
         })?;
-        (file.file_name().map_or(path.to_owned(), |name| name.to_string_lossy().into_owned()), body)
+        (
+            file.file_name()
+                .map_or(path.to_owned(), |name| name.to_string_lossy().into_owned()),
+            body,
+        )
     };
     if body.iter().take(1024).any(|byte| *byte == 0) && !is_utf16(&body) {
-        return Err(Failure::usage("", format!("`{name}` is a binary, not a script"))
-            .hint(format!("to run a program that is installed on the worker, put `--` before it: `-- {path}`")));
+        return Err(
+            Failure::usage("", format!("`{name}` is a binary, not a script")).hint(format!(
+                "to run a program that is installed on the worker, put `--` before it: `-- {path}`"
+            )),
+        );
     }
-    Ok(Script { file: Some(file.to_owned()), ..of_text(name, body)? })
+    Ok(Script {
+        file: Some(file.to_owned()),
+        ..of_text(name, body)?
+    })
 }
 
 fn is_utf16(body: &[u8]) -> bool {
@@ -97,8 +129,11 @@ fn is_utf16(body: &[u8]) -> bool {
 /// A script by its text.
 pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
     if is_utf16(&body) {
-        return Err(Failure::usage("", format!("the script `{name}` is UTF-16 text, which can't be run"))
-            .hint("save it as UTF-8"));
+        return Err(Failure::usage(
+            "",
+            format!("the script `{name}` is UTF-16 text, which can't be run"),
+        )
+        .hint("save it as UTF-8"));
     }
     if body.len() > proto::limits::SPEC_BYTES {
         return Err(too_large(&name));
@@ -113,32 +148,50 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
         }
         None => body,
     };
-    let body = body.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(body);
+    let body = body
+        .strip_prefix(BYTE_ORDER_MARK)
+        .map(<[u8]>::to_vec)
+        .unwrap_or(body);
     if body.is_empty() {
         return Err(Failure::usage("", format!("the script `{name}` is empty"))
             .hint("write its commands into it, or give a command after `--`"));
     }
     let asked = directives::read(&name, &body)?;
     notes.extend(asked.note);
-    Ok(Script { name, file: None, body, options: asked.options, slurm: asked.slurm, notes })
+    Ok(Script {
+        name,
+        file: None,
+        body,
+        options: asked.options,
+        slurm: asked.slurm,
+        notes,
+    })
 }
 
 /// The script, or what it needs beside it, doesn't fit into a job.
 pub fn too_large(name: &str) -> Failure {
     let most = proto::limits::SPEC_BYTES >> 10;
-    Failure::usage("", format!("the script `{name}` is too large: a job and its script may take {most} KiB"))
-        .hint("pass data and programs as inputs with `--in`, or install them on the workers")
+    Failure::usage(
+        "",
+        format!("the script `{name}` is too large: a job and its script may take {most} KiB"),
+    )
+    .hint("pass data and programs as inputs with `--in`, or install them on the workers")
 }
 
 /// Converts CRLF to LF; `None` if the first line has no CRLF, since later carriage returns are then deliberate. A
 /// carriage return would become part of the interpreter's name, and of each command's last word.
 fn with_unix_line_ends(body: &[u8]) -> Option<Vec<u8>> {
-    let first = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
+    let first = body
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .unwrap_or(body.len());
     if !body[..first].ends_with(b"\r") {
         return None;
     }
     let mut lines: Vec<&[u8]> = body.split(|byte| *byte == b'\n').collect();
-    lines.iter_mut().for_each(|line| *line = line.strip_suffix(b"\r").unwrap_or(line));
+    lines
+        .iter_mut()
+        .for_each(|line| *line = line.strip_suffix(b"\r").unwrap_or(line));
     Some(lines.join(&b'\n'))
 }
 
@@ -151,18 +204,35 @@ mod tests {
         let path = folder.path().join("job.sh");
         std::fs::write(&path, content).unwrap();
         let script = read(path.to_str().unwrap()).unwrap();
-        assert_eq!((script.body.as_slice(), script.notes.len()), (expected, notes), "{:?}", script.notes);
+        assert_eq!(
+            (script.body.as_slice(), script.notes.len()),
+            (expected, notes),
+            "{:?}",
+            script.notes
+        );
     }
 
     #[test]
     fn a_script_of_windows_runs_and_its_submitter_is_told() {
         check(b"#!/bin/bash\r\necho 1\r\n", b"#!/bin/bash\necho 1\n", 1);
-        check(b"\xef\xbb\xbf#!/bin/bash\r\necho 1", b"#!/bin/bash\necho 1", 1);
+        check(
+            b"\xef\xbb\xbf#!/bin/bash\r\necho 1",
+            b"#!/bin/bash\necho 1",
+            1,
+        );
         check(b"echo 1\r", b"echo 1", 1);
         check(b"\xef\xbb\xbfecho 1\n", b"echo 1\n", 0);
         // The first line has no CRLF, so the later ones are deliberate.
-        check(b"#!/bin/sh\ntr -d '\r\n' <<.\r\n.\n", b"#!/bin/sh\ntr -d '\r\n' <<.\r\n.\n", 0);
-        check(b"#!/bin/bash\r\n#MILLGRID --cpus 2\r\n", b"#!/bin/bash\n#MILLGRID --cpus 2\n", 1);
+        check(
+            b"#!/bin/sh\ntr -d '\r\n' <<.\r\n.\n",
+            b"#!/bin/sh\ntr -d '\r\n' <<.\r\n.\n",
+            0,
+        );
+        check(
+            b"#!/bin/bash\r\n#MILLGRID --cpus 2\r\n",
+            b"#!/bin/bash\n#MILLGRID --cpus 2\n",
+            1,
+        );
     }
 
     #[test]
@@ -181,6 +251,9 @@ mod tests {
             let refused = read(path.to_str().unwrap()).unwrap_err().to_string();
             assert!(refused.contains(expected), "{refused}");
         }
-        assert!(read("/dev/zero").is_err(), "a file without an end is not read to it");
+        assert!(
+            read("/dev/zero").is_err(),
+            "a file without an end is not read to it"
+        );
     }
 }

@@ -16,9 +16,14 @@ pub async fn upload(grid: &client::Grid, chunks: Chunks) -> Result<(), Failure> 
         let expected = blake3::hash(&data);
         let stored = grid.jobs().upload(UploadBlobRequest { data }).await?;
         if stored.hash.as_ref() != expected.as_bytes() {
-            return Err(Failure::local("the grid stored an uploaded chunk under the wrong hash"));
+            return Err(Failure::local(
+                "the grid stored an uploaded chunk under the wrong hash",
+            ));
         }
         Ok(())
     });
-    stream::iter(uploads).buffer_unordered(PARALLEL_CHUNKS).try_collect().await
+    stream::iter(uploads)
+        .buffer_unordered(PARALLEL_CHUNKS)
+        .try_collect()
+        .await
 }

@@ -36,7 +36,10 @@ impl Workload {
         for built in &mut flow.jobs {
             send::place(built, context).await?;
         }
-        flow.positions.iter().flat_map(|position| &flow.jobs[*position].notes).for_each(|note| context.note(note));
+        flow.positions
+            .iter()
+            .flat_map(|position| &flow.jobs[*position].notes)
+            .for_each(|note| context.note(note));
         Ok(flow)
     }
 
@@ -47,20 +50,37 @@ impl Workload {
     }
 
     fn read(self, queue: Option<&str>) -> Result<Flow, Failure> {
-        match (&self.given.file, self.script.first().or(self.command.first())) {
+        match (
+            &self.given.file,
+            self.script.first().or(self.command.first()),
+        ) {
             (Some(_), Some(word)) => {
-                let message = format!("a job file can't be combined with a command or script (`{word}`)");
+                let message =
+                    format!("a job file can't be combined with a command or script (`{word}`)");
                 Err(Failure::usage("file", message).hint("use only one of them"))
             }
             (Some(file), None) => job_file::read(file, &self.given.set, &self.options, queue),
-            (None, _) if !self.given.set.is_empty() => {
-                Err(Failure::usage("set", "it sets a variable of a job file, but no job file is given")
-                    .hint("name one, `-f job.toml`"))
-            }
+            (None, _) if !self.given.set.is_empty() => Err(Failure::usage(
+                "set",
+                "it sets a variable of a job file, but no job file is given",
+            )
+            .hint("name one, `-f job.toml`")),
             (None, _) => {
-                let built =
-                    build::build(self.options, Positionals { script: self.script, command: self.command }, queue)?;
-                Ok(Flow { jobs: vec![built], edges: Vec::new(), positions: vec![0], request_id: None, schedule: None })
+                let built = build::build(
+                    self.options,
+                    Positionals {
+                        script: self.script,
+                        command: self.command,
+                    },
+                    queue,
+                )?;
+                Ok(Flow {
+                    jobs: vec![built],
+                    edges: Vec::new(),
+                    positions: vec![0],
+                    request_id: None,
+                    schedule: None,
+                })
             }
         }
     }

@@ -35,8 +35,11 @@ pub fn of_state(state: &str) -> Option<u8> {
 
 /// The first line of a screen, with the state at its end in colour.
 pub fn title(line: &str) -> String {
-    let coloured = line
-        .rsplit_once("  ")
-        .and_then(|(subject, state)| Some(format!("{subject}  {}", state.with(Color::AnsiValue(of_state(state)?)))));
+    let coloured = line.rsplit_once("  ").and_then(|(subject, state)| {
+        Some(format!(
+            "{subject}  {}",
+            state.with(Color::AnsiValue(of_state(state)?))
+        ))
+    });
     coloured.unwrap_or_else(|| line.to_owned())
 }

@@ -14,24 +14,40 @@ pub struct Progress {
 impl Progress {
     /// A bar, which is hidden unless it is wanted and stderr is a terminal.
     pub fn new(wanted: bool) -> Self {
-        Self { bar: bar(wanted, 0, "{bar:30} {pos}/{len} tasks  {msg}  {elapsed}"), jobs: BTreeMap::new() }
+        Self {
+            bar: bar(wanted, 0, "{bar:30} {pos}/{len} tasks  {msg}  {elapsed}"),
+            jobs: BTreeMap::new(),
+        }
     }
 
     /// Updates the bar for a changed job.
     pub fn see(&mut self, job: &Job) {
         let counts = job.tasks.unwrap_or_default();
         let ended = counts.succeeded + counts.failed + counts.cancelled + counts.skipped;
-        self.jobs.insert(job.id, [job.task_count, ended, counts.running + counts.leased, counts.failed]);
+        self.jobs.insert(
+            job.id,
+            [
+                job.task_count,
+                ended,
+                counts.running + counts.leased,
+                counts.failed,
+            ],
+        );
         let sum = |column: usize| self.jobs.values().map(|job| job[column]).sum::<u64>();
         self.bar.set_length(sum(0));
         self.bar.set_position(sum(1));
-        self.bar.set_message(format!("{} running, {} failed", sum(2), sum(3)));
+        self.bar
+            .set_message(format!("{} running, {} failed", sum(2), sum(3)));
     }
 }
 
 /// A bar with an `indicatif` template, which is hidden unless it is wanted and stderr is a terminal.
 pub fn bar(wanted: bool, length: u64, template: &str) -> ProgressBar {
-    let target = if wanted && has_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let target = if wanted && has_terminal() {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    };
     let bar = ProgressBar::with_draw_target(Some(length), target);
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);

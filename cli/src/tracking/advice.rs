@@ -28,25 +28,48 @@ pub async fn tell(job: &Job, grid: &client::Grid, context: &Context) {
 pub async fn gather(job: &Job, grid: &client::Grid) -> Vec<Advice> {
     let mut all = Vec::new();
     for group in &job.failures {
-        all.extend(timeout(TIMEOUT, of_group(job, group, grid)).await.ok().flatten());
+        all.extend(
+            timeout(TIMEOUT, of_group(job, group, grid))
+                .await
+                .ok()
+                .flatten(),
+        );
     }
     all
 }
 
 async fn of_group(job: &Job, group: &FailureGroup, grid: &client::Grid) -> Option<Advice> {
     let (job_id, index) = (job.id, *group.indexes.first()?);
-    let ranges = vec![IndexRange { first: index, last: index, step: 1 }];
-    let request = ListTasksRequest { job_id, ranges: ranges.clone(), ..ListTasksRequest::default() };
+    let ranges = vec![IndexRange {
+        first: index,
+        last: index,
+        step: 1,
+    }];
+    let request = ListTasksRequest {
+        job_id,
+        ranges: ranges.clone(),
+        ..ListTasksRequest::default()
+    };
     let task = async { grid.jobs().list_tasks(request).await.ok()?.tasks.pop() };
     match group.cause() {
         Cause::OutOfMemory => Advice::more_memory(job, group, &task.await?),
         Cause::TimeLimit => Advice::more_time(job, group, &task.await?),
         Cause::StageOut => {
             let (task, mut paths) = (task.await?, Vec::new());
-            let mut request = ListResultsRequest { job_id, ranges, failed: true, page_token: String::new() };
+            let mut request = ListResultsRequest {
+                job_id,
+                ranges,
+                failed: true,
+                page_token: String::new(),
+            };
             loop {
                 let page = grid.jobs().list_results(request.clone()).await.ok()?;
-                paths.extend(page.files.into_iter().filter(|file| file.attempt == task.attempt).map(|file| file.path));
+                paths.extend(
+                    page.files
+                        .into_iter()
+                        .filter(|file| file.attempt == task.attempt)
+                        .map(|file| file.path),
+                );
                 if page.next_page_token.is_empty() {
                     return Advice::left_files(&task, &paths);
                 }

@@ -31,15 +31,37 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches usage and log samples. A log that the caller may not read, or that is out of reach, has no sample.
 pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failure> {
-    let indexes =
-        details::largest_first(job).into_iter().take(SAMPLED_GROUPS).filter_map(|group| group.indexes.first().copied());
-    let samples = indexes
-        .map(|index| async move { Some((index, timeout(SAMPLE_TIMEOUT, sample(grid, job.id, index)).await.ok()??)) });
-    let (compared, samples, advice) = tokio::join!(compare(grid, job), join_all(samples), advice::gather(job, grid));
+    let indexes = details::largest_first(job)
+        .into_iter()
+        .take(SAMPLED_GROUPS)
+        .filter_map(|group| group.indexes.first().copied());
+    let samples = indexes.map(|index| async move {
+        Some((
+            index,
+            timeout(SAMPLE_TIMEOUT, sample(grid, job.id, index))
+                .await
+                .ok()??,
+        ))
+    });
+    let (compared, samples, advice) = tokio::join!(
+        compare(grid, job),
+        join_all(samples),
+        advice::gather(job, grid)
+    );
     let runs = job.tasks.unwrap_or_default().running > 0;
-    let live = if runs { task_reports::usage(grid, job.id, None).await } else { Vec::new() };
+    let live = if runs {
+        task_reports::usage(grid, job.id, None).await
+    } else {
+        Vec::new()
+    };
     let (usage, failures) = compared?;
-    Ok(JobDetails { usage, samples: samples.into_iter().flatten().collect(), failures, advice, live })
+    Ok(JobDetails {
+        usage,
+        samples: samples.into_iter().flatten().collect(),
+        failures,
+        advice,
+        live,
+    })
 }
 
 /// Measures the first tasks that succeeded, and compares their rows with those of the first that failed.
@@ -64,7 +86,12 @@ pub async fn compare(grid: &client::Grid, job: &Job) -> Result<(Usage, Failures)
     }
     if job.tasks.unwrap_or_default().succeeded > 0 {
         let (states, rows) = (vec![TaskState::Succeeded.into()], failures.has_candidates());
-        let request = ListTasksRequest { job_id: job.id, states, rows, ..Default::default() };
+        let request = ListTasksRequest {
+            job_id: job.id,
+            states,
+            rows,
+            ..Default::default()
+        };
         let listed = grid.jobs().each_page_of_tasks(request, |tasks| {
             for task in &tasks {
                 usage.add(task);
@@ -80,7 +107,11 @@ pub async fn compare(grid: &client::Grid, job: &Job) -> Result<(Usage, Failures)
 
 /// Whether a job is a sweep with failed tasks.
 pub fn has_failed_rows(job: &Job) -> bool {
-    let has_rows = job.spec.as_ref().and_then(|spec| spec.array.as_ref()).is_some_and(|array| array.rows.is_some());
+    let has_rows = job
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.array.as_ref())
+        .is_some_and(|array| array.rows.is_some());
     has_rows && job.tasks.unwrap_or_default().failed > 0
 }
 
@@ -105,7 +136,11 @@ async fn sample(grid: &client::Grid, job_id: u64, index: u64) -> Option<Vec<Stri
         }
         bytes.truncate(SAMPLE_BYTES);
         let text = terminal::printable(&bytes, &mut Vec::new()).replace('\t', "    ");
-        let mut lines: Vec<String> = text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
+        let mut lines: Vec<String> = text
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+            .map(str::to_owned)
+            .collect();
         if !lines.is_empty() {
             return Some(lines.split_off(lines.len().saturating_sub(SAMPLE_LINES)));
         }

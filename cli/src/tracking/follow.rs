@@ -59,7 +59,9 @@ pub struct Selection {
 impl Selection {
     /// Whether this time is known and lies before `since`.
     pub fn is_too_early(&self, time: Option<prost_types::Timestamp>) -> bool {
-        moment(time).zip(self.since).is_some_and(|(time, since)| time < since)
+        moment(time)
+            .zip(self.since)
+            .is_some_and(|(time, since)| time < since)
     }
 }
 
@@ -86,18 +88,37 @@ impl Printer {
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
         let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
         let frames = selection.function.as_deref().map(FrameDecoder::new);
-        Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default(), frames }
+        Self {
+            prefix,
+            selection: selection.clone(),
+            stdout: Part::default(),
+            stderr: Part::default(),
+            frames,
+        }
     }
 
     /// Writes a piece.
-    pub fn piece(&mut self, stream: LogStream, data: &[u8], lost_bytes: u64) -> Result<(), Failure> {
+    pub fn piece(
+        &mut self,
+        stream: LogStream,
+        data: &[u8],
+        lost_bytes: u64,
+    ) -> Result<(), Failure> {
         if let Some(line) = self.selection.status.take_if(|_| !data.is_empty()) {
             super::status::finish(&line);
         }
-        let translated = self.frames.as_mut().filter(|_| stream == LogStream::Stdout).map(|frames| frames.piece(data));
+        let translated = self
+            .frames
+            .as_mut()
+            .filter(|_| stream == LogStream::Stdout)
+            .map(|frames| frames.piece(data));
         self.bytes(stream, translated.as_deref().unwrap_or(data))?;
         if lost_bytes > 0 {
-            let name = if stream == LogStream::Stdout { "stdout" } else { "stderr" };
+            let name = if stream == LogStream::Stdout {
+                "stdout"
+            } else {
+                "stderr"
+            };
             let task = self.prefix.as_deref().unwrap_or_default();
             let note = format!("{task}{lost_bytes} bytes of {name} were lost with their worker");
             terminal::note(self.selection.quiet, &note);
@@ -117,7 +138,10 @@ impl Printer {
         let prefix = self.prefix.as_deref().unwrap_or_default();
         if part.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n') {
             part.line.push(b'\n');
-            let note = format!("{prefix}a line of more than {} MiB was split here", MAX_LINE_BYTES >> 20);
+            let note = format!(
+                "{prefix}a line of more than {} MiB was split here",
+                MAX_LINE_BYTES >> 20
+            );
             terminal::note(self.selection.quiet, &note);
         }
         let text = prefixed(prefix, self.selection.grep.as_ref(), &mut part.line, data);
@@ -130,7 +154,11 @@ impl Printer {
             self.bytes(LogStream::Stdout, &rest)?;
         }
         for stream in [LogStream::Stdout, LogStream::Stderr] {
-            let part = if stream == LogStream::Stdout { &self.stdout } else { &self.stderr };
+            let part = if stream == LogStream::Stdout {
+                &self.stdout
+            } else {
+                &self.stderr
+            };
             if !part.line.is_empty() {
                 self.bytes(stream, b"\n")?;
             }
@@ -143,7 +171,9 @@ impl Printer {
 fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(line.len() + data.len() + prefix.len());
     let mut take_whole = |line: &mut Vec<u8>| {
-        let Some(content) = line.strip_suffix(b"\n") else { return };
+        let Some(content) = line.strip_suffix(b"\n") else {
+            return;
+        };
         if grep.is_none_or(|grep| grep.matches(content)) {
             text.extend_from_slice(prefix.as_bytes());
             text.extend_from_slice(line);
@@ -161,8 +191,19 @@ fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8
 /// A request for what one task writes.
 pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> ReadLogsRequest {
     let (attempt, stream) = (selection.attempt, selection.stream.into());
-    let since_ms = selection.since.map_or(0, |since| since.as_millisecond().max(0) as u64);
-    ReadLogsRequest { job_id, index, attempt, stream, follow, since_ms, copies: true, ..ReadLogsRequest::default() }
+    let since_ms = selection
+        .since
+        .map_or(0, |since| since.as_millisecond().max(0) as u64);
+    ReadLogsRequest {
+        job_id,
+        index,
+        attempt,
+        stream,
+        follow,
+        since_ms,
+        copies: true,
+        ..ReadLogsRequest::default()
+    }
 }
 
 /// Copies a task's log to its end. A task that never started has none.
@@ -189,18 +230,32 @@ pub async fn copy(
 }
 
 /// Copies the logs of several tasks side by side.
-pub async fn tasks(grid: &client::Grid, logs: Vec<(ReadLogsRequest, Printer)>) -> Result<(), Failure> {
-    let copies = logs
-        .into_iter()
-        .map(|(request, mut printer)| async move { copy(grid, request, &mut printer, &AtomicU64::new(0)).await });
-    stream::iter(copies).buffer_unordered(PARALLEL_TASKS).try_collect().await
+pub async fn tasks(
+    grid: &client::Grid,
+    logs: Vec<(ReadLogsRequest, Printer)>,
+) -> Result<(), Failure> {
+    let copies = logs.into_iter().map(|(request, mut printer)| async move {
+        copy(grid, request, &mut printer, &AtomicU64::new(0)).await
+    });
+    stream::iter(copies)
+        .buffer_unordered(PARALLEL_TASKS)
+        .try_collect()
+        .await
 }
 
 /// Follows all tasks of a job until it has ended and its logs are written. Returns the job as the watch saw it last.
-pub async fn job(grid: &client::Grid, job: &v1::Job, selection: &Selection) -> Result<v1::Job, Failure> {
+pub async fn job(
+    grid: &client::Grid,
+    job: &v1::Job,
+    selection: &Selection,
+) -> Result<v1::Job, Failure> {
     let several = job.task_count > 1;
     let mut followers = Followers::new(grid, job.id, several, selection);
-    let request = v1::WatchJobsRequest { job_ids: vec![job.id], tasks: several, ..Default::default() };
+    let request = v1::WatchJobsRequest {
+        job_ids: vec![job.id],
+        tasks: several,
+        ..Default::default()
+    };
     let mut watch = grid.jobs().watch(request);
     let mut last = job.clone();
     loop {
@@ -236,7 +291,11 @@ pub async fn job(grid: &client::Grid, job: &v1::Job, selection: &Selection) -> R
 
 /// The index of the one task of a job, which need not be 0.
 async fn only_index(grid: &client::Grid, job: &v1::Job) -> Result<u64, Failure> {
-    let request = v1::ListTasksRequest { job_id: job.id, page_size: 1, ..v1::ListTasksRequest::default() };
+    let request = v1::ListTasksRequest {
+        job_id: job.id,
+        page_size: 1,
+        ..v1::ListTasksRequest::default()
+    };
     let page = grid.jobs().list_tasks(request).await?;
     Ok(page.tasks.first().map_or(0, |task| task.index))
 }
@@ -244,7 +303,8 @@ async fn only_index(grid: &client::Grid, job: &v1::Job) -> Result<u64, Failure> 
 /// Whether any task of a job has ever been given to a worker and may have written something.
 fn has_started(job: &v1::Job) -> bool {
     let counts = job.tasks.unwrap_or_default();
-    job.start_time.is_some() || counts.running + counts.leased + counts.succeeded + counts.failed > 0
+    job.start_time.is_some()
+        || counts.running + counts.leased + counts.succeeded + counts.failed > 0
 }
 
 struct Followers {
@@ -276,7 +336,10 @@ impl Followers {
         if self.selection.is_too_early(task.end_time) {
             return;
         }
-        let wrote = matches!(task.state(), TaskState::Running | TaskState::Succeeded | TaskState::Failed);
+        let wrote = matches!(
+            task.state(),
+            TaskState::Running | TaskState::Succeeded | TaskState::Failed
+        );
         if wrote || (task.attempt > 0 && outcome::task_ended(task)) {
             self.begin(task.index);
         }
@@ -284,9 +347,18 @@ impl Followers {
 
     /// Tasks that a watch doesn't tell of, because they changed before it began.
     async fn list(&mut self, grid: &client::Grid) -> Result<(), Failure> {
-        let states = [TaskState::Running, TaskState::Succeeded, TaskState::Failed, TaskState::Cancelled];
+        let states = [
+            TaskState::Running,
+            TaskState::Succeeded,
+            TaskState::Failed,
+            TaskState::Cancelled,
+        ];
         let states = states.map(i32::from).to_vec();
-        let request = v1::ListTasksRequest { job_id: self.job, states, ..v1::ListTasksRequest::default() };
+        let request = v1::ListTasksRequest {
+            job_id: self.job,
+            states,
+            ..v1::ListTasksRequest::default()
+        };
         let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
             tasks.iter().for_each(|task| self.see(task));
             true
@@ -315,10 +387,16 @@ impl Followers {
         }
     }
 
-    fn judge(&self, ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Result<(), Failure> {
+    fn judge(
+        &self,
+        ended: Result<Result<(), Failure>, tokio::task::JoinError>,
+    ) -> Result<(), Failure> {
         match ended {
             Ok(Err(Failure::Grid(error))) => {
-                terminal::note(self.selection.quiet, &format!("a log can't be read: {error}"));
+                terminal::note(
+                    self.selection.quiet,
+                    &format!("a log can't be read: {error}"),
+                );
                 Ok(())
             }
             Ok(other) => other,
@@ -335,10 +413,15 @@ impl Followers {
                 Ok(None) => return Ok(()),
                 Ok(Some(ended)) => self.judge(ended).map(|()| 0)?,
                 Err(_) if self.moved.load(Ordering::Relaxed) != before => 0,
-                Err(_) => timeout(ROUND_INTERVAL, context::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
+                Err(_) => timeout(ROUND_INTERVAL, context::job(&self.grid, self.job))
+                    .await
+                    .map_or(0, |_| quiet + 1),
             };
         }
-        terminal::note(self.selection.quiet, "can't tell whether the logs are complete; printed everything available");
+        terminal::note(
+            self.selection.quiet,
+            "can't tell whether the logs are complete; printed everything available",
+        );
         Ok(())
     }
 }
@@ -352,7 +435,9 @@ mod tests {
         let grep: Pattern = "^ab$".parse().unwrap();
         let mut line = Vec::new();
         let pieces = b"ab\nabc\n7\nab\n".chunks(2);
-        let text: Vec<u8> = pieces.flat_map(|data| prefixed("7 | ", Some(&grep), &mut line, data)).collect();
+        let text: Vec<u8> = pieces
+            .flat_map(|data| prefixed("7 | ", Some(&grep), &mut line, data))
+            .collect();
         assert_eq!(text, b"7 | ab\n7 | ab\n");
     }
 
@@ -366,7 +451,11 @@ mod tests {
             for data in data.chunks(piece) {
                 text.extend(prefixed("7 | ", None, &mut line, data));
             }
-            assert_eq!((&text, &line[..]), (&expected, &b"end"[..]), "in pieces of {piece}");
+            assert_eq!(
+                (&text, &line[..]),
+                (&expected, &b"end"[..]),
+                "in pieces of {piece}"
+            );
         }
     }
 }

@@ -38,7 +38,10 @@ const KEEP_INPUT_HINT: &str = "pass `-n` to leave standard input alone";
 /// Whether standard input is a pipe, a socket or a file: something that somebody may have meant for the task.
 pub fn is_pipe_or_file() -> bool {
     let kind = fstat(io::stdin().as_fd()).map(|stat| FileType::from_raw_mode(stat.st_mode));
-    matches!(kind, Ok(FileType::Fifo | FileType::Socket | FileType::RegularFile))
+    matches!(
+        kind,
+        Ok(FileType::Fifo | FileType::Socket | FileType::RegularFile)
+    )
 }
 
 /// The background task that forwards standard input.
@@ -77,7 +80,12 @@ impl Forwarding {
     }
 }
 
-async fn forward(grid: &client::Grid, job_id: u64, quiet: bool, stopped: oneshot::Receiver<()>) -> Result<(), Failure> {
+async fn forward(
+    grid: &client::Grid,
+    job_id: u64,
+    quiet: bool,
+    stopped: oneshot::Receiver<()>,
+) -> Result<(), Failure> {
     let mut source = Source::open()?;
     let mut delivered = 0;
     let read = tokio::select! {
@@ -121,10 +129,21 @@ async fn copy(
         number += 1;
         let write = |Piece { data, end }, wait_until_read| async move {
             grid.jobs()
-                .write_input(WriteInputRequest { job_id, offset, data, end, writer, number, wait_until_read })
+                .write_input(WriteInputRequest {
+                    job_id,
+                    offset,
+                    data,
+                    end,
+                    writer,
+                    number,
+                    wait_until_read,
+                })
                 .await
         };
-        let nothing = Piece { data: Bytes::new(), end: false };
+        let nothing = Piece {
+            data: Bytes::new(),
+            end: false,
+        };
         let answer = if unread {
             write(nothing, true).await
         } else if let Some(piece) = source.at(offset)? {
@@ -158,14 +177,27 @@ async fn give_up(grid: &client::Grid, job_id: u64, quiet: bool, failure: Failure
         if error.has_reason(proto::ErrorReason::NewerCall) {
             return;
         }
-        if matches!(error.code(), Code::PermissionDenied | Code::Unimplemented | Code::InvalidArgument) {
-            return terminal::note(quiet, "this grid doesn't pass standard input on yet: the task has an empty one");
+        if matches!(
+            error.code(),
+            Code::PermissionDenied | Code::Unimplemented | Code::InvalidArgument
+        ) {
+            return terminal::note(
+                quiet,
+                "this grid doesn't pass standard input on yet: the task has an empty one",
+            );
         }
     }
     let reason = format!("its standard input can't be passed on: {failure}");
     terminal::note(quiet, &format!("job {job_id} is cancelled: {reason}"));
     // The job's end is waited for elsewhere, where a failure shows too.
-    let _ = grid.jobs().cancel(CancelJobRequest { job_id, reason, ..CancelJobRequest::default() }).await;
+    let _ = grid
+        .jobs()
+        .cancel(CancelJobRequest {
+            job_id,
+            reason,
+            ..CancelJobRequest::default()
+        })
+        .await;
 }
 
 #[cfg(test)]

@@ -13,7 +13,10 @@ use crate::{
 };
 
 /// The time for which the coordinator may collect changes into one message.
-const BATCH_DELAY: prost_types::Duration = prost_types::Duration { seconds: 0, nanos: 200_000_000 };
+const BATCH_DELAY: prost_types::Duration = prost_types::Duration {
+    seconds: 0,
+    nanos: 200_000_000,
+};
 /// The shortest interval between two listings.
 const RELIST_INTERVAL: Duration = Duration::from_secs(1);
 /// A screen is marked as stale when the grid has not answered for this long.
@@ -43,7 +46,11 @@ impl LiveJobList {
                 self.changed = true;
             }
         }
-        let mut unmatched: Vec<u64> = self.jobs().filter(|job| !matches(filter, job)).map(|job| job.id).collect();
+        let mut unmatched: Vec<u64> = self
+            .jobs()
+            .filter(|job| !matches(filter, job))
+            .map(|job| job.id)
+            .collect();
         while self.jobs.len() > limit {
             match unmatched.pop() {
                 Some(oldest) => _ = self.jobs.remove(&oldest),
@@ -66,9 +73,16 @@ pub async fn follow(
         let mut watch = watch(grid, filter);
         watch.next().await?;
         let pause = sleep(RELIST_INTERVAL);
-        match grid.jobs().list_up_to(filter.clone(), Some(limit.saturating_add(1))).await {
+        match grid
+            .jobs()
+            .list_up_to(filter.clone(), Some(limit.saturating_add(1)))
+            .await
+        {
             Ok(jobs) => {
-                board.replace(LiveJobList { changed: true, ..LiveJobList::default() });
+                board.replace(LiveJobList {
+                    changed: true,
+                    ..LiveJobList::default()
+                });
                 board.borrow_mut().apply(jobs, filter, limit);
                 loop {
                     let news = watch.next().await?;
@@ -86,7 +100,12 @@ pub async fn follow(
 
 /// Changes of all jobs that a list may come to show.
 pub fn watch(grid: &client::Grid, filter: &ListJobsRequest) -> client::Watch {
-    let owners = if filter.all { Owners::Everyone } else { Owners::Caller }.into();
+    let owners = if filter.all {
+        Owners::Everyone
+    } else {
+        Owners::Caller
+    }
+    .into();
     grid.jobs().watch(WatchJobsRequest {
         owners,
         labels: filter.labels.clone(),
@@ -104,7 +123,8 @@ pub fn matches(filter: &ListJobsRequest, job: &Job) -> bool {
 pub fn concerns(filter: &ListJobsRequest, job: &Job) -> bool {
     (filter.states.is_empty() || filter.states.contains(&job.state))
         && (filter.queue.is_empty() || filter.queue == job.queue)
-        && (filter.created_after.is_none() || moment(job.create_time) >= moment(filter.created_after))
+        && (filter.created_after.is_none()
+            || moment(job.create_time) >= moment(filter.created_after))
 }
 
 /// Whether the same call may succeed later.
@@ -116,7 +136,8 @@ pub fn is_outage(error: &client::Error) -> bool {
 pub fn ended_by_timeout(failure: Failure, grid: &client::Grid) -> Failure {
     match failure {
         Failure::Grid(client::Error::TimedOut { .. }) if grid.deadline().is_some() => {
-            Failure::timed_out("the watch reached its `--timeout`").hint("omit `--timeout` to keep watching")
+            Failure::timed_out("the watch reached its `--timeout`")
+                .hint("omit `--timeout` to keep watching")
         }
         other => other,
     }
@@ -124,8 +145,12 @@ pub fn ended_by_timeout(failure: Failure, grid: &client::Grid) -> Failure {
 
 /// The warning on a screen whose grid last answered then, if one is due.
 pub fn silence(heard: Instant) -> Option<String> {
-    (heard.elapsed() > STALE_AFTER)
-        .then(|| format!("no answer from the grid for {}; still trying", duration::short(heard.elapsed())))
+    (heard.elapsed() > STALE_AFTER).then(|| {
+        format!(
+            "no answer from the grid for {}; still trying",
+            duration::short(heard.elapsed())
+        )
+    })
 }
 
 #[cfg(test)]
@@ -138,9 +163,22 @@ mod tests {
     fn an_ended_job_stays_until_its_room_is_needed() {
         let mut board = LiveJobList::default();
         let mut check = |id: u64, state: JobState, shown: &[u64], list_again: bool| {
-            let again =
-                board.apply(vec![Job { id, state: state.into(), ..Job::default() }], &ListJobsRequest::default(), 2);
-            assert_eq!((&board.jobs().map(|job| job.id).collect::<Vec<_>>()[..], again), (shown, list_again));
+            let again = board.apply(
+                vec![Job {
+                    id,
+                    state: state.into(),
+                    ..Job::default()
+                }],
+                &ListJobsRequest::default(),
+                2,
+            );
+            assert_eq!(
+                (
+                    &board.jobs().map(|job| job.id).collect::<Vec<_>>()[..],
+                    again
+                ),
+                (shown, list_again)
+            );
         };
         check(1, Failed, &[1], false);
         check(2, Queued, &[2, 1], false);

@@ -1,7 +1,8 @@
 //! Lists the files that a job's tasks have published or left.
 
 use proto::v1::{
-    ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject, ResultFile, StoredManifest,
+    ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject, ResultFile,
+    StoredManifest,
 };
 use tonic::Code;
 
@@ -33,7 +34,11 @@ pub async fn page(
         context::require_rules(grid, 9, "`--failed`").await?;
         return Err(refusal.into());
     }
-    let request = ListOutputsRequest { job_id: request.job_id, ranges: request.ranges.clone(), ..Default::default() };
+    let request = ListOutputsRequest {
+        job_id: request.job_id,
+        ranges: request.ranges.clone(),
+        ..Default::default()
+    };
     let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
     if !stored.is_empty() {
         let store = context.s3().await;
@@ -43,7 +48,14 @@ pub async fn page(
         // The sort is stable, so the objects of one task keep their order.
         objects.sort_by_key(|object| object.index);
     }
-    let file = |OutputObject { index, attempt, path, url, size, etag }| ResultFile {
+    let file = |OutputObject {
+                    index,
+                    attempt,
+                    path,
+                    url,
+                    size,
+                    etag,
+                }| ResultFile {
         index,
         attempt,
         path,
@@ -52,11 +64,17 @@ pub async fn page(
         etag,
         download_url: String::new(),
     };
-    Ok(ListResultsResponse { files: objects.into_iter().map(file).collect(), next_page_token: String::new() })
+    Ok(ListResultsResponse {
+        files: objects.into_iter().map(file).collect(),
+        next_page_token: String::new(),
+    })
 }
 
 /// Reads a task's outputs from a manifest that is stored on S3 because of its size.
-async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<OutputObject>, Failure> {
+async fn read_manifest(
+    store: &Store,
+    stored: &StoredManifest,
+) -> Result<Vec<OutputObject>, Failure> {
     let manifest = read_by_hash(store, &stored.url, &stored.hash).await?;
     let etags = match stored.etags_url.is_empty() {
         true => None,
@@ -74,8 +92,10 @@ async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, 
     };
     let content = store.read(&location).await?;
     if blake3::hash(&content).as_bytes() != hash {
-        return Err(Failure::local(format!("{url} is damaged: its content doesn't match its hash"))
-            .hint("`millgrid retry JOB` writes the outputs again"));
+        return Err(Failure::local(format!(
+            "{url} is damaged: its content doesn't match its hash"
+        ))
+        .hint("`millgrid retry JOB` writes the outputs again"));
     }
     Ok(content)
 }

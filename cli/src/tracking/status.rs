@@ -28,14 +28,28 @@ pub fn line() -> ProgressBar {
 }
 
 /// Updates the line until a task has started. Never ends; for `select!` beside the waiting.
-pub async fn tell(line: &ProgressBar, job_id: u64, grid: &client::Grid, context: &Context) -> Infallible {
+pub async fn tell(
+    line: &ProgressBar,
+    job_id: u64,
+    grid: &client::Grid,
+    context: &Context,
+) -> Infallible {
     if context.globals.quiet || context.output.asked().is_some() {
         return pending().await;
     }
     let started = Instant::now();
-    let mut due = if io::stderr().is_terminal() { POLL_INTERVAL } else { FIRST_PLAIN_LINE };
+    let mut due = if io::stderr().is_terminal() {
+        POLL_INTERVAL
+    } else {
+        FIRST_PLAIN_LINE
+    };
     loop {
-        sleep(if line.is_hidden() { due.saturating_sub(started.elapsed()) } else { POLL_INTERVAL }).await;
+        sleep(if line.is_hidden() {
+            due.saturating_sub(started.elapsed())
+        } else {
+            POLL_INTERVAL
+        })
+        .await;
         due = started.elapsed() * 2;
         match status(job_id, grid).await.filter(|_| !line.is_finished()) {
             Some(status) if line.is_hidden() => context.note(&status),
@@ -62,9 +76,20 @@ async fn status(job_id: u64, grid: &client::Grid) -> Option<String> {
         return None;
     }
     if job.state() != JobState::Running {
-        return Some(grid.jobs().explain(ExplainJobRequest { job_id, index: None }).await.ok()?.summary);
+        return Some(
+            grid.jobs()
+                .explain(ExplainJobRequest {
+                    job_id,
+                    index: None,
+                })
+                .await
+                .ok()?
+                .summary,
+        );
     }
     task_reports::fill(grid, std::slice::from_mut(&mut job)).await;
-    let staging = job.progress.and_then(|progress| progress.staging.into_iter().next());
+    let staging = job
+        .progress
+        .and_then(|progress| progress.staging.into_iter().next());
     Some(staging.unwrap_or_else(|| format!("job {job_id} has a worker, which prepares its start")))
 }

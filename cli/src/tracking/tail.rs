@@ -68,7 +68,11 @@ pub async fn read(
         let all_there = start == 0 || is_short || from > 0 || window >= MAX_WINDOW;
         if all_there {
             let end = start as i64 + content.len() as i64 + lost as i64;
-            return Ok(Tail { content: content.split_off(from), lost_bytes: lost, end });
+            return Ok(Tail {
+                content: content.split_off(from),
+                lost_bytes: lost,
+                end,
+            });
         }
         window *= 8;
     }
@@ -80,7 +84,11 @@ fn cut(content: &[u8], lines: usize) -> usize {
     if lines == 0 {
         return content.len();
     }
-    let newlines = body.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n');
+    let newlines = body
+        .iter()
+        .enumerate()
+        .rev()
+        .filter(|(_, byte)| **byte == b'\n');
     newlines.map(|(at, _)| at + 1).nth(lines - 1).unwrap_or(0)
 }
 

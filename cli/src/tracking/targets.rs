@@ -19,7 +19,12 @@ use crate::{
 /// The states of jobs that have not ended.
 pub const ACTIVE_STATES: &[JobState] = &[JobState::Waiting, JobState::Queued, JobState::Running];
 /// The states of jobs that have ended.
-pub const FINAL_STATES: &[JobState] = &[JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
+pub const FINAL_STATES: &[JobState] = &[
+    JobState::Succeeded,
+    JobState::Failed,
+    JobState::Cancelled,
+    JobState::Skipped,
+];
 
 /// Jobs that a confirmation lists.
 const SHOWN_JOBS: usize = 10;
@@ -66,10 +71,16 @@ impl Targets {
     ) -> Result<SelectedJobs, Failure> {
         let mut jobs = Vec::new();
         for selector in &self.selectors {
-            jobs.push((context::job_id(grid, selector.job).await?, selector.tasks.clone()));
+            jobs.push((
+                context::job_id(grid, selector.job).await?,
+                selector.tasks.clone(),
+            ));
         }
         if !jobs.is_empty() {
-            return Ok(SelectedJobs { jobs, by_filter: false });
+            return Ok(SelectedJobs {
+                jobs,
+                by_filter: false,
+            });
         }
         let (mut request, mut listed) = (self.request(states)?, Vec::new());
         loop {
@@ -86,11 +97,18 @@ impl Targets {
         } else if !self.yes {
             confirm(verb, &listed, jobs.len())?;
         }
-        Ok(SelectedJobs { jobs, by_filter: true })
+        Ok(SelectedJobs {
+            jobs,
+            by_filter: true,
+        })
     }
 
     fn request(&self, states: &[JobState]) -> Result<ListJobsRequest, Failure> {
-        let states = if self.state.is_empty() { states } else { &self.state };
+        let states = if self.state.is_empty() {
+            states
+        } else {
+            &self.state
+        };
         let request = ListJobsRequest {
             all: self.all,
             states: states.iter().copied().map(i32::from).collect(),
@@ -99,12 +117,17 @@ impl Targets {
             page_size: 1000,
             ..ListJobsRequest::default()
         };
-        match self.label.iter().find(|(key, value)| request.labels[key] != *value) {
+        match self
+            .label
+            .iter()
+            .find(|(key, value)| request.labels[key] != *value)
+        {
             None => Ok(request),
-            Some((key, _)) => {
-                Err(Failure::usage("label", format!("`{key}` has two values, and all labels must match"))
-                    .hint("run the command once for each value"))
-            }
+            Some((key, _)) => Err(Failure::usage(
+                "label",
+                format!("`{key}` has two values, and all labels must match"),
+            )
+            .hint("run the command once for each value")),
         }
     }
 }
@@ -112,12 +135,21 @@ impl Targets {
 fn confirm(verb: &str, listed: &[Job], count: usize) -> Result<(), Failure> {
     let jobs = view::counted(count as u64, "job");
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Failure::usage("", format!("this would {verb} {jobs}, and there is no terminal to confirm on"))
-            .hint("review them with `millgrid ls` and the same filters, then add `--yes`"));
+        return Err(Failure::usage(
+            "",
+            format!("this would {verb} {jobs}, and there is no terminal to confirm on"),
+        )
+        .hint("review them with `millgrid ls` and the same filters, then add `--yes`"));
     }
     for job in listed {
         let state = job.state().word().unwrap_or_default();
-        tell!("{}", terminal::one_line(&format!("  {:<8} {state:<10} {:<12} {}", job.id, job.owner, job.name)));
+        tell!(
+            "{}",
+            terminal::one_line(&format!(
+                "  {:<8} {state:<10} {:<12} {}",
+                job.id, job.owner, job.name
+            ))
+        );
     }
     if count > listed.len() {
         tell!("  and {} more", count - listed.len());
@@ -153,7 +185,9 @@ impl SelectedJobs {
         }
         match (format, rows.as_slice()) {
             (None, _) => {}
-            (Some(Format::Json), [only]) if !self.by_filter => context.output.row(only, String::new)?,
+            (Some(Format::Json), [only]) if !self.by_filter => {
+                context.output.row(only, String::new)?
+            }
             (Some(_), many) => context.output.rows(many)?,
         }
         Ok(code)

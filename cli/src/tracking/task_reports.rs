@@ -21,11 +21,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Fills `progress` of the jobs that have tasks on workers; makes no call when there are none.
 pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
-    let runs = |job: &&mut Job| job.tasks.is_some_and(|counts| counts.running + counts.leased > 0);
+    let runs = |job: &&mut Job| {
+        job.tasks
+            .is_some_and(|counts| counts.running + counts.leased > 0)
+    };
     let mut running: Vec<&mut Job> = jobs.iter_mut().filter(runs).collect();
     for jobs in running.chunks_mut(MAX_JOBS) {
         let job_ids = jobs.iter().map(|job| job.id).collect();
-        let Some(all) = list(grid, ListProgressRequest { job_ids, index: None, staging: true, usage: false }).await
+        let Some(all) = list(
+            grid,
+            ListProgressRequest {
+                job_ids,
+                index: None,
+                staging: true,
+                usage: false,
+            },
+        )
+        .await
         else {
             return;
         };
@@ -37,8 +49,20 @@ pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
 
 /// The current usage of a job's running tasks, or of one of them.
 pub async fn usage(grid: &client::Grid, job_id: u64, index: Option<u64>) -> Vec<TaskUsage> {
-    let all = list(grid, ListProgressRequest { job_ids: vec![job_id], index, staging: false, usage: true }).await;
-    all.into_iter().flatten().flat_map(|progress| progress.usage).collect()
+    let all = list(
+        grid,
+        ListProgressRequest {
+            job_ids: vec![job_id],
+            index,
+            staging: false,
+            usage: true,
+        },
+    )
+    .await;
+    all.into_iter()
+        .flatten()
+        .flat_map(|progress| progress.usage)
+        .collect()
 }
 
 /// One task's report, as text.
@@ -48,7 +72,12 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
     }
     let all = list(
         grid,
-        ListProgressRequest { job_ids: vec![task.job_id], index: Some(task.index), staging: true, usage: false },
+        ListProgressRequest {
+            job_ids: vec![task.job_id],
+            index: Some(task.index),
+            staging: true,
+            usage: false,
+        },
     )
     .await?;
     Some(view::progress::Progress::from(all.first()?).words())
@@ -63,14 +92,25 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infal
     let mut before = Vec::new();
     loop {
         sleep(POLL_INTERVAL).await;
-        let request = ListProgressRequest { job_ids: jobs.to_vec(), index: None, staging: false, usage: false };
-        let Some(now) = list(grid, request).await else { continue };
+        let request = ListProgressRequest {
+            job_ids: jobs.to_vec(),
+            index: None,
+            staging: false,
+            usage: false,
+        };
+        let Some(now) = list(grid, request).await else {
+            continue;
+        };
         for one in now.iter().filter(|one| !before.contains(*one)) {
             if progress::has_terminal() {
                 // The line takes the place of the bar, which is drawn below it at its next change.
                 let _ = std::io::stderr().write_all(b"\r\x1b[2K");
             }
-            context.note(&format!("job {}: {}", one.job_id, view::progress::Progress::from(one).words()));
+            context.note(&format!(
+                "job {}: {}",
+                one.job_id,
+                view::progress::Progress::from(one).words()
+            ));
         }
         before = now;
     }

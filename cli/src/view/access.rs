@@ -12,7 +12,9 @@ use super::{
 
 /// The word for a role.
 pub fn word(role: UserRole) -> String {
-    role.as_str_name().trim_start_matches("USER_ROLE_").to_lowercase()
+    role.as_str_name()
+        .trim_start_matches("USER_ROLE_")
+        .to_lowercase()
 }
 
 /// A role that is bound to a name or a group.
@@ -25,14 +27,23 @@ pub struct Binding {
 
 impl From<&v1::RoleBinding> for Binding {
     fn from(binding: &v1::RoleBinding) -> Self {
-        Self { name: text(&binding.subject), role: word(binding.role()), queue: text(&binding.queue) }
+        Self {
+            name: text(&binding.subject),
+            role: word(binding.role()),
+            queue: text(&binding.queue),
+        }
     }
 }
 
 impl Binding {
     /// The role and its queue, as a phrase for a message.
     pub fn phrase(&self) -> String {
-        let queue = self.queue.as_ref().map_or("in all queues".to_owned(), |queue| format!("in queue {queue}"));
+        let queue = self
+            .queue
+            .as_ref()
+            .map_or("in all queues".to_owned(), |queue| {
+                format!("in queue {queue}")
+            });
         format!("{} {queue}", self.role)
     }
 }
@@ -41,7 +52,9 @@ impl Row for Binding {
     const TABLE: &'static [Column<Self>] = &[
         ("NAME", |binding| or_dash(binding.name.as_ref())),
         ("ROLE", |binding| binding.role.clone()),
-        ("QUEUE", |binding| binding.queue.as_deref().unwrap_or("all").to_owned()),
+        ("QUEUE", |binding| {
+            binding.queue.as_deref().unwrap_or("all").to_owned()
+        }),
     ];
     const CSV: &'static str = "name role queue";
 
@@ -60,23 +73,36 @@ pub struct Secret {
 
 impl From<&v1::SecretGrant> for Secret {
     fn from(grant: &v1::SecretGrant) -> Self {
-        Self { source: grant.source.clone(), owner: text(&grant.owner), queue: text(&grant.queue) }
+        Self {
+            source: grant.source.clone(),
+            owner: text(&grant.owner),
+            queue: text(&grant.queue),
+        }
     }
 }
 
 impl Secret {
     /// The jobs that may use the secret, as a phrase for a message.
     pub fn whose(&self) -> String {
-        let jobs = self.owner.as_ref().map_or("all jobs".to_owned(), |owner| format!("jobs of {owner}"));
-        self.queue.as_ref().map_or(jobs.clone(), |queue| format!("{jobs} in queue {queue}"))
+        let jobs = self
+            .owner
+            .as_ref()
+            .map_or("all jobs".to_owned(), |owner| format!("jobs of {owner}"));
+        self.queue
+            .as_ref()
+            .map_or(jobs.clone(), |queue| format!("{jobs} in queue {queue}"))
     }
 }
 
 impl Row for Secret {
     const TABLE: &'static [Column<Self>] = &[
         ("SOURCE", |secret| secret.source.clone()),
-        ("OWNER", |secret| secret.owner.as_deref().unwrap_or("all").to_owned()),
-        ("QUEUE", |secret| secret.queue.as_deref().unwrap_or("all").to_owned()),
+        ("OWNER", |secret| {
+            secret.owner.as_deref().unwrap_or("all").to_owned()
+        }),
+        ("QUEUE", |secret| {
+            secret.queue.as_deref().unwrap_or("all").to_owned()
+        }),
     ];
     const CSV: &'static str = "source owner queue";
 }
@@ -103,7 +129,11 @@ impl From<&v1::Token> for Token {
             id: token.id.clone(),
             name: text(&token.name),
             description: text(&token.description),
-            role: if token.pool.is_empty() { word(token.role()) } else { "worker".to_owned() },
+            role: if token.pool.is_empty() {
+                word(token.role())
+            } else {
+                "worker".to_owned()
+            },
             pool: text(&token.pool),
             queue: text(&token.queue),
             labels: token.labels.clone(),
@@ -124,7 +154,11 @@ impl Row for Token {
             (Some(pool), Some(queue)) => format!("{pool}, queue {queue}"),
             (pool, queue) => or_dash(pool.as_ref().or(queue.as_ref())),
         }),
-        ("USES LEFT", |token| token.uses_left.map_or("any".to_owned(), |left| left.to_string())),
+        ("USES LEFT", |token| {
+            token
+                .uses_left
+                .map_or("any".to_owned(), |left| left.to_string())
+        }),
         ("EXPIRES", |token| from_now(token.expire_time)),
         ("DESCRIPTION", |token| or_dash(token.description.as_ref())),
     ];
@@ -133,7 +167,8 @@ impl Row for Token {
         ("BY", |token| or_dash(token.creator.as_ref())),
         ("LABELS", |token| or_dash(text(&pairs(&token.labels)))),
     ];
-    const CSV: &'static str = "id role pool queue uses_left create_time expire_time creator description name";
+    const CSV: &'static str =
+        "id role pool queue uses_left create_time expire_time creator description name";
 }
 
 /// A subject that has been revoked.
@@ -145,13 +180,18 @@ pub struct Revoked {
 
 impl From<&v1::Revocation> for Revoked {
     fn from(revoked: &v1::Revocation) -> Self {
-        Self { subject: revoked.subject.clone(), revoke_time: moment(revoked.create_time) }
+        Self {
+            subject: revoked.subject.clone(),
+            revoke_time: moment(revoked.create_time),
+        }
     }
 }
 
 impl Row for Revoked {
-    const TABLE: &'static [Column<Self>] =
-        &[("SUBJECT", |revoked| revoked.subject.clone()), ("REVOKED", |revoked| age(revoked.revoke_time))];
+    const TABLE: &'static [Column<Self>] = &[
+        ("SUBJECT", |revoked| revoked.subject.clone()),
+        ("REVOKED", |revoked| age(revoked.revoke_time)),
+    ];
     const CSV: &'static str = "subject revoke_time";
 }
 
@@ -179,7 +219,13 @@ impl From<&v1::CallerInfo> for Caller {
 impl Caller {
     /// The human-readable form.
     pub fn screen(&self) -> Vec<String> {
-        let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
+        let list = |items: Vec<String>| {
+            if items.is_empty() {
+                "none".to_owned()
+            } else {
+                items.join(", ")
+            }
+        };
         let roles = list(self.roles.iter().map(Binding::phrase).collect());
         let until = local(self.expire_time);
         let groups = list(self.groups.clone());

@@ -24,35 +24,85 @@ impl Advice {
     /// Twice the memory for a group of tasks that ran out of it, of which `task` is one.
     pub fn more_memory(job: &Job, group: &FailureGroup, task: &Task) -> Option<Self> {
         let current = job.spec.as_ref()?.resources?;
-        let asked = earlier_revision(job, task).and_then(|revision| revision.resources).unwrap_or(current).memory_mib;
-        let more = asked.max(task.max_memory_mib).saturating_mul(2).max(current.memory_mib).max(1);
-        let more = if more > 1024 { format!("{}G", more.div_ceil(1024)) } else { memory(more.next_multiple_of(64)) };
-        let (asked, used) = (if asked == 0 { "no".to_owned() } else { memory(asked) }, memory(task.max_memory_mib));
-        let finding = format!("task {}.{} asked for {asked} memory and was killed at {used}", job.id, task.index);
+        let asked = earlier_revision(job, task)
+            .and_then(|revision| revision.resources)
+            .unwrap_or(current)
+            .memory_mib;
+        let more = asked
+            .max(task.max_memory_mib)
+            .saturating_mul(2)
+            .max(current.memory_mib)
+            .max(1);
+        let more = if more > 1024 {
+            format!("{}G", more.div_ceil(1024))
+        } else {
+            memory(more.next_multiple_of(64))
+        };
+        let (asked, used) = (
+            if asked == 0 {
+                "no".to_owned()
+            } else {
+                memory(asked)
+            },
+            memory(task.max_memory_mib),
+        );
+        let finding = format!(
+            "task {}.{} asked for {asked} memory and was killed at {used}",
+            job.id, task.index
+        );
         Some(Self::retry(job, group, &finding, &format!("--mem {more}")))
     }
 
     /// Twice the time for a group of tasks that ran out of it, of which `task` is one.
     pub fn more_time(job: &Job, group: &FailureGroup, task: &Task) -> Option<Self> {
         let spec = job.spec.as_ref()?;
-        let seconds = |limit: Option<_>| times::seconds(limit.as_ref()).filter(|seconds| *seconds > 0.0);
+        let seconds =
+            |limit: Option<_>| times::seconds(limit.as_ref()).filter(|seconds| *seconds > 0.0);
         let exact = |seconds| duration::exact(Duration::from_secs_f64(seconds));
-        let limit = seconds(earlier_revision(job, task).map_or(spec.time_limit, |revision| revision.time_limit));
-        let ran = format!("task {}.{} ran for {}", job.id, task.index, span(task.seconds));
-        if let Some(total) = seconds(spec.total_time_limit).filter(|_| limit.is_none_or(|limit| task.seconds < limit)) {
+        let limit = seconds(
+            earlier_revision(job, task).map_or(spec.time_limit, |revision| revision.time_limit),
+        );
+        let ran = format!(
+            "task {}.{} ran for {}",
+            job.id,
+            task.index,
+            span(task.seconds)
+        );
+        if let Some(total) = seconds(spec.total_time_limit)
+            .filter(|_| limit.is_none_or(|limit| task.seconds < limit))
+        {
             let finding = format!("{ran}, and the job's total time limit is {}", exact(total));
-            let set = if is_final(job) { String::new() } else { format!("&& millgrid job set {} ", job.id) };
-            return Some(Self::retry(job, group, &finding, &format!("{set}--total-time {}", exact(total * 2.0))));
+            let set = if is_final(job) {
+                String::new()
+            } else {
+                format!("&& millgrid job set {} ", job.id)
+            };
+            return Some(Self::retry(
+                job,
+                group,
+                &finding,
+                &format!("{set}--total-time {}", exact(total * 2.0)),
+            ));
         }
         let more = exact((limit? * 2.0).max(seconds(spec.time_limit).unwrap_or_default()));
-        Some(Self::retry(job, group, &format!("{ran} with a limit of {}", exact(limit?)), &format!("--time {more}")))
+        Some(Self::retry(
+            job,
+            group,
+            &format!("{ran} with a limit of {}", exact(limit?)),
+            &format!("--time {more}"),
+        ))
     }
 
     /// The files that a task left when its outputs could not be published.
     pub fn left_files(task: &Task, paths: &[String]) -> Option<Self> {
-        let names = paths.iter().take(SHOWN_FILES).map(|path| format!("`{}`", terminal::cut(path, NAME_WIDTH)));
-        let more = (paths.len() > SHOWN_FILES).then(|| format!("and {} more", paths.len() - SHOWN_FILES));
-        let (names, Task { job_id, index, .. }) = (Vec::from_iter(names.chain(more)).join(", "), task);
+        let names = paths
+            .iter()
+            .take(SHOWN_FILES)
+            .map(|path| format!("`{}`", terminal::cut(path, NAME_WIDTH)));
+        let more =
+            (paths.len() > SHOWN_FILES).then(|| format!("and {} more", paths.len() - SHOWN_FILES));
+        let (names, Task { job_id, index, .. }) =
+            (Vec::from_iter(names.chain(more)).join(", "), task);
         (!paths.is_empty()).then(|| Self {
             finding: format!("task {job_id}.{index} wrote {names}; the files are kept for a day:"),
             command: format!("millgrid job fetch {job_id} --failed --to failed-{job_id}"),
@@ -70,7 +120,10 @@ impl Advice {
         // Tasks that failed for another cause are left out, if the group names all of its own.
         let is_part = job.nodes == 0 && group.count < job.tasks.unwrap_or_default().failed;
         let tasks = match is_part && group.indexes.len() as u64 == group.count {
-            true => format!(".{}", Vec::from_iter(group.indexes.iter().map(u64::to_string)).join(",")),
+            true => format!(
+                ".{}",
+                Vec::from_iter(group.indexes.iter().map(u64::to_string)).join(",")
+            ),
             false => String::new(),
         };
         Self {
@@ -82,10 +135,16 @@ impl Advice {
 
 /// The revision that a task ran with, unless the job's spec describes it.
 fn earlier_revision<'j>(job: &'j Job, task: &Task) -> Option<&'j Revision> {
-    job.revisions.split_last()?.1.iter().find(|revision| revision.number == task.revision)
+    job.revisions
+        .split_last()?
+        .1
+        .iter()
+        .find(|revision| revision.number == task.revision)
 }
 
 /// Whether the grid refuses to run the job's tasks again.
 fn is_final(job: &Job) -> bool {
-    job.spec.as_ref().is_some_and(|spec| spec.at_most_once || spec.takes_input)
+    job.spec
+        .as_ref()
+        .is_some_and(|spec| spec.at_most_once || spec.takes_input)
 }

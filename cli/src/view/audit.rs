@@ -30,8 +30,10 @@ impl Row for Action {
             None => action.outcome.clone(),
         }),
     ];
-    const WIDE: &'static [Column<Self>] =
-        &[("INDEX", |action| action.index.to_string()), ("REQUEST ID", |action| or_dash(action.request_id.as_ref()))];
+    const WIDE: &'static [Column<Self>] = &[
+        ("INDEX", |action| action.index.to_string()),
+        ("REQUEST ID", |action| or_dash(action.request_id.as_ref())),
+    ];
     const CSV: &'static str = "time index owner from request_id action target outcome reason";
 
     fn id(&self) -> String {

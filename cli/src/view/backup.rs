@@ -20,8 +20,20 @@ pub struct Backup {
 
 impl From<&v1::Backup> for Backup {
     fn from(backup: &v1::Backup) -> Self {
-        let v1::Backup { url, cluster_id, create_time, index, size_bytes } = backup.clone();
-        Self { url, cluster_id, create_time: moment(create_time), index, size_bytes }
+        let v1::Backup {
+            url,
+            cluster_id,
+            create_time,
+            index,
+            size_bytes,
+        } = backup.clone();
+        Self {
+            url,
+            cluster_id,
+            create_time: moment(create_time),
+            index,
+            size_bytes,
+        }
     }
 }
 

@@ -54,7 +54,10 @@ impl Budget {
     /// `grid`, `queue gpu` or `owner token:ann`.
     fn subject(&self) -> String {
         let name = self.owner.as_ref().or(self.queue.as_ref());
-        name.map_or_else(|| self.scope.to_owned(), |name| format!("{} {name}", self.scope))
+        name.map_or_else(
+            || self.scope.to_owned(),
+            |name| format!("{} {name}", self.scope),
+        )
     }
 
     fn money(&self, amount: f64) -> String {
@@ -70,7 +73,9 @@ impl Row for Budget {
         ("PER", |budget| or_dash(budget.per.as_ref())),
         ("SPENT", |budget| budget.money(budget.spent)),
         ("USED", |budget| format!("{}%", budget.percent)),
-        ("RESETS", |budget| format!("in {}", from_now(budget.reset_time))),
+        ("RESETS", |budget| {
+            format!("in {}", from_now(budget.reset_time))
+        }),
     ];
     const WIDE: &'static [Column<Self>] = &[("RESETS", |budget| local(budget.reset_time))];
     const CSV: &'static str = "name scope owner queue limit spent currency per reset_time";
@@ -85,7 +90,13 @@ pub fn describe(budget: &v1::Budget) -> String {
         100.. => format!("no new task starts until it is raised, or resets in {reset}"),
         _ => format!("it resets in {reset}"),
     };
-    let (spent, limit, per) = (money(view.spent, ""), view.money(view.limit), or_dash(view.per.as_ref()));
+    let (spent, limit, per) = (
+        money(view.spent, ""),
+        view.money(view.limit),
+        or_dash(view.per.as_ref()),
+    );
     let (name, subject, percent) = (&view.name, view.subject(), view.percent);
-    format!("budget `{name}` ({subject}) is {percent}% spent, {spent} of {limit} per {per}; {consequence}")
+    format!(
+        "budget `{name}` ({subject}) is {percent}% spent, {spent} of {limit} per {per}; {consequence}"
+    )
 }

@@ -12,7 +12,10 @@ const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// The name of the Python function that a job calls; none for a job of programs.
 pub fn function(job: &Job) -> Option<String> {
-    job.spec.as_ref().is_some_and(|spec| spec.env.contains_key(CALL_VARIABLE)).then(|| job.name.clone())
+    job.spec
+        .as_ref()
+        .is_some_and(|spec| spec.env.contains_key(CALL_VARIABLE))
+        .then(|| job.name.clone())
 }
 
 /// Translates the frames of one task, which arrive in pieces of any size.
@@ -27,7 +30,11 @@ pub struct FrameDecoder {
 impl FrameDecoder {
     /// A translator for calls of this function.
     pub fn new(function: &str) -> Self {
-        Self { function: function.to_owned(), head: Vec::new(), copying: false }
+        Self {
+            function: function.to_owned(),
+            head: Vec::new(),
+            copying: false,
+        }
     }
 
     /// The text for the lines that end in this piece. Lines that are no frames stay as they are.
@@ -70,17 +77,34 @@ impl FrameDecoder {
             _ => format!("call {number} of `{function}`"),
         };
         match words[..] {
-            [number, "ok", _] | [number, "stored", _, _] | ["wrote", number, _] if is_number(number) => {
+            [number, "ok", _] | [number, "stored", _, _] | ["wrote", number, _]
+                if is_number(number) =>
+            {
                 Some(String::new())
             }
-            [number, "raised", _] if is_number(number) => Some(format!("{} raised an exception\n", call(number))),
+            [number, "raised", _] if is_number(number) => {
+                Some(format!("{} raised an exception\n", call(number)))
+            }
             [number, "refused", word, ..] if number == "*" || is_number(number) => {
-                let problem = if matches!(word, "result" | "large") { "can't send its result" } else { "can't run" };
-                Some(format!("{} {problem}: {}\n", call(number), words.get(3).unwrap_or(&word)))
+                let problem = if matches!(word, "result" | "large") {
+                    "can't send its result"
+                } else {
+                    "can't run"
+                };
+                Some(format!(
+                    "{} {problem}: {}\n",
+                    call(number),
+                    words.get(3).unwrap_or(&word)
+                ))
             }
             ["end", count, seconds] if is_number(count) => {
-                let (calls, seconds) = (if count == "1" { "call" } else { "calls" }, seconds.parse::<f64>().ok()?);
-                Some(format!("{count} {calls} of `{function}` ended after {seconds:.3} s\n"))
+                let (calls, seconds) = (
+                    if count == "1" { "call" } else { "calls" },
+                    seconds.parse::<f64>().ok()?,
+                );
+                Some(format!(
+                    "{count} {calls} of `{function}` ended after {seconds:.3} s\n"
+                ))
             }
             _ => None,
         }
@@ -93,7 +117,10 @@ mod tests {
 
     fn translated(data: &[u8], piece_bytes: usize) -> String {
         let mut translator = FrameDecoder::new("train");
-        let mut text: Vec<u8> = data.chunks(piece_bytes).flat_map(|piece| translator.piece(piece)).collect();
+        let mut text: Vec<u8> = data
+            .chunks(piece_bytes)
+            .flat_map(|piece| translator.piece(piece))
+            .collect();
         text.extend(translator.finish());
         String::from_utf8(text).unwrap()
     }
@@ -101,13 +128,34 @@ mod tests {
     #[test]
     fn frames_become_sentences_and_other_lines_stay() {
         let table = [
-            ("0 ok gAVLAS4=\nend 1 0.250000\n", "1 call of `train` ended after 0.250 s\n"),
-            ("wrote 0 12\n0 stored 0 70000\nend 2 0\n", "2 calls of `train` ended after 0.000 s\n"),
-            ("0 raised gAQ=\n3 raised gAQ=", "`train` raised an exception\ncall 3 of `train` raised an exception\n"),
-            ("0 refused module No module named 'x'\n", "`train` can't run: No module named 'x'\n"),
-            ("* refused mismatch no python3\n", "`train` can't run: no python3\n"),
-            ("1 refused large 70000 bytes\n", "call 1 of `train` can't send its result: 70000 bytes\n"),
-            ("all ok now\n\nend of it\nno newline", "all ok now\n\nend of it\nno newline"),
+            (
+                "0 ok gAVLAS4=\nend 1 0.250000\n",
+                "1 call of `train` ended after 0.250 s\n",
+            ),
+            (
+                "wrote 0 12\n0 stored 0 70000\nend 2 0\n",
+                "2 calls of `train` ended after 0.000 s\n",
+            ),
+            (
+                "0 raised gAQ=\n3 raised gAQ=",
+                "`train` raised an exception\ncall 3 of `train` raised an exception\n",
+            ),
+            (
+                "0 refused module No module named 'x'\n",
+                "`train` can't run: No module named 'x'\n",
+            ),
+            (
+                "* refused mismatch no python3\n",
+                "`train` can't run: no python3\n",
+            ),
+            (
+                "1 refused large 70000 bytes\n",
+                "call 1 of `train` can't send its result: 70000 bytes\n",
+            ),
+            (
+                "all ok now\n\nend of it\nno newline",
+                "all ok now\n\nend of it\nno newline",
+            ),
         ];
         for (frames, expected) in table {
             for piece_bytes in [1, 7, 1000] {
@@ -122,7 +170,10 @@ mod tests {
         let frames = format!("0 raised {long}\n{long}\n1 ok {long}\nlast\n");
         for piece_bytes in [1000, MAX_HEAD_BYTES, frames.len()] {
             let expected = format!("`train` raised an exception\n{long}\nlast\n");
-            assert!(translated(frames.as_bytes(), piece_bytes) == expected, "in pieces of {piece_bytes}");
+            assert!(
+                translated(frames.as_bytes(), piece_bytes) == expected,
+                "in pieces of {piece_bytes}"
+            );
         }
     }
 }

@@ -49,7 +49,11 @@ pub struct Member {
 
 /// A version with its commit, as in `0.2.0 (1d01e218)`. Version 0.1.0 reports no commit.
 pub fn release(version: &str, commit: &str) -> String {
-    if commit.is_empty() { version.to_owned() } else { format!("{version} ({commit})") }
+    if commit.is_empty() {
+        version.to_owned()
+    } else {
+        format!("{version} ({commit})")
+    }
 }
 
 /// The cell of a `RELEASE` column.
@@ -61,11 +65,22 @@ impl From<&v1::ClusterStatus> for Status {
     fn from(status: &v1::ClusterStatus) -> Self {
         let mut members: Vec<Member> = status.members.iter().map(Member::from).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));
-        let furthest = members.iter().filter_map(|member| member.commit_index).max().unwrap_or(0);
+        let furthest = members
+            .iter()
+            .filter_map(|member| member.commit_index)
+            .max()
+            .unwrap_or(0);
         for member in &mut members {
-            member.lag = member.applied_index.map(|applied| furthest.saturating_sub(applied));
+            member.lag = member
+                .applied_index
+                .map(|applied| furthest.saturating_sub(applied));
         }
-        Self { leader: text(&status.leader), term: status.term, members, destinations: Destination::all(status) }
+        Self {
+            leader: text(&status.leader),
+            term: status.term,
+            members,
+            destinations: Destination::all(status),
+        }
     }
 }
 
@@ -110,7 +125,8 @@ impl Status {
 impl Member {
     /// A warning for the operator, if there is one.
     pub fn remark(&self) -> Option<String> {
-        certificate_remark(self.certificate_expire_time).map(|remark| format!("{}: {remark}", self.name))
+        certificate_remark(self.certificate_expire_time)
+            .map(|remark| format!("{}: {remark}", self.name))
     }
 }
 
@@ -120,10 +136,16 @@ impl Row for Member {
         ("ROLE", |member| or_dash(member.role.as_ref())),
         ("STATE", |member| or_dash(member.state.as_ref())),
         ("ADDRESS", |member| member.address.clone()),
-        ("REACHABLE", |member| String::from(if member.reachable { "yes" } else { "no" })),
+        ("REACHABLE", |member| {
+            String::from(if member.reachable { "yes" } else { "no" })
+        }),
         ("APPLIED", |member| or_dash(member.applied_index)),
-        ("DIGEST", |member| format!("{:.12}", or_dash(member.digest.as_ref()))),
-        ("RELEASE", |member| release_cell(member.release.as_deref(), member.commit.as_deref())),
+        ("DIGEST", |member| {
+            format!("{:.12}", or_dash(member.digest.as_ref()))
+        }),
+        ("RELEASE", |member| {
+            release_cell(member.release.as_deref(), member.commit.as_deref())
+        }),
     ];
     const WIDE: &'static [Column<Self>] = &[
         ("DIGEST", |member| or_dash(member.digest.as_ref())),

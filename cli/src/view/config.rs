@@ -33,7 +33,9 @@ pub struct Setting {
 impl Row for ContextRow {
     const TABLE: &'static [Column<Self>] = &[
         ("NAME", |context| context.name.clone()),
-        ("CURRENT", |context| String::from(if context.current { "*" } else { "" })),
+        ("CURRENT", |context| {
+            String::from(if context.current { "*" } else { "" })
+        }),
         ("QUEUE", |context| or_dash(context.queue.as_ref())),
         ("ENDPOINTS", |context| context.endpoints.join(",")),
     ];
@@ -45,7 +47,9 @@ impl Row for Setting {
         ("SETTING", |setting| setting.name.to_owned()),
         ("VALUE", |setting| or_dash(setting.value.as_ref())),
         ("FROM", |setting| setting.source.clone()),
-        ("OVERRIDES", |setting| or_dash(text(&setting.overrides.join(", ")))),
+        ("OVERRIDES", |setting| {
+            or_dash(text(&setting.overrides.join(", ")))
+        }),
     ];
     const CSV: &'static str = "name value source overrides";
 }

@@ -38,7 +38,10 @@ pub struct Sum {
 impl Sum {
     /// A sum of no jobs.
     pub fn new(name: Option<String>) -> Self {
-        Self { name, ..Self::default() }
+        Self {
+            name,
+            ..Self::default()
+        }
     }
 
     /// Counts a job.

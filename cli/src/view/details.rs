@@ -38,10 +38,19 @@ impl JobDetails {
     pub fn screen(&self, job: &Job, columns: Option<usize>) -> Vec<String> {
         let mut facts = job::facts(job);
         if job.task_count > 1 {
-            let tasks = facts.iter().position(|(name, _)| *name == "tasks").unwrap_or_default();
+            let tasks = facts
+                .iter()
+                .position(|(name, _)| *name == "tasks")
+                .unwrap_or_default();
             facts.insert(
                 tasks,
-                ("progress", progress(job, columns.map_or(BAR_WIDTH, |columns| BAR_WIDTH.min(columns / 2)))),
+                (
+                    "progress",
+                    progress(
+                        job,
+                        columns.map_or(BAR_WIDTH, |columns| BAR_WIDTH.min(columns / 2)),
+                    ),
+                ),
             );
         }
         facts.extend(usage::live(&self.live).map(|words| ("using", words)));
@@ -50,7 +59,11 @@ impl JobDetails {
         for (name, value) in facts {
             // Only a command has lines of its own. They are marked as a shell marks them, so none can pass for a fact.
             let mut parts = value.splitn(if name == "command" { usize::MAX } else { 1 }, '\n');
-            lines.extend(hanging(&format!("  {name:<9} "), parts.next().unwrap_or_default(), columns));
+            lines.extend(hanging(
+                &format!("  {name:<9} "),
+                parts.next().unwrap_or_default(),
+                columns,
+            ));
             lines.extend(parts.flat_map(|part| hanging("          > ", part, columns)));
         }
         if !job.failures.is_empty() {
@@ -59,7 +72,9 @@ impl JobDetails {
         for group in largest_first(job) {
             lines.extend(hanging("    ", &failure(group), columns));
             let sample = self.sample(job, group).into_iter();
-            lines.extend(sample.map(|line| terminal::cut(&format!("      {line}"), columns.unwrap_or(usize::MAX))));
+            lines.extend(sample.map(|line| {
+                terminal::cut(&format!("      {line}"), columns.unwrap_or(usize::MAX))
+            }));
         }
         for finding in self.failures.findings(job) {
             lines.extend(hanging("  shared    ", &finding, columns));
@@ -71,7 +86,10 @@ impl JobDetails {
         if job.state() == JobState::Failed {
             lines.extend(hanging(
                 "  next      ",
-                &format!("`millgrid explain {0}`, `millgrid retry {0} --failed`", job.id),
+                &format!(
+                    "`millgrid explain {0}`, `millgrid retry {0} --failed`",
+                    job.id
+                ),
                 columns,
             ));
         }
@@ -80,10 +98,29 @@ impl JobDetails {
 
     /// The rows of a group's first tasks, and the last lines of the first, each behind the name of its task.
     pub fn sample(&self, job: &Job, group: &FailureGroup) -> Vec<String> {
-        let row = |index: &u64| Some(format!("{}.{index} has {}", job.id, self.failures.words(*index)?));
-        let mut sample: Vec<String> = group.indexes.iter().take(SHOWN_ROWS).filter_map(row).collect();
-        if let Some((index, lines)) = group.indexes.first().and_then(|index| self.samples.get_key_value(index)) {
-            sample.extend(lines.iter().map(|line| format!("{}.{index} | {line}", job.id)));
+        let row = |index: &u64| {
+            Some(format!(
+                "{}.{index} has {}",
+                job.id,
+                self.failures.words(*index)?
+            ))
+        };
+        let mut sample: Vec<String> = group
+            .indexes
+            .iter()
+            .take(SHOWN_ROWS)
+            .filter_map(row)
+            .collect();
+        if let Some((index, lines)) = group
+            .indexes
+            .first()
+            .and_then(|index| self.samples.get_key_value(index))
+        {
+            sample.extend(
+                lines
+                    .iter()
+                    .map(|line| format!("{}.{index} | {line}", job.id)),
+            );
         }
         sample
     }
@@ -91,9 +128,17 @@ impl JobDetails {
 
 /// `job 42  name  failed`; the name is cut to fit.
 pub fn title(job: &Job, columns: Option<usize>) -> String {
-    let (before, after) = (format!("job {}  ", job.id), format!("  {}", or_dash(job.state().word())));
-    let room = columns.unwrap_or(usize::MAX).saturating_sub(before.len() + after.len());
-    format!("{before}{}{after}", terminal::cut(&terminal::one_line(&job.name), room))
+    let (before, after) = (
+        format!("job {}  ", job.id),
+        format!("  {}", or_dash(job.state().word())),
+    );
+    let room = columns
+        .unwrap_or(usize::MAX)
+        .saturating_sub(before.len() + after.len());
+    format!(
+        "{before}{}{after}",
+        terminal::cut(&terminal::one_line(&job.name), room)
+    )
 }
 
 /// `[####x->>....] 50%`: succeeded, failed, cancelled or skipped, running, to come. Even a single task of a kind shows.
@@ -113,7 +158,11 @@ pub fn progress(job: &Job, width: usize) -> String {
     {
         *widest -= 1;
     }
-    let bar: String = ["#", "x", "-", ">", "."].iter().zip(widths).map(|(mark, width)| mark.repeat(width)).collect();
+    let bar: String = ["#", "x", "-", ">", "."]
+        .iter()
+        .zip(widths)
+        .map(|(mark, width)| mark.repeat(width))
+        .collect();
     format!("[{bar}] {}%", counts[..3].iter().sum::<u64>() * 100 / all)
 }
 
@@ -127,18 +176,34 @@ pub fn largest_first(job: &Job) -> Vec<&FailureGroup> {
 /// `12 x exit_code 3: tasks 7, 9, 11, ...  detail`
 pub fn failure(group: &FailureGroup) -> String {
     let indexes: Vec<String> = group.indexes.iter().map(u64::to_string).collect();
-    let more = if group.count > group.indexes.len() as u64 { ", ..." } else { "" };
-    let (cause, plural) =
-        (cause(group.cause(), group.exit_code, group.signal), if group.count == 1 { "" } else { "s" });
-    format!("{} x {cause}: task{plural} {}{more}  {}", group.count, indexes.join(", "), group.detail)
-        .trim_end()
-        .to_owned()
+    let more = if group.count > group.indexes.len() as u64 {
+        ", ..."
+    } else {
+        ""
+    };
+    let (cause, plural) = (
+        cause(group.cause(), group.exit_code, group.signal),
+        if group.count == 1 { "" } else { "s" },
+    );
+    format!(
+        "{} x {cause}: task{plural} {}{more}  {}",
+        group.count,
+        indexes.join(", "),
+        group.detail
+    )
+    .trim_end()
+    .to_owned()
 }
 
 /// `exit_code 3`, `signal 9`, `time_limit`.
 pub fn cause(cause: Cause, exit_code: Option<i32>, signal: i32) -> String {
     let number = exit_code.or((cause == Cause::Signal).then_some(signal));
-    cause.word().into_iter().chain(number.map(|number| number.to_string())).collect::<Vec<_>>().join(" ")
+    cause
+        .word()
+        .into_iter()
+        .chain(number.map(|number| number.to_string()))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// A text behind a label, its further lines indented as far as the label is long.
@@ -153,7 +218,11 @@ fn hanging(label: &str, text: &str, columns: Option<usize>) -> Vec<String> {
             fits => fits.rfind(' ').map_or(fits.len(), |blank| blank + 1),
         };
         let before = if lines.is_empty() { label } else { "" };
-        lines.push(format!("{before:width$}{}", rest[..end].trim_end(), width = label.len()));
+        lines.push(format!(
+            "{before:width$}{}",
+            rest[..end].trim_end(),
+            width = label.len()
+        ));
         rest = &rest[end..];
     }
     lines
@@ -171,7 +240,15 @@ mod tests {
         for columns in [80, 200] {
             let screens = [examples::failed_array(), examples::retried_array()].map(|job| {
                 // Local time depends on the machine.
-                examples::review().screen(&Job { create_time: None, ..job }, Some(columns)).join("\n")
+                examples::review()
+                    .screen(
+                        &Job {
+                            create_time: None,
+                            ..job
+                        },
+                        Some(columns),
+                    )
+                    .join("\n")
             });
             examples::check_golden("show", columns, &screens);
         }
@@ -179,7 +256,22 @@ mod tests {
 
     #[test]
     fn one_failure_among_millions_shows_and_nearly_done_is_not_done() {
-        let tasks = Some(TaskCounts { succeeded: 99_999_998, failed: 1, running: 1, ..TaskCounts::default() });
-        assert_eq!(progress(&Job { task_count: 100_000_000, tasks, ..Job::default() }, 10), "[########x>] 99%");
+        let tasks = Some(TaskCounts {
+            succeeded: 99_999_998,
+            failed: 1,
+            running: 1,
+            ..TaskCounts::default()
+        });
+        assert_eq!(
+            progress(
+                &Job {
+                    task_count: 100_000_000,
+                    tasks,
+                    ..Job::default()
+                },
+                10
+            ),
+            "[########x>] 99%"
+        );
     }
 }

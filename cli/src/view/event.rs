@@ -40,7 +40,13 @@ impl Event {
     /// The first event of a job.
     pub fn submitted(job: &v1::Job) -> Self {
         let detail = Some(format!("by {} to {}", job.owner, job.queue));
-        Self { time: moment(job.create_time), job_id: job.id, event: "submitted".to_owned(), detail, ..Self::default() }
+        Self {
+            time: moment(job.create_time),
+            job_id: job.id,
+            event: "submitted".to_owned(),
+            detail,
+            ..Self::default()
+        }
     }
 
     /// The last event of a job, if that has ended.
@@ -59,7 +65,11 @@ impl Event {
 
     /// The events of a task that was listed with its attempts, oldest first.
     pub fn of_task(task: &v1::Task) -> Vec<Self> {
-        let of_task = Self { job_id: task.job_id, index: Some(task.index), ..Self::default() };
+        let of_task = Self {
+            job_id: task.job_id,
+            index: Some(task.index),
+            ..Self::default()
+        };
         let mut events = Vec::new();
         for attempt in &task.attempts {
             let step = |step, time, event: &str| Self {
@@ -77,13 +87,28 @@ impl Event {
                 detail: text(&attempt.detail),
                 ..step(3, attempt.end_time, &or_dash(attempt.state().word()))
             };
-            let steps = [step(1, attempt.create_time, "leased"), step(2, attempt.start_time, "started"), end];
+            let steps = [
+                step(1, attempt.create_time, "leased"),
+                step(2, attempt.start_time, "started"),
+                end,
+            ];
             events.extend(steps.into_iter().filter(|event| event.time.is_some()));
         }
         // A task may end outside any attempt, as when it is cancelled in the queue.
-        if outcome::task_ended(task) && task.attempts.last().is_none_or(|last| last.state != task.state) {
+        if outcome::task_ended(task)
+            && task
+                .attempts
+                .last()
+                .is_none_or(|last| last.state != task.state)
+        {
             let (event, cause) = (or_dash(task.state().word()), task.cause().word());
-            events.push(Self { time: moment(task.end_time), event, cause, position: (task.attempt, 4), ..of_task });
+            events.push(Self {
+                time: moment(task.end_time),
+                event,
+                cause,
+                position: (task.attempt, 4),
+                ..of_task
+            });
         }
         let mut latest = None;
         for event in &mut events {
@@ -97,26 +122,37 @@ impl Event {
 impl Row for Event {
     const TABLE: &'static [Column<Self>] = &[
         ("TIME", |event| {
-            or_dash(
-                event
-                    .time
-                    .map(|time| time.to_zoned_datetime(TimeZone::system()).strftime("%b %d %H:%M:%S").to_string()),
-            )
+            or_dash(event.time.map(|time| {
+                time.to_zoned_datetime(TimeZone::system())
+                    .strftime("%b %d %H:%M:%S")
+                    .to_string()
+            }))
         }),
         ("OF", Self::id),
         ("ATTEMPT", |event| or_dash(event.attempt)),
         ("EVENT", |event| event.event.clone()),
         ("WORKER", |event| or_dash(event.worker.as_ref())),
         ("DETAIL", |event| {
-            let number = event.exit_code.or(event.signal).map(|number| number.to_string());
-            let words = [event.cause.clone(), number, event.detail.clone()].into_iter().flatten();
-            words.filter(|_| event.event != "succeeded").collect::<Vec<_>>().join(" ")
+            let number = event
+                .exit_code
+                .or(event.signal)
+                .map(|number| number.to_string());
+            let words = [event.cause.clone(), number, event.detail.clone()]
+                .into_iter()
+                .flatten();
+            words
+                .filter(|_| event.event != "succeeded")
+                .collect::<Vec<_>>()
+                .join(" ")
         }),
     ];
     const WIDE: &'static [Column<Self>] = &[("TIME", |event| local(event.time))];
-    const CSV: &'static str = "time job_id index attempt event worker cause exit_code signal detail";
+    const CSV: &'static str =
+        "time job_id index attempt event worker cause exit_code signal detail";
 
     fn id(&self) -> String {
-        self.index.map_or(self.job_id.to_string(), |index| format!("{}.{index}", self.job_id))
+        self.index.map_or(self.job_id.to_string(), |index| {
+            format!("{}.{index}", self.job_id)
+        })
     }
 }

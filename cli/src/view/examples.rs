@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use proto::v1::{Cause, FailureGroup, Job, JobSpec, JobState, Resources, Task, TaskCounts, TaskState};
+use proto::v1::{
+    Cause, FailureGroup, Job, JobSpec, JobState, Resources, Task, TaskCounts, TaskState,
+};
 use unicode_width::UnicodeWidthStr;
 
 use super::details::JobDetails;
@@ -14,7 +16,8 @@ pub fn days_ago() -> Option<prost_types::Timestamp> {
 
 /// Eight tasks, of which three failed in two ways.
 pub fn failed_array() -> Job {
-    let command = "./align --reference /data/genomes/hg38/primary.fa --reads reads.fq --output aligned.bam";
+    let command =
+        "./align --reference /data/genomes/hg38/primary.fa --reads reads.fq --output aligned.bam";
     let group = |cause: Cause, exit_code, indexes: &[u64]| FailureGroup {
         cause: cause.into(),
         exit_code,
@@ -29,12 +32,23 @@ pub fn failed_array() -> Job {
         queue: "default".to_owned(),
         owner: "ann".to_owned(),
         task_count: 8,
-        tasks: Some(TaskCounts { succeeded: 5, failed: 3, ..TaskCounts::default() }),
+        tasks: Some(TaskCounts {
+            succeeded: 5,
+            failed: 3,
+            ..TaskCounts::default()
+        }),
         create_time: days_ago(),
-        failures: vec![group(Cause::TimeLimit, None, &[7]), group(Cause::ExitCode, Some(3), &[2, 5])],
+        failures: vec![
+            group(Cause::TimeLimit, None, &[7]),
+            group(Cause::ExitCode, Some(3), &[2, 5]),
+        ],
         spec: Some(Box::new(JobSpec {
             command: command.split(' ').map(str::to_owned).collect(),
-            resources: Some(Resources { cpu_milli: 4000, memory_mib: 16 << 10, ..Resources::default() }),
+            resources: Some(Resources {
+                cpu_milli: 4000,
+                memory_mib: 16 << 10,
+                ..Resources::default()
+            }),
             ..JobSpec::default()
         })),
         ..Job::default()
@@ -43,17 +57,31 @@ pub fn failed_array() -> Job {
 
 /// The same array just after `retry --failed`.
 pub fn retried_array() -> Job {
-    let tasks = Some(TaskCounts { succeeded: 5, running: 2, queued: 1, ..TaskCounts::default() });
-    Job { state: JobState::Running.into(), tasks, failures: Vec::new(), ..failed_array() }
+    let tasks = Some(TaskCounts {
+        succeeded: 5,
+        running: 2,
+        queued: 1,
+        ..TaskCounts::default()
+    });
+    Job {
+        state: JobState::Running.into(),
+        tasks,
+        failures: Vec::new(),
+        ..failed_array()
+    }
 }
 
 /// The tasks of [`failed_array`].
 pub fn tasks() -> Vec<Task> {
     let task = |index| {
-        let group = failed_array().failures.into_iter().find(|group| group.indexes.contains(&index));
-        let (state, cause, exit_code) = group.map_or((TaskState::Succeeded, Cause::ExitCode, Some(0)), |group| {
-            (TaskState::Failed, group.cause(), group.exit_code)
-        });
+        let group = failed_array()
+            .failures
+            .into_iter()
+            .find(|group| group.indexes.contains(&index));
+        let (state, cause, exit_code) = group
+            .map_or((TaskState::Succeeded, Cause::ExitCode, Some(0)), |group| {
+                (TaskState::Failed, group.cause(), group.exit_code)
+            });
         Task {
             job_id: 42,
             index,
@@ -79,18 +107,34 @@ pub fn review() -> JobDetails {
         "reading reads.fq",
         "error: record 1204 of reads.fq has 151 bases but 76 qualities; the file may be truncated",
     ];
-    let mut review = JobDetails { samples: [(2, lines.map(str::to_owned).to_vec())].into(), ..JobDetails::default() };
-    tasks().iter().filter(|task| task.state() == TaskState::Succeeded).for_each(|task| review.usage.add(task));
+    let mut review = JobDetails {
+        samples: [(2, lines.map(str::to_owned).to_vec())].into(),
+        ..JobDetails::default()
+    };
+    tasks()
+        .iter()
+        .filter(|task| task.state() == TaskState::Succeeded)
+        .for_each(|task| review.usage.add(task));
     review
 }
 
 /// Compares screens with `testdata/NAME-COLUMNS.txt`, which `UPDATE_GOLDEN=1` rewrites.
 pub fn check_golden(name: &str, columns: usize, screens: &[String]) {
     let text = screens.join(&format!("\n{}\n", "=".repeat(columns))) + "\n";
-    assert!(text.lines().all(|line| line.width() <= columns && !line.contains(char::is_control)), "{text}");
-    let path = format!("{}/src/view/testdata/{name}-{columns}.txt", env!("CARGO_MANIFEST_DIR"));
+    assert!(
+        text.lines()
+            .all(|line| line.width() <= columns && !line.contains(char::is_control)),
+        "{text}"
+    );
+    let path = format!(
+        "{}/src/view/testdata/{name}-{columns}.txt",
+        env!("CARGO_MANIFEST_DIR")
+    );
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &text).unwrap();
     }
-    assert!(std::fs::read_to_string(&path).unwrap() == text, "{path} differs from:\n{text}");
+    assert!(
+        std::fs::read_to_string(&path).unwrap() == text,
+        "{path} differs from:\n{text}"
+    );
 }

@@ -59,11 +59,16 @@ impl From<&v1::Reason> for Reason {
 
 impl From<&v1::Explanation> for Explanation {
     fn from(explanation: &v1::Explanation) -> Self {
-        let task = explanation.state().word().filter(|_| explanation.index.is_some());
+        let task = explanation
+            .state()
+            .word()
+            .filter(|_| explanation.index.is_some());
         Self {
             job_id: explanation.job_id,
             index: explanation.index,
-            state: task.or_else(|| explanation.job_state().word()).or_else(|| explanation.state().word()),
+            state: task
+                .or_else(|| explanation.job_state().word())
+                .or_else(|| explanation.state().word()),
             summary: explanation.summary.clone(),
             reasons: explanation.reasons.iter().map(Reason::from).collect(),
             position: explanation.position,
@@ -71,8 +76,15 @@ impl From<&v1::Explanation> for Explanation {
             evicted_for: explanation.evicted_for,
             estimated_start_time: moment(explanation.estimated_start_time),
             attempts: {
-                let index = explanation.attempts_index.or(explanation.index).unwrap_or_default();
-                explanation.attempts.iter().map(|one| Task::of_attempt(explanation.job_id, index, one)).collect()
+                let index = explanation
+                    .attempts_index
+                    .or(explanation.index)
+                    .unwrap_or_default();
+                explanation
+                    .attempts
+                    .iter()
+                    .map(|one| Task::of_attempt(explanation.job_id, index, one))
+                    .collect()
             },
             log_tail: None,
             row: None,
@@ -85,37 +97,65 @@ impl Reason {
     /// `  resources_memory    8 of 12 workers: memory 8 GiB asked, 6 GiB free at most`, and below it what would change it.
     pub fn lines(&self) -> Vec<String> {
         let line = |head: &str, text: &str| format!("  {head:<18} {text}").trim_end().to_owned();
-        let advice = self.advice.as_ref().map(|advice| line("", &format!("advice: {advice}")));
-        std::iter::once(line(self.reason.as_deref().unwrap_or("-"), &self.detail)).chain(advice).collect()
+        let advice = self
+            .advice
+            .as_ref()
+            .map(|advice| line("", &format!("advice: {advice}")));
+        std::iter::once(line(self.reason.as_deref().unwrap_or("-"), &self.detail))
+            .chain(advice)
+            .collect()
     }
 }
 
 impl Explanation {
     /// `42` or `42.7`.
     pub fn id(&self) -> String {
-        self.index.map_or(self.job_id.to_string(), |index| format!("{}.{index}", self.job_id))
+        self.index.map_or(self.job_id.to_string(), |index| {
+            format!("{}.{index}", self.job_id)
+        })
     }
 
     /// The explanation for people.
     pub fn screen(&self) -> Vec<String> {
         let what = if self.index.is_some() { "task" } else { "job" };
-        let mut lines = vec![format!("{what} {}  {}", self.id(), self.state.as_deref().unwrap_or("-"))];
+        let mut lines = vec![format!(
+            "{what} {}  {}",
+            self.id(),
+            self.state.as_deref().unwrap_or("-")
+        )];
         if !self.summary.is_empty() {
             lines.push(format!("  {}", self.summary));
         }
         lines.extend(self.reasons.iter().flat_map(Reason::lines));
         if let Some(position) = self.position {
-            let ahead = self.ahead.map(|job| format!(", behind job {job}")).unwrap_or_default();
+            let ahead = self
+                .ahead
+                .map(|job| format!(", behind job {job}"))
+                .unwrap_or_default();
             lines.push(format!("  position {position} in its queue{ahead}"));
         }
-        lines.extend(self.evicted_for.map(|job| format!("  the last eviction made room for job {job}")));
+        lines.extend(
+            self.evicted_for
+                .map(|job| format!("  the last eviction made room for job {job}")),
+        );
         if self.estimated_start_time.is_some() {
             let at = self.estimated_start_time;
-            lines.push(format!("  may start at {} ({} from now)", local(at), from_now(at)));
+            lines.push(format!(
+                "  may start at {} ({} from now)",
+                local(at),
+                from_now(at)
+            ));
         }
-        lines.extend(self.shared_values.iter().map(|finding| format!("  {finding}")));
+        lines.extend(
+            self.shared_values
+                .iter()
+                .map(|finding| format!("  {finding}")),
+        );
         if let Some(words) = self.row.as_ref().and_then(|row| rows::words(row.get())) {
-            lines.push(format!("  task {} has {words}", self.attempts.first().map_or_else(|| self.id(), Row::id)));
+            lines.push(format!(
+                "  task {} has {words}",
+                self.attempts.first().map_or_else(|| self.id(), Row::id)
+            ));
         }
         lines.extend(self.attempts.iter().map(Task::attempt_line));
         if let Some(tail) = &self.log_tail {

@@ -28,8 +28,18 @@ pub enum Judgement {
 }
 
 impl Finding {
-    fn new(judgement: Judgement, name: &str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { name: name.to_owned(), judgement, detail: detail.into(), advice: advice.into() }
+    fn new(
+        judgement: Judgement,
+        name: &str,
+        detail: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            judgement,
+            detail: detail.into(),
+            advice: advice.into(),
+        }
     }
 
     /// A check that passed.

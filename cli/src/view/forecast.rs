@@ -50,8 +50,12 @@ impl Row for Forecast {
         ("POLICY", |forecast| forecast.policy.clone()),
         ("MEAN WAIT", |forecast| span(forecast.mean_wait_seconds)),
         ("95% WAIT", |forecast| span(forecast.p95_wait_seconds)),
-        ("MACHINE HOURS", |forecast| format!("{:.1}", forecast.machine_hours)),
-        ("COST", |forecast| or_dash(forecast.cost.map(|cost| format!("{cost:.2}")))),
+        ("MACHINE HOURS", |forecast| {
+            format!("{:.1}", forecast.machine_hours)
+        }),
+        ("COST", |forecast| {
+            or_dash(forecast.cost.map(|cost| format!("{cost:.2}")))
+        }),
         ("MACHINES", |forecast| forecast.most_machines.to_string()),
     ];
     const WIDE: &'static [Column<Self>] = &[
@@ -59,7 +63,9 @@ impl Row for Forecast {
         ("STARTED", |forecast| forecast.started_machines.to_string()),
         ("LOST", |forecast| forecast.lost_attempts.to_string()),
         ("EVICTIONS", |forecast| forecast.evictions.to_string()),
-        ("EVICTED CPU HOURS", |forecast| format!("{:.1}", forecast.evicted_cpu_hours)),
+        ("EVICTED CPU HOURS", |forecast| {
+            format!("{:.1}", forecast.evicted_cpu_hours)
+        }),
     ];
     const CSV: &'static str = "policy tasks mean_wait_seconds p95_wait_seconds max_wait_seconds machine_hours cost \
         most_machines started_machines lost_attempts evictions evicted_cpu_hours";

@@ -39,10 +39,17 @@ impl From<&v1::History> for History {
 impl History {
     /// The human-readable form.
     pub fn screen(&self) -> Vec<String> {
-        let Self { keep_jobs, settled_segments, rules_version, .. } = self;
+        let Self {
+            keep_jobs,
+            settled_segments,
+            rules_version,
+            ..
+        } = self;
         let span = duration::exact(Duration::from_secs_f64(self.keep_seconds));
         let kept = match (self.keep_seconds > 0.0, keep_jobs) {
-            (true, 1..) => format!("finished jobs stay in memory for {span}, at most {keep_jobs} of them"),
+            (true, 1..) => {
+                format!("finished jobs stay in memory for {span}, at most {keep_jobs} of them")
+            }
             _ => "finished jobs don't stay in memory".to_owned(),
         };
         let moved = format!(

@@ -118,8 +118,16 @@ struct Counts {
 
 impl From<&v1::Job> for Job {
     fn from(job: &v1::Job) -> Self {
-        let v1::TaskCounts { waiting, queued, leased, running, succeeded, failed, cancelled, skipped } =
-            job.tasks.unwrap_or_default();
+        let v1::TaskCounts {
+            waiting,
+            queued,
+            leased,
+            running,
+            succeeded,
+            failed,
+            cancelled,
+            skipped,
+        } = job.tasks.unwrap_or_default();
         Self {
             schema: "millgrid/v1",
             id: job.id,
@@ -136,7 +144,16 @@ impl From<&v1::Job> for Job {
             not_before: moment(job.not_before),
             evictions: job.evictions,
             lost_cpu_seconds: job.lost_cpu_seconds,
-            tasks: Counts { waiting, queued, leased, running, succeeded, failed, cancelled, skipped },
+            tasks: Counts {
+                waiting,
+                queued,
+                leased,
+                running,
+                succeeded,
+                failed,
+                cancelled,
+                skipped,
+            },
             progress: job.progress.as_ref().map(Progress::from),
             exit_code: job.exit_code,
             cause: job.cause().word(),
@@ -145,17 +162,32 @@ impl From<&v1::Job> for Job {
             end_time: moment(job.end_time),
             cost: job.cost_nanos.map(amount),
             currency: text(&job.currency),
-            reused: (job.reused_tasks > 0).then_some(Reused { tasks: job.reused_tasks, job_id: job.reused_job_id }),
-            overwritten: (job.overwritten_outputs > 0)
-                .then(|| Overwritten { outputs: job.overwritten_outputs, indexes: job.overwriting_indexes.clone() }),
+            reused: (job.reused_tasks > 0).then_some(Reused {
+                tasks: job.reused_tasks,
+                job_id: job.reused_job_id,
+            }),
+            overwritten: (job.overwritten_outputs > 0).then(|| Overwritten {
+                outputs: job.overwritten_outputs,
+                indexes: job.overwriting_indexes.clone(),
+            }),
             spec: job.spec.as_deref().map(Spec::from),
-            parent: job.parent.map(|v1::ParentTask { job_id, index, attempt }| Parent { job_id, index, attempt }),
+            parent: job.parent.map(
+                |v1::ParentTask {
+                     job_id,
+                     index,
+                     attempt,
+                 }| Parent {
+                    job_id,
+                    index,
+                    attempt,
+                },
+            ),
             revisions: Revision::all(job),
             budget_warnings: job.budget_warnings.iter().map(Into::into).collect(),
-            webhook_status: job
-                .webhook_status
-                .as_ref()
-                .map(|status| WebhookStatus { state: status.state().word(), detail: text(&status.detail) }),
+            webhook_status: job.webhook_status.as_ref().map(|status| WebhookStatus {
+                state: status.state().word(),
+                detail: text(&status.detail),
+            }),
             task_list: None,
         }
     }
@@ -165,17 +197,33 @@ impl Row for Job {
     const TABLE: &'static [Column<Self>] = &[
         ("ID", |job| job.id.to_string()),
         ("NAME", |job| job.name.clone()),
-        ("STATE", |job| format!("{}{}", or_dash(job.state.as_ref()), if job.held { " (held)" } else { "" })),
+        ("STATE", |job| {
+            format!(
+                "{}{}",
+                or_dash(job.state.as_ref()),
+                if job.held { " (held)" } else { "" }
+            )
+        }),
         ("DONE", |job| {
-            let done = job.tasks.succeeded + job.tasks.failed + job.tasks.cancelled + job.tasks.skipped;
-            format!("{done}/{}{}", job.task_count, job.progress.as_ref().map(Progress::percent).unwrap_or_default())
+            let done =
+                job.tasks.succeeded + job.tasks.failed + job.tasks.cancelled + job.tasks.skipped;
+            format!(
+                "{done}/{}{}",
+                job.task_count,
+                job.progress
+                    .as_ref()
+                    .map(Progress::percent)
+                    .unwrap_or_default()
+            )
         }),
         ("QUEUE", |job| job.queue.clone()),
         ("OWNER", |job| job.owner.clone()),
         ("AGE", |job| age(job.create_time)),
     ];
     const WIDE: &'static [Column<Self>] = &[
-        ("RUNNING", |job| (job.tasks.running + job.tasks.leased).to_string()),
+        ("RUNNING", |job| {
+            (job.tasks.running + job.tasks.leased).to_string()
+        }),
         ("FAILED", |job| job.tasks.failed.to_string()),
         ("PRIORITY", |job| job.priority.to_string()),
         ("EXIT", |job| or_dash(job.exit_code)),
@@ -196,15 +244,26 @@ pub fn reused(job: &v1::Job) -> Option<String> {
     let earlier = job.reused_job_id;
     match (job.reused_tasks, job.task_count) {
         (0, _) => None,
-        (_, 1) => Some(format!("the outputs of job {earlier} and did not run; see `millgrid logs {earlier}`")),
-        (tasks, all) => Some(format!("earlier outputs for {tasks} of {all} tasks, the newest from job {earlier}")),
+        (_, 1) => Some(format!(
+            "the outputs of job {earlier} and did not run; see `millgrid logs {earlier}`"
+        )),
+        (tasks, all) => Some(format!(
+            "earlier outputs for {tasks} of {all} tasks, the newest from job {earlier}"
+        )),
     }
 }
 
 /// The way to continue a held job. Without its spec, a cost limit isn't recognized.
 pub fn how_to_release(job: &v1::Job) -> String {
-    if job.spec.as_ref().is_some_and(|spec| (1..=job.cost_nanos()).contains(&spec.max_cost_nanos)) {
-        format!("it has reached its cost limit: raise that with `millgrid job set {} --max-cost AMOUNT`", job.id)
+    if job
+        .spec
+        .as_ref()
+        .is_some_and(|spec| (1..=job.cost_nanos()).contains(&spec.max_cost_nanos))
+    {
+        format!(
+            "it has reached its cost limit: raise that with `millgrid job set {} --max-cost AMOUNT`",
+            job.id
+        )
     } else {
         format!("release it with `millgrid job release {}`", job.id)
     }
@@ -219,13 +278,38 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
         line("held", format!("yes; {}", how_to_release(job)));
     }
     if view.not_before.is_some() {
-        line("starts", format!("in {} at the earliest   {}", from_now(view.not_before), local(view.not_before)));
+        line(
+            "starts",
+            format!(
+                "in {} at the earliest   {}",
+                from_now(view.not_before),
+                local(view.not_before)
+            ),
+        );
     }
     let labels = pairs(&view.labels);
-    let labels = if labels.is_empty() { labels } else { format!("   labels {labels}") };
-    line("queue", format!("{}   owner {}   priority {}{labels}", view.queue, view.owner, view.priority));
-    if let Some(Parent { job_id, index, attempt }) = &view.parent {
-        line("parent", format!("submitted by task {job_id}.{index}, attempt {attempt}"));
+    let labels = if labels.is_empty() {
+        labels
+    } else {
+        format!("   labels {labels}")
+    };
+    line(
+        "queue",
+        format!(
+            "{}   owner {}   priority {}{labels}",
+            view.queue, view.owner, view.priority
+        ),
+    );
+    if let Some(Parent {
+        job_id,
+        index,
+        attempt,
+    }) = &view.parent
+    {
+        line(
+            "parent",
+            format!("submitted by task {job_id}.{index}, attempt {attempt}"),
+        );
     }
     let counts = &view.tasks;
     let named = [
@@ -238,8 +322,11 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
         ("cancelled", counts.cancelled),
         ("skipped", counts.skipped),
     ];
-    let some: Vec<String> =
-        named.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{count} {name}")).collect();
+    let some: Vec<String> = named
+        .iter()
+        .filter(|(_, count)| *count > 0)
+        .map(|(name, count)| format!("{count} {name}"))
+        .collect();
     line("tasks", format!("{}: {}", view.task_count, some.join(", ")));
     if let Some(reused) = reused(job) {
         line("reused", reused);
@@ -253,33 +340,68 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     if let Some(progress) = &view.progress {
         line("progress", progress.words());
     }
-    if let Some(cause) = view.cause.as_ref().filter(|_| job.state() != v1::JobState::Succeeded) {
-        let code = view.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
-        let signal = if job.signal == 0 { String::new() } else { format!(" {}", job.signal) };
-        let node = view.failed_node.map(|node| format!(" on node {node}")).unwrap_or_default();
+    if let Some(cause) = view
+        .cause
+        .as_ref()
+        .filter(|_| job.state() != v1::JobState::Succeeded)
+    {
+        let code = view
+            .exit_code
+            .map(|code| format!(" {code}"))
+            .unwrap_or_default();
+        let signal = if job.signal == 0 {
+            String::new()
+        } else {
+            format!(" {}", job.signal)
+        };
+        let node = view
+            .failed_node
+            .map(|node| format!(" on node {node}"))
+            .unwrap_or_default();
         line("cause", format!("{cause}{code}{signal}{node}"));
     }
     if view.evictions > 0 {
         let lost = duration::short(Duration::from_secs(view.lost_cpu_seconds as u64));
-        line("evicted", format!("{}, losing {lost} of CPU time", super::counted(view.evictions, "time")));
+        line(
+            "evicted",
+            format!(
+                "{}, losing {lost} of CPU time",
+                super::counted(view.evictions, "time")
+            ),
+        );
     }
     if let Some(reason) = text(&job.reason) {
         line("reason", reason);
     }
-    for (name, moment) in [("created", view.create_time), ("started", view.start_time), ("ended", view.end_time)] {
+    for (name, moment) in [
+        ("created", view.create_time),
+        ("started", view.start_time),
+        ("ended", view.end_time),
+    ] {
         if moment.is_some() {
             line(name, format!("{} ago   {}", age(moment), local(moment)));
         }
     }
     if let Some(cost) = view.cost {
         let cost = money(cost, &job.currency);
-        line("cost", format!("about {cost}, estimated from its share of machines and their prices"));
+        line(
+            "cost",
+            format!("about {cost}, estimated from its share of machines and their prices"),
+        );
     }
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);
     }
     if let Some(WebhookStatus { state, detail }) = &view.webhook_status {
-        line("delivery", state.iter().chain(detail).cloned().collect::<Vec<_>>().join(": "));
+        line(
+            "delivery",
+            state
+                .iter()
+                .chain(detail)
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(": "),
+        );
     }
     for revision in &view.revisions {
         line("revision", revision.words());
@@ -289,7 +411,11 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     } else if let Some(spec) = &job.spec {
         let words = spec.command.iter().map(String::as_str);
         let command = shlex::try_join(words).unwrap_or_else(|_| spec.command.join(" "));
-        let script = if spec.script.is_empty() { "" } else { "(script) " };
+        let script = if spec.script.is_empty() {
+            ""
+        } else {
+            "(script) "
+        };
         line("command", format!("{script}{command}"));
     }
     lines

@@ -15,7 +15,11 @@ pub struct License {
 
 impl From<&v1::License> for License {
     fn from(license: &v1::License) -> Self {
-        Self { name: license.name.clone(), total: license.total, used: license.used }
+        Self {
+            name: license.name.clone(),
+            total: license.total,
+            used: license.used,
+        }
     }
 }
 
@@ -25,7 +29,9 @@ impl Row for License {
         ("TOTAL", |license| license.total.to_string()),
         ("USED", |license| license.used.to_string()),
         // Running tasks keep their licenses when the total is lowered, so `used` may exceed it.
-        ("FREE", |license| license.total.saturating_sub(license.used).to_string()),
+        ("FREE", |license| {
+            license.total.saturating_sub(license.used).to_string()
+        }),
     ];
     const CSV: &'static str = "name total used";
 }

@@ -15,12 +15,18 @@ pub enum Outcome {
 
 /// Whether a job has ended.
 pub fn job_ended(job: &Job) -> bool {
-    matches!(job.state(), JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped)
+    matches!(
+        job.state(),
+        JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped
+    )
 }
 
 /// Whether a task has ended.
 pub fn task_ended(task: &Task) -> bool {
-    matches!(task.state(), TaskState::Succeeded | TaskState::Failed | TaskState::Cancelled | TaskState::Skipped)
+    matches!(
+        task.state(),
+        TaskState::Succeeded | TaskState::Failed | TaskState::Cancelled | TaskState::Skipped
+    )
 }
 
 impl Outcome {
@@ -29,7 +35,10 @@ impl Outcome {
         if job.state() == JobState::Succeeded {
             return Self::Succeeded;
         }
-        let groups = job.failures.iter().map(|group| of_end(group.cause(), group.exit_code, group.signal));
+        let groups = job
+            .failures
+            .iter()
+            .map(|group| of_end(group.cause(), group.exit_code, group.signal));
         groups.fold(of_end(job.cause(), job.exit_code, job.signal), Ord::max)
     }
 
@@ -84,7 +93,13 @@ mod tests {
     use super::*;
 
     fn job(state: JobState, cause: Cause, exit_code: Option<i32>, signal: i32) -> Job {
-        Job { state: state.into(), cause: cause.into(), exit_code, signal, ..Job::default() }
+        Job {
+            state: state.into(),
+            cause: cause.into(),
+            exit_code,
+            signal,
+            ..Job::default()
+        }
     }
 
     fn check(job: &Job, expected: u8) {
@@ -128,11 +143,47 @@ mod tests {
             count: 1,
             ..FailureGroup::default()
         };
-        let with = |state, failures| Job { failures, ..job(state, Cause::ExitCode, Some(3), 0) };
-        check(&with(JobState::Failed, vec![group(Cause::ExitCode, Some(3), 0), group(Cause::ExitCode, Some(7), 0)]), 7);
-        check(&with(JobState::Failed, vec![group(Cause::ExitCode, Some(3), 0), group(Cause::StageOut, None, 0)]), 3);
-        check(&with(JobState::Failed, vec![group(Cause::ExitCode, Some(3), 0), group(Cause::Signal, None, 9)]), 137);
-        check(&with(JobState::Cancelled, vec![group(Cause::ExitCode, Some(3), 0)]), 3);
+        let with = |state, failures| Job {
+            failures,
+            ..job(state, Cause::ExitCode, Some(3), 0)
+        };
+        check(
+            &with(
+                JobState::Failed,
+                vec![
+                    group(Cause::ExitCode, Some(3), 0),
+                    group(Cause::ExitCode, Some(7), 0),
+                ],
+            ),
+            7,
+        );
+        check(
+            &with(
+                JobState::Failed,
+                vec![
+                    group(Cause::ExitCode, Some(3), 0),
+                    group(Cause::StageOut, None, 0),
+                ],
+            ),
+            3,
+        );
+        check(
+            &with(
+                JobState::Failed,
+                vec![
+                    group(Cause::ExitCode, Some(3), 0),
+                    group(Cause::Signal, None, 9),
+                ],
+            ),
+            137,
+        );
+        check(
+            &with(
+                JobState::Cancelled,
+                vec![group(Cause::ExitCode, Some(3), 0)],
+            ),
+            3,
+        );
         let lost = Job {
             failures: vec![group(Cause::WorkerLost, None, 0)],
             ..job(JobState::Failed, Cause::WorkerLost, None, 0)
@@ -151,7 +202,10 @@ mod tests {
             ..Task::default()
         };
         assert_eq!(Outcome::of_task(&task).exit_code(), 4);
-        let fine = Task { state: TaskState::Succeeded.into(), ..Task::default() };
+        let fine = Task {
+            state: TaskState::Succeeded.into(),
+            ..Task::default()
+        };
         assert_eq!(Outcome::of_task(&fine).exit_code(), 0);
     }
 }

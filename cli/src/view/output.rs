@@ -52,7 +52,10 @@ pub struct Formatter {
 impl Formatter {
     /// A formatter for the requested format; a table by default.
     pub fn new(format: Option<Format>) -> Self {
-        Self { format, cost: false }
+        Self {
+            format,
+            cost: false,
+        }
     }
 
     /// The format that was asked for, if any.
@@ -72,7 +75,9 @@ impl Formatter {
 
     /// The columns that output has to fit; none for `-o wide`, files and pipes, where nothing is cut.
     pub fn width(self) -> Option<usize> {
-        terminal::size().filter(|_| self.format() == Format::Table).map(|size| size.columns)
+        terminal::size()
+            .filter(|_| self.format() == Format::Table)
+            .map(|size| size.columns)
     }
 
     /// Writes one object: `screen` for the table formats, serialized for programs.
@@ -91,7 +96,11 @@ impl Formatter {
     }
 
     /// Writes one row: an object in JSON, a list of one in other formats.
-    pub fn row<T: Row, S: Into<Screen>>(self, row: &T, screen: impl FnOnce() -> S) -> Result<(), Failure> {
+    pub fn row<T: Row, S: Into<Screen>>(
+        self,
+        row: &T,
+        screen: impl FnOnce() -> S,
+    ) -> Result<(), Failure> {
         match self.format() {
             Format::Csv => self.rows(std::slice::from_ref(row)),
             _ => self.one(row, &row.id(), screen),
@@ -108,7 +117,11 @@ impl Formatter {
 
     /// Writes objects that a verb has changed: as [`Self::named`], but only if a format was asked for.
     pub fn changed<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
-        if self.asked().is_some() { self.named(rows) } else { Ok(()) }
+        if self.asked().is_some() {
+            self.named(rows)
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes a list.
@@ -153,7 +166,11 @@ pub struct PagedList {
 impl PagedList {
     /// Begins a list, without writing anything yet.
     pub fn new(output: Formatter) -> Self {
-        Self { output, begun: false, widths: Vec::new() }
+        Self {
+            output,
+            begun: false,
+            widths: Vec::new(),
+        }
     }
 
     /// Writes some more rows.
@@ -171,12 +188,21 @@ impl PagedList {
                 }
             }
             Format::Table | Format::Wide => {
-                out.write_all(self.output.table(rows).continued(&mut self.widths).as_bytes())?;
+                out.write_all(
+                    self.output
+                        .table(rows)
+                        .continued(&mut self.widths)
+                        .as_bytes(),
+                )?;
             }
             Format::Json if rows.is_empty() => return Ok(()),
             Format::Json => {
                 for row in rows {
-                    let before = if std::mem::replace(&mut self.begun, true) { ',' } else { '[' };
+                    let before = if std::mem::replace(&mut self.begun, true) {
+                        ','
+                    } else {
+                        '['
+                    };
                     write!(out, "{before}{}", json(row)?)?;
                 }
             }
@@ -201,8 +227,11 @@ impl PagedList {
     /// A list for `--watch`, which must be readable before its end.
     pub fn endless(output: Formatter) -> Result<Self, Failure> {
         if output.format() == Format::Json {
-            return Err(Failure::usage("watch", "`-o json` prints a single document, so it can't be streamed")
-                .hint("use `-o jsonl`"));
+            return Err(Failure::usage(
+                "watch",
+                "`-o json` prints a single document, so it can't be streamed",
+            )
+            .hint("use `-o jsonl`"));
         }
         Ok(Self::new(output))
     }
@@ -245,7 +274,11 @@ pub fn lines(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Fai
 
 /// Writes two fields with a tab between them, as one line.
 pub fn tab_separated(first: &str, second: &str) -> Result<(), Failure> {
-    unchecked(&format!("{}\t{}", terminal::one_line(first), terminal::one_line(second)))
+    unchecked(&format!(
+        "{}\t{}",
+        terminal::one_line(first),
+        terminal::one_line(second)
+    ))
 }
 
 /// Writes a document whose format does its own quoting (TOML, HTML, indented JSON): exactly to a file or a pipe, and
@@ -267,7 +300,8 @@ fn unchecked(text: &str) -> Result<(), Failure> {
 }
 
 fn json<T: Serialize>(thing: &T) -> Result<String, Failure> {
-    let text = serde_json::to_string(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))?;
+    let text = serde_json::to_string(thing)
+        .map_err(|error| Failure::local(format!("can't write JSON: {error}")))?;
     Ok(terminal::escape_json(text))
 }
 
@@ -277,8 +311,12 @@ fn value<T: Serialize>(thing: &T) -> Result<Value, Failure> {
 
 /// Writes an object, or a list of objects, with a column for each field of the first.
 fn csv_of(value: &Value) -> Result<(), Failure> {
-    let rows = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let Some(first) = rows.first().and_then(Value::as_object) else { return json_line(value) };
+    let rows = value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice);
+    let Some(first) = rows.first().and_then(Value::as_object) else {
+        return json_line(value);
+    };
     let columns: Vec<&str> = first.keys().map(String::as_str).collect();
     cells::write(io::stdout().lock(), &columns, true, rows)
 }

@@ -18,8 +18,22 @@ pub struct Owner {
 
 impl From<&v1::Owner> for Owner {
     fn from(owner: &v1::Owner) -> Self {
-        let v1::Owner { name, jobs, unended_tasks, job_bytes, blob_bytes, streams } = owner.clone();
-        Self { name, jobs, unended_tasks, job_bytes, blob_bytes, streams }
+        let v1::Owner {
+            name,
+            jobs,
+            unended_tasks,
+            job_bytes,
+            blob_bytes,
+            streams,
+        } = owner.clone();
+        Self {
+            name,
+            jobs,
+            unended_tasks,
+            job_bytes,
+            blob_bytes,
+            streams,
+        }
     }
 }
 

@@ -46,7 +46,9 @@ pub struct Plan {
 impl Plan {
     /// The view of a job's plan, with a preview of its first tasks.
     pub fn new(plan: &JobPlan, spec: &JobSpec, waits: bool, first_tasks: Vec<FirstTask>) -> Self {
-        let cost_per_hour = plan.task_hour_cost_nanos.map(|nanos| nanos as f64 * plan.task_count as f64 / 1e9);
+        let cost_per_hour = plan
+            .task_hour_cost_nanos
+            .map(|nanos| nanos as f64 * plan.task_count as f64 / 1e9);
         let limit = seconds(spec.time_limit.as_ref()).filter(|seconds| *seconds > 0.0);
         let not_before = moment(spec.not_before).filter(|time| *time > jiff::Timestamp::now());
         Self {
@@ -63,9 +65,12 @@ impl Plan {
             reasons: plan.reasons.iter().map(Reason::from).collect(),
             infeasible: super::text(&plan.infeasible),
             waits,
-            estimated_start_time: moment(plan.estimated_start_time).filter(|_| !waits && not_before.is_none()),
+            estimated_start_time: moment(plan.estimated_start_time)
+                .filter(|_| !waits && not_before.is_none()),
             cost_per_hour,
-            estimated_cost: cost_per_hour.zip(limit).map(|(cost, seconds)| cost * (seconds / 3600.0)),
+            estimated_cost: cost_per_hour
+                .zip(limit)
+                .map(|(cost, seconds)| cost * (seconds / 3600.0)),
             cost_at_most: cost_at_most(plan, spec),
             currency: super::text(&plan.currency),
             first_tasks,
@@ -77,7 +82,11 @@ impl Plan {
     pub fn screen(&self, named: bool) -> Vec<String> {
         let noun = if self.nodes.is_some() { "node" } else { "task" };
         let tasks = super::counted(self.task_count, noun);
-        let name = if named { format!("{}: ", self.name) } else { String::new() };
+        let name = if named {
+            format!("{}: ", self.name)
+        } else {
+            String::new()
+        };
         let when = match (self.waits, self.not_before) {
             (true, _) => "once its dependencies have finished".to_owned(),
             (false, None) => "now".to_owned(),
@@ -85,7 +94,10 @@ impl Plan {
         };
         let end = if named { "" } else { "; nothing was submitted" };
         let mut lines = vec![
-            format!("{name}{tasks}, {} could start {when}{end}", self.tasks_startable_now),
+            format!(
+                "{name}{tasks}, {} could start {when}{end}",
+                self.tasks_startable_now
+            ),
             format!(
                 "  workers: {} in all, one {noun} fits {} of them, {} have room now",
                 self.workers, self.workers_that_fit, self.workers_free_now
@@ -93,25 +105,46 @@ impl Plan {
         ];
         lines.extend(self.reasons.iter().flat_map(Reason::lines));
         if self.victims > 0 {
-            lines.push(format!("  it would preempt {}", super::counted(self.victims, "running task")));
+            lines.push(format!(
+                "  it would preempt {}",
+                super::counted(self.victims, "running task")
+            ));
         }
         if self.estimated_start_time.is_some() {
-            lines.push(format!("  the first may start in about {}", from_now(self.estimated_start_time)));
+            lines.push(format!(
+                "  the first may start in about {}",
+                from_now(self.estimated_start_time)
+            ));
         }
         let costs = [
-            (self.cost_per_hour, "about", format!("if each {noun} runs for an hour")),
             (
-                self.estimated_cost.filter(|once| Some(*once) != self.cost_at_most),
+                self.cost_per_hour,
+                "about",
+                format!("if each {noun} runs for an hour"),
+            ),
+            (
+                self.estimated_cost
+                    .filter(|once| Some(*once) != self.cost_at_most),
                 "about",
                 format!("if each {noun} runs once, to its time limit"),
             ),
-            (self.cost_at_most, "at most", "within the job's limits".to_owned()),
+            (
+                self.cost_at_most,
+                "at most",
+                "within the job's limits".to_owned(),
+            ),
         ];
         let currency = self.currency.as_deref().unwrap_or_default();
         for (cost, bound, condition) in costs {
-            lines.extend(cost.map(|cost| format!("  cost: {bound} {} {condition}", money(cost, currency))));
+            lines.extend(
+                cost.map(|cost| format!("  cost: {bound} {} {condition}", money(cost, currency))),
+            );
         }
-        lines.extend(self.first_tasks.iter().flat_map(|task| task.lines(self.script)));
+        lines.extend(
+            self.first_tasks
+                .iter()
+                .flat_map(|task| task.lines(self.script)),
+        );
         lines
     }
 }
@@ -123,10 +156,19 @@ fn cost_at_most(plan: &JobPlan, spec: &JobSpec) -> Option<f64> {
         let seconds = seconds(limit.as_ref()).filter(|seconds| *seconds > 0.0)?;
         Some(hourly * tasks as f64 / 1e9 * (seconds / 3600.0))
     };
-    let attempts = plan.task_count * (1 + spec.retry.as_ref().map_or(0, |retry| u64::from(retry.retries)));
-    let at_once = super::some(spec.max_running).map_or(plan.task_count, |most| plan.task_count.min(most.into()));
+    let attempts = plan.task_count
+        * (1 + spec
+            .retry
+            .as_ref()
+            .map_or(0, |retry| u64::from(retry.retries)));
+    let at_once = super::some(spec.max_running)
+        .map_or(plan.task_count, |most| plan.task_count.min(most.into()));
     let max_cost = super::some(spec.max_cost_nanos).map(amount);
-    let bounds = [cost(attempts, spec.time_limit), cost(at_once, spec.total_time_limit), max_cost];
+    let bounds = [
+        cost(attempts, spec.time_limit),
+        cost(at_once, spec.total_time_limit),
+        max_cost,
+    ];
     bounds.into_iter().flatten().reduce(f64::min)
 }
 
@@ -138,13 +180,25 @@ mod tests {
 
     #[test]
     fn the_tightest_limit_bounds_the_cost() {
-        let plan = JobPlan { task_count: 10, task_hour_cost_nanos: Some(500_000_000), ..JobPlan::default() };
-        let hours = |hours: i64| Some(prost_types::Duration { seconds: hours * 3600, nanos: 0 });
+        let plan = JobPlan {
+            task_count: 10,
+            task_hour_cost_nanos: Some(500_000_000),
+            ..JobPlan::default()
+        };
+        let hours = |hours: i64| {
+            Some(prost_types::Duration {
+                seconds: hours * 3600,
+                nanos: 0,
+            })
+        };
         let mut spec = JobSpec::default();
         assert_eq!(cost_at_most(&plan, &spec), None);
         spec.time_limit = hours(2);
         assert_eq!(cost_at_most(&plan, &spec), Some(10.0));
-        spec.retry = Some(RetryPolicy { retries: 2, ..RetryPolicy::default() });
+        spec.retry = Some(RetryPolicy {
+            retries: 2,
+            ..RetryPolicy::default()
+        });
         assert_eq!(cost_at_most(&plan, &spec), Some(30.0));
         spec.total_time_limit = hours(5);
         assert_eq!(cost_at_most(&plan, &spec), Some(25.0));

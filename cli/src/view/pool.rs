@@ -73,32 +73,61 @@ struct Decision {
 
 /// The hourly price of a group's last instance type. With fetched prices, that of its next machine stands in for it.
 pub fn price_of(pool: &v1::Pool, group: &v1::MachineGroup) -> Option<f64> {
-    let exact =
-        pool.prices.iter().chain(&group.fetched_prices).find(|price| price.instance_type == group.instance_type);
+    let exact = pool
+        .prices
+        .iter()
+        .chain(&group.fetched_prices)
+        .find(|price| price.instance_type == group.instance_type);
     let expected = group.expected_micros_an_hour.filter(|_| pool.auto_prices);
-    exact.map(|price| price.micros_an_hour).or(expected).map(|micros| micros as f64 / 1e6)
+    exact
+        .map(|price| price.micros_an_hour)
+        .or(expected)
+        .map(|micros| micros as f64 / 1e6)
 }
 
 fn by_type(prices: &[v1::MachinePrice]) -> BTreeMap<String, f64> {
-    prices.iter().map(|price| (price.instance_type.clone(), price.micros_an_hour as f64 / 1e6)).collect()
+    prices
+        .iter()
+        .map(|price| {
+            (
+                price.instance_type.clone(),
+                price.micros_an_hour as f64 / 1e6,
+            )
+        })
+        .collect()
 }
 
 impl From<&v1::Pool> for Pool {
     fn from(pool: &v1::Pool) -> Self {
         let group = |group: &v1::MachineGroup| {
-            let v1::Capacity { cpu_milli, memory_mib, gpus, scratch_gib } = group.machine.unwrap_or_default();
+            let v1::Capacity {
+                cpu_milli,
+                memory_mib,
+                gpus,
+                scratch_gib,
+            } = group.machine.unwrap_or_default();
             // A declaration that leaves a size open has the largest possible one, until a worker joins.
             let known = |size: u64, largest: u64| if size == largest { 0 } else { size };
             Group {
-                name: if group.name.is_empty() { pool.name.clone() } else { group.name.clone() },
-                types: Some(group.instance_type.clone()).filter(|name| !name.is_empty()).into_iter().collect(),
+                name: if group.name.is_empty() {
+                    pool.name.clone()
+                } else {
+                    group.name.clone()
+                },
+                types: Some(group.instance_type.clone())
+                    .filter(|name| !name.is_empty())
+                    .into_iter()
+                    .collect(),
                 cpu_milli,
                 memory_mib: known(memory_mib, limits::MEMORY_MIB),
                 gpus,
                 scratch_gib: known(scratch_gib, limits::SCRATCH_GIB),
                 price: price_of(pool, group),
                 fetched_prices: by_type(&group.fetched_prices),
-                spot: group.labels.get("lifecycle").is_some_and(|lifecycle| lifecycle == "spot"),
+                spot: group
+                    .labels
+                    .get("lifecycle")
+                    .is_some_and(|lifecycle| lifecycle == "spot"),
             }
         };
         let decision = |one: &v1::PoolDecision| Decision {
@@ -127,7 +156,11 @@ impl From<&v1::Pool> for Pool {
             declared: pool.declared,
             auto_prices: pool.auto_prices,
             prices: by_type(&pool.prices),
-            currency: pool.groups.iter().map(|group| group.currency.clone()).find(|currency| !currency.is_empty()),
+            currency: pool
+                .groups
+                .iter()
+                .map(|group| group.currency.clone())
+                .find(|currency| !currency.is_empty()),
             price_error: Some(pool.price_error.clone()).filter(|why| !why.is_empty()),
             shared_limit: pool.shared_limit.as_ref().map(|limit| SharedLimit {
                 name: limit.name.clone(),
@@ -143,8 +176,16 @@ impl Pool {
         let each = |group: &Group| match group.cpu_milli {
             0 => "not known yet".to_owned(),
             cpu_milli => {
-                let gpus = if group.gpus > 0 { format!(", {} gpus", group.gpus) } else { String::new() };
-                format!("{} cpus, {}{gpus}", cpus(cpu_milli), memory(group.memory_mib))
+                let gpus = if group.gpus > 0 {
+                    format!(", {} gpus", group.gpus)
+                } else {
+                    String::new()
+                };
+                format!(
+                    "{} cpus, {}{gpus}",
+                    cpus(cpu_milli),
+                    memory(group.memory_mib)
+                )
             }
         };
         self.groups.iter().map(each).collect::<Vec<_>>().join("; ")
@@ -154,35 +195,87 @@ impl Pool {
     pub fn footnotes(pools: &[Self]) -> Vec<String> {
         let mut notes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for pool in pools {
-            pool.notes().for_each(|note| notes.entry(note).or_default().push(&pool.name));
+            pool.notes()
+                .for_each(|note| notes.entry(note).or_default().push(&pool.name));
         }
-        notes.iter().map(|(note, pools)| format!("{}: {note}", pools.join(", "))).collect()
+        notes
+            .iter()
+            .map(|(note, pools)| format!("{}: {note}", pools.join(", ")))
+            .collect()
     }
 
     fn notes(&self) -> impl Iterator<Item = String> {
-        let limit = self.shared_limit.iter().map(|SharedLimit { name, max_cpus, used_cpus }| {
-            format!("under the shared limit `{name}`, with {used_cpus} of {max_cpus} cpus in use")
-        });
-        limit.chain(self.price_error.iter().map(|why| format!("prices can't be fetched: {why}")))
+        let limit = self.shared_limit.iter().map(
+            |SharedLimit {
+                 name,
+                 max_cpus,
+                 used_cpus,
+             }| {
+                format!(
+                    "under the shared limit `{name}`, with {used_cpus} of {max_cpus} cpus in use"
+                )
+            },
+        );
+        limit.chain(
+            self.price_error
+                .iter()
+                .map(|why| format!("prices can't be fetched: {why}")),
+        )
     }
 
     fn price_lines(&self) -> Vec<String> {
-        let unit = self.currency.as_ref().map_or("per hour".to_owned(), |currency| format!("{currency} per hour"));
+        let unit = self
+            .currency
+            .as_ref()
+            .map_or("per hour".to_owned(), |currency| {
+                format!("{currency} per hour")
+            });
         let line = |origin: &str, prices: &BTreeMap<String, f64>| {
-            let prices: Vec<String> = prices.iter().map(|(name, price)| format!("{name} {price}")).collect();
-            let prices = if prices.is_empty() { "none yet".to_owned() } else { prices.join(", ") };
+            let prices: Vec<String> = prices
+                .iter()
+                .map(|(name, price)| format!("{name} {price}"))
+                .collect();
+            let prices = if prices.is_empty() {
+                "none yet".to_owned()
+            } else {
+                prices.join(", ")
+            };
             format!("  prices {origin} ({unit}): {prices}")
         };
         let fetched = self.groups.iter().filter(|_| self.auto_prices);
-        let fetched = fetched.map(|group| line(&format!("fetched for {}", group.name), &group.fetched_prices));
-        let origin = if self.auto_prices { "that override these" } else { "set" };
-        fetched.chain((!self.prices.is_empty()).then(|| line(origin, &self.prices))).collect()
+        let fetched = fetched.map(|group| {
+            line(
+                &format!("fetched for {}", group.name),
+                &group.fetched_prices,
+            )
+        });
+        let origin = if self.auto_prices {
+            "that override these"
+        } else {
+            "set"
+        };
+        fetched
+            .chain((!self.prices.is_empty()).then(|| line(origin, &self.prices)))
+            .collect()
     }
 
     /// The human-readable form.
     pub fn screen(&self) -> Vec<String> {
-        let Self { name, min, max, needed, present, starting, draining, .. } = self;
-        let removed = if self.auto_idle { "when it is empty, the last one " } else { "" };
+        let Self {
+            name,
+            min,
+            max,
+            needed,
+            present,
+            starting,
+            draining,
+            ..
+        } = self;
+        let removed = if self.auto_idle {
+            "when it is empty, the last one "
+        } else {
+            ""
+        };
         let mut lines = vec![
             format!(
                 "pool {name}: {present} machines (min {min}, max {max}), {starting} starting, {draining} draining, \
@@ -195,18 +288,35 @@ impl Pool {
             ),
         ];
         if self.backlog_seconds > 0.0 {
-            lines.push(format!("  the pool grows when the backlog exceeds {} s per machine", self.backlog_seconds));
+            lines.push(format!(
+                "  the pool grows when the backlog exceeds {} s per machine",
+                self.backlog_seconds
+            ));
         }
         if self.mode == METRICS {
-            lines.push("  metrics mode: the scaling policy of its group starts the machines".to_owned());
+            lines.push(
+                "  metrics mode: the scaling policy of its group starts the machines".to_owned(),
+            );
         }
         if self.declared {
-            lines.push("  declared in the coordinators' `declared_pools`, e.g. by Terraform".to_owned());
+            lines.push(
+                "  declared in the coordinators' `declared_pools`, e.g. by Terraform".to_owned(),
+            );
         }
         lines.extend(self.price_lines());
         lines.extend(self.notes().map(|note| format!("  {note}")));
-        lines.extend(self.labels.iter().map(|(name, value)| format!("  label {name}={value}")));
-        for Decision { time, from, to, reason } in self.decisions.iter().rev() {
+        lines.extend(
+            self.labels
+                .iter()
+                .map(|(name, value)| format!("  label {name}={value}")),
+        );
+        for Decision {
+            time,
+            from,
+            to,
+            reason,
+        } in self.decisions.iter().rev()
+        {
             lines.push(format!("  {:>8} ago  {from} -> {to}  {reason}", age(*time)));
         }
         lines
@@ -225,10 +335,22 @@ impl Row for Pool {
         ("MACHINE", Self::machine),
     ];
     const WIDE: &'static [Column<Self>] = &[
-        ("PRICE", |pool| or_dash(pool.groups.iter().find_map(|group| group.price).map(|price| format!("{price:.4}")))),
+        ("PRICE", |pool| {
+            or_dash(
+                pool.groups
+                    .iter()
+                    .find_map(|group| group.price)
+                    .map(|price| format!("{price:.4}")),
+            )
+        }),
         ("SHARED LIMIT", |pool| {
-            or_dash(pool.shared_limit.as_ref().map(|limit| format!("{}={}", limit.name, limit.max_cpus)))
+            or_dash(
+                pool.shared_limit
+                    .as_ref()
+                    .map(|limit| format!("{}={}", limit.name, limit.max_cpus)),
+            )
         }),
     ];
-    const CSV: &'static str = "name min max needed desired present starting draining idle_seconds boot_seconds";
+    const CSV: &'static str =
+        "name min max needed desired present starting draining idle_seconds boot_seconds";
 }

@@ -119,7 +119,10 @@ impl From<&v1::Queue> for Queue {
                 memory_mib: some(guarantee.memory_mib),
                 gpus: some(guarantee.gpus),
             },
-            placement: queue.placement().word().or_else(|| v1::Placement::Spread.word()),
+            placement: queue
+                .placement()
+                .word()
+                .or_else(|| v1::Placement::Spread.word()),
             usage: queue.usage,
             quotas: queue.quotas.iter().map(quota).collect(),
             uses: queue.uses.iter().map(one).collect(),
@@ -143,7 +146,11 @@ impl Queue {
             (false, true) => "draining",
             (true, true) => "paused, draining",
         };
-        if self.preemptible { format!("{state}, preemptible") } else { state.to_owned() }
+        if self.preemptible {
+            format!("{state}, preemptible")
+        } else {
+            state.to_owned()
+        }
     }
 
     /// Sentences about the queue's preemption and patience; none for the defaults.
@@ -154,22 +161,35 @@ impl Queue {
             lines.push(format!("{name}: tier {}, preempt after {after}", self.tier));
         }
         if self.preemptible {
-            let [min_run, max_grace] = [self.min_run, self.max_grace].map(|seconds| or_dash(seconds.map(time)));
-            lines.push(format!("{name}: preemptible, min run {min_run}, max grace {max_grace}"));
+            let [min_run, max_grace] =
+                [self.min_run, self.max_grace].map(|seconds| or_dash(seconds.map(time)));
+            lines.push(format!(
+                "{name}: preemptible, min run {min_run}, max grace {max_grace}"
+            ));
         }
-        if let Some(patience) = self.patience.filter(|seconds| seconds * 1e3 != proto::limits::PATIENCE_MS as f64) {
+        if let Some(patience) = self
+            .patience
+            .filter(|seconds| seconds * 1e3 != proto::limits::PATIENCE_MS as f64)
+        {
             lines.push(format!("{name}: patience {}", time(patience)));
         }
         if self.evictions > 0 {
             let lost = duration::short(Duration::from_secs_f64(self.lost_cpu_seconds));
-            lines.push(format!("{name}: {}, which lost {lost} of CPU time", counted(self.evictions, "eviction")));
+            lines.push(format!(
+                "{name}: {}, which lost {lost} of CPU time",
+                counted(self.evictions, "eviction")
+            ));
         }
         lines
     }
 
     /// The owners' usage and quotas: first the default quota, then each owner who has a quota or any usage here.
     pub fn owners(&self) -> Vec<Owner> {
-        let quota = |owner: Option<&str>| self.quotas.iter().find(|quota| quota.owner.as_deref() == owner);
+        let quota = |owner: Option<&str>| {
+            self.quotas
+                .iter()
+                .find(|quota| quota.owner.as_deref() == owner)
+        };
         let row = |owner: Option<&str>| {
             let used = self.uses.iter().find(|one| Some(&*one.owner) == owner);
             let bound = quota(owner).or_else(|| quota(None));
@@ -177,17 +197,30 @@ impl Queue {
             Owner {
                 name: owner.unwrap_or("(each)").to_owned(),
                 running: of(used.map(|one| one.running), limits.max_running),
-                cpus: of(used.map(|one| worker::cpus(one.cpu_milli)), limits.max_cpu_milli.map(worker::cpus)),
-                memory: of(used.map(|one| worker::memory(one.memory_mib)), limits.max_memory_mib.map(worker::memory)),
+                cpus: of(
+                    used.map(|one| worker::cpus(one.cpu_milli)),
+                    limits.max_cpu_milli.map(worker::cpus),
+                ),
+                memory: of(
+                    used.map(|one| worker::memory(one.memory_mib)),
+                    limits.max_memory_mib.map(worker::memory),
+                ),
                 gpus: of(used.map(|one| one.gpus), limits.max_gpus),
                 queued: of(used.map(|one| one.queued), limits.max_queued),
                 submits: or_dash(bound.and_then(|quota| quota.max_submits)),
             }
         };
         let here = self.uses.iter().map(|one| &*one.owner);
-        let absent = self.quotas.iter().filter_map(|quota| quota.owner.as_deref());
+        let absent = self
+            .quotas
+            .iter()
+            .filter_map(|quota| quota.owner.as_deref());
         let absent = absent.filter(|owner| !self.uses.iter().any(|one| one.owner == *owner));
-        quota(None).map(|_| row(None)).into_iter().chain(here.chain(absent).map(|owner| row(Some(owner)))).collect()
+        quota(None)
+            .map(|_| row(None))
+            .into_iter()
+            .chain(here.chain(absent).map(|owner| row(Some(owner))))
+            .collect()
     }
 }
 
@@ -249,7 +282,9 @@ pub struct FairShare {
 
 impl From<&v1::FairShare> for FairShare {
     fn from(fair_share: &v1::FairShare) -> Self {
-        Self { half_life: seconds(fair_share.half_life.as_ref()).unwrap_or_default() }
+        Self {
+            half_life: seconds(fair_share.half_life.as_ref()).unwrap_or_default(),
+        }
     }
 }
 
@@ -259,7 +294,10 @@ impl FairShare {
         if self.half_life == 0.0 {
             return "only current usage counts".to_owned();
         }
-        format!("half-life {}: past usage counts half after this time", time(self.half_life))
+        format!(
+            "half-life {}: past usage counts half after this time",
+            time(self.half_life)
+        )
     }
 }
 
@@ -275,12 +313,22 @@ impl Row for Queue {
     ];
     const WIDE: &'static [Column<Self>] = &[
         ("MAX RUNNING", |queue| or_dash(queue.limits.max_running)),
-        ("MAX CPUS", |queue| or_dash(queue.limits.max_cpu_milli.map(worker::cpus))),
-        ("MAX MEM", |queue| or_dash(queue.limits.max_memory_mib.map(worker::memory))),
+        ("MAX CPUS", |queue| {
+            or_dash(queue.limits.max_cpu_milli.map(worker::cpus))
+        }),
+        ("MAX MEM", |queue| {
+            or_dash(queue.limits.max_memory_mib.map(worker::memory))
+        }),
         ("MAX QUEUED", |queue| or_dash(queue.limits.max_queued)),
-        ("GUARANTEED RUNNING", |queue| or_dash(queue.guarantee.running)),
-        ("GUARANTEED CPUS", |queue| or_dash(queue.guarantee.cpu_milli.map(worker::cpus))),
-        ("GUARANTEED MEM", |queue| or_dash(queue.guarantee.memory_mib.map(worker::memory))),
+        ("GUARANTEED RUNNING", |queue| {
+            or_dash(queue.guarantee.running)
+        }),
+        ("GUARANTEED CPUS", |queue| {
+            or_dash(queue.guarantee.cpu_milli.map(worker::cpus))
+        }),
+        ("GUARANTEED MEM", |queue| {
+            or_dash(queue.guarantee.memory_mib.map(worker::memory))
+        }),
         ("PLACEMENT", |queue| or_dash(queue.placement.as_ref())),
         ("MAX GPUS", |queue| or_dash(queue.limits.max_gpus)),
         ("GUARANTEED GPUS", |queue| or_dash(queue.guarantee.gpus)),

@@ -20,8 +20,13 @@ const MAX_TEXT: usize = 4000;
 pub fn page(job: &Job, review: &JobDetails, tasks: &[Task], now: Timestamp) -> String {
     let title = escaped(&details::title(job, None).replace("  ", " · "));
     let mut used = review.usage.facts(job);
-    let (cost, facts): (Vec<_>, Vec<_>) = job::facts(job).into_iter().partition(|(name, _)| *name == "cost");
-    used.push(cost.into_iter().next().unwrap_or(("cost", "unknown: nothing ran on a machine with a price".to_owned())));
+    let (cost, facts): (Vec<_>, Vec<_>) = job::facts(job)
+        .into_iter()
+        .partition(|(name, _)| *name == "cost");
+    used.push(cost.into_iter().next().unwrap_or((
+        "cost",
+        "unknown: nothing ran on a machine with a price".to_owned(),
+    )));
     format!(
         r#"<!doctype html>
 <html lang="en">
@@ -50,8 +55,10 @@ pub fn page(job: &Job, review: &JobDetails, tasks: &[Task], now: Timestamp) -> S
 }
 
 fn table(facts: &[(&str, String)]) -> String {
-    let rows: Vec<_> =
-        facts.iter().map(|(name, value)| format!("<tr><th>{name}</th><td>{}</td></tr>", escaped(value))).collect();
+    let rows: Vec<_> = facts
+        .iter()
+        .map(|(name, value)| format!("<tr><th>{name}</th><td>{}</td></tr>", escaped(value)))
+        .collect();
     format!("<table>\n{}\n</table>", rows.join("\n"))
 }
 
@@ -64,8 +71,18 @@ fn failures(job: &Job, review: &JobDetails) -> String {
             parts.push(format!("<pre>{}</pre>", escaped(&sample.join("\n"))));
         }
     }
-    parts.extend(review.failures.findings(job).iter().map(|finding| format!("<p>{}</p>", escaped(finding))));
-    if parts.is_empty() { "<p>No task has failed.</p>".to_owned() } else { parts.join("\n") }
+    parts.extend(
+        review
+            .failures
+            .findings(job)
+            .iter()
+            .map(|finding| format!("<p>{}</p>", escaped(finding))),
+    );
+    if parts.is_empty() {
+        "<p>No task has failed.</p>".to_owned()
+    } else {
+        parts.join("\n")
+    }
 }
 
 /// Text as the content of an element. No text of a job goes into an attribute.
@@ -88,7 +105,14 @@ mod tests {
 
     fn task(worker: String, attempts: usize) -> Task {
         Task {
-            attempts: vec![Attempt { worker, start_time: examples::days_ago(), ..Attempt::default() }; attempts],
+            attempts: vec![
+                Attempt {
+                    worker,
+                    start_time: examples::days_ago(),
+                    ..Attempt::default()
+                };
+                attempts
+            ],
             ..Task::default()
         }
     }
@@ -106,7 +130,10 @@ mod tests {
         };
         job.failures[0].detail = evil();
         job.spec.as_mut().unwrap().command = vec![evil()];
-        let review = JobDetails { samples: [(2, vec![evil()])].into(), ..JobDetails::default() };
+        let review = JobDetails {
+            samples: [(2, vec![evil()])].into(),
+            ..JobDetails::default()
+        };
         let page = page(&job, &review, &[task(evil(), 1)], Timestamp::now());
         assert!(!page.contains("<img") && !page.contains('\x1b'), "{page}");
         assert_eq!(page.matches("&lt;img src=x&gt;").count(), 11, "{page}");
@@ -114,10 +141,17 @@ mod tests {
 
     #[test]
     fn the_page_of_a_huge_array_is_small_and_says_what_it_leaves_out() {
-        let job = Job { task_count: 100_000_000, ..examples::failed_array() };
-        let tasks: Vec<Task> = (0..MAX_BARS).map(|at| task(format!("worker-{}", at % 500), 4)).collect();
+        let job = Job {
+            task_count: 100_000_000,
+            ..examples::failed_array()
+        };
+        let tasks: Vec<Task> = (0..MAX_BARS)
+            .map(|at| task(format!("worker-{}", at % 500), 4))
+            .collect();
         let page = page(&job, &JobDetails::default(), &tasks, Timestamp::now());
         assert!(page.len() < 1 << 20, "{} bytes", page.len());
-        assert!(page.contains("first 1250 of 100000000 tasks") && page.contains("100 of 500 workers"));
+        assert!(
+            page.contains("first 1250 of 100000000 tasks") && page.contains("100 of 500 workers")
+        );
     }
 }

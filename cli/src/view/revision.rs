@@ -32,12 +32,24 @@ impl Revision {
     /// The revisions of a job, oldest first.
     pub fn all(job: &v1::Job) -> Vec<Self> {
         let before = job.revisions.first().into_iter().chain(&job.revisions);
-        job.revisions.iter().zip(before).map(|(revision, before)| Self::new(revision, &before.env)).collect()
+        job.revisions
+            .iter()
+            .zip(before)
+            .map(|(revision, before)| Self::new(revision, &before.env))
+            .collect()
     }
 
     fn new(revision: &v1::Revision, env_before: &BTreeMap<String, String>) -> Self {
-        let v1::Resources { cpu_milli, memory_mib, gpus, scratch_gib } = revision.resources.unwrap_or_default();
-        let changed = revision.env.iter().filter(|(name, value)| env_before.get(*name) != Some(value));
+        let v1::Resources {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            scratch_gib,
+        } = revision.resources.unwrap_or_default();
+        let changed = revision
+            .env
+            .iter()
+            .filter(|(name, value)| env_before.get(*name) != Some(value));
         Self {
             number: revision.number,
             create_time: moment(revision.create_time),
@@ -59,11 +71,19 @@ impl Revision {
             some(self.memory_mib).map(|mib| format!("memory {}", memory(mib))),
             some(self.gpus).map(|gpus| format!("gpus {gpus}")),
             some(self.scratch_gib).map(|gib| format!("scratch {gib}G")),
-            self.time_limit.map(|seconds| format!("time {}", duration::exact(Duration::from_secs_f64(seconds)))),
-            self.project_hash.as_ref().map(|hash| format!("project {hash:.8}")),
+            self.time_limit.map(|seconds| {
+                format!("time {}", duration::exact(Duration::from_secs_f64(seconds)))
+            }),
+            self.project_hash
+                .as_ref()
+                .map(|hash| format!("project {hash:.8}")),
             self.image.as_ref().map(|image| format!("image {image}")),
             text(&self.changed_env.join(" ")).map(|names| format!("new {names}")),
         ];
-        format!("{}: {}", self.number, Vec::from_iter(settings.into_iter().flatten()).join(", "))
+        format!(
+            "{}: {}",
+            self.number,
+            Vec::from_iter(settings.into_iter().flatten()).join(", ")
+        )
     }
 }

@@ -22,13 +22,25 @@ pub fn json(row: &str) -> Option<Box<RawValue>> {
 
 /// `lr=0.1 seed=3`; `None` if the task has no row.
 pub fn words(row: &str) -> Option<String> {
-    let pairs: Vec<String> = Row::parse(row).ok()?.columns().map(|(name, value)| pair(name, value)).collect();
+    let pairs: Vec<String> = Row::parse(row)
+        .ok()?
+        .columns()
+        .map(|(name, value)| pair(name, value))
+        .collect();
     (!pairs.is_empty()).then(|| terminal::cut(&pairs.join(" "), ROW_WIDTH))
 }
 
 fn pair(name: &str, value: &str) -> String {
-    let quote = if value.is_empty() || value.contains(' ') { "\"" } else { "" };
-    format!("{}={quote}{}{quote}", terminal::one_line(name), terminal::cut(&terminal::one_line(value), VALUE_WIDTH))
+    let quote = if value.is_empty() || value.contains(' ') {
+        "\""
+    } else {
+        ""
+    };
+    format!(
+        "{}={quote}{}{quote}",
+        terminal::one_line(name),
+        terminal::cut(&terminal::one_line(value), VALUE_WIDTH)
+    )
 }
 
 /// Compares the rows of failed tasks with those of tasks that succeeded.
@@ -44,11 +56,32 @@ pub struct Failures {
 impl Failures {
     /// Begins with the first failed tasks.
     pub fn new(failed: Vec<Task>) -> Self {
-        let parsed: Vec<Row> = failed.iter().filter_map(|task| Row::parse(&task.row).ok()).collect();
-        let first = parsed.first().filter(|_| parsed.len() > 1).into_iter().flat_map(Row::columns);
-        let is_shared = |pair: &(&str, &str)| parsed.iter().all(|row| row.columns().any(|other| other == *pair));
-        let shared = first.filter(is_shared).map(|(name, value)| (name.to_owned(), value.to_owned(), 0)).collect();
-        Self { rows: failed.into_iter().map(|task| (task.index, task.row)).collect(), shared, successes: 0 }
+        let parsed: Vec<Row> = failed
+            .iter()
+            .filter_map(|task| Row::parse(&task.row).ok())
+            .collect();
+        let first = parsed
+            .first()
+            .filter(|_| parsed.len() > 1)
+            .into_iter()
+            .flat_map(Row::columns);
+        let is_shared = |pair: &(&str, &str)| {
+            parsed
+                .iter()
+                .all(|row| row.columns().any(|other| other == *pair))
+        };
+        let shared = first
+            .filter(is_shared)
+            .map(|(name, value)| (name.to_owned(), value.to_owned(), 0))
+            .collect();
+        Self {
+            rows: failed
+                .into_iter()
+                .map(|task| (task.index, task.row))
+                .collect(),
+            shared,
+            successes: 0,
+        }
     }
 
     /// Whether the rows of successes would tell anything.
@@ -58,7 +91,9 @@ impl Failures {
 
     /// Counts a task that succeeded.
     pub fn add_success(&mut self, task: &Task) {
-        let Some(row) = Row::parse(&task.row).ok().filter(|_| self.has_candidates()) else { return };
+        let Some(row) = Row::parse(&task.row).ok().filter(|_| self.has_candidates()) else {
+            return;
+        };
         let values: BTreeMap<&str, &str> = row.columns().collect();
         for (name, value, count) in &mut self.shared {
             *count += u64::from(values.get(name.as_str()) == Some(&value.as_str()));
@@ -74,18 +109,37 @@ impl Failures {
     /// Sentences about the values that set the failures apart, the most telling first.
     pub fn findings(&self, job: &Job) -> Vec<String> {
         let (counts, failed) = (job.tasks.unwrap_or_default(), self.rows.len() as u64);
-        let which = if failed < counts.failed { "the first" } else { "all" };
+        let which = if failed < counts.failed {
+            "the first"
+        } else {
+            "all"
+        };
         let among = match self.successes < counts.succeeded {
             true => format!(" among the first {} successes", self.successes),
             false => String::new(),
         };
-        let mut telling: Vec<_> = self.shared.iter().filter(|(.., count)| *count < self.successes).collect();
+        let mut telling: Vec<_> = self
+            .shared
+            .iter()
+            .filter(|(.., count)| *count < self.successes)
+            .collect();
         telling.sort_by_key(|(.., count)| *count);
         let sentence = |(name, value, count): &(String, String, u64)| {
-            let others = if *count == 0 { "no task".to_owned() } else { counted(*count, "task") };
-            format!("{which} {failed} failed tasks have {}; {others} with it succeeded{among}", pair(name, value))
+            let others = if *count == 0 {
+                "no task".to_owned()
+            } else {
+                counted(*count, "task")
+            };
+            format!(
+                "{which} {failed} failed tasks have {}; {others} with it succeeded{among}",
+                pair(name, value)
+            )
         };
-        telling.into_iter().take(SHOWN_SHARED_VALUES).map(sentence).collect()
+        telling
+            .into_iter()
+            .take(SHOWN_SHARED_VALUES)
+            .map(sentence)
+            .collect()
     }
 }
 
@@ -102,9 +156,19 @@ mod tests {
             ..Task::default()
         };
         let mut failures = Failures::new((0..).zip(failed).map(task).collect());
-        (0..).zip(succeeded).map(task).for_each(|task| failures.add_success(&task));
-        let tasks = Some(TaskCounts { failed: failed.len() as u64, succeeded: all_succeeded, ..TaskCounts::default() });
-        failures.findings(&Job { tasks, ..Job::default() })
+        (0..)
+            .zip(succeeded)
+            .map(task)
+            .for_each(|task| failures.add_success(&task));
+        let tasks = Some(TaskCounts {
+            failed: failed.len() as u64,
+            succeeded: all_succeeded,
+            ..TaskCounts::default()
+        });
+        failures.findings(&Job {
+            tasks,
+            ..Job::default()
+        })
     }
 
     #[test]
@@ -116,7 +180,9 @@ mod tests {
         );
         assert_eq!(
             findings(&failed, &[(1, 0), (5, 3)], 9),
-            ["all 2 failed tasks have seed=3; 1 task with it succeeded among the first 2 successes"]
+            [
+                "all 2 failed tasks have seed=3; 1 task with it succeeded among the first 2 successes"
+            ]
         );
         assert!(findings(&failed, &[], 0).is_empty());
         assert!(findings(&failed[..1], &[(1, 0)], 1).is_empty());
@@ -129,6 +195,9 @@ mod tests {
             words(r#"{"a":"x y","b":"\u001b[2J\n","c":3.10}"#).unwrap(),
             "a=\"x y\" b=\u{fffd}[2J\u{fffd} c=3.10"
         );
-        assert_eq!((words(r#""in.txt""#).unwrap().as_str(), words("")), ("line=in.txt", None));
+        assert_eq!(
+            (words(r#""in.txt""#).unwrap().as_str(), words("")),
+            ("line=in.txt", None)
+        );
     }
 }

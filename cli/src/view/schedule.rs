@@ -71,10 +71,16 @@ impl From<&v1::Schedule> for Schedule {
             cron: schedule.cron.clone(),
             tz: schedule.tz.clone(),
             overlap: word(schedule.overlap().as_str_name(), "OVERLAP_"),
-            catch_up_seconds: schedule.catch_up.map_or(0, |span| span.seconds.unsigned_abs()),
+            catch_up_seconds: schedule
+                .catch_up
+                .map_or(0, |span| span.seconds.unsigned_abs()),
             paused: schedule.paused,
             pause_reason: text(&schedule.pause_reason),
-            next_times: schedule.next_times.iter().filter_map(|time| moment(Some(*time))).collect(),
+            next_times: schedule
+                .next_times
+                .iter()
+                .filter_map(|time| moment(Some(*time)))
+                .collect(),
             runs: schedule.runs.iter().map(Run::from).collect(),
             backfill_slots: schedule.backfill_slots,
             queues: schedule.queues.clone(),
@@ -93,9 +99,13 @@ impl From<&v1::ScheduleRun> for Run {
             slot: moment(run.slot),
             trigger: word(run.trigger().as_str_name(), "RUN_TRIGGER_"),
             job_id: some(run.job_id),
-            job_ids: (0..run.job_count).map(|position| run.job_id + u64::from(position)).collect(),
-            state: (state != JobState::Unspecified).then(|| word(state.as_str_name(), "JOB_STATE_")),
-            reason: (reason != SlotReason::Unspecified).then(|| word(reason.as_str_name(), "SLOT_REASON_")),
+            job_ids: (0..run.job_count)
+                .map(|position| run.job_id + u64::from(position))
+                .collect(),
+            state: (state != JobState::Unspecified)
+                .then(|| word(state.as_str_name(), "JOB_STATE_")),
+            reason: (reason != SlotReason::Unspecified)
+                .then(|| word(reason.as_str_name(), "SLOT_REASON_")),
             detail: text(&run.detail),
             missed_after: moment(run.missed_after),
         }
@@ -118,9 +128,18 @@ impl Run {
 impl Schedule {
     /// A time in the schedule's zone, or in UTC if this release doesn't know that zone.
     fn in_zone(&self, time: Moment) -> String {
-        let Some(time) = time else { return "-".to_owned() };
-        let format = if time.as_second() % 60 == 0 { "%a %Y-%m-%d %H:%M %Z" } else { "%a %Y-%m-%d %H:%M:%S %Z" };
-        time.in_tz(&self.tz).map_or_else(|_| time.to_string(), |zoned| zoned.strftime(format).to_string())
+        let Some(time) = time else {
+            return "-".to_owned();
+        };
+        let format = if time.as_second() % 60 == 0 {
+            "%a %Y-%m-%d %H:%M %Z"
+        } else {
+            "%a %Y-%m-%d %H:%M:%S %Z"
+        };
+        time.in_tz(&self.tz).map_or_else(
+            |_| time.to_string(),
+            |zoned| zoned.strftime(format).to_string(),
+        )
     }
 
     /// The next slot, for people.
@@ -142,12 +161,22 @@ impl Schedule {
         let mut lines = vec![
             format!("schedule {}", self.name),
             field("cron", &format!("{}   ({})", self.cron, self.tz)),
-            field("rules", &format!("overlap {}, catch-up {catch_up}", self.overlap)),
+            field(
+                "rules",
+                &format!("overlap {}, catch-up {catch_up}", self.overlap),
+            ),
         ];
-        lines.extend(self.pause_reason.iter().map(|reason| field("paused", reason)));
+        lines.extend(
+            self.pause_reason
+                .iter()
+                .map(|reason| field("paused", reason)),
+        );
         for (position, time) in self.next_times.iter().copied().map(Some).enumerate() {
             let name = if position == 0 { "next" } else { "" };
-            lines.push(field(name, &format!("{}   in {}", self.in_zone(time), from_now(time))));
+            lines.push(field(
+                name,
+                &format!("{}   in {}", self.in_zone(time), from_now(time)),
+            ));
         }
         lines
     }
@@ -159,30 +188,56 @@ impl Schedule {
         lines.push(field("queue", &self.queues.join(", ")));
         for job in &self.jobs {
             let name = job.name.as_ref().map(|name| format!("{name}:"));
-            let words = name.into_iter().chain(job.script.then(|| "(script)".to_owned()));
-            let quoted = job.command.iter().map(|word| match word.contains(char::is_whitespace) || word.is_empty() {
-                true => shlex::try_quote(word).map_or_else(|_| word.clone(), Into::into),
-                false => word.clone(),
+            let words = name
+                .into_iter()
+                .chain(job.script.then(|| "(script)".to_owned()));
+            let quoted = job.command.iter().map(|word| {
+                match word.contains(char::is_whitespace) || word.is_empty() {
+                    true => shlex::try_quote(word).map_or_else(|_| word.clone(), Into::into),
+                    false => word.clone(),
+                }
             });
-            lines.push(field("job", &words.chain(quoted).collect::<Vec<_>>().join(" ")));
+            lines.push(field(
+                "job",
+                &words.chain(quoted).collect::<Vec<_>>().join(" "),
+            ));
         }
         if self.backfill_slots > 0 {
-            lines.push(field("backfill", &format!("{} to go", counted(self.backfill_slots.into(), "slot"))));
+            lines.push(field(
+                "backfill",
+                &format!("{} to go", counted(self.backfill_slots.into(), "slot")),
+            ));
         }
-        lines.extend(self.warnings.iter().map(|warning| field("warning", warning)));
+        lines.extend(
+            self.warnings
+                .iter()
+                .map(|warning| field("warning", warning)),
+        );
         if self.runs.is_empty() {
             return lines;
         }
         let slots: Vec<String> = self.runs.iter().map(|run| self.in_zone(run.slot)).collect();
         let width = slots.iter().map(String::len).max().unwrap_or_default();
-        lines.extend([String::new(), format!("{:width$}  {:8}  RESULT", "SLOT", "TRIGGER")]);
+        lines.extend([
+            String::new(),
+            format!("{:width$}  {:8}  RESULT", "SLOT", "TRIGGER"),
+        ]);
         for (run, slot) in self.runs.iter().zip(slots) {
             let detail = match run.missed_after {
-                Some(_) => Some(format!("all slots after {} up to this one", self.in_zone(run.missed_after))),
+                Some(_) => Some(format!(
+                    "all slots after {} up to this one",
+                    self.in_zone(run.missed_after)
+                )),
                 None => run.detail.clone(),
             };
-            let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
-            lines.push(format!("{slot:width$}  {:8}  {}{detail}", run.trigger, run.result()));
+            let detail = detail
+                .map(|detail| format!(": {detail}"))
+                .unwrap_or_default();
+            lines.push(format!(
+                "{slot:width$}  {:8}  {}{detail}",
+                run.trigger,
+                run.result()
+            ));
         }
         lines
     }
@@ -199,9 +254,14 @@ impl Row for Schedule {
         ("STATE", |schedule| schedule.state().to_owned()),
         ("CRON", |schedule| schedule.cron.clone()),
         ("NEXT", Self::next_time),
-        ("LAST", |schedule| schedule.runs.first().map_or("-".to_owned(), Run::result)),
+        ("LAST", |schedule| {
+            schedule.runs.first().map_or("-".to_owned(), Run::result)
+        }),
     ];
-    const WIDE: &'static [Column<Self>] =
-        &[("TZ", |schedule| schedule.tz.clone()), ("OVERLAP", |schedule| schedule.overlap.clone())];
-    const CSV: &'static str = "name owner cron tz overlap catch_up_seconds paused pause_reason backfill_slots";
+    const WIDE: &'static [Column<Self>] = &[
+        ("TZ", |schedule| schedule.tz.clone()),
+        ("OVERLAP", |schedule| schedule.overlap.clone()),
+    ];
+    const CSV: &'static str =
+        "name owner cron tz overlap catch_up_seconds paused pause_reason backfill_slots";
 }

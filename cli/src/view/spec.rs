@@ -86,7 +86,12 @@ struct NodeOverride {
 impl From<&v1::NodeOverride> for NodeOverride {
     fn from(one: &v1::NodeOverride) -> Self {
         let variables = one.env.keys().cloned().collect();
-        Self { first: one.first, last: one.last, command: one.command.clone(), variables }
+        Self {
+            first: one.first,
+            last: one.last,
+            command: one.command.clone(),
+            variables,
+        }
     }
 }
 
@@ -123,15 +128,24 @@ struct PythonEnvironment {
 
 impl PythonEnvironment {
     fn words(&self) -> Vec<String> {
-        let source = self.requirements.as_deref().or(self.conda.as_deref()).unwrap_or("the project");
+        let source = self
+            .requirements
+            .as_deref()
+            .or(self.conda.as_deref())
+            .unwrap_or("the project");
         let parts = [
             ("pixi environment", self.pixi.as_slice()),
             ("package", self.package.as_slice()),
             ("extra", &self.extras),
             ("group", &self.groups),
         ];
-        let parts = parts.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind} {name}")));
-        [format!("from {source}")].into_iter().chain(parts).collect()
+        let parts = parts
+            .into_iter()
+            .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind} {name}")));
+        [format!("from {source}")]
+            .into_iter()
+            .chain(parts)
+            .collect()
     }
 }
 
@@ -180,8 +194,18 @@ struct Dependency {
 
 impl From<v1::Resources> for Resources {
     fn from(resources: v1::Resources) -> Self {
-        let v1::Resources { cpu_milli, memory_mib, gpus, scratch_gib } = resources;
-        Self { cpu_milli, memory_mib, gpus, scratch_gib }
+        let v1::Resources {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            scratch_gib,
+        } = resources;
+        Self {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            scratch_gib,
+        }
     }
 }
 
@@ -207,30 +231,54 @@ impl From<&v1::JobSpec> for Spec {
             condition: one.condition().word(),
             exit_codes: one.exit_codes.clone(),
         };
-        let archive =
-            |one: &v1::Archive| Archive { path: one.path.clone(), hash: some(hex::encode(&one.hash)), size: one.size };
-        let span = |span: &Option<prost_types::Duration>| seconds(span.as_ref()).filter(|seconds| *seconds > 0.0);
+        let archive = |one: &v1::Archive| Archive {
+            path: one.path.clone(),
+            hash: some(hex::encode(&one.hash)),
+            size: one.size,
+        };
+        let span = |span: &Option<prost_types::Duration>| {
+            seconds(span.as_ref()).filter(|seconds| *seconds > 0.0)
+        };
         Self {
             command: spec.command.clone(),
-            image: spec.image.clone().map(|v1::Image { reference, secret, user, entrypoint, start_in_workdir }| {
-                Image { reference, secret: some(secret), user: some(user), entrypoint, start_in_workdir }
-            }),
+            image: spec.image.clone().map(
+                |v1::Image {
+                     reference,
+                     secret,
+                     user,
+                     entrypoint,
+                     start_in_workdir,
+                 }| {
+                    Image {
+                        reference,
+                        secret: some(secret),
+                        user: some(user),
+                        entrypoint,
+                        start_in_workdir,
+                    }
+                },
+            ),
             mounts: spec.mounts.iter().map(mount::written).collect(),
             shm_mib: some(spec.shm_mib),
             node_overrides: spec.node_overrides.iter().map(Into::into).collect(),
             archives: spec.archives.iter().map(archive).collect(),
-            python_environment: spec.python_environment.clone().map(|one| PythonEnvironment {
-                requirements: some(one.requirements),
-                python: some(one.python),
-                extras: one.extras,
-                groups: one.groups,
-                package: some(one.package),
-                conda: some(one.conda),
-                pixi: some(one.pixi),
-            }),
+            python_environment: spec
+                .python_environment
+                .clone()
+                .map(|one| PythonEnvironment {
+                    requirements: some(one.requirements),
+                    python: some(one.python),
+                    extras: one.extras,
+                    groups: one.groups,
+                    package: some(one.package),
+                    conda: some(one.conda),
+                    pixi: some(one.pixi),
+                }),
             resources: spec.resources.unwrap_or_default().into(),
             nodes: some(spec.nodes),
-            procs: some(spec.nodes).map(|_| some(spec.procs).unwrap_or(spec.resources.unwrap_or_default().gpus.max(1))),
+            procs: some(spec.nodes).map(|_| {
+                some(spec.procs).unwrap_or(spec.resources.unwrap_or_default().gpus.max(1))
+            }),
             launch: some(spec.nodes).map(|_| match spec.launch() {
                 v1::Launch::Unspecified | v1::Launch::Each => "each",
                 v1::Launch::First => "first",
@@ -256,13 +304,23 @@ impl From<&v1::JobSpec> for Spec {
             sequential: spec.sequential,
             reuse: spec.reuse,
             at_most_once: spec.at_most_once,
-            checkpoint: spec
-                .checkpoint
-                .as_ref()
-                .map(|one| Checkpoint { path: one.path.clone(), interval: span(&one.interval) }),
+            checkpoint: spec.checkpoint.as_ref().map(|one| Checkpoint {
+                path: one.path.clone(),
+                interval: span(&one.interval),
+            }),
             requeue_exit: some(spec.requeue_exit),
-            results: spec.outputs.iter().filter(|one| one.to_grid).map(|one| one.glob.clone()).collect(),
-            streamed: spec.outputs.iter().filter(|one| one.stream).map(|one| one.glob.clone()).collect(),
+            results: spec
+                .outputs
+                .iter()
+                .filter(|one| one.to_grid)
+                .map(|one| one.glob.clone())
+                .collect(),
+            streamed: spec
+                .outputs
+                .iter()
+                .filter(|one| one.stream)
+                .map(|one| one.glob.clone())
+                .collect(),
             after: spec.after.iter().map(after).collect(),
         }
     }
@@ -275,27 +333,68 @@ impl Spec {
         if let (Some(nodes), Some(procs), Some(launch)) = (self.nodes, self.procs, self.launch) {
             lines[0].1.push_str(" per node");
             let processes = if procs == 1 { "process" } else { "processes" };
-            lines.push(("nodes", format!("{nodes}, with {procs} {processes} each   launch {launch}")));
+            lines.push((
+                "nodes",
+                format!("{nodes}, with {procs} {processes} each   launch {launch}"),
+            ));
         }
-        lines.extend(self.node_overrides.iter().map(|one| ("override", one.words())));
+        lines.extend(
+            self.node_overrides
+                .iter()
+                .map(|one| ("override", one.words())),
+        );
         lines.extend(self.alternatives.iter().map(|one| ("or", one.words())));
         let mut line = |name, words: Vec<String>| {
             if !words.is_empty() {
                 lines.push((name, words.join(", ")));
             }
         };
-        line("image", self.image.iter().map(|image| image.reference.clone()).collect());
+        line(
+            "image",
+            self.image
+                .iter()
+                .map(|image| image.reference.clone())
+                .collect(),
+        );
         line("mounts", self.mounts.clone());
         line("shm size", self.shm_mib.into_iter().map(memory).collect());
-        line("ships", self.archives.iter().map(|one| format!("`{}` ({})", one.path, HumanBytes(one.size))).collect());
-        line("python", self.python_environment.iter().flat_map(PythonEnvironment::words).collect());
-        line("licenses", self.licenses.iter().map(|(name, count)| format!("{count} x {name}")).collect());
-        let (preferred, required): (Vec<_>, Vec<_>) = self.constraints.iter().partition(|one| one.preferred);
-        line("where", required.into_iter().map(|one| one.words.clone()).collect());
-        line("prefers", preferred.into_iter().map(|one| one.words.clone()).collect());
+        line(
+            "ships",
+            self.archives
+                .iter()
+                .map(|one| format!("`{}` ({})", one.path, HumanBytes(one.size)))
+                .collect(),
+        );
+        line(
+            "python",
+            self.python_environment
+                .iter()
+                .flat_map(PythonEnvironment::words)
+                .collect(),
+        );
+        line(
+            "licenses",
+            self.licenses
+                .iter()
+                .map(|(name, count)| format!("{count} x {name}"))
+                .collect(),
+        );
+        let (preferred, required): (Vec<_>, Vec<_>) =
+            self.constraints.iter().partition(|one| one.preferred);
+        line(
+            "where",
+            required.into_iter().map(|one| one.words.clone()).collect(),
+        );
+        line(
+            "prefers",
+            preferred.into_iter().map(|one| one.words.clone()).collect(),
+        );
         line("limits", self.limits());
         if self.sequential {
-            line("order", vec!["each task after the success of the one before".to_owned()]);
+            line(
+                "order",
+                vec!["each task after the success of the one before".to_owned()],
+            );
         }
         if self.reuse {
             line("reuse", vec!["on".to_owned()]);
@@ -303,8 +402,18 @@ impl Spec {
         if self.retries > 0 {
             line("retries", vec![self.retries_in_words()]);
         }
-        let from = self.checkpoint.iter().map(|checkpoint| format!("from the checkpoint `{}`", checkpoint.path));
-        line("resumes", from.chain(self.requeue_exit.map(|code| format!("after exit code {code}"))).collect());
+        let from = self
+            .checkpoint
+            .iter()
+            .map(|checkpoint| format!("from the checkpoint `{}`", checkpoint.path));
+        line(
+            "resumes",
+            from.chain(
+                self.requeue_exit
+                    .map(|code| format!("after exit code {code}")),
+            )
+            .collect(),
+        );
         line("results", self.results.clone());
         line("streams", self.streamed.clone());
         line("after", self.after.iter().map(Dependency::words).collect());
@@ -314,7 +423,12 @@ impl Spec {
 
     fn limits(&self) -> Vec<String> {
         let span = |name, seconds: Option<f64>| {
-            seconds.map(|seconds| format!("{name} {}", duration::exact(Duration::from_secs_f64(seconds))))
+            seconds.map(|seconds| {
+                format!(
+                    "{name} {}",
+                    duration::exact(Duration::from_secs_f64(seconds))
+                )
+            })
         };
         let count = |name, most: Option<u32>| most.map(|most| format!("{name} {most}"));
         let all = [
@@ -330,13 +444,19 @@ impl Spec {
 
     fn retries_in_words(&self) -> String {
         let rules: Vec<String> = self.retry_on.iter().map(RetryRule::words).collect();
-        if rules.is_empty() { self.retries.to_string() } else { format!("{} after {}", self.retries, rules.join(", ")) }
+        if rules.is_empty() {
+            self.retries.to_string()
+        } else {
+            format!("{} after {}", self.retries, rules.join(", "))
+        }
     }
 }
 
 impl Resources {
     fn words(&self) -> String {
-        let plural = |count: &str, name: &str| format!("{count} {name}{}", if count == "1" { "" } else { "s" });
+        let plural = |count: &str, name: &str| {
+            format!("{count} {name}{}", if count == "1" { "" } else { "s" })
+        };
         let mut words = vec![plural(&cpus(self.cpu_milli), "cpu")];
         words.extend(some(self.memory_mib).map(|mib| format!("{} memory", memory(mib))));
         words.extend(some(self.gpus).map(|gpus| plural(&gpus.to_string(), "gpu")));
@@ -353,7 +473,10 @@ impl RetryRule {
             words = format!("{words} {}", codes.join(" "));
         }
         if let Some(factor) = self.memory_factor {
-            let most = self.max_memory_mib.map(|mib| format!(" up to {}", memory(mib))).unwrap_or_default();
+            let most = self
+                .max_memory_mib
+                .map(|mib| format!(" up to {}", memory(mib)))
+                .unwrap_or_default();
             words = format!("{words} (memory x {factor}{most})");
         }
         words
@@ -364,6 +487,8 @@ impl Dependency {
     fn words(&self) -> String {
         let codes: Vec<String> = self.exit_codes.iter().map(u32::to_string).collect();
         let condition = self.condition.as_deref().unwrap_or("-");
-        format!("{} {condition} {}", self.job_id, codes.join(" ")).trim_end().to_owned()
+        format!("{} {condition} {}", self.job_id, codes.join(" "))
+            .trim_end()
+            .to_owned()
     }
 }

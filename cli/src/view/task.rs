@@ -61,8 +61,12 @@ impl Task {
             row: rows::json(&task.row),
             revision: task.revision,
             image_digest: text(&task.image_digest),
-            attempt_list: attempts
-                .then(|| task.attempts.iter().map(|one| Self::of_attempt(task.job_id, task.index, one)).collect()),
+            attempt_list: attempts.then(|| {
+                task.attempts
+                    .iter()
+                    .map(|one| Self::of_attempt(task.job_id, task.index, one))
+                    .collect()
+            }),
             detail: task.detail.clone(),
         }
     }
@@ -94,9 +98,16 @@ impl Task {
 
     /// `  attempt 2 of 42.7   failed   exit_code 3   worker-1   12.5s   detail`
     pub fn attempt_line(&self) -> String {
-        let code = self.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
+        let code = self
+            .exit_code
+            .map(|code| format!(" {code}"))
+            .unwrap_or_default();
         let words = [
-            Some(format!("attempt {} of {}", self.attempt.unwrap_or_default(), self.id())),
+            Some(format!(
+                "attempt {} of {}",
+                self.attempt.unwrap_or_default(),
+                self.id()
+            )),
             self.state.clone(),
             self.cause.as_ref().map(|cause| format!("{cause}{code}")),
             self.worker.clone(),
@@ -105,7 +116,10 @@ impl Task {
             self.image_digest.clone(),
             text(&self.detail),
         ];
-        format!("  {}", words.into_iter().flatten().collect::<Vec<_>>().join("   "))
+        format!(
+            "  {}",
+            words.into_iter().flatten().collect::<Vec<_>>().join("   ")
+        )
     }
 
     fn revision_words(&self) -> Option<String> {
@@ -134,12 +148,20 @@ impl Row for Task {
         ("DETAIL", |task| {
             let row = task.row.as_ref().and_then(|row| rows::words(row.get()));
             let detail = text(&task.detail).or_else(|| task.image_digest.clone());
-            row.into_iter().chain(task.revision_words()).chain(detail).collect::<Vec<_>>().join("   ")
+            row.into_iter()
+                .chain(task.revision_words())
+                .chain(detail)
+                .collect::<Vec<_>>()
+                .join("   ")
         }),
     ];
     const WIDE: &'static [Column<Self>] = &[
-        ("CPU", |task| or_dash(task.cpu_seconds.map(|seconds| format!("{seconds:.1}s")))),
-        ("MEMORY", |task| or_dash(task.max_memory_mib.map(|mib| format!("{mib}M")))),
+        ("CPU", |task| {
+            or_dash(task.cpu_seconds.map(|seconds| format!("{seconds:.1}s")))
+        }),
+        ("MEMORY", |task| {
+            or_dash(task.max_memory_mib.map(|mib| format!("{mib}M")))
+        }),
         ("CREATED", |task| local(task.create_time)),
         ("STARTED", |task| local(task.start_time)),
         ("ENDED", |task| local(task.end_time)),
@@ -151,26 +173,53 @@ impl Row for Task {
 /// A task on one screen.
 pub fn screen(task: &v1::Task) -> Vec<String> {
     let view = Task::new(task, false);
-    let mut lines = vec![format!("task {}  {}", view.id(), or_dash(view.state.as_ref()))];
+    let mut lines = vec![format!(
+        "task {}  {}",
+        view.id(),
+        or_dash(view.state.as_ref())
+    )];
     let mut line = |name: &str, value: Option<String>| {
         if let Some(value) = value {
             lines.push(format!("  {name:<9} {value}"));
         }
     };
-    let signal = if task.signal == 0 { String::new() } else { format!(" {}", task.signal) };
+    let signal = if task.signal == 0 {
+        String::new()
+    } else {
+        format!(" {}", task.signal)
+    };
     line("row", rows::words(&task.row));
     line("attempt", view.attempt.map(|attempt| attempt.to_string()));
-    line("revision", super::some(task.revision).map(|number| number.to_string()));
-    line("cause", view.cause.as_ref().map(|cause| format!("{cause}{signal}")));
+    line(
+        "revision",
+        super::some(task.revision).map(|number| number.to_string()),
+    );
+    line(
+        "cause",
+        view.cause.as_ref().map(|cause| format!("{cause}{signal}")),
+    );
     line("exit code", view.exit_code.map(|code| code.to_string()));
     line("detail", text(&task.detail));
     line("worker", view.worker.clone());
     line("image", view.image_digest.clone());
     line("took", view.seconds.map(|seconds| format!("{seconds:.1}s")));
-    line("cpu", view.cpu_seconds.map(|seconds| format!("{seconds:.1}s")));
-    line("memory", view.max_memory_mib.map(|mib| format!("{mib}M at most")));
-    for (name, moment) in [("created", view.create_time), ("started", view.start_time), ("ended", view.end_time)] {
-        line(name, moment.map(|_| format!("{} ago   {}", age(moment), local(moment))));
+    line(
+        "cpu",
+        view.cpu_seconds.map(|seconds| format!("{seconds:.1}s")),
+    );
+    line(
+        "memory",
+        view.max_memory_mib.map(|mib| format!("{mib}M at most")),
+    );
+    for (name, moment) in [
+        ("created", view.create_time),
+        ("started", view.start_time),
+        ("ended", view.end_time),
+    ] {
+        line(
+            name,
+            moment.map(|_| format!("{} ago   {}", age(moment), local(moment))),
+        );
     }
     lines
 }

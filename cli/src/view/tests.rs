@@ -6,7 +6,10 @@ use serde::Serialize;
 
 use super::{cluster::Status, explanation, history::History, job, queue, spec, task, worker};
 
-const TIME: Option<Timestamp> = Some(Timestamp { seconds: 1_795_000_000, nanos: 0 });
+const TIME: Option<Timestamp> = Some(Timestamp {
+    seconds: 1_795_000_000,
+    nanos: 0,
+});
 
 fn check<T: Serialize>(view: &T, expected: &str) {
     assert_eq!(serde_json::to_string(view).unwrap(), expected);
@@ -14,12 +17,20 @@ fn check<T: Serialize>(view: &T, expected: &str) {
 
 #[test]
 fn a_job_has_every_field() {
-    let mut message =
-        Job { id: 42, name: "fit".to_owned(), queue: "default".to_owned(), owner: "ada".to_owned(), ..Job::default() };
+    let mut message = Job {
+        id: 42,
+        name: "fit".to_owned(),
+        queue: "default".to_owned(),
+        owner: "ada".to_owned(),
+        ..Job::default()
+    };
     message.set_state(JobState::Queued);
     message.labels.insert("team".to_owned(), "ml".to_owned());
     (message.priority, message.task_count, message.create_time) = (-3, 2, TIME);
-    message.tasks = Some(TaskCounts { queued: 2, ..TaskCounts::default() });
+    message.tasks = Some(TaskCounts {
+        queued: 2,
+        ..TaskCounts::default()
+    });
     let expected = concat!(
         r#"{"schema":"millgrid/v1","id":42,"name":"fit","state":"queued","held":false,"queue":"default","owner":"ada","#,
         r#""labels":{"team":"ml"},"priority":-3,"task_count":2,"nodes":null,"failed_node":null,"not_before":null,"#,
@@ -74,7 +85,10 @@ fn a_task_and_its_attempts_have_the_same_fields() {
         r#""seconds":1.5,"cpu_seconds":1.25,"max_memory_mib":7,"row":null,"revision":0}"#
     );
     check(&task::Task::new(&task, false), &format!("{queued}}}"));
-    check(&task::Task::new(&task, true), &format!("{queued},\"attempt_list\":[{failed}]}}"));
+    check(
+        &task::Task::new(&task, true),
+        &format!("{queued},\"attempt_list\":[{failed}]}}"),
+    );
 }
 
 #[test]
@@ -87,7 +101,10 @@ fn the_history_has_every_field_and_says_why_nothing_moves() {
     check(&History::from(&message), expected);
     let screen = |message: &proto::v1::History| History::from(message).screen().join("\n");
     let text = screen(&message);
-    assert!(text.contains("for 7d, at most 1000000 of them") && text.contains("5 jobs in 3 segments"), "{text}");
+    assert!(
+        text.contains("for 7d, at most 1000000 of them") && text.contains("5 jobs in 3 segments"),
+        "{text}"
+    );
     assert!(!text.contains("nothing moves"), "{text}");
     message.rules_version = 1;
     assert!(screen(&message).contains("nothing moves before version 2"));
@@ -97,7 +114,10 @@ fn the_history_has_every_field_and_says_why_nothing_moves() {
 
 fn v1_history() -> proto::v1::History {
     proto::v1::History {
-        keep: Some(prost_types::Duration { seconds: 604_800, nanos: 0 }),
+        keep: Some(prost_types::Duration {
+            seconds: 604_800,
+            nanos: 0,
+        }),
         keep_jobs: 1_000_000,
         moved_jobs: 5,
         segments: 3,
@@ -118,7 +138,12 @@ fn an_explanation_has_every_field() {
     message.set_state(TaskState::Queued);
     let advice = "ask for less".to_owned();
     let reason = WaitReason::ResourcesCpu.into();
-    message.reasons.push(Reason { reason, workers: 2, detail: "busy".to_owned(), advice });
+    message.reasons.push(Reason {
+        reason,
+        workers: 2,
+        detail: "busy".to_owned(),
+        advice,
+    });
     check(
         &explanation::Explanation::from(&message),
         concat!(
@@ -140,14 +165,21 @@ fn an_explanation_of_a_failure_has_its_attempts() {
         worker: "worker-1".to_owned(),
         ..Attempt::default()
     };
-    let mut message = Explanation { job_id: 42, summary: "failed".to_owned(), ..Explanation::default() };
+    let mut message = Explanation {
+        job_id: 42,
+        summary: "failed".to_owned(),
+        ..Explanation::default()
+    };
     message.set_job_state(JobState::Failed);
     (message.attempts, message.attempts_index) = (vec![attempt(1), attempt(2)], Some(7));
     let mut view = explanation::Explanation::from(&message);
     view.log_tail = Some("no such\nfile".to_owned());
     let value = serde_json::to_value(&view).unwrap();
     assert_eq!(value["attempts"][1]["attempt"], 2);
-    assert_eq!((&value["attempts"][0]["index"], &value["log_tail"]), (&7.into(), &"no such\nfile".into()));
+    assert_eq!(
+        (&value["attempts"][0]["index"], &value["log_tail"]),
+        (&7.into(), &"no such\nfile".into())
+    );
     let expected = "job 42  failed\n  failed\n  attempt 1 of 42.7   failed   exit_code 3   worker-1\n  \
                     attempt 2 of 42.7   failed   exit_code 3   worker-1\n  its last lines:\n    no such\n    file";
     assert_eq!(view.screen().join("\n"), expected);
@@ -161,7 +193,11 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
         max_memory_mib: 8192,
         ..RetryRule::default()
     };
-    let codes = RetryRule { cause: Cause::ExitCode.into(), exit_codes: vec![75, 76], ..RetryRule::default() };
+    let codes = RetryRule {
+        cause: Cause::ExitCode.into(),
+        exit_codes: vec![75, 76],
+        ..RetryRule::default()
+    };
     let constraint = |label: &str, values: &[&str], negated, preferred| Constraint {
         label: label.to_owned(),
         values: values.iter().map(|value| (*value).to_owned()).collect(),
@@ -171,14 +207,39 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
     };
     let asked = JobSpec {
         command: vec!["x".to_owned()],
-        resources: Some(Resources { cpu_milli: 500, memory_mib: 2048, ..Resources::default() }),
-        alternatives: vec![Resources { cpu_milli: 8000, gpus: 1, ..Resources::default() }],
-        constraints: vec![constraint("zone", &["a", "b"], true, false), constraint("gpu", &[], false, true)],
+        resources: Some(Resources {
+            cpu_milli: 500,
+            memory_mib: 2048,
+            ..Resources::default()
+        }),
+        alternatives: vec![Resources {
+            cpu_milli: 8000,
+            gpus: 1,
+            ..Resources::default()
+        }],
+        constraints: vec![
+            constraint("zone", &["a", "b"], true, false),
+            constraint("gpu", &[], false, true),
+        ],
         licenses: [("matlab".to_owned(), 2)].into(),
-        time_limit: Some(prost_types::Duration { seconds: 3600, nanos: 0 }),
-        queue_time_limit: Some(prost_types::Duration { seconds: 0, nanos: 0 }),
-        retry: Some(RetryPolicy { retries: 3, rules: vec![codes, rule], ..RetryPolicy::default() }),
-        after: vec![Dependency { job_id: 41, condition: DependencyCondition::ExitCode.into(), exit_codes: vec![3] }],
+        time_limit: Some(prost_types::Duration {
+            seconds: 3600,
+            nanos: 0,
+        }),
+        queue_time_limit: Some(prost_types::Duration {
+            seconds: 0,
+            nanos: 0,
+        }),
+        retry: Some(RetryPolicy {
+            retries: 3,
+            rules: vec![codes, rule],
+            ..RetryPolicy::default()
+        }),
+        after: vec![Dependency {
+            job_id: 41,
+            condition: DependencyCondition::ExitCode.into(),
+            exit_codes: vec![3],
+        }],
         ..JobSpec::default()
     };
     let view = spec::Spec::from(&asked);
@@ -200,7 +261,11 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
             r#""after":[{"job_id":41,"condition":"exit_code","exit_codes":[3]}]}"#
         ),
     );
-    let lines: Vec<String> = view.lines().into_iter().map(|(name, words)| format!("{name}: {words}")).collect();
+    let lines: Vec<String> = view
+        .lines()
+        .into_iter()
+        .map(|(name, words)| format!("{name}: {words}"))
+        .collect();
     let expected = [
         "needs: 0.5 cpus, 2G memory",
         "or: 8 cpus, 1 gpu",
@@ -219,8 +284,14 @@ fn queues_and_workers_have_every_field() {
     let queue = Queue {
         name: "gpu".to_owned(),
         weight: 1,
-        limits: Some(QueueLimits { max_running: 5, ..QueueLimits::default() }),
-        guarantee: Some(QueueGuarantee { cpu_milli: 500, ..QueueGuarantee::default() }),
+        limits: Some(QueueLimits {
+            max_running: 5,
+            ..QueueLimits::default()
+        }),
+        guarantee: Some(QueueGuarantee {
+            cpu_milli: 500,
+            ..QueueGuarantee::default()
+        }),
         draining: true,
         ..Queue::default()
     };
@@ -268,15 +339,26 @@ fn a_member_that_is_away_has_nulls() {
         digest: "ab".to_owned(),
         state_digest_index: 5,
         state_digest: "cd".to_owned(),
-        certificate_expire_time: Some(Timestamp { seconds: 1_795_000_000, nanos: 0 }),
+        certificate_expire_time: Some(Timestamp {
+            seconds: 1_795_000_000,
+            nanos: 0,
+        }),
         state: "voter".to_owned(),
         version: "0.1.0".to_owned(),
         zone: "a".to_owned(),
         ..MemberStatus::default()
     };
-    let away = MemberStatus { id: 2, name: "c2".to_owned(), ..MemberStatus::default() };
-    let status =
-        ClusterStatus { leader: "c1".to_owned(), term: 2, members: vec![here, away], ..ClusterStatus::default() };
+    let away = MemberStatus {
+        id: 2,
+        name: "c2".to_owned(),
+        ..MemberStatus::default()
+    };
+    let status = ClusterStatus {
+        leader: "c1".to_owned(),
+        term: 2,
+        members: vec![here, away],
+        ..ClusterStatus::default()
+    };
     check(
         &Status::from(&status),
         concat!(

@@ -16,18 +16,26 @@ pub fn moment(time: Option<prost_types::Timestamp>) -> Moment {
 
 /// The time since a moment, e.g. `3m12s`.
 pub fn age(moment: Moment) -> String {
-    moment.map_or("-".to_owned(), |moment| duration::short(between(moment, Timestamp::now())))
+    moment.map_or("-".to_owned(), |moment| {
+        duration::short(between(moment, Timestamp::now()))
+    })
 }
 
 /// The time until a moment, e.g. `3m12s`; `0s` if it is past.
 pub fn from_now(moment: Moment) -> String {
-    moment.map_or("-".to_owned(), |moment| duration::short(between(Timestamp::now(), moment)))
+    moment.map_or("-".to_owned(), |moment| {
+        duration::short(between(Timestamp::now(), moment))
+    })
 }
 
 /// Local time with its offset.
 pub fn local(moment: Moment) -> String {
-    let zoned =
-        moment.map(|moment| moment.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%:z").to_string());
+    let zoned = moment.map(|moment| {
+        moment
+            .to_zoned_datetime(TimeZone::system())
+            .strftime("%Y-%m-%d %H:%M:%S%:z")
+            .to_string()
+    });
     zoned.unwrap_or_else(|| "-".to_owned())
 }
 
@@ -44,7 +52,10 @@ pub fn certificate_remark(end: Moment) -> Option<String> {
     let end = end?;
     match between(Timestamp::now(), end) {
         Duration::ZERO => Some("its certificate has expired".to_owned()),
-        left if left < EXPIRY_WARNING => Some(format!("its certificate expires in {}", duration::short(left))),
+        left if left < EXPIRY_WARNING => Some(format!(
+            "its certificate expires in {}",
+            duration::short(left)
+        )),
         _ => None,
     }
 }
@@ -65,15 +76,23 @@ mod tests {
 
     #[test]
     fn json_has_utc_and_tables_have_ages() {
-        let time = moment(Some(prost_types::Timestamp { seconds: 1_795_000_000, nanos: 250_000_000 }));
-        assert_eq!(serde_json::to_string(&time).unwrap(), "\"2026-11-18T11:06:40.25Z\"");
+        let time = moment(Some(prost_types::Timestamp {
+            seconds: 1_795_000_000,
+            nanos: 250_000_000,
+        }));
+        assert_eq!(
+            serde_json::to_string(&time).unwrap(),
+            "\"2026-11-18T11:06:40.25Z\""
+        );
         assert_eq!(serde_json::to_string(&moment(None)).unwrap(), "null");
         assert_eq!((age(None), local(None)), ("-".to_owned(), "-".to_owned()));
     }
 
     #[test]
     fn a_certificate_is_spoken_of_for_two_weeks() {
-        let ends = |seconds: i64| certificate_remark(Timestamp::new(Timestamp::now().as_second() + seconds, 0).ok());
+        let ends = |seconds: i64| {
+            certificate_remark(Timestamp::new(Timestamp::now().as_second() + seconds, 0).ok())
+        };
         assert_eq!(ends(15 * 86_400), None);
         assert!(ends(5 * 86_400 + 60).unwrap().ends_with("expires in 5d0h"));
         assert!(ends(-1).unwrap().contains("expired"));

@@ -30,7 +30,11 @@ impl Usage {
         self.seconds.push(task.seconds);
         self.max_memory_mib = self.max_memory_mib.max(task.max_memory_mib);
         if task.seconds >= MIN_MEASURED_SECONDS {
-            self.max_cpus = Some(self.max_cpus.unwrap_or_default().max(task.cpu_seconds / task.seconds));
+            self.max_cpus = Some(
+                self.max_cpus
+                    .unwrap_or_default()
+                    .max(task.cpu_seconds / task.seconds),
+            );
         }
     }
 
@@ -38,13 +42,22 @@ impl Usage {
     pub fn facts(&self, job: &Job) -> Vec<(&'static str, String)> {
         let mut seconds = self.seconds.clone();
         seconds.sort_by(f64::total_cmp);
-        let (Some(longest), Some(spec)) = (seconds.last(), &job.spec) else { return Vec::new() };
+        let (Some(longest), Some(spec)) = (seconds.last(), &job.spec) else {
+            return Vec::new();
+        };
         let asked = spec.resources.unwrap_or_default();
         // With alternatives it isn't known which of them a task got.
         let advises = spec.alternatives.is_empty();
         let mut facts = Vec::new();
         if (seconds.len() as u64) < job.task_count {
-            facts.push(("measured", format!("on {} of {} tasks, which succeeded", seconds.len(), job.task_count)));
+            facts.push((
+                "measured",
+                format!(
+                    "on {} of {} tasks, which succeeded",
+                    seconds.len(),
+                    job.task_count
+                ),
+            ));
         }
 
         let mut time = span(*longest);
@@ -72,9 +85,17 @@ impl Usage {
             } else {
                 needed.next_power_of_two().max(64)
             };
-            let reserved = if asked.memory_mib == 0 { "none".to_owned() } else { memory(asked.memory_mib) };
+            let reserved = if asked.memory_mib == 0 {
+                "none".to_owned()
+            } else {
+                memory(asked.memory_mib)
+            };
             let mut words = format!("{reserved} asked, {} used", memory(self.max_memory_mib));
-            if job.failures.iter().any(|group| group.cause() == Cause::OutOfMemory) {
+            if job
+                .failures
+                .iter()
+                .any(|group| group.cause() == Cause::OutOfMemory)
+            {
                 words += ", but other tasks ran out of it";
             } else if advises && enough <= asked.memory_mib / 2 {
                 // Workers measure the largest process of a task, and limit the sum.
@@ -89,10 +110,16 @@ impl Usage {
 /// The current usage of running tasks in words; `None` if none has reported yet.
 pub fn live(tasks: &[TaskUsage]) -> Option<String> {
     let most = memory(tasks.iter().map(|task| task.memory_mib).max()?);
-    let load = tasks.iter().map(|task| task.cpu_milli as f64 / 1000.0).sum::<f64>() / tasks.len() as f64;
+    let load = tasks
+        .iter()
+        .map(|task| task.cpu_milli as f64 / 1000.0)
+        .sum::<f64>()
+        / tasks.len() as f64;
     Some(match tasks.len() {
         1 => format!("{load:.1} cpus, {most} memory"),
-        count => format!("{load:.1} cpus on average and {most} memory at most, in {count} running tasks"),
+        count => {
+            format!("{load:.1} cpus on average and {most} memory at most, in {count} running tasks")
+        }
     })
 }
 
@@ -114,12 +141,30 @@ mod tests {
         let check = |max_memory_mib, cause: Cause, expected: &str| {
             let (mut job, mut usage) = (examples::failed_array(), Usage::default());
             job.failures[0].set_cause(cause);
-            usage.add(&Task { max_memory_mib, ..Task::default() });
-            assert_eq!(usage.facts(&job).pop().unwrap().1, format!("16G asked, {expected}"));
+            usage.add(&Task {
+                max_memory_mib,
+                ..Task::default()
+            });
+            assert_eq!(
+                usage.facts(&job).pop().unwrap().1,
+                format!("16G asked, {expected}")
+            );
         };
-        check(1946, Cause::ExitCode, "1.9G used: `--mem 3G` would do for one process");
-        check(300, Cause::ExitCode, "300M used: `--mem 512M` would do for one process");
+        check(
+            1946,
+            Cause::ExitCode,
+            "1.9G used: `--mem 3G` would do for one process",
+        );
+        check(
+            300,
+            Cause::ExitCode,
+            "300M used: `--mem 512M` would do for one process",
+        );
         check(7168, Cause::ExitCode, "7G used");
-        check(300, Cause::OutOfMemory, "300M used, but other tasks ran out of it");
+        check(
+            300,
+            Cause::OutOfMemory,
+            "300M used, but other tasks ran out of it",
+        );
     }
 }

@@ -41,8 +41,18 @@ struct Capacity {
 
 impl From<v1::Capacity> for Capacity {
     fn from(capacity: v1::Capacity) -> Self {
-        let v1::Capacity { cpu_milli, memory_mib, gpus, scratch_gib } = capacity;
-        Self { cpu_milli, memory_mib, gpus, scratch_gib }
+        let v1::Capacity {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            scratch_gib,
+        } = capacity;
+        Self {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            scratch_gib,
+        }
     }
 }
 
@@ -69,11 +79,21 @@ impl From<&v1::Worker> for Worker {
 impl Worker {
     /// A line on what holds in the sandbox of its tasks; `None` if the worker doesn't say.
     pub fn sandbox(&self) -> Option<String> {
-        let part = |(name, value): (&String, &String)| Some(format!("{} {value}", name.strip_prefix("sandbox_")?));
+        let part = |(name, value): (&String, &String)| {
+            Some(format!("{} {value}", name.strip_prefix("sandbox_")?))
+        };
         let parts: Vec<String> = self.labels.iter().filter_map(part).collect();
-        let images = self.labels.get(proto::image::LABEL).map(|value| format!("; images {value}")).unwrap_or_default();
+        let images = self
+            .labels
+            .get(proto::image::LABEL)
+            .map(|value| format!("; images {value}"))
+            .unwrap_or_default();
         Some(match self.labels.get("sandbox")?.as_str() {
-            "on" => format!("{} runs tasks in a sandbox: {}{images}", self.name, parts.join(", ")),
+            "on" => format!(
+                "{} runs tasks in a sandbox: {}{images}",
+                self.name,
+                parts.join(", ")
+            ),
             _ => format!("{} runs tasks without a sandbox{images}", self.name),
         })
     }
@@ -81,12 +101,20 @@ impl Worker {
 
 /// `2` or `0.5`.
 pub fn cpus(milli: u64) -> String {
-    if milli.is_multiple_of(1000) { (milli / 1000).to_string() } else { format!("{}", milli as f64 / 1000.0) }
+    if milli.is_multiple_of(1000) {
+        (milli / 1000).to_string()
+    } else {
+        format!("{}", milli as f64 / 1000.0)
+    }
 }
 
 /// `15.6G` or `512M`.
 pub fn memory(mib: u64) -> String {
-    if mib < 1024 { format!("{mib}M") } else { format!("{:.1}G", mib as f64 / 1024.0).replace(".0G", "G") }
+    if mib < 1024 {
+        format!("{mib}M")
+    } else {
+        format!("{:.1}G", mib as f64 / 1024.0).replace(".0G", "G")
+    }
 }
 
 impl Row for Worker {
@@ -94,20 +122,47 @@ impl Row for Worker {
         ("NAME", |worker| worker.name.clone()),
         ("POOL", |worker| worker.pool.clone()),
         ("STATE", |worker| or_dash(worker.state.as_ref())),
-        ("CPUS FREE", |worker| format!("{}/{}", cpus(worker.free.cpu_milli), cpus(worker.capacity.cpu_milli))),
-        ("MEMORY FREE", |worker| format!("{}/{}", memory(worker.free.memory_mib), memory(worker.capacity.memory_mib))),
+        ("CPUS FREE", |worker| {
+            format!(
+                "{}/{}",
+                cpus(worker.free.cpu_milli),
+                cpus(worker.capacity.cpu_milli)
+            )
+        }),
+        ("MEMORY FREE", |worker| {
+            format!(
+                "{}/{}",
+                memory(worker.free.memory_mib),
+                memory(worker.capacity.memory_mib)
+            )
+        }),
         ("RUNNING", |worker| worker.running.to_string()),
         ("JOINED", |worker| format!("{} ago", age(worker.join_time))),
-        ("RELEASE", |worker| super::cluster::release_cell(worker.release.as_deref(), worker.commit.as_deref())),
+        ("RELEASE", |worker| {
+            super::cluster::release_cell(worker.release.as_deref(), worker.commit.as_deref())
+        }),
         ("REASON", |worker| {
-            let remark = certificate_remark(worker.certificate_expire_time).filter(|_| !worker.renewed);
-            let reason: Vec<&str> = worker.reason.iter().chain(&remark).map(String::as_str).collect();
+            let remark =
+                certificate_remark(worker.certificate_expire_time).filter(|_| !worker.renewed);
+            let reason: Vec<&str> = worker
+                .reason
+                .iter()
+                .chain(&remark)
+                .map(String::as_str)
+                .collect();
             or_dash(text(&reason.join("; ")))
         }),
     ];
     const WIDE: &'static [Column<Self>] = &[
-        ("GPUS FREE", |worker| format!("{}/{}", worker.free.gpus, worker.capacity.gpus)),
-        ("SCRATCH FREE", |worker| format!("{}G/{}G", worker.free.scratch_gib, worker.capacity.scratch_gib)),
+        ("GPUS FREE", |worker| {
+            format!("{}/{}", worker.free.gpus, worker.capacity.gpus)
+        }),
+        ("SCRATCH FREE", |worker| {
+            format!(
+                "{}G/{}G",
+                worker.free.scratch_gib, worker.capacity.scratch_gib
+            )
+        }),
         ("LABELS", |worker| pairs(&worker.labels)),
         ("SINCE", |worker| local(worker.join_time)),
     ];

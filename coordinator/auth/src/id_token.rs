@@ -10,8 +10,8 @@ use std::str::FromStr;
 
 pub use jsonwebtoken::Algorithm;
 use jsonwebtoken::{
-    DecodingKey, Header, Validation, dangerous::insecure_decode_claims, decode, decode_header, errors::ErrorKind,
-    get_current_timestamp,
+    DecodingKey, Header, Validation, dangerous::insecure_decode_claims, decode, decode_header,
+    errors::ErrorKind, get_current_timestamp,
 };
 use serde::Deserialize;
 
@@ -63,7 +63,9 @@ pub struct SettingsError {
 /// Reads the name of an algorithm that a provider may sign with: `RS256`, `ES256` and others. Shared-secret algorithms
 /// are refused: whoever can check such a signature can make it.
 pub fn algorithm(name: &str) -> Option<Algorithm> {
-    Algorithm::from_str(name).ok().filter(|&algorithm| signature::is_known(algorithm))
+    Algorithm::from_str(name)
+        .ok()
+        .filter(|&algorithm| signature::is_known(algorithm))
 }
 
 /// The issuer that a token names, unverified. It only selects the provider that verifies the token.
@@ -73,25 +75,51 @@ pub fn claimed_issuer(id_token: &str) -> Option<String> {
         iss: String,
     }
     let id_token = Some(id_token).filter(|text| text.len() <= MAX_TOKEN_BYTES)?;
-    insecure_decode_claims::<Claimed>(id_token).ok().map(|claims| claims.iss)
+    insecure_decode_claims::<Claimed>(id_token)
+        .ok()
+        .map(|claims| claims.iss)
 }
 
 impl Settings {
     /// Refuses settings that would admit no caller, or every caller.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let unusable = |field, problem: &str| Err(SettingsError { field, problem: problem.to_owned() });
-        let plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
+        let unusable = |field, problem: &str| {
+            Err(SettingsError {
+                field,
+                problem: problem.to_owned(),
+            })
+        };
+        let plain =
+            |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
         if !(1..=16).contains(&self.alias.len()) || !self.alias.chars().all(plain) {
-            return unusable("alias", "it has to be 1 to 16 lower case letters, digits and `-`");
+            return unusable(
+                "alias",
+                "it has to be 1 to 16 lower case letters, digits and `-`",
+            );
         }
         if self.client_id.is_empty() && self.audience.is_none() {
-            return unusable("client_id", "nobody can log in unless it or the audience is set");
+            return unusable(
+                "client_id",
+                "nobody can log in unless it or the audience is set",
+            );
         }
-        if self.audience.as_ref().is_some_and(|audience| audience.is_empty() || *audience == self.client_id) {
-            return unusable("audience", "it must be non-empty and differ from the client id");
+        if self
+            .audience
+            .as_ref()
+            .is_some_and(|audience| audience.is_empty() || *audience == self.client_id)
+        {
+            return unusable(
+                "audience",
+                "it must be non-empty and differ from the client id",
+            );
         }
-        if self.algorithms.is_empty() || !self.algorithms.iter().all(|&one| signature::is_known(one)) {
-            return unusable("algorithms", "they must be public-key algorithms, such as RS256 or ES256");
+        if self.algorithms.is_empty()
+            || !self.algorithms.iter().all(|&one| signature::is_known(one))
+        {
+            return unusable(
+                "algorithms",
+                "they must be public-key algorithms, such as RS256 or ES256",
+            );
         }
         Ok(())
     }
@@ -100,8 +128,14 @@ impl Settings {
     pub fn read_header(&self, id_token: &str) -> Result<Header, ProofError> {
         signature::install();
         if id_token.len() > MAX_TOKEN_BYTES {
-            let message = format!("the id token has {} bytes: at most {MAX_TOKEN_BYTES} are read", id_token.len());
-            return Err(refused(message, "have the provider leave out claims that the grid doesn't need"));
+            let message = format!(
+                "the id token has {} bytes: at most {MAX_TOKEN_BYTES} are read",
+                id_token.len()
+            );
+            return Err(refused(
+                message,
+                "have the provider leave out claims that the grid doesn't need",
+            ));
         }
         let header = decode_header(id_token).map_err(|error| self.not_good(error.kind()))?;
         if !self.algorithms.contains(&header.alg) {
@@ -111,7 +145,12 @@ impl Settings {
     }
 
     /// The token's identity, if one of `keys` signed it. `binding` is the nonce that a person's token must have.
-    pub fn verify(&self, id_token: &str, keys: &[DecodingKey], binding: &str) -> Result<Proven, ProofError> {
+    pub fn verify(
+        &self,
+        id_token: &str,
+        keys: &[DecodingKey],
+        binding: &str,
+    ) -> Result<Proven, ProofError> {
         let mut validation = Validation::new(self.read_header(id_token)?.alg);
         validation.leeway = SKEW_S;
         validation.validate_nbf = true;
@@ -119,7 +158,9 @@ impl Settings {
         validation.validate_aud = false;
         for key in keys {
             match decode::<claims::Claims>(id_token, key, &validation) {
-                Ok(token) => return claims::accept(token.claims, self, binding, get_current_timestamp()),
+                Ok(token) => {
+                    return claims::accept(token.claims, self, binding, get_current_timestamp());
+                }
                 // Without a `kid`, another of the keys may have signed the token.
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
                 Err(error) => return Err(self.not_good(error.kind())),
@@ -138,14 +179,25 @@ impl Settings {
                 refused(message, "get one from the provider that the grid trusts")
             }
             ErrorKind::InvalidAlgorithm => {
-                let allowed: Vec<String> = self.algorithms.iter().map(|one| format!("{one:?}")).collect();
+                let allowed: Vec<String> = self
+                    .algorithms
+                    .iter()
+                    .map(|one| format!("{one:?}"))
+                    .collect();
                 let message = "the id token is signed in a way that isn't allowed here";
-                refused(message, format!("the coordinators are configured for {}", allowed.join(", ")))
+                refused(
+                    message,
+                    format!("the coordinators are configured for {}", allowed.join(", ")),
+                )
             }
-            ErrorKind::MissingRequiredClaim(claim) => {
-                refused(format!("the id token has no `{claim}`"), "send the id token, not another of the provider's")
-            }
-            _ => refused("the id token can't be read", "send it as the provider has issued it: a signed JWT"),
+            ErrorKind::MissingRequiredClaim(claim) => refused(
+                format!("the id token has no `{claim}`"),
+                "send the id token, not another of the provider's",
+            ),
+            _ => refused(
+                "the id token can't be read",
+                "send it as the provider has issued it: a signed JWT",
+            ),
         }
     }
 }

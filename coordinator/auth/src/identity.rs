@@ -59,13 +59,21 @@ impl Identity {
 
     /// The identity of a caller without a certificate, who may only request one.
     pub fn of_nobody() -> Self {
-        Self { role: Role::Unspecified, ..Self::of_coordinator(String::new()) }
+        Self {
+            role: Role::Unspecified,
+            ..Self::of_coordinator(String::new())
+        }
     }
 
     /// Whether the certificate's name, serial number or source was revoked.
     pub fn is_revoked(&self, revoked: &Revocations) -> bool {
-        revoked.covers(&self.name, self.grant.as_ref().map_or("", |grant| &grant.source))
-            || self.serials.iter().any(|serial| revoked.has(&format!("{SERIAL}{serial}")))
+        revoked.covers(
+            &self.name,
+            self.grant.as_ref().map_or("", |grant| &grant.source),
+        ) || self
+            .serials
+            .iter()
+            .any(|serial| revoked.has(&format!("{SERIAL}{serial}")))
     }
 }
 
@@ -100,7 +108,8 @@ pub enum IdentityError {
 /// Reads the identity that a verified certificate (DER) gives.
 pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, IdentityError> {
     let certificate = certificate.ok_or(IdentityError::None)?;
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| IdentityError::Malformed)?;
+    let (_, parsed) =
+        X509Certificate::from_der(certificate).map_err(|_| IdentityError::Malformed)?;
     let subject = parsed.subject();
     if only(subject, X509Name::iter_organization) != Some(grant::ORGANIZATION) {
         return Err(IdentityError::Organization);
@@ -135,12 +144,16 @@ pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, IdentityError> {
 /// certificate leads to a root by way of the given authorities alone: a caller may show any number of unrelated ones.
 ///
 /// A root signs anything, an issuer signs callers with a grant, and a renewer signs the coordinator of its own name.
-pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bool) -> Result<Identity, IdentityError> {
+pub fn identify_chain<C: AsRef<[u8]>>(
+    chain: &[C],
+    verifies: impl Fn(&[C]) -> bool,
+) -> Result<Identity, IdentityError> {
     let (holder, authorities) = chain.split_first().ok_or(IdentityError::None)?;
     let mut identity = identify(Some(holder.as_ref()))?;
     let mut renewer = None;
     for der in authorities {
-        let (_, authority) = X509Certificate::from_der(der.as_ref()).map_err(|_| IdentityError::Malformed)?;
+        let (_, authority) =
+            X509Certificate::from_der(der.as_ref()).map_err(|_| IdentityError::Malformed)?;
         identity.serials.push(format!("{:x}", authority.serial));
         match renewed_by(&authority) {
             Some(name) if identity.role == Role::Coordinator && name == identity.name => {
@@ -152,7 +165,10 @@ pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bo
     }
     match renewer {
         // The renewer's expiry counts: one process holds both keys, and an earlier end would disturb replication.
-        Some((der, expires_s)) if verifies(std::slice::from_ref(der)) => Ok(Identity { expires_s, ..identity }),
+        Some((der, expires_s)) if verifies(std::slice::from_ref(der)) => Ok(Identity {
+            expires_s,
+            ..identity
+        }),
         None if identity.grant.is_some() || verifies(&[]) => Ok(identity),
         _ => Err(IdentityError::Grounds),
     }
@@ -160,17 +176,23 @@ pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bo
 
 /// The name of the coordinator whose renewer this is, if it is one.
 pub fn renewed_by<'a>(authority: &'a X509Certificate<'a>) -> Option<&'a str> {
-    let is_renewer = only(authority.subject(), X509Name::iter_organizational_unit) == Some(grant::RENEWER);
+    let is_renewer =
+        only(authority.subject(), X509Name::iter_organizational_unit) == Some(grant::RENEWER);
     is_renewer.then(|| only(authority.subject(), X509Name::iter_common_name).unwrap_or_default())
 }
 
 /// The grant in a certificate, if it has one.
 fn grant_of(certificate: &X509Certificate) -> Result<Option<Grant>, IdentityError> {
-    let names = certificate.subject_alternative_name().map_err(|_| IdentityError::Malformed)?;
-    let mut uris = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
-        GeneralName::URI(uri) if grant::is_one(uri) => Some(*uri),
-        _ => None,
-    });
+    let names = certificate
+        .subject_alternative_name()
+        .map_err(|_| IdentityError::Malformed)?;
+    let mut uris = names
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .filter_map(|name| match name {
+            GeneralName::URI(uri) if grant::is_one(uri) => Some(*uri),
+            _ => None,
+        });
     match (uris.next(), uris.next()) {
         (None, _) => Ok(None),
         (Some(uri), None) => grant::from_uri(uri).map(Some).ok_or(IdentityError::Grounds),
@@ -179,7 +201,10 @@ fn grant_of(certificate: &X509Certificate) -> Result<Option<Grant>, IdentityErro
 }
 
 /// The value of an attribute that stands exactly once: two would be two identities.
-fn only<'a, I>(subject: &'a X509Name<'a>, attributes: impl Fn(&'a X509Name<'a>) -> I) -> Option<&'a str>
+fn only<'a, I>(
+    subject: &'a X509Name<'a>,
+    attributes: impl Fn(&'a X509Name<'a>) -> I,
+) -> Option<&'a str>
 where
     I: Iterator<Item = &'a x509_parser::prelude::AttributeTypeAndValue<'a>>,
 {

@@ -33,5 +33,9 @@ pub struct ProofError {
 
 /// A refusal that another try would not change.
 pub fn refused(message: impl Into<String>, hint: impl Into<String>) -> ProofError {
-    ProofError { message: message.into(), hint: hint.into(), passing: false }
+    ProofError {
+        message: message.into(),
+        hint: hint.into(),
+        passing: false,
+    }
 }

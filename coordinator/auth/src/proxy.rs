@@ -39,7 +39,10 @@ impl Header {
         match command {
             _ if signature != SIGNATURE => Err(ProxyHeaderError("signature")),
             _ if rest_bytes > MAX_BYTES => Err(ProxyHeaderError("length")),
-            LOCAL => Ok(Self { family: UNSPECIFIED, rest_bytes }),
+            LOCAL => Ok(Self {
+                family: UNSPECIFIED,
+                rest_bytes,
+            }),
             PROXY => Ok(Self { family, rest_bytes }),
             _ => Err(ProxyHeaderError("version or command")),
         }
@@ -64,7 +67,10 @@ where
 {
     let [high, low, _, _] = *rest.get(2 * BYTES..)?.first_chunk()?;
     let address = IpAddr::from(*rest.first_chunk::<BYTES>()?);
-    Some(SocketAddr::new(address.to_canonical(), u16::from_be_bytes([high, low])))
+    Some(SocketAddr::new(
+        address.to_canonical(),
+        u16::from_be_bytes([high, low]),
+    ))
 }
 
 /// A block of addresses in which load balancers are.
@@ -94,22 +100,41 @@ mod tests {
 
     #[track_caller]
     fn check(command: u8, family: u8, rest: &[u8], expected: Result<Option<&str>, &'static str>) {
-        let fixed = [&SIGNATURE[..], &[command, family], &(rest.len() as u16).to_be_bytes()].concat();
-        let caller = Header::read(&fixed.try_into().unwrap()).and_then(|header| header.caller(rest));
-        assert_eq!(caller, expected.map(|text| text.map(|text| text.parse().unwrap())).map_err(ProxyHeaderError));
+        let fixed = [
+            &SIGNATURE[..],
+            &[command, family],
+            &(rest.len() as u16).to_be_bytes(),
+        ]
+        .concat();
+        let caller =
+            Header::read(&fixed.try_into().unwrap()).and_then(|header| header.caller(rest));
+        assert_eq!(
+            caller,
+            expected
+                .map(|text| text.map(|text| text.parse().unwrap()))
+                .map_err(ProxyHeaderError)
+        );
     }
 
     #[test]
     fn a_header_names_the_caller_or_is_refused() {
         let four = [192, 0, 2, 7, 10, 0, 0, 1, 1, 2, 27, 158, 4, 0, 0];
         check(PROXY, TCP_4, &four, Ok(Some("192.0.2.7:258")));
-        check(PROXY, TCP_6, &[&[0xfd][..], &[0; 32], &[9, 0, 1]].concat(), Ok(Some("[fd00::]:9")));
+        check(
+            PROXY,
+            TCP_6,
+            &[&[0xfd][..], &[0; 32], &[9, 0, 1]].concat(),
+            Ok(Some("[fd00::]:9")),
+        );
         check(LOCAL, TCP_4, &four, Ok(None));
         check(PROXY, TCP_4, &four[..11], Err("length"));
         check(PROXY, TCP_4, &[0; MAX_BYTES + 1], Err("length"));
         check(PROXY, 0x12, &four, Err("family"));
         check(0x11, TCP_4, &four, Err("version or command"));
-        assert_eq!(Header::read(b"PROXY TCP4 1.2.3").unwrap_err(), ProxyHeaderError("signature"));
+        assert_eq!(
+            Header::read(b"PROXY TCP4 1.2.3").unwrap_err(),
+            ProxyHeaderError("signature")
+        );
     }
 
     #[test]
@@ -124,7 +149,8 @@ mod tests {
             ("10.0.2.1/33", "10.0.2.1", None),
             ("::/0", "::1", None),
         ] {
-            let contains = Subnet::read(subnet).map(|subnet| subnet.contains(address.parse().unwrap()));
+            let contains =
+                Subnet::read(subnet).map(|subnet| subnet.contains(address.parse().unwrap()));
             assert_eq!(contains, expected, "{subnet} {address}");
         }
     }

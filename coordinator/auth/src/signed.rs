@@ -30,11 +30,18 @@ impl Signed {
     /// Takes `proof` apart if it was signed for AWS STS in `region`, with every header that the request will have, and
     /// not long before `now`.
     pub fn read(proof: &AwsProof, region: &str, now: SystemTime) -> Result<Self, ProofError> {
-        let time = time(&proof.date).ok_or_else(|| unusable("its date isn't one like 20261220T120000Z"))?;
-        let apart = now.duration_since(time).unwrap_or_else(|ahead| ahead.duration());
+        let time = time(&proof.date)
+            .ok_or_else(|| unusable("its date isn't one like 20261220T120000Z"))?;
+        let apart = now
+            .duration_since(time)
+            .unwrap_or_else(|ahead| ahead.duration());
         if apart > MAX_AGE {
             return Err(refused(
-                format!("the AWS proof is dated {}, but the coordinator's time is {}", said(time), said(now)),
+                format!(
+                    "the AWS proof is dated {}, but the coordinator's time is {}",
+                    said(time),
+                    said(now)
+                ),
                 "sign a new one, and set the clocks if it happens again",
             ));
         }
@@ -50,7 +57,9 @@ impl Signed {
         let (headers, fields) = field(fields, "SignedHeaders=")?;
         let (signature, rest) = field(fields, "Signature=")?;
         let (key, scope) = credential.split_once('/').unwrap_or_default();
-        if !(1..=MAX_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        if !(1..=MAX_KEY_BYTES).contains(&key.len())
+            || !key.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        {
             return Err(unusable("the id of its key isn't one"));
         }
         let expected = format!("{}/{region}/sts/aws4_request", &proof.date[..8]);
@@ -87,7 +96,9 @@ fn headers_of(token: &str) -> &'static str {
 
 /// The value of the field that comes next, and the fields after it.
 fn field<'a>(fields: &'a str, name: &str) -> Result<(&'a str, &'a str), ProofError> {
-    let rest = fields.strip_prefix(name).ok_or_else(|| unusable(&format!("`{name}` is missing where it belongs")))?;
+    let rest = fields
+        .strip_prefix(name)
+        .ok_or_else(|| unusable(&format!("`{name}` is missing where it belongs")))?;
     Ok(rest.split_once(", ").unwrap_or((rest, "")))
 }
 

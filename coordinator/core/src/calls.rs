@@ -50,7 +50,12 @@ pub(crate) fn leave<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<CallId>>, key: &K, 
 
 impl Calls {
     /// Opens a call, unless its caller has too many. A task's call counts against its worker.
-    pub(crate) fn add(&mut self, call: CallId, caller: &Caller, of_task: bool) -> Result<(), Refusal> {
+    pub(crate) fn add(
+        &mut self,
+        call: CallId,
+        caller: &Caller,
+        of_task: bool,
+    ) -> Result<(), Refusal> {
         self.take(call, &caller.name)?;
         if of_task || (caller.grant.is_some() && caller.role() == Role::Client) {
             self.bound.insert(call);
@@ -70,9 +75,15 @@ impl Calls {
         };
         let share = share(limits::MAX_OPEN_CALLS, self.open.len() - count);
         if count >= share {
-            let message = format!("`{caller}` has {count} open calls, and the current limit is {share}");
+            let message =
+                format!("`{caller}` has {count} open calls, and the current limit is {share}");
             let hint = "close some; one watch can cover many jobs, by ID or by label";
-            return Err(refusal::refusal(refusal::Code::ResourceExhausted, ErrorReason::OwnerShare, message, hint));
+            return Err(refusal::refusal(
+                refusal::Code::ResourceExhausted,
+                ErrorReason::OwnerShare,
+                message,
+                hint,
+            ));
         }
         self.callers.insert(name.clone(), count + 1);
         self.open.insert(call, name);
@@ -89,7 +100,9 @@ impl Calls {
     }
 
     pub(crate) fn remove(&mut self, call: CallId) -> bool {
-        let Some(caller) = self.open.remove(&call) else { return false };
+        let Some(caller) = self.open.remove(&call) else {
+            return false;
+        };
         self.bound.remove(&call);
         if let Some(count) = self.callers.get_mut(&caller) {
             *count -= 1;
@@ -127,8 +140,17 @@ mod tests {
         assert_eq!(fill(&mut calls, "eve"), limits::MAX_OPEN_CALLS as u64 / 2);
         assert_eq!(fill(&mut calls, "bob"), limits::MAX_OPEN_CALLS as u64 / 4);
         assert!(calls.remove(CallId(0)) && !calls.remove(CallId(0)));
-        assert_eq!((fill(&mut calls, "eve"), calls.take(CallId(u64::MAX), "ann").is_ok()), (0, true));
-        calls.all().into_iter().for_each(|call| assert!(calls.remove(call)));
+        assert_eq!(
+            (
+                fill(&mut calls, "eve"),
+                calls.take(CallId(u64::MAX), "ann").is_ok()
+            ),
+            (0, true)
+        );
+        calls
+            .all()
+            .into_iter()
+            .for_each(|call| assert!(calls.remove(call)));
         assert!(calls.callers.is_empty());
     }
 }

@@ -10,7 +10,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proto::{
     ErrorReason,
-    internal::{Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command},
+    internal::{
+        Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command,
+    },
     v1::{StreamJobsRequest, WorkerMessage, worker_message::Message},
 };
 use scheduler::{Applied, Event, Outcome, Rejection, State};
@@ -40,7 +42,9 @@ use crate::{
     messages::{CallId, Effect, Input, Metrics},
     observer::{Observer, Work},
     pools::Pools,
-    raft::{consistency::ConsistencyChecker, proposals::Waiter, reads::Reader, snapshots::Snapshots},
+    raft::{
+        consistency::ConsistencyChecker, proposals::Waiter, reads::Reader, snapshots::Snapshots,
+    },
     refusal,
     schedules::Schedules,
     settings::Settings,
@@ -96,22 +100,35 @@ enum IncomingRequest {
 const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::answer_ready,
     |core| core.sessions.tick(&mut core.context),
-    |core| core.logs.tick(&mut core.context, &core.sessions, &mut core.history),
+    |core| {
+        core.logs
+            .tick(&mut core.context, &core.sessions, &mut core.history)
+    },
     |core| core.inputs.tick(&mut core.context),
     |core| core.execs.tick(&mut core.context),
     Core::plan,
-    |core| core.pools.tick(&mut core.context, core.sessions.heard(), core.planning.has_just_granted()),
+    |core| {
+        core.pools.tick(
+            &mut core.context,
+            core.sessions.heard(),
+            core.planning.has_just_granted(),
+        )
+    },
     Core::fire_timers,
     |core| {
         let allows_writes = core.write_gate.is_open(&core.context);
-        core.schedules.lead(&mut core.context, &core.marks, allows_writes);
+        core.schedules
+            .lead(&mut core.context, &core.marks, allows_writes);
     },
     |core| core.marks.propose(&mut core.context),
     |core| core.history.tick(&mut core.context),
     |core| core.outboxes.tick(&mut core.context),
     Core::propose,
     |core| core.context.begin_round(),
-    |core| core.watches.feed(&mut core.context, &mut core.history, &core.answers),
+    |core| {
+        core.watches
+            .feed(&mut core.context, &mut core.history, &core.answers)
+    },
     Core::tick_member,
 ];
 
@@ -200,7 +217,10 @@ impl Core {
 
     /// The number of open calls, not counting watches and the streams of workers and submits.
     pub fn waiting_callers(&self) -> usize {
-        self.context.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
+        self.context
+            .calls()
+            .len()
+            .saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
     }
 
     /// Handles one input. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock.
@@ -218,9 +238,16 @@ impl Core {
             Input::ReadReady { context, index } => self.context.confirm_round(context, index),
             Input::ReadLost { context } => self.context.read_lost(context),
             Input::Dropped { sequence } => self.dropped(sequence),
-            Input::Open { call, caller, request } => match self.context.open(call, &caller, &request) {
+            Input::Open {
+                call,
+                caller,
+                request,
+            } => match self.context.open(call, &caller, &request) {
                 Ok(()) => self.arrived(call, IncomingRequest::Call(caller, request)),
-                Err(refused) => self.context.emit(Effect::Finish { call, result: Err(refused) }),
+                Err(refused) => self.context.emit(Effect::Finish {
+                    call,
+                    result: Err(refused),
+                }),
             },
             Input::Worker { call, message } => self.arrived(call, IncomingRequest::Worker(message)),
             Input::Stream { call, message } => self.arrived(call, IncomingRequest::Stream(message)),
@@ -236,23 +263,37 @@ impl Core {
             Input::SnapshotWanted => self.snapshots.want(),
             Input::DiskLow(low) => self.context.set_disk_low(low),
             Input::Delivery(delivery) => self.outboxes.record(delivery),
-            Input::Digested { index, digest, took_ms } => self.marks.digested(index, digest, took_ms),
+            Input::Digested {
+                index,
+                digest,
+                took_ms,
+            } => self.marks.digested(index, digest, took_ms),
             Input::SegmentsHeld { first, last } => {
                 if self.history.segments_held(first, last) {
                     self.marks.tell();
                 }
             }
             Input::HistoryRead { ticket, archives } => {
-                if let Some((call, purpose)) = self.history.fetched(&mut self.context, ticket, archives) {
+                if let Some((call, purpose)) =
+                    self.history.fetched(&mut self.context, ticket, archives)
+                {
                     self.parts().go_on(call, purpose);
                 }
             }
-            Input::Summarized { call, result: Ok(response) } => self.context.reply(call, response),
-            Input::Summarized { call, result: Err(refused) } => self.context.finish(call, Err(refused)),
+            Input::Summarized {
+                call,
+                result: Ok(response),
+            } => self.context.reply(call, response),
+            Input::Summarized {
+                call,
+                result: Err(refused),
+            } => self.context.finish(call, Err(refused)),
             Input::Reported(report) => self.reported(&report),
             Input::Fleet(done) => self.pools.done(&mut self.context, done),
             Input::PoolsDeclared(declarations) => self.pools.declare(declarations),
-            Input::Calendar { ticket, answer } => self.schedules.answered(&mut self.context, ticket, answer),
+            Input::Calendar { ticket, answer } => {
+                self.schedules.answered(&mut self.context, ticket, answer)
+            }
             Input::Tick => {}
         }
         self.forget_ended();
@@ -261,7 +302,11 @@ impl Core {
     /// Ends a batch of inputs, and returns all effects that it caused.
     pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Effect> {
         self.context.set_time(now_ms, wall_ms);
-        let turns: &[fn(&mut Self)] = if self.leads() { LEADERS_TURNS } else { FOLLOWERS_TURNS };
+        let turns: &[fn(&mut Self)] = if self.leads() {
+            LEADERS_TURNS
+        } else {
+            FOLLOWERS_TURNS
+        };
         for turn in turns {
             turn(self);
             self.forget_ended();
@@ -273,9 +318,19 @@ impl Core {
     /// With [`Settings::lazy_pools`], the local time before which a leader without input grants, evicts, starts and stops
     /// nothing. The expiry of sessions is not considered.
     pub fn wake_ms(&self) -> Option<u64> {
-        let planning = self.planning.wake_ms().filter(|_| !self.sessions.heard().is_empty());
-        let local = |log_ms: u64| self.context.now_ms().saturating_add(log_ms.saturating_sub(self.context.log_ms()));
-        let timers = planning.into_iter().chain(self.state().next_timer_ms()).map(local);
+        let planning = self
+            .planning
+            .wake_ms()
+            .filter(|_| !self.sessions.heard().is_empty());
+        let local = |log_ms: u64| {
+            self.context
+                .now_ms()
+                .saturating_add(log_ms.saturating_sub(self.context.log_ms()))
+        };
+        let timers = planning
+            .into_iter()
+            .chain(self.state().next_timer_ms())
+            .map(local);
         timers.chain(self.pools.wake_ms(&self.context)).min()
     }
 
@@ -320,13 +375,16 @@ impl Core {
                     }
                 }
                 Err(unreadable) => {
-                    self.context.emit(Effect::Halt { reason: format!("index {index}: {unreadable}") });
+                    self.context.emit(Effect::Halt {
+                        reason: format!("index {index}: {unreadable}"),
+                    });
                     return;
                 }
             }
         }
         self.context.emit(Effect::Applied { index });
-        if matches!(self.context.leadership(), Leadership::Elected { term: elected } if elected == term) {
+        if matches!(self.context.leadership(), Leadership::Elected { term: elected } if elected == term)
+        {
             self.start_leading(term);
         }
     }
@@ -335,11 +393,18 @@ impl Core {
         let applied = self.context.apply(index, entry);
         self.snapshots.applied(term, bytes, entry.commands.len());
         if audit::is_of_people(&entry.commands) {
-            self.context.emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
+            self.context
+                .emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
         }
         self.schedules.applied(entry, &applied);
-        self.history.store_segments(&mut self.context, &applied.events);
-        self.watches.note(index, &applied.events, self.context.state(), self.context.now_ms());
+        self.history
+            .store_segments(&mut self.context, &applied.events);
+        self.watches.note(
+            index,
+            &applied.events,
+            self.context.state(),
+            self.context.now_ms(),
+        );
         if self.leads() {
             self.notify_workers(index, &applied.events);
             self.logs.wake(&applied.events);
@@ -348,11 +413,15 @@ impl Core {
             self.planning.state_changed();
         }
         let mut decided = entry.commands.iter().zip(&applied.outcomes);
-        let rights_changed = self.leads() && decided.any(|(command, outcome)| outcome.is_ok() && takes_rights(command));
-        let marks = entry.commands.iter().filter_map(|command| match &command.command {
-            Some(Command::Mark(mark)) => Some(mark.whole),
-            _ => None,
-        });
+        let rights_changed = self.leads()
+            && decided.any(|(command, outcome)| outcome.is_ok() && takes_rights(command));
+        let marks = entry
+            .commands
+            .iter()
+            .filter_map(|command| match &command.command {
+                Some(Command::Mark(mark)) => Some(mark.whole),
+                _ => None,
+            });
         if let Some(whole) = marks.reduce(|one, other| one | other) {
             self.marks.note(self.context.state(), whole);
         }
@@ -371,9 +440,14 @@ impl Core {
     fn notify_workers(&mut self, index: u64, events: &[Event]) {
         for event in events {
             match event {
-                Event::SessionOpened { session, .. } => self.sessions.began(*session, self.context.now_ms()),
-                Event::SessionEnded { session, reason, .. } => {
-                    self.sessions.ended(&mut self.context, *session, &reason.to_string());
+                Event::SessionOpened { session, .. } => {
+                    self.sessions.began(*session, self.context.now_ms())
+                }
+                Event::SessionEnded {
+                    session, reason, ..
+                } => {
+                    self.sessions
+                        .ended(&mut self.context, *session, &reason.to_string());
                     self.logs.ask_again(*session);
                 }
                 _ => {}
@@ -428,15 +502,33 @@ impl Core {
                 }
             }
             Waiter::Report { call, answers } => {
-                sessions::report_decided(&mut self.context, &mut self.answers, call, answers, outcome);
+                sessions::report_decided(
+                    &mut self.context,
+                    &mut self.answers,
+                    call,
+                    answers,
+                    outcome,
+                );
             }
-            Waiter::Stream { call, closing } => streams::decided(&mut self.context, call, closing, outcome),
-            Waiter::Renewal { call, session, nonce } => {
-                self.sessions.silence_cleared(&mut self.context, call, session, nonce);
+            Waiter::Stream { call, closing } => {
+                streams::decided(&mut self.context, call, closing, outcome)
             }
-            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
+            Waiter::Renewal {
+                call,
+                session,
+                nonce,
+            } => {
+                self.sessions
+                    .silence_cleared(&mut self.context, call, session, nonce);
+            }
+            Waiter::Write(call)
+            | Waiter::Jobs(call)
+            | Waiter::Removal(call)
+            | Waiter::Mark(call) => match outcome {
                 Ok(Outcome::Schedule(outcome)) if matches!(waiter, Waiter::Write(_)) => {
-                    self.schedules.handlers().answer_write(&mut self.context, call, &outcome);
+                    self.schedules
+                        .handlers()
+                        .answer_write(&mut self.context, call, &outcome);
                 }
                 Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
                 // The submit's parts were lost in a change of leader: the client sends the whole submit again.
@@ -504,7 +596,11 @@ impl Core {
     /// Starts to lead once the term's first entry is applied: log time advances again, and calls are served.
     fn start_leading(&mut self, term: u64) {
         self.context.start_leading(term);
-        self.sessions = Sessions::of_new_leader(self.context.state(), self.context.now_ms(), self.context.settings());
+        self.sessions = Sessions::of_new_leader(
+            self.context.state(),
+            self.context.now_ms(),
+            self.context.settings(),
+        );
         self.planning.reset();
         self.pools.start_leading(term);
         self.tick_in_flight = false;
@@ -561,9 +657,13 @@ impl Core {
                 }
             }
             IncomingRequest::Worker(message) => self.worker_message(call, message),
-            IncomingRequest::Stream(message) => {
-                self.streams.message(&mut self.context, &self.marks, &mut self.paces, call, message)
-            }
+            IncomingRequest::Stream(message) => self.streams.message(
+                &mut self.context,
+                &self.marks,
+                &mut self.paces,
+                call,
+                message,
+            ),
         }
     }
 
@@ -615,9 +715,17 @@ impl Core {
 
     /// A worker's message goes to the part of the core that it is for.
     fn worker_message(&mut self, call: CallId, message: WorkerMessage) {
-        let Self { context, sessions, history, specs, .. } = self;
+        let Self {
+            context,
+            sessions,
+            history,
+            specs,
+            ..
+        } = self;
         match (sessions.session_of(call), message.message) {
-            (Some(session), Some(Message::LogData(data))) => self.logs.data(context, history, session, data),
+            (Some(session), Some(Message::LogData(data))) => {
+                self.logs.data(context, history, session, data)
+            }
             (Some(session), Some(Message::WantInput(want))) => {
                 self.inputs.want(context, specs, sessions, session, want)
             }
@@ -634,9 +742,14 @@ impl Core {
         for reader in self.context.take_ready_readers() {
             match reader {
                 Reader::Query { asker, request } => self.parts().answer(asker, request),
-                Reader::Renewal { call, session, nonce } => {
+                Reader::Renewal {
+                    call,
+                    session,
+                    nonce,
+                } => {
                     self.context.begin(Work::Upkeep);
-                    self.sessions.answer_renewal(&mut self.context, call, session, nonce);
+                    self.sessions
+                        .answer_renewal(&mut self.context, call, session, nonce);
                 }
             }
         }
@@ -647,19 +760,28 @@ impl Core {
         if self.sessions.take_newly_eligible() {
             self.planning.state_changed();
         }
-        self.planning.plan(&mut self.context, self.sessions.heard(), self.sessions.caches());
+        self.planning.plan(
+            &mut self.context,
+            self.sessions.heard(),
+            self.sessions.caches(),
+        );
     }
 
     fn fire_timers(&mut self) {
         let due = self.context.is_tick_due();
         if due && !self.tick_in_flight && self.context.now_ms() >= self.tick_not_before_ms {
             self.tick_in_flight = true;
-            self.context.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
+            self.context
+                .propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
         }
     }
 
     fn propose(&mut self) {
-        self.planning.plan_with_submits(&mut self.context, self.sessions.heard(), self.sessions.caches());
+        self.planning.plan_with_submits(
+            &mut self.context,
+            self.sessions.heard(),
+            self.sessions.caches(),
+        );
         for (waiter, refused) in self.context.take_refused() {
             self.abandon(waiter, refused);
         }
@@ -668,7 +790,8 @@ impl Core {
 
     /// Runs the upkeep that leaders and followers share.
     fn tick_member(&mut self) {
-        self.marks.tick(&mut self.context, self.history.held_through());
+        self.marks
+            .tick(&mut self.context, self.history.held_through());
         self.history.keep_segments(&mut self.context);
     }
 

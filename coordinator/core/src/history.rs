@@ -14,8 +14,8 @@ use std::{
 use proto::{
     ErrorReason,
     internal::{
-        CutSegment, MemberReport, RaiseRules, Refusal, SetMemory, SettleSegments, call_request::Request as Asked,
-        call_response::Response, command::Command,
+        CutSegment, MemberReport, RaiseRules, Refusal, SetMemory, SettleSegments,
+        call_request::Request as Asked, call_response::Response, command::Command,
     },
     v1::{self, inspect_jobs_request::Target},
 };
@@ -87,10 +87,21 @@ impl Purpose {
     /// The jobs that the call's answer shows, and in what detail.
     fn shows(&self, state: &State) -> (Vec<u64>, Detail) {
         match self {
-            Self::Query(asker, Asked::GetJob(v1::GetJobRequest { last: true, .. })) => {
-                (state.newest_job_of(&asker.caller.name).into_iter().collect(), Detail::Record)
-            }
-            Self::Query(_, Asked::GetJob(v1::GetJobRequest { job_id, last: false, .. }))
+            Self::Query(asker, Asked::GetJob(v1::GetJobRequest { last: true, .. })) => (
+                state
+                    .newest_job_of(&asker.caller.name)
+                    .into_iter()
+                    .collect(),
+                Detail::Record,
+            ),
+            Self::Query(
+                _,
+                Asked::GetJob(v1::GetJobRequest {
+                    job_id,
+                    last: false,
+                    ..
+                }),
+            )
             | Self::Query(_, Asked::GetFlow(v1::GetFlowRequest { job_id, .. }))
             | Self::Write(_, Outcome::Job(job_id) | Outcome::Cancelled { job: job_id, .. }) => {
                 (vec![*job_id], Detail::Record)
@@ -106,15 +117,22 @@ impl Purpose {
                 | Asked::ReadLogs(v1::ReadLogsRequest { job_id, .. }),
             ) => (vec![*job_id], Detail::Tasks),
             Self::Query(_, Asked::InspectJobs(asked)) => {
-                let jobs: BTreeSet<u64> = inspectable(state, &asked.targets).map(|target| target.job_id).collect();
+                let jobs: BTreeSet<u64> = inspectable(state, &asked.targets)
+                    .map(|target| target.job_id)
+                    .collect();
                 (jobs.into_iter().collect(), Detail::Tasks)
             }
             Self::Query(_, Asked::FindResults(asked)) => (vec![asked.job_id], Detail::Record),
-            Self::Query(_, Asked::AllowDeleteResults(asked)) => (vec![asked.job_id], Detail::Record),
-            Self::Query(_, Asked::WatchJobs(asked)) => (asked.job_ids.clone(), detail_of(asked.tasks)),
-            Self::Write(_, Outcome::Jobs { first, count, .. }) => {
-                ((*first..*first + u64::from(*count)).collect(), Detail::Record)
+            Self::Query(_, Asked::AllowDeleteResults(asked)) => {
+                (vec![asked.job_id], Detail::Record)
             }
+            Self::Query(_, Asked::WatchJobs(asked)) => {
+                (asked.job_ids.clone(), detail_of(asked.tasks))
+            }
+            Self::Write(_, Outcome::Jobs { first, count, .. }) => (
+                (*first..*first + u64::from(*count)).collect(),
+                Detail::Record,
+            ),
             Self::Query(..) | Self::Write(..) | Self::Feed => (Vec::new(), Detail::Record),
         }
     }
@@ -147,8 +165,21 @@ impl History {
 
     /// Records another member's reported segments, rules version and memory.
     pub(crate) fn note(&mut self, report: &MemberReport) {
-        let MemberReport { from, held_segments: held, newest_rules, memory_bytes, .. } = *report;
-        self.others.insert(from, Peer { held, newest_rules, memory_bytes });
+        let MemberReport {
+            from,
+            held_segments: held,
+            newest_rules,
+            memory_bytes,
+            ..
+        } = *report;
+        self.others.insert(
+            from,
+            Peer {
+                held,
+                newest_rules,
+                memory_bytes,
+            },
+        );
     }
 
     /// The state with a job that was loaded from the history for this call.
@@ -165,7 +196,10 @@ impl History {
         for event in events {
             if let Event::SegmentCut { number, data, .. } = event {
                 self.unstored.insert(*number, *number);
-                context.emit(Effect::StoreSegment { number: *number, data: data.clone() });
+                context.emit(Effect::StoreSegment {
+                    number: *number,
+                    data: data.clone(),
+                });
             }
         }
     }
@@ -181,7 +215,9 @@ impl History {
     /// Tells the surroundings which segments this member must have.
     pub(crate) fn keep_segments(&mut self, context: &mut Context) {
         if !std::mem::replace(&mut self.kept, true) {
-            context.emit(Effect::KeepSegments { segments: context.state().segments().clone() });
+            context.emit(Effect::KeepSegments {
+                segments: context.state().segments().clone(),
+            });
         }
     }
 
@@ -190,7 +226,9 @@ impl History {
         if self.in_flight || context.now_ms() < self.not_before_ms {
             return;
         }
-        let Some(command) = self.upkeep(context) else { return };
+        let Some(command) = self.upkeep(context) else {
+            return;
+        };
         self.in_flight = true;
         context.propose_urgent(command, Waiter::Upkeep);
     }
@@ -199,18 +237,26 @@ impl History {
         let version = context.state().rules_version() + 1;
         if version <= scheduler::NEWEST_RULES && self.all_follow(context, version) {
             // A member that doesn't follow rules 8 would halt at this field, and its snapshots would lack the result.
-            let keeps_job_syntax = version == scheduler::Feature::LiteralBraces.since() && self.all_follow(context, 8);
-            return Some(Command::RaiseRules(RaiseRules { version, keeps_job_syntax }));
+            let keeps_job_syntax =
+                version == scheduler::Feature::LiteralBraces.since() && self.all_follow(context, 8);
+            return Some(Command::RaiseRules(RaiseRules {
+                version,
+                keeps_job_syntax,
+            }));
         }
         if let Some(bytes) = self.changed_memory(context) {
             return Some(Command::SetMemory(SetMemory { bytes }));
         }
         let settled = context.state().settled_segments();
-        let through = self.held_by_majority(context).min(context.state().segments().len() as u32);
+        let through = self
+            .held_by_majority(context)
+            .min(context.state().segments().len() as u32);
         if through > settled {
             return Some(Command::SettleSegments(SettleSegments { through }));
         }
-        let cut = || proto::internal::Command { command: Some(Command::CutSegment(CutSegment {})) };
+        let cut = || proto::internal::Command {
+            command: Some(Command::CutSegment(CutSegment {})),
+        };
         let unsettled = context.state().segments().len() as u32 - settled;
         if unsettled >= limits::MAX_UNSETTLED_SEGMENTS
             || !context.state().is_history_due(context.log_ms(), context.wall_ms())
@@ -237,9 +283,16 @@ impl History {
     }
 
     /// The reports of these members, except this member itself.
-    fn others<'a>(&'a self, context: &'a Context, members: &'a [u64]) -> impl Iterator<Item = Option<&'a Peer>> {
+    fn others<'a>(
+        &'a self,
+        context: &'a Context,
+        members: &'a [u64],
+    ) -> impl Iterator<Item = Option<&'a Peer>> {
         let mine = context.settings().member;
-        members.iter().filter(move |member| **member != mine).map(|member| self.others.get(member))
+        members
+            .iter()
+            .filter(move |member| **member != mine)
+            .map(|member| self.others.get(member))
     }
 
     /// Whether every member is known to follow this version of the rules.
@@ -252,16 +305,24 @@ impl History {
     /// The memory of the smallest voter, if the state should record it. The value rises only when every voter has reported.
     fn changed_memory(&self, context: &Context) -> Option<u64> {
         let (settings, recorded) = (context.settings(), context.state().voter_memory_bytes());
-        let voters = self.others(context, &settings.members).chain(self.others(context, &settings.leaving));
+        let voters = self
+            .others(context, &settings.members)
+            .chain(self.others(context, &settings.leaving));
         let sizes = voters.map(|voter| voter.map_or(recorded, |peer| peer.memory_bytes));
-        let smallest = sizes.chain([settings.memory_bytes]).filter(|bytes| *bytes > 0).min()?;
-        (smallest != recorded && context.state().has(scheduler::Feature::MemoryLimit)).then_some(smallest)
+        let smallest = sizes
+            .chain([settings.memory_bytes])
+            .filter(|bytes| *bytes > 0)
+            .min()?;
+        (smallest != recorded && context.state().has(scheduler::Feature::MemoryLimit))
+            .then_some(smallest)
     }
 
     /// The highest segment up to which a majority has all. During a membership change both voter sets count.
     fn held_by_majority(&self, context: &Context) -> u32 {
         let held = |members: &[u64]| {
-            let others = self.others(context, members).map(|other| other.map_or(0, |peer| peer.held));
+            let others = self
+                .others(context, members)
+                .map(|other| other.map_or(0, |peer| peer.held));
             let mut held: Vec<u32> = others.chain([self.held.through()]).collect();
             held.sort_unstable_by(|one, other| other.cmp(one));
             held[held.len() / 2]
@@ -274,13 +335,24 @@ impl History {
     }
 
     /// A job as this call sees it: in the state, or as it was brought from the history.
-    pub(crate) fn state_for<'a>(&'a self, context: &'a Context, call: CallId, job: u64) -> &'a State {
+    pub(crate) fn state_for<'a>(
+        &'a self,
+        context: &'a Context,
+        call: CallId,
+        job: u64,
+    ) -> &'a State {
         self.moved(call, job).unwrap_or(context.state())
     }
 
     /// The given jobs that are in the history and not yet fetched for the call.
-    fn away(&self, context: &Context, call: CallId, jobs: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let is_away = |job: &u64| context.state().gone(*job).is_some() && self.moved(call, *job).is_none();
+    fn away(
+        &self,
+        context: &Context,
+        call: CallId,
+        jobs: impl IntoIterator<Item = u64>,
+    ) -> Vec<u64> {
+        let is_away =
+            |job: &u64| context.state().gone(*job).is_some() && self.moved(call, *job).is_none();
         jobs.into_iter().filter(is_away).collect()
     }
 
@@ -298,7 +370,13 @@ impl History {
             return Some(purpose);
         }
         let (mut jobs, detail) = purpose.shows(context.state());
-        jobs.extend(asked.iter().filter(|job| !jobs.contains(job)).copied().collect::<Vec<_>>());
+        jobs.extend(
+            asked
+                .iter()
+                .filter(|job| !jobs.contains(job))
+                .copied()
+                .collect::<Vec<_>>(),
+        );
         let away = self.away(context, call, jobs);
         if away.is_empty() {
             return Some(purpose);
@@ -326,16 +404,38 @@ impl History {
         false
     }
 
-    fn fetch(&mut self, context: &mut Context, call: CallId, jobs: Vec<u64>, detail: Detail, purpose: Purpose) {
-        let mut segments: Vec<u32> = jobs.iter().flat_map(|job| context.state().segments_of(*job, detail)).collect();
+    fn fetch(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        jobs: Vec<u64>,
+        detail: Detail,
+        purpose: Purpose,
+    ) {
+        let mut segments: Vec<u32> = jobs
+            .iter()
+            .flat_map(|job| context.state().segments_of(*job, detail))
+            .collect();
         segments.sort_unstable();
         segments.dedup();
-        self.ask_for(context, segments, Read { call, jobs, detail, purpose });
+        self.ask_for(
+            context,
+            segments,
+            Read {
+                call,
+                jobs,
+                detail,
+                purpose,
+            },
+        );
     }
 
     fn ask_for(&mut self, context: &mut Context, segments: Vec<u32>, read: Read) {
         let caller = context.calls().caller(read.call);
-        let same = self.reads.values().filter(|other| context.calls().caller(other.call) == caller);
+        let same = self
+            .reads
+            .values()
+            .filter(|other| context.calls().caller(other.call) == caller);
         if same.count() >= limits::MAX_HISTORY_READS {
             return context.finish(read.call, Err(refusal::overloaded("reads of the history")));
         }
@@ -344,11 +444,19 @@ impl History {
         let segments: Vec<(u32, Segment)> = segments.into_iter().filter_map(segment).collect();
         if segments.len() > limits::MAX_SEGMENTS_PER_PAGE {
             // One read may take any size, or a large array could never be shown.
-            self.large.retain(|call, _| *call != read.call && context.calls().contains(*call));
-            let bytes = segments.iter().map(|(_, segment)| u64::from(segment.bytes)).sum();
+            self.large
+                .retain(|call, _| *call != read.call && context.calls().contains(*call));
+            let bytes = segments
+                .iter()
+                .map(|(_, segment)| u64::from(segment.bytes))
+                .sum();
             let most = context.settings().memory_bytes / 4;
-            if most > 0 && !self.large.is_empty() && self.large.values().sum::<u64>() + bytes > most {
-                return context.finish(read.call, Err(refusal::overloaded("reads of large jobs in the history")));
+            if most > 0 && !self.large.is_empty() && self.large.values().sum::<u64>() + bytes > most
+            {
+                return context.finish(
+                    read.call,
+                    Err(refusal::overloaded("reads of large jobs in the history")),
+                );
             }
             self.large.insert(read.call, bytes);
         }
@@ -365,25 +473,44 @@ impl History {
         ticket: u64,
         archives: Option<Vec<Arc<Archive>>>,
     ) -> Option<(CallId, Purpose)> {
-        let read = self.reads.remove(&ticket).filter(|read| context.calls().contains(read.call))?;
+        let read = self
+            .reads
+            .remove(&ticket)
+            .filter(|read| context.calls().contains(read.call))?;
         let brought = match archives {
             Some(archives) => self.bring(context.state(), &read, &archives),
-            None => Err(unavailable("no reachable coordinator has its history segment")),
+            None => Err(unavailable(
+                "no reachable coordinator has its history segment",
+            )),
         };
-        brought.map_err(|refused| context.finish(read.call, Err(refused))).ok()?;
+        brought
+            .map_err(|refused| context.finish(read.call, Err(refused)))
+            .ok()?;
         Some((read.call, read.purpose))
     }
 
     /// Loads the jobs of a read from the archives and keeps them for its call.
-    fn bring(&mut self, state: &State, read: &Read, archives: &[Arc<Archive>]) -> Result<(), Refusal> {
+    fn bring(
+        &mut self,
+        state: &State,
+        read: &Read,
+        archives: &[Arc<Archive>],
+    ) -> Result<(), Refusal> {
         let unreadable = |error: scheduler::SnapshotError| unavailable(&error.to_string());
         let moved = self.moved.entry(read.call).or_default();
         if read.jobs.is_empty() {
-            moved.insert(PAGE, state.with_archives(archives, read.detail).map_err(unreadable)?);
+            moved.insert(
+                PAGE,
+                state
+                    .with_archives(archives, read.detail)
+                    .map_err(unreadable)?,
+            );
         }
         for job in &read.jobs {
             // A job in the history never comes back into the state, so that what is brought stays true.
-            let brought = state.brought(*job, archives, read.detail).map_err(unreadable)?;
+            let brought = state
+                .brought(*job, archives, read.detail)
+                .map_err(unreadable)?;
             let brought = brought.ok_or_else(|| unavailable("a history segment is corrupt"))?;
             moved.insert(*job, brought);
         }
@@ -406,12 +533,29 @@ impl History {
         if self.moved(*call, PAGE).is_some() {
             return false;
         }
-        let segments = context.state().segments_below(missing, limits::MAX_SEGMENTS_PER_PAGE).into_iter().collect();
+        let segments = context
+            .state()
+            .segments_below(missing, limits::MAX_SEGMENTS_PER_PAGE)
+            .into_iter()
+            .collect();
         let purpose = Purpose::Query(
-            CallOrigin { call: *call, caller: caller.clone(), parent: None },
+            CallOrigin {
+                call: *call,
+                caller: caller.clone(),
+                parent: None,
+            },
             Asked::ListJobs(request.clone()),
         );
-        self.ask_for(context, segments, Read { call: *call, jobs: Vec::new(), detail: Detail::Record, purpose });
+        self.ask_for(
+            context,
+            segments,
+            Read {
+                call: *call,
+                jobs: Vec::new(),
+                detail: Detail::Record,
+                purpose,
+            },
+        );
         true
     }
 }
@@ -419,7 +563,10 @@ impl History {
 /// The history's status, as an API response.
 pub(crate) fn view(state: &State) -> Response {
     let (keep_ms, keep_jobs) = state.kept_jobs();
-    let (seconds, nanos) = ((keep_ms / 1_000) as i64, (keep_ms % 1_000) as i32 * 1_000_000);
+    let (seconds, nanos) = (
+        (keep_ms / 1_000) as i64,
+        (keep_ms % 1_000) as i32 * 1_000_000,
+    );
     Response::History(v1::History {
         keep: Some(proto::Duration { seconds, nanos }),
         keep_jobs,
@@ -431,12 +578,18 @@ pub(crate) fn view(state: &State) -> Response {
 }
 
 /// The first targets of an `InspectJobs`, as far as they need no more segments than a page of jobs, or than the first.
-pub(crate) fn inspectable<'a>(state: &State, targets: &'a [Target]) -> impl Iterator<Item = &'a Target> {
+pub(crate) fn inspectable<'a>(
+    state: &State,
+    targets: &'a [Target],
+) -> impl Iterator<Item = &'a Target> {
     let (mut segments, mut most) = (BTreeSet::new(), None);
-    targets.iter().take(proto::limits::INSPECTED_JOBS).take_while(move |target| {
-        segments.extend(state.segments_of(target.job_id, Detail::Tasks));
-        segments.len() <= *most.get_or_insert(segments.len().max(limits::MAX_SEGMENTS_PER_PAGE))
-    })
+    targets
+        .iter()
+        .take(proto::limits::INSPECTED_JOBS)
+        .take_while(move |target| {
+            segments.extend(state.segments_of(target.job_id, Detail::Tasks));
+            segments.len() <= *most.get_or_insert(segments.len().max(limits::MAX_SEGMENTS_PER_PAGE))
+        })
 }
 
 pub(crate) fn detail_of(tasks: bool) -> Detail {

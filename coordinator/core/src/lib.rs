@@ -37,7 +37,9 @@ pub use auth::{folders, webhooks::WebhookClaim};
 pub use calls::share;
 pub use core::{Core, allows, answered_anywhere, roles_of};
 pub use jobs::archives::is_pinned as is_archive_pinned;
-pub use messages::{Audited, CallId, Delivery, Effect, FailedAttempts, Input, Metrics, ScheduleMetrics};
+pub use messages::{
+    Audited, CallId, Delivery, Effect, FailedAttempts, Input, Metrics, ScheduleMetrics,
+};
 pub use observer::Work;
 pub use settings::Settings;
 pub use summary::{GridReading, Question, Summary};

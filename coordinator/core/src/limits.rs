@@ -2,7 +2,8 @@
 //! as is every bound that clients must know.
 
 pub use proto::limits::{
-    ANSWER_BYTES, BLOB_BYTES, INPUT_PIECE_BYTES, JOBS_IN_A_MESSAGE, JOBS_IN_A_SUBMIT, SPEC_BYTES, WATCHED_JOBS,
+    ANSWER_BYTES, BLOB_BYTES, INPUT_PIECE_BYTES, JOBS_IN_A_MESSAGE, JOBS_IN_A_SUBMIT, SPEC_BYTES,
+    WATCHED_JOBS,
 };
 
 /// Entries proposed and not yet applied. More would only make each smaller: waiting commands join the next.

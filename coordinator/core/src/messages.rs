@@ -45,11 +45,21 @@ pub enum Input {
     /// The proposal of [`Effect::Propose`] with this sequence will never be committed.
     Dropped { sequence: u64 },
     /// A call arrives, its caller authenticated.
-    Open { call: CallId, caller: Caller, request: call_request::Request },
+    Open {
+        call: CallId,
+        caller: Caller,
+        request: call_request::Request,
+    },
     /// A further message of a call that was opened with `WorkerConnect`.
-    Worker { call: CallId, message: WorkerMessage },
+    Worker {
+        call: CallId,
+        message: WorkerMessage,
+    },
     /// A further message of a call that was opened with `StreamConnect`.
-    Stream { call: CallId, message: StreamJobsRequest },
+    Stream {
+        call: CallId,
+        message: StreamJobsRequest,
+    },
     /// Flow control: the caller of a watch or log read has consumed `count` messages.
     Taken { call: CallId, count: u32 },
     /// The caller has gone. Nothing more is to be sent.
@@ -63,19 +73,32 @@ pub enum Input {
     /// The sender of an outbox has made progress.
     Delivery(Delivery),
     /// The digest that [`Effect::Digest`] asked for, and how long it took.
-    Digested { index: u64, digest: [u8; 32], took_ms: u64 },
+    Digested {
+        index: u64,
+        digest: [u8; 32],
+        took_ms: u64,
+    },
     /// These segments of the history are on this coordinator's disk.
     SegmentsHeld { first: u32, last: u32 },
     /// The segments for [`Effect::ReadHistory`], in order; `None` if no member can supply one of them now.
-    HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
+    HistoryRead {
+        ticket: u64,
+        archives: Option<Vec<Arc<Archive>>>,
+    },
     /// The answer that [`Effect::Summarize`] asked for.
-    Summarized { call: CallId, result: Result<call_response::Response, Refusal> },
+    Summarized {
+        call: CallId,
+        result: Result<call_response::Response, Refusal>,
+    },
     /// The results of one [`Effect::Fleet`].
     Fleet(Vec<FleetDone>),
     /// The pools that are declared outside the grid.
     PoolsDeclared(PoolDeclarations),
     /// The answer to [`Effect::AskCalendar`].
-    Calendar { ticket: u64, answer: calendar::Answer },
+    Calendar {
+        ticket: u64,
+        answer: calendar::Answer,
+    },
     /// Another member's status report; the server has authenticated the sender.
     Reported(Box<MemberReport>),
     /// Time has passed; at least every 50 ms.
@@ -90,13 +113,23 @@ pub enum Effect {
     /// Begin a round that confirms leadership, one's own or another one's.
     Read { context: u64 },
     /// A message for a caller. A unary call gets one, and then `Finish`.
-    Respond { call: CallId, response: call_response::Response },
+    Respond {
+        call: CallId,
+        response: call_response::Response,
+    },
     /// The call is over.
-    Finish { call: CallId, result: Result<(), Refusal> },
+    Finish {
+        call: CallId,
+        result: Result<(), Refusal>,
+    },
     /// Entries up to `index` are applied.
     Applied { index: u64 },
     /// Encode this state in the background and store it as the snapshot at `index` and `term`.
-    Snapshot { index: u64, term: u64, state: Box<State> },
+    Snapshot {
+        index: u64,
+        term: u64,
+        state: Box<State>,
+    },
     /// Compute the digest of this state in the background; at most one at a time is asked for.
     Digest { index: u64, state: Box<State> },
     /// Store this segment of the history on this coordinator's disk.
@@ -105,7 +138,10 @@ pub enum Effect {
     /// fetch the others from other members.
     KeepSegments { segments: Segments },
     /// Read these segments, compare their checksums, and decode them; a damaged or missing one is fetched first.
-    ReadHistory { ticket: u64, segments: Vec<(u32, Segment)> },
+    ReadHistory {
+        ticket: u64,
+        segments: Vec<(u32, Segment)>,
+    },
     /// Compute this call's answer in the background.
     Summarize { call: CallId, summary: Box<Summary> },
     /// Send this report to every other member. The next report makes up for a late or lost one.
@@ -113,7 +149,10 @@ pub enum Effect {
     /// Make one call of the fleet: these orders differ only in their machines. They may be repeated and must be idempotent.
     Fleet(Vec<FleetOrder>),
     /// Evaluate this question with [`calendar::answer`], in the background. Answers may come in any order.
-    AskCalendar { ticket: u64, question: calendar::Question },
+    AskCalendar {
+        ticket: u64,
+        question: calendar::Question,
+    },
     /// The rules refuse a pool's declaration: a human must look.
     DeclarationRefused { pool: String, reason: String },
     /// Append these records to the audit trail.
@@ -236,7 +275,13 @@ impl FailedAttempts {
 #[allow(missing_docs)]
 pub enum Delivery {
     /// The ends at these positions were sent, or need no sending.
-    Sent { destination: Destination, positions: Vec<u64> },
+    Sent {
+        destination: Destination,
+        positions: Vec<u64>,
+    },
     /// A webhook was tried. Its end leaves the outbox unless it is still pending.
-    Webhook { position: u64, status: WebhookStatus },
+    Webhook {
+        position: u64,
+        status: WebhookStatus,
+    },
 }

@@ -72,7 +72,11 @@ pub(crate) struct Pools {
 impl Pools {
     /// Forgets everything but the declarations, which may have been read since the election.
     pub(crate) fn start_leading(&mut self, term: u64) {
-        *self = Self { term, declared: std::mem::take(&mut self.declared), ..Self::default() };
+        *self = Self {
+            term,
+            declared: std::mem::take(&mut self.declared),
+            ..Self::default()
+        };
     }
 
     /// Takes a reading of the declared pools, for the leader's next tick.
@@ -87,7 +91,10 @@ impl Pools {
             return;
         }
         self.looked_ms = context.now_ms();
-        if context.settings().lazy_pools && self.is_unchanged(context) && self.needs.wake().is_after(self.looked_ms) {
+        if context.settings().lazy_pools
+            && self.is_unchanged(context)
+            && self.needs.wake().is_after(self.looked_ms)
+        {
             return;
         }
         self.seen = (context.state().next_machine(), is_idle(context));
@@ -96,10 +103,17 @@ impl Pools {
         let since_ms = *self.since_ms.get_or_insert(context.now_ms());
         let unheard = heard.len() < context.state().sessions().len();
         let hears_all = !unheard || context.now_ms() >= since_ms + RECONNECT_GRACE_MS;
-        let names = context.state().pool_names().into_iter().chain(context.state().deleted_pool_names());
-        let mut looks: Vec<PoolEvaluation> = names.filter_map(|name| PoolEvaluation::at(context, name)).collect();
+        let names = context
+            .state()
+            .pool_names()
+            .into_iter()
+            .chain(context.state().deleted_pool_names());
+        let mut looks: Vec<PoolEvaluation> = names
+            .filter_map(|name| PoolEvaluation::at(context, name))
+            .collect();
         looks.sort_by_key(PoolEvaluation::expense);
-        self.needs.set_gangs(self.launches.survey(context, heard, &looks));
+        self.needs
+            .set_gangs(self.launches.survey(context, heard, &looks));
         self.launches.review(context, &mut self.needs, &looks);
         for look in &looks {
             self.orders.carry_out(context, &mut self.needs, look, heard);
@@ -110,7 +124,8 @@ impl Pools {
         self.needs.prices_mut().tick(context, &looks);
         if hears_all {
             let supplies = self.needs.supplies(context, &looks);
-            self.oversized.drain(context, &mut self.needs, &looks, &supplies);
+            self.oversized
+                .drain(context, &mut self.needs, &looks, &supplies);
             launches::clear(context, &mut self.needs, &looks);
             // One command takes the next machine numbers, so a look starts machines for one purpose.
             if !launches::start(context, &mut self.needs, &looks, false)
@@ -125,7 +140,9 @@ impl Pools {
         for look in looks.iter().filter(|look| look.terms.metrics) {
             self.needs.publish(context, look);
         }
-        let machines = looks.iter().flat_map(|look| look.machines.iter().chain(&look.stopped));
+        let machines = looks
+            .iter()
+            .flat_map(|look| look.machines.iter().chain(&look.stopped));
         let there: BTreeSet<&str> = machines.map(|machine| machine.name.as_str()).collect();
         self.orders.keep(&there);
         self.needs.keep(context, &there);
@@ -142,8 +159,13 @@ impl Pools {
 
     fn interval_ms(&self, context: &Context) -> u64 {
         let (next_machine, was_idle) = self.seen;
-        let has_news = next_machine != context.state().next_machine() || (was_idle && !is_idle(context));
-        if has_news { FAST_EVALUATION_INTERVAL_MS } else { evaluation_interval_ms(context) }
+        let has_news =
+            next_machine != context.state().next_machine() || (was_idle && !is_idle(context));
+        if has_news {
+            FAST_EVALUATION_INTERVAL_MS
+        } else {
+            evaluation_interval_ms(context)
+        }
     }
 
     fn is_unchanged(&self, context: &Context) -> bool {
@@ -153,8 +175,15 @@ impl Pools {
     /// With [`Settings::lazy_pools`](crate::Settings), the local time of the next evaluation that may decide anything.
     pub(crate) fn wake_ms(&self, context: &Context) -> Option<u64> {
         let earliest_ms = self.looked_ms + self.interval_ms(context);
-        let wake_ms = if self.is_unchanged(context) { self.needs.wake().ms()? } else { 0 };
-        context.state().has_pools().then_some(wake_ms.max(earliest_ms))
+        let wake_ms = if self.is_unchanged(context) {
+            self.needs.wake().ms()?
+        } else {
+            0
+        };
+        context
+            .state()
+            .has_pools()
+            .then_some(wake_ms.max(earliest_ms))
     }
 
     /// The next leader's log time goes on from the last entry. Without entries, leaders that change often would never see a
@@ -162,10 +191,16 @@ impl Pools {
     fn keep_time(&mut self, context: &mut Context, looks: &[PoolEvaluation]) {
         let waits = |look: &PoolEvaluation| {
             let may_shrink = look.count() > look.terms.min;
-            look.kept().any(|machine| !machine.joined || (machine.idle && (may_shrink || machine.draining)))
-                || !context.state().stopped_before(&look.name, u64::MAX).is_empty()
+            look.kept().any(|machine| {
+                !machine.joined || (machine.idle && (may_shrink || machine.draining))
+            }) || !context
+                .state()
+                .stopped_before(&look.name, u64::MAX)
+                .is_empty()
         };
-        if context.log_ms() >= self.ticked_ms.max(context.state().time_ms()) + TICK_MS && looks.iter().any(waits) {
+        if context.log_ms() >= self.ticked_ms.max(context.state().time_ms()) + TICK_MS
+            && looks.iter().any(waits)
+        {
             self.ticked_ms = context.log_ms();
             context.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
         }
@@ -173,10 +208,16 @@ impl Pools {
 
     /// Handles the results of one call of the fleet.
     pub(crate) fn done(&mut self, context: &mut Context, done: Vec<FleetDone>) {
-        if let Some(FleetDone { order, result, zones, .. }) = done.first()
+        if let Some(FleetDone {
+            order,
+            result,
+            zones,
+            ..
+        }) = done.first()
             && (!zones.is_empty() || (order.task == FleetTask::List && result.is_ok()))
         {
-            self.launches.record_fleet_answer(&order.pool, &order.group, zones);
+            self.launches
+                .record_fleet_answer(&order.pool, &order.group, zones);
         }
         self.looked_index = None;
         self.orders.done(context, &mut self.needs, done);
@@ -193,7 +234,8 @@ fn evaluation_interval_ms(context: &Context) -> u64 {
     if !context.settings().lazy_pools {
         return EVALUATION_INTERVAL_MS;
     }
-    ((context.state().sessions().len() as u64).pow(2) / 5).clamp(EVALUATION_INTERVAL_MS, MAX_EVALUATION_INTERVAL_MS)
+    ((context.state().sessions().len() as u64).pow(2) / 5)
+        .clamp(EVALUATION_INTERVAL_MS, MAX_EVALUATION_INTERVAL_MS)
 }
 
 fn is_idle(context: &Context) -> bool {

@@ -18,7 +18,15 @@ pub fn refusal(code: Code, reason: ErrorReason, message: impl Into<String>, hint
 
 /// The request is wrong in one field.
 pub fn invalid(field: &str, message: impl Into<String>, hint: &str) -> Refusal {
-    Refusal { field: field.to_owned(), ..refusal(Code::InvalidArgument, ErrorReason::InvalidArgument, message, hint) }
+    Refusal {
+        field: field.to_owned(),
+        ..refusal(
+            Code::InvalidArgument,
+            ErrorReason::InvalidArgument,
+            message,
+            hint,
+        )
+    }
 }
 
 /// Cuts the middle out of long texts. They quote what a caller sent, and travel in headers, of which clients accept a few KiB.
@@ -27,7 +35,10 @@ pub(crate) fn shortened(mut refused: Refusal) -> Refusal {
     const END_BYTES: usize = (MAX_REFUSAL_BYTES - GAP.len()) / 2;
     for text in [&mut refused.message, &mut refused.hint] {
         if text.len() > MAX_REFUSAL_BYTES {
-            let (head, tail) = (text.floor_char_boundary(END_BYTES), text.ceil_char_boundary(text.len() - END_BYTES));
+            let (head, tail) = (
+                text.floor_char_boundary(END_BYTES),
+                text.ceil_char_boundary(text.len() - END_BYTES),
+            );
             *text = format!("{}{GAP}{}", &text[..head], &text[tail..]);
         }
     }
@@ -35,19 +46,35 @@ pub(crate) fn shortened(mut refused: Refusal) -> Refusal {
 }
 
 pub(crate) fn not_found(field: &str, message: impl Into<String>, hint: &str) -> Refusal {
-    Refusal { field: field.to_owned(), ..refusal(Code::NotFound, ErrorReason::NotFound, message, hint) }
+    Refusal {
+        field: field.to_owned(),
+        ..refusal(Code::NotFound, ErrorReason::NotFound, message, hint)
+    }
 }
 
 pub(crate) fn job_not_found(job: u64) -> Refusal {
-    not_found("job_id", format!("job {job} doesn't exist"), "see the job numbers with `millgrid ls --all`")
+    not_found(
+        "job_id",
+        format!("job {job} doesn't exist"),
+        "see the job numbers with `millgrid ls --all`",
+    )
 }
 
 pub(crate) fn task_not_found(job: u64, index: u64) -> Refusal {
-    not_found("index", format!("job {job} has no task {index}"), "see its tasks with `millgrid show --tasks`")
+    not_found(
+        "index",
+        format!("job {job} has no task {index}"),
+        "see its tasks with `millgrid show --tasks`",
+    )
 }
 
 pub(crate) fn not_leader() -> Refusal {
-    refusal(Code::Unavailable, ErrorReason::NotLeader, "this coordinator is not the leader", "call again")
+    refusal(
+        Code::Unavailable,
+        ErrorReason::NotLeader,
+        "this coordinator is not the leader",
+        "call again",
+    )
 }
 
 pub(crate) fn leader_changed() -> Refusal {
@@ -58,7 +85,12 @@ pub(crate) fn leader_changed() -> Refusal {
 
 /// The refusal for a call whose caller's rights changed while it was open.
 pub(crate) fn rights_changed() -> Refusal {
-    refusal(Code::Unavailable, ErrorReason::RightsChanged, "permissions have changed", "call again")
+    refusal(
+        Code::Unavailable,
+        ErrorReason::RightsChanged,
+        "permissions have changed",
+        "call again",
+    )
 }
 
 /// The refusal for a stream whose messages are left unread.

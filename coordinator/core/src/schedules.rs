@@ -20,7 +20,8 @@ use self::{
     trusted_clock::TrustedClock,
 };
 use crate::{
-    calendar::Answer, core::context::Context, messages::ScheduleMetrics, raft::consistency::ConsistencyChecker,
+    calendar::Answer, core::context::Context, messages::ScheduleMetrics,
+    raft::consistency::ConsistencyChecker,
 };
 
 /// The shortest interval between two readings of the members' clocks.
@@ -86,11 +87,18 @@ impl Schedules {
     }
 
     /// Proposes what is due. Schedules don't fire while users couldn't submit either.
-    pub(crate) fn lead(&mut self, context: &mut Context, marks: &ConsistencyChecker, allows_writes: bool) {
+    pub(crate) fn lead(
+        &mut self,
+        context: &mut Context,
+        marks: &ConsistencyChecker,
+        allows_writes: bool,
+    ) {
         if !self.look(context, Some(context.log_ms())) {
             return;
         }
-        let Some(time_ms) = self.trusted_ms else { return };
+        let Some(time_ms) = self.trusted_ms else {
+            return;
+        };
         self.timetable.end_delays(context, time_ms);
         if allows_writes && marks.check_new_work(context).is_ok() {
             self.timetable.fire(context, &mut self.questions, time_ms);
@@ -104,7 +112,9 @@ impl Schedules {
             return false;
         }
         self.next_look_ms = now_ms + CLOCK_CHECK_INTERVAL_MS;
-        self.trusted_ms = context.agreed_wall_ms().and_then(|wall_ms| self.clock.read(now_ms, wall_ms, log_ms));
+        self.trusted_ms = context
+            .agreed_wall_ms()
+            .and_then(|wall_ms| self.clock.read(now_ms, wall_ms, log_ms));
         true
     }
 
@@ -117,22 +127,32 @@ impl Schedules {
     pub(crate) fn answered(&mut self, context: &mut Context, ticket: u64, mut answer: Answer) {
         match self.questions.close(ticket) {
             None => {}
-            Some(Purpose::Window(id)) => self.timetable.learn(id, ticket, answer.pop().and_then(Result::ok)),
+            Some(Purpose::Window(id)) => {
+                self.timetable
+                    .learn(id, ticket, answer.pop().and_then(Result::ok))
+            }
             Some(Purpose::Write(write)) => {
                 let call = write.asker.call;
                 // The call may have been ended meanwhile, because its caller lost rights.
                 if let Some(slots) = answer.pop().filter(|_| context.calls().contains(call))
-                    && let Err(refused) = slots.and_then(|slots| self.handlers().write(context, *write, slots))
+                    && let Err(refused) =
+                        slots.and_then(|slots| self.handlers().write(context, *write, slots))
                 {
                     context.finish(call, Err(refused));
                 }
             }
-            Some(Purpose::Reply(call, response)) => context.reply(call, calls::with_next_times(*response, answer)),
+            Some(Purpose::Reply(call, response)) => {
+                context.reply(call, calls::with_next_times(*response, answer))
+            }
         }
     }
 
     /// The handlers of the calls that ask the calendar.
     pub(crate) fn handlers(&mut self) -> Handlers<'_> {
-        Handlers::new(&mut self.questions, self.timetable.postponed(), self.trusted_ms)
+        Handlers::new(
+            &mut self.questions,
+            self.timetable.postponed(),
+            self.trusted_ms,
+        )
     }
 }

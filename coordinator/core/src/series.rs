@@ -57,7 +57,13 @@ impl Samples {
     /// Adds a sample. Returns false if its interval has one already, or is not one of the series.
     pub fn insert(&mut self, sample: &Sample) -> bool {
         let samples = match sample.step_s {
-            FINE_STEP_S if !self.coarse.contains_key(&floor(sample.time_s.max(0), COARSE_STEP_S)) => &mut self.fine,
+            FINE_STEP_S
+                if !self
+                    .coarse
+                    .contains_key(&floor(sample.time_s.max(0), COARSE_STEP_S)) =>
+            {
+                &mut self.fine
+            }
             COARSE_STEP_S => &mut self.coarse,
             _ => return false,
         };
@@ -78,15 +84,33 @@ impl Samples {
 
     /// The encoded samples of one resolution that start after `after_s`, oldest first, with their start.
     pub fn after(&self, step_s: u32, after_s: i64) -> impl Iterator<Item = (i64, &Bytes)> {
-        let samples = if step_s == COARSE_STEP_S { &self.coarse } else { &self.fine };
-        samples.range(after_s.saturating_add(1)..).map(|(time_s, encoded)| (*time_s, encoded))
+        let samples = if step_s == COARSE_STEP_S {
+            &self.coarse
+        } else {
+            &self.fine
+        };
+        samples
+            .range(after_s.saturating_add(1)..)
+            .map(|(time_s, encoded)| (*time_s, encoded))
     }
 
     fn fold_oldest(&mut self) {
-        let Some(time_s) = self.fine.keys().next().map(|first| floor(*first, COARSE_STEP_S)) else { return };
-        let newer = self.fine.split_off(&time_s.saturating_add(i64::from(COARSE_STEP_S)));
+        let Some(time_s) = self
+            .fine
+            .keys()
+            .next()
+            .map(|first| floor(*first, COARSE_STEP_S))
+        else {
+            return;
+        };
+        let newer = self
+            .fine
+            .split_off(&time_s.saturating_add(i64::from(COARSE_STEP_S)));
         let mut means: BTreeMap<(i32, String), BTreeMap<i32, Mean>> = BTreeMap::new();
-        for row in std::mem::replace(&mut self.fine, newer).values().flat_map(|encoded| decode(encoded).rows) {
+        for row in std::mem::replace(&mut self.fine, newer)
+            .values()
+            .flat_map(|encoded| decode(encoded).rows)
+        {
             let of_row = means.entry((row.scope, row.name)).or_default();
             for (metric, value) in row.metrics.into_iter().zip(row.values) {
                 of_row.entry(metric).or_default().add(value, 1);
@@ -95,8 +119,19 @@ impl Samples {
         let mut rows = Vec::new();
         for ((scope, name), means) in means {
             let samples = means.values().fold(0.0, |most, mean| mean.weight.max(most));
-            let (metrics, values) = means.into_iter().map(|(metric, mean)| (metric, mean.value())).unzip();
-            rows.push((samples, SampleRow { scope, name, metrics, values }));
+            let (metrics, values) = means
+                .into_iter()
+                .map(|(metric, mean)| (metric, mean.value()))
+                .unzip();
+            rows.push((
+                samples,
+                SampleRow {
+                    scope,
+                    name,
+                    metrics,
+                    values,
+                },
+            ));
         }
         // The busiest queues may change from sample to sample. Those that were sampled most often are kept.
         rows.sort_by(|one, other| other.0.total_cmp(&one.0));
@@ -105,8 +140,14 @@ impl Samples {
             queues += usize::from(row.scope() == SeriesScope::Queue);
             row.scope() != SeriesScope::Queue || queues <= SERIES_NAMES
         });
-        let sample = Sample { time_s, step_s: COARSE_STEP_S, rows: rows.into_iter().map(|(_, row)| row).collect() };
-        self.coarse.entry(time_s).or_insert_with(|| sample.encode_to_vec().into());
+        let sample = Sample {
+            time_s,
+            step_s: COARSE_STEP_S,
+            rows: rows.into_iter().map(|(_, row)| row).collect(),
+        };
+        self.coarse
+            .entry(time_s)
+            .or_insert_with(|| sample.encode_to_vec().into());
     }
 
     /// The series of one queue or pool, or of all if `name` is empty, over the `window_s` seconds up to `current`.
@@ -119,11 +160,16 @@ impl Samples {
         current: &Sample,
         now_ms: i64,
     ) -> SeriesSet {
-        let resolution = if window_s > FINE_SPAN_S { COARSE_STEP_S } else { FINE_STEP_S };
+        let resolution = if window_s > FINE_SPAN_S {
+            COARSE_STEP_S
+        } else {
+            FINE_STEP_S
+        };
         let step_s = window_s.div_ceil(max_points).next_multiple_of(resolution);
         let points = window_s.div_ceil(step_s);
         let start_s = floor(current.time_s, step_s) - i64::from(points - 1) * i64::from(step_s);
-        let is_chosen = |row: &&SampleRow| row.scope() == scope && (name.is_empty() || row.name == name);
+        let is_chosen =
+            |row: &&SampleRow| row.scope() == scope && (name.is_empty() || row.name == name);
 
         let mut names: BTreeMap<String, BTreeMap<i32, Vec<Mean>>> = BTreeMap::new();
         let mut omitted = BTreeSet::new();
@@ -136,31 +182,60 @@ impl Samples {
                 }
                 let of_name = names.entry(row.name.clone()).or_default();
                 for (metric, value) in row.metrics.iter().zip(&row.values) {
-                    let means = of_name.entry(*metric).or_insert_with(|| vec![Mean::default(); points as usize]);
+                    let means = of_name
+                        .entry(*metric)
+                        .or_insert_with(|| vec![Mean::default(); points as usize]);
                     means[point].add(*value, sample.step_s);
                 }
             }
         };
         // Newest first, so that present names take precedence over past ones.
         add(current);
-        let stored = [&self.fine, &self.coarse].into_iter().flat_map(|all| all.range(start_s..current.time_s).rev());
+        let stored = [&self.fine, &self.coarse]
+            .into_iter()
+            .flat_map(|all| all.range(start_s..current.time_s).rev());
         stored.for_each(|(_, encoded)| add(&decode(encoded)));
 
         let mut series = Vec::new();
         for (name, metrics) in names {
-            let now = current.rows.iter().filter(is_chosen).find(|row| row.name == name);
-            for (metric, means) in metrics.into_iter().filter(|(metric, _)| SeriesMetric::try_from(*metric).is_ok()) {
-                let mut known = now.into_iter().flat_map(|row| row.metrics.iter().zip(&row.values));
-                let current = known.find(|(known, _)| **known == metric).map(|(_, value)| *value);
+            let now = current
+                .rows
+                .iter()
+                .filter(is_chosen)
+                .find(|row| row.name == name);
+            for (metric, means) in metrics
+                .into_iter()
+                .filter(|(metric, _)| SeriesMetric::try_from(*metric).is_ok())
+            {
+                let mut known = now
+                    .into_iter()
+                    .flat_map(|row| row.metrics.iter().zip(&row.values));
+                let current = known
+                    .find(|(known, _)| **known == metric)
+                    .map(|(_, value)| *value);
                 let values = means.into_iter().map(Mean::value).collect();
-                series.push(Series { name: name.clone(), metric, values, current });
+                series.push(Series {
+                    name: name.clone(),
+                    metric,
+                    values,
+                    current,
+                });
             }
         }
         let nanos = now_ms.rem_euclid(1_000) as i32 * 1_000_000;
         SeriesSet {
-            time: Some(Timestamp { seconds: now_ms.div_euclid(1_000), nanos }),
-            start_time: Some(Timestamp { seconds: start_s, nanos: 0 }),
-            step: Some(Duration { seconds: step_s.into(), nanos: 0 }),
+            time: Some(Timestamp {
+                seconds: now_ms.div_euclid(1_000),
+                nanos,
+            }),
+            start_time: Some(Timestamp {
+                seconds: start_s,
+                nanos: 0,
+            }),
+            step: Some(Duration {
+                seconds: step_s.into(),
+                nanos: 0,
+            }),
             points,
             series,
             omitted_names: omitted.len() as u32,
@@ -184,11 +259,22 @@ mod tests {
             metrics: vec![SeriesMetric::QueuedTasks.into()],
             values: vec![*queued],
         };
-        Sample { time_s, step_s: FINE_STEP_S, rows: queues.iter().map(row).collect() }
+        Sample {
+            time_s,
+            step_s: FINE_STEP_S,
+            rows: queues.iter().map(row).collect(),
+        }
     }
 
     fn series(samples: &Samples, window_s: u32, max_points: u32, current: &Sample) -> SeriesSet {
-        samples.series(SeriesScope::Queue, "", window_s, max_points, current, current.time_s * 1_000)
+        samples.series(
+            SeriesScope::Queue,
+            "",
+            window_s,
+            max_points,
+            current,
+            current.time_s * 1_000,
+        )
     }
 
     #[test]
@@ -198,17 +284,30 @@ mod tests {
             assert!(samples.insert(&sample(time_s, &[("a", queued)])));
         }
         let current = sample(650, &[("a", 7.0)]);
-        let values = |max_points| format!("{:?}", series(&samples, 60, max_points, &current).series[0].values);
+        let values = |max_points| {
+            format!(
+                "{:?}",
+                series(&samples, 60, max_points, &current).series[0].values
+            )
+        };
         assert_eq!(values(100), "[1.0, 3.0, NaN, NaN, 5.0, 7.0]");
         assert_eq!(values(3), "[2.0, NaN, 6.0]");
-        assert_eq!(series(&samples, 60, 3, &current).series[0].current, Some(7.0));
+        assert_eq!(
+            series(&samples, 60, 3, &current).series[0].current,
+            Some(7.0)
+        );
     }
 
     #[test]
     fn a_repeated_or_malformed_sample_is_ignored() {
         let mut samples = Samples::default();
         assert!(samples.insert(&sample(600, &[])));
-        for ignored in [sample(600, &[]), sample(605, &[]), sample(i64::MIN, &[]), Sample::default()] {
+        for ignored in [
+            sample(600, &[]),
+            sample(605, &[]),
+            sample(i64::MIN, &[]),
+            Sample::default(),
+        ] {
             assert!(!samples.insert(&ignored), "{ignored:?}");
         }
     }
@@ -225,15 +324,26 @@ mod tests {
         let current = sample(end_s - 10, &[("a", 10.0)]);
         for window_s in [FINE_SPAN_S, SPAN_S] {
             let set = series(&samples, window_s, 360, &current);
-            assert!(set.series[0].values.iter().all(|mean| *mean == 5.0), "{window_s}");
+            assert!(
+                set.series[0].values.iter().all(|mean| *mean == 5.0),
+                "{window_s}"
+            );
         }
     }
 
     #[test]
     fn names_beyond_the_limit_are_counted() {
         let mut samples = Samples::default();
-        let names: Vec<String> = (0..SERIES_NAMES).map(|number| format!("past-{number}")).collect();
-        samples.insert(&sample(600, &names.iter().map(|name| (name.as_str(), 1.0)).collect::<Vec<_>>()));
+        let names: Vec<String> = (0..SERIES_NAMES)
+            .map(|number| format!("past-{number}"))
+            .collect();
+        samples.insert(&sample(
+            600,
+            &names
+                .iter()
+                .map(|name| (name.as_str(), 1.0))
+                .collect::<Vec<_>>(),
+        ));
         let set = series(&samples, 60, 6, &sample(610, &[("present", 1.0)]));
         assert_eq!((set.series.len(), set.omitted_names), (SERIES_NAMES, 1));
         assert!(set.series.iter().any(|series| series.name == "present"));

@@ -29,22 +29,52 @@ pub struct Summary {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
     /// `CountJobs`.
-    Counts { filter: JobFilter, grouping: Option<Grouping> },
+    Counts {
+        filter: JobFilter,
+        grouping: Option<Grouping>,
+    },
     /// `GetTaskMap`.
-    TaskMap { job: u64, first: u32, count: u32, cells: u32 },
+    TaskMap {
+        job: u64,
+        first: u32,
+        count: u32,
+        cells: u32,
+    },
     /// `GetTimeline`.
     Timeline(TimelineQuery),
     /// `GetJobUsage`.
     Usage { job: u64 },
     /// `GetFlow`.
-    Flow { job: u64, sight: Option<Visibility>, max_jobs: u32 },
+    Flow {
+        job: u64,
+        sight: Option<Visibility>,
+        max_jobs: u32,
+    },
     /// `GetSeries`, with the machines that each pool needs now.
-    Series { scope: SeriesScope, name: String, window_s: u32, max_points: u32, needed: BTreeMap<String, u32> },
+    Series {
+        scope: SeriesScope,
+        name: String,
+        window_s: u32,
+        max_points: u32,
+        needed: BTreeMap<String, u32>,
+    },
 }
 
 impl Summary {
-    pub(crate) fn new(caller: String, question: Question, state: State, archived: Option<State>, wall_ms: i64) -> Self {
-        Self { caller, question, state, archived, wall_ms }
+    pub(crate) fn new(
+        caller: String,
+        question: Question,
+        state: State,
+        archived: Option<State>,
+        wall_ms: i64,
+    ) -> Self {
+        Self {
+            caller,
+            question,
+            state,
+            archived,
+            wall_ms,
+        }
     }
 
     /// The caller's name.
@@ -60,7 +90,9 @@ impl Summary {
     /// The version of the finished job that alone determines the answer, if there is such a job.
     pub fn version(&self) -> Option<JobVersion> {
         match &self.question {
-            Question::TaskMap { job, .. } | Question::Usage { job } => self.state.finished_version(*job),
+            Question::TaskMap { job, .. } | Question::Usage { job } => {
+                self.state.finished_version(*job)
+            }
             Question::Timeline(query) => self.state.finished_version(query.job?),
             Question::Counts { .. } | Question::Flow { .. } | Question::Series { .. } => None,
         }
@@ -75,7 +107,10 @@ impl Summary {
             | Response::JobUsage(JobUsage { time, .. }) = &mut answer
         {
             let nanos = self.wall_ms.rem_euclid(1_000) as i32 * 1_000_000;
-            *time = Some(Timestamp { seconds: self.wall_ms.div_euclid(1_000), nanos });
+            *time = Some(Timestamp {
+                seconds: self.wall_ms.div_euclid(1_000),
+                nanos,
+            });
         }
         answer
     }
@@ -85,21 +120,51 @@ impl Summary {
         let (home, now_ms) = (self.archived.as_ref().unwrap_or(&self.state), self.wall_ms);
         let (job, answer) = match &self.question {
             Question::Counts { filter, grouping } => {
-                return Ok(Response::JobCounts(self.state.count_jobs(filter, grouping.as_ref(), now_ms)));
+                return Ok(Response::JobCounts(self.state.count_jobs(
+                    filter,
+                    grouping.as_ref(),
+                    now_ms,
+                )));
             }
-            Question::Series { scope, name, window_s, max_points, needed } => {
+            Question::Series {
+                scope,
+                name,
+                window_s,
+                max_points,
+                needed,
+            } => {
                 let current = sample(&self.state, needed, now_ms);
                 let series = samples.series(*scope, name, *window_s, *max_points, &current, now_ms);
-                return Ok(Response::SeriesSet(SeriesSet { currency: self.state.currency().to_owned(), ..series }));
+                return Ok(Response::SeriesSet(SeriesSet {
+                    currency: self.state.currency().to_owned(),
+                    ..series
+                }));
             }
-            &Question::TaskMap { job, first, count, cells } => {
-                (job, home.task_map(job, first, count, cells, now_ms).map(Response::TaskMap))
-            }
-            Question::Timeline(query) => (query.job.unwrap_or(0), home.timeline(query, now_ms).map(Response::Timeline)),
+            &Question::TaskMap {
+                job,
+                first,
+                count,
+                cells,
+            } => (
+                job,
+                home.task_map(job, first, count, cells, now_ms)
+                    .map(Response::TaskMap),
+            ),
+            Question::Timeline(query) => (
+                query.job.unwrap_or(0),
+                home.timeline(query, now_ms).map(Response::Timeline),
+            ),
             &Question::Usage { job } => (job, home.job_usage(job, now_ms).map(Response::JobUsage)),
-            Question::Flow { job, sight, max_jobs } => {
-                (*job, self.state.flow(*job, home, sight.as_ref(), *max_jobs, now_ms).map(Response::Flow))
-            }
+            Question::Flow {
+                job,
+                sight,
+                max_jobs,
+            } => (
+                *job,
+                self.state
+                    .flow(*job, home, sight.as_ref(), *max_jobs, now_ms)
+                    .map(Response::Flow),
+            ),
         };
         answer.ok_or_else(|| refusal::job_not_found(job))
     }
@@ -115,7 +180,11 @@ pub struct GridReading {
 
 impl GridReading {
     pub(crate) fn new(state: State, needed: BTreeMap<String, u32>, wall_ms: i64) -> Self {
-        Self { state, needed, wall_ms }
+        Self {
+            state,
+            needed,
+            wall_ms,
+        }
     }
 
     /// Computes the sample, in time linear in the workers and machines.
@@ -126,5 +195,9 @@ impl GridReading {
 
 fn sample(state: &State, needed: &BTreeMap<String, u32>, wall_ms: i64) -> Sample {
     let time_s = series::floor(wall_ms.div_euclid(1_000), series::FINE_STEP_S);
-    Sample { time_s, step_s: series::FINE_STEP_S, rows: state.load(needed, wall_ms) }
+    Sample {
+        time_s,
+        step_s: series::FINE_STEP_S,
+        rows: state.load(needed, wall_ms),
+    }
 }

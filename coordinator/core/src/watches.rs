@@ -54,7 +54,11 @@ pub(crate) struct Watches {
 
 /// Watching tasks needs the right to read, because their ends carry their output.
 fn deed(request: &WatchJobsRequest) -> Action {
-    if request.tasks { Action::Read } else { Action::See }
+    if request.tasks {
+        Action::Read
+    } else {
+        Action::See
+    }
 }
 
 /// The caller must be allowed to see every job that is named; other watches are filtered instead.
@@ -67,34 +71,58 @@ pub(crate) fn need(request: &WatchJobsRequest) -> Permission {
 }
 
 /// The jobs that a watch request selects.
-fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<WatchScope, Refusal> {
+fn wanted(
+    request: &WatchJobsRequest,
+    caller: &str,
+    rights: &Rights,
+) -> Result<WatchScope, Refusal> {
     let (jobs, labels) = (request.job_ids.len(), request.labels.len());
     if labels == 0 && request.owners() == Owners::Unspecified {
         if !(1..=limits::WATCHED_JOBS).contains(&jobs) {
             let message = format!("{jobs} jobs in one watch, 1 to {}", limits::WATCHED_JOBS);
-            return Err(invalid("job_ids", message, "open several watches, or watch by labels"));
+            return Err(invalid(
+                "job_ids",
+                message,
+                "open several watches, or watch by labels",
+            ));
         }
         return Ok(WatchScope::Jobs(request.job_ids.iter().copied().collect()));
     }
     if jobs > 0 {
         let field = if labels > 0 { "labels" } else { "owners" };
-        return Err(invalid(field, format!("jobs are watched by their numbers or by {field}"), "open two watches"));
+        return Err(invalid(
+            field,
+            format!("jobs are watched by their numbers or by {field}"),
+            "open two watches",
+        ));
     }
     if labels > limits::MAX_WATCHED_LABELS {
-        let message = format!("{labels} labels in one watch, {} at most", limits::MAX_WATCHED_LABELS);
+        let message = format!(
+            "{labels} labels in one watch, {} at most",
+            limits::MAX_WATCHED_LABELS
+        );
         return Err(invalid("labels", message, "leave some out"));
     }
     let sight = match request.owners() {
-        Owners::Caller => Some(Visibility { owner: caller.to_owned(), queues: Default::default() }),
+        Owners::Caller => Some(Visibility {
+            owner: caller.to_owned(),
+            queues: Default::default(),
+        }),
         Owners::Everyone | Owners::Unspecified => rights.sight(deed(request)),
     };
-    Ok(WatchScope::Labels(request.labels.clone().into_iter().collect(), sight))
+    Ok(WatchScope::Labels(
+        request.labels.clone().into_iter().collect(),
+        sight,
+    ))
 }
 
 fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
     let patience = duration_ms(request.patience.as_ref(), "patience")?.unwrap_or(0);
     if patience > limits::MAX_WATCH_DELAY_MS {
-        let message = format!("the batching delay is {patience} ms, {} at most", limits::MAX_WATCH_DELAY_MS);
+        let message = format!(
+            "the batching delay is {patience} ms, {} at most",
+            limits::MAX_WATCH_DELAY_MS
+        );
         return Err(invalid("patience", message, "give e.g. `20ms`"));
     }
     Ok(patience)
@@ -103,7 +131,11 @@ fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
 impl Watches {
     /// Starts with no record of the changes up to `index`.
     pub(crate) fn beginning(index: u64) -> Self {
-        Self { complete_above: index, noted: index, ..Self::default() }
+        Self {
+            complete_above: index,
+            noted: index,
+            ..Self::default()
+        }
     }
 
     /// Notes what an entry changed; `state` has it applied.
@@ -139,11 +171,22 @@ impl Watches {
         let Some(labels) = state.labels(change.job()) else {
             // The job moved to the history in the entry that changed it, and its labels with it: any watch may be concerned.
             let all = self.by_label.values().flat_map(BTreeMap::values).flatten();
-            all.for_each(|call| _ = self.watchers.get_mut(call).map(|watcher| watcher.schedule_reset(now_ms)));
+            all.for_each(|call| {
+                _ = self
+                    .watchers
+                    .get_mut(call)
+                    .map(|watcher| watcher.schedule_reset(now_ms))
+            });
             return;
         };
         for (name, value) in labels {
-            for call in self.by_label.get(name).and_then(|values| values.get(value)).into_iter().flatten() {
+            for call in self
+                .by_label
+                .get(name)
+                .and_then(|values| values.get(value))
+                .into_iter()
+                .flatten()
+            {
                 if let Some(watcher) = self.watchers.get_mut(call)
                     && watcher.wanted().includes(change.job(), state)
                 {
@@ -156,10 +199,13 @@ impl Watches {
     fn note_by_owner(&mut self, change: Change, state: &State, now_ms: u64) {
         let whose = state.whose(change.job());
         for call in &self.by_owner {
-            let Some(watcher) = self.watchers.get_mut(call) else { continue };
+            let Some(watcher) = self.watchers.get_mut(call) else {
+                continue;
+            };
             match (watcher.wanted(), whose) {
                 (_, None) => watcher.schedule_reset(now_ms),
-                (WatchScope::Labels(_, Some(sight)), Some((owner, queue))) if !sight.includes(owner, queue) => {}
+                (WatchScope::Labels(_, Some(sight)), Some((owner, queue)))
+                    if !sight.includes(owner, queue) => {}
                 _ => watcher.note(change, state, now_ms),
             }
         }
@@ -173,18 +219,31 @@ impl Watches {
         if mine + wanted.size() <= share {
             return Ok(());
         }
-        let message = format!("`{caller}` watches {mine} jobs already, and the current limit is {share}");
+        let message =
+            format!("`{caller}` watches {mine} jobs already, and the current limit is {share}");
         let hint = "end some watches, or watch by labels in place of numbers";
-        Err(refusal::refusal(refusal::Code::ResourceExhausted, ErrorReason::OwnerShare, message, hint))
+        Err(refusal::refusal(
+            refusal::Code::ResourceExhausted,
+            ErrorReason::OwnerShare,
+            message,
+            hint,
+        ))
     }
 
     fn add(&mut self, call: CallId, watcher: Watcher) {
         *self.by_caller.entry(watcher.caller().clone()).or_default() += watcher.wanted().size();
         match watcher.wanted() {
-            WatchScope::Jobs(jobs) => jobs.iter().for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
+            WatchScope::Jobs(jobs) => jobs
+                .iter()
+                .for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
             WatchScope::Labels(labels, _) => {
                 if let Some((name, value)) = labels.first_key_value() {
-                    let calls = self.by_label.entry(name.clone()).or_default().entry(value.clone()).or_default();
+                    let calls = self
+                        .by_label
+                        .entry(name.clone())
+                        .or_default()
+                        .entry(value.clone())
+                        .or_default();
                     calls.insert(call);
                 } else {
                     self.by_owner.insert(call);
@@ -199,7 +258,9 @@ impl Watches {
     }
 
     pub(crate) fn remove(&mut self, call: CallId) {
-        let Some(watcher) = self.watchers.remove(&call) else { return };
+        let Some(watcher) = self.watchers.remove(&call) else {
+            return;
+        };
         if let Some(watched) = self.by_caller.get_mut(watcher.caller()) {
             *watched -= watcher.wanted().size();
             if *watched == 0 {
@@ -207,11 +268,17 @@ impl Watches {
             }
         }
         match watcher.wanted() {
-            WatchScope::Jobs(jobs) => jobs.iter().for_each(|job| leave(&mut self.by_job, job, call)),
+            WatchScope::Jobs(jobs) => jobs
+                .iter()
+                .for_each(|job| leave(&mut self.by_job, job, call)),
             WatchScope::Labels(labels, _) => {
                 self.by_owner.remove(&call);
-                let Some((name, value)) = labels.first_key_value() else { return };
-                let Some(values) = self.by_label.get_mut(name) else { return };
+                let Some((name, value)) = labels.first_key_value() else {
+                    return;
+                };
+                let Some(values) = self.by_label.get_mut(name) else {
+                    return;
+                };
                 leave(values, value, call);
                 if values.is_empty() {
                     self.by_label.remove(name);
@@ -222,7 +289,11 @@ impl Watches {
 
     pub(crate) fn forget_watchers(&mut self) {
         let recent = std::mem::take(&mut self.recent);
-        *self = Self { recent, complete_above: self.complete_above, ..Self::beginning(self.noted) };
+        *self = Self {
+            recent,
+            complete_above: self.complete_above,
+            ..Self::beginning(self.noted)
+        };
     }
 
     pub(crate) fn taken(&mut self, call: CallId, count: u32, now_ms: u64) {
@@ -234,12 +305,17 @@ impl Watches {
     /// Resets the watches with the most pending changes until all are within the limits.
     fn bound_notes(&mut self, now_ms: u64) {
         let notes = self.watchers.values().map(|watcher| watcher.notes());
-        let (mut all, most) = notes.fold((0, 0), |(all, most), notes| (all + notes, notes.max(most)));
+        let (mut all, most) =
+            notes.fold((0, 0), |(all, most), notes| (all + notes, notes.max(most)));
         if all <= limits::MAX_PENDING_CHANGES && most <= limits::MAX_PENDING_CHANGES_PER_WATCH {
             return;
         }
-        while let Some(most) = self.watchers.values_mut().max_by_key(|watcher| watcher.notes())
-            && (all > limits::MAX_PENDING_CHANGES || most.notes() > limits::MAX_PENDING_CHANGES_PER_WATCH)
+        while let Some(most) = self
+            .watchers
+            .values_mut()
+            .max_by_key(|watcher| watcher.notes())
+            && (all > limits::MAX_PENDING_CHANGES
+                || most.notes() > limits::MAX_PENDING_CHANGES_PER_WATCH)
         {
             all -= most.notes();
             most.forget(now_ms);
@@ -255,23 +331,37 @@ impl Watches {
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
         let call = asker.call;
-        let wanted = wanted(request, &asker.caller.name, &Rights::of(context.state(), &asker.caller))?;
+        let wanted = wanted(
+            request,
+            &asker.caller.name,
+            &Rights::of(context.state(), &asker.caller),
+        )?;
         let patience_ms = patience_ms(request)?;
         let known = resume_index(context, &request.resume_token).map_err(|()| {
-            invalid("resume_token", "the resume token is not from this grid", "start again without a token")
+            invalid(
+                "resume_token",
+                "the resume token is not from this grid",
+                "start again without a token",
+            )
         })?;
-        if let Some(missing) =
-            request.job_ids.iter().find(|job| history.state_for(context, call, **job).job(**job).is_none())
+        if let Some(missing) = request
+            .job_ids
+            .iter()
+            .find(|job| history.state_for(context, call, **job).job(**job).is_none())
         {
             return Err(refusal::job_not_found(*missing));
         }
-        let caller = context.calls().caller(call).cloned().unwrap_or_else(|| "".into());
+        let caller = context
+            .calls()
+            .caller(call)
+            .cloned()
+            .unwrap_or_else(|| "".into());
         self.admit(&caller, &wanted)?;
         let mut watcher = Watcher::new(wanted, caller, request.tasks, patience_ms);
         match known.and_then(|index| self.missed(context, watcher.wanted(), index)) {
-            Some(missed) => {
-                missed.into_iter().for_each(|change| watcher.note(change, context.state(), context.now_ms()))
-            }
+            Some(missed) => missed
+                .into_iter()
+                .for_each(|change| watcher.note(change, context.state(), context.now_ms())),
             None => watcher.send_reset(context, history, call, self.noted),
         }
         self.add(call, watcher);
@@ -291,11 +381,20 @@ impl Watches {
         if by_label && all().any(|change| context.state().labels(change.job()).is_none()) {
             return None;
         }
-        Some(all().filter(|change| wanted.includes(change.job(), context.state())).collect())
+        Some(
+            all()
+                .filter(|change| wanted.includes(change.job(), context.state()))
+                .collect(),
+        )
     }
 
     /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `held`.
-    pub(crate) fn feed(&mut self, context: &mut Context, history: &mut History, held: &AnswerCache) {
+    pub(crate) fn feed(
+        &mut self,
+        context: &mut Context,
+        history: &mut History,
+        held: &AnswerCache,
+    ) {
         let (index, now_ms) = (self.noted, context.now_ms());
         self.bound_notes(now_ms);
         let due = |one: &Watcher| one.is_due(now_ms) || one.is_forgotten(now_ms);

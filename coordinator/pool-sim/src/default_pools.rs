@@ -9,17 +9,84 @@ pub const DEFAULT_MAX_CPUS: u32 = 512;
 
 /// The default pools. Each has an instance type in every region that AWS enables by default.
 pub const DEFAULT_POOLS: [DefaultPool; 11] = [
-    pool("cpu2", 2, 8, 0.096, &["m6i.large", "m6a.large", "m7i.large", "m5.large"]),
-    pool("cpu8", 8, 32, 0.384, &["m6i.2xlarge", "m6a.2xlarge", "m7i.2xlarge", "m5.2xlarge"]),
-    pool("cpu32", 32, 64, 1.36, &["c6i.8xlarge", "c6a.8xlarge", "c7i.8xlarge", "c5a.8xlarge"]),
-    pool("cpu96", 96, 192, 4.08, &["c6i.24xlarge", "c6a.24xlarge", "c7i.24xlarge", "c5.24xlarge"]),
-    pool("mem4", 4, 32, 0.252, &["r6i.xlarge", "r6a.xlarge", "r7i.xlarge", "r5.xlarge"]),
-    pool("mem16", 16, 128, 1.008, &["r6i.4xlarge", "r6a.4xlarge", "r7i.4xlarge", "r5.4xlarge"]),
-    pool("mem32", 32, 256, 2.016, &["r6i.8xlarge", "r6a.8xlarge", "r7i.8xlarge", "r5.8xlarge"]),
-    pool("mem96", 96, 768, 6.048, &["r6i.24xlarge", "r6a.24xlarge", "r7i.24xlarge", "r5.24xlarge"]),
-    DefaultPool { gpus: 1, ..pool("gpu", 4, 16, 0.526, &["g4dn.xlarge"]) },
-    DefaultPool { gpus: 1, ..pool("gpu16", 16, 64, 1.204, &["g4dn.4xlarge"]) },
-    DefaultPool { gpus: 4, ..pool("gpu48", 48, 192, 3.912, &["g4dn.12xlarge"]) },
+    pool(
+        "cpu2",
+        2,
+        8,
+        0.096,
+        &["m6i.large", "m6a.large", "m7i.large", "m5.large"],
+    ),
+    pool(
+        "cpu8",
+        8,
+        32,
+        0.384,
+        &["m6i.2xlarge", "m6a.2xlarge", "m7i.2xlarge", "m5.2xlarge"],
+    ),
+    pool(
+        "cpu32",
+        32,
+        64,
+        1.36,
+        &["c6i.8xlarge", "c6a.8xlarge", "c7i.8xlarge", "c5a.8xlarge"],
+    ),
+    pool(
+        "cpu96",
+        96,
+        192,
+        4.08,
+        &[
+            "c6i.24xlarge",
+            "c6a.24xlarge",
+            "c7i.24xlarge",
+            "c5.24xlarge",
+        ],
+    ),
+    pool(
+        "mem4",
+        4,
+        32,
+        0.252,
+        &["r6i.xlarge", "r6a.xlarge", "r7i.xlarge", "r5.xlarge"],
+    ),
+    pool(
+        "mem16",
+        16,
+        128,
+        1.008,
+        &["r6i.4xlarge", "r6a.4xlarge", "r7i.4xlarge", "r5.4xlarge"],
+    ),
+    pool(
+        "mem32",
+        32,
+        256,
+        2.016,
+        &["r6i.8xlarge", "r6a.8xlarge", "r7i.8xlarge", "r5.8xlarge"],
+    ),
+    pool(
+        "mem96",
+        96,
+        768,
+        6.048,
+        &[
+            "r6i.24xlarge",
+            "r6a.24xlarge",
+            "r7i.24xlarge",
+            "r5.24xlarge",
+        ],
+    ),
+    DefaultPool {
+        gpus: 1,
+        ..pool("gpu", 4, 16, 0.526, &["g4dn.xlarge"])
+    },
+    DefaultPool {
+        gpus: 1,
+        ..pool("gpu16", 16, 64, 1.204, &["g4dn.4xlarge"])
+    },
+    DefaultPool {
+        gpus: 4,
+        ..pool("gpu48", 48, 192, 3.912, &["g4dn.12xlarge"])
+    },
 ];
 
 /// The part of a simulated machine's nominal memory that its worker offers.
@@ -49,7 +116,14 @@ const fn pool(
     dollars_per_hour: f64,
     instance_types: &'static [&'static str],
 ) -> DefaultPool {
-    DefaultPool { name, cpus, memory_gib, gpus: 0, instance_types, dollars_per_hour }
+    DefaultPool {
+        name,
+        cpus,
+        memory_gib,
+        gpus: 0,
+        instance_types,
+        dollars_per_hour,
+    }
 }
 
 impl DefaultPool {
@@ -62,7 +136,10 @@ impl DefaultPool {
             scratch_gib: 0,
         };
         let max = (max_cpus / self.cpus).min(proto::limits::MACHINES);
-        let mut terms = PoolTerms { price: Some(self.dollars_per_hour), ..PoolTerms::new(self.name, max, machine) };
+        let mut terms = PoolTerms {
+            price: Some(self.dollars_per_hour),
+            ..PoolTerms::new(self.name, max, machine)
+        };
         terms.share_limit(max_cpus);
         terms
     }

@@ -52,7 +52,11 @@ impl Faults {
     }
 
     pub fn late_ms(&self, chance: &mut Random) -> u64 {
-        if chance.chance(self.late) { chance.below(LATE_MS) } else { 0 }
+        if chance.chance(self.late) {
+            chance.below(LATE_MS)
+        } else {
+            0
+        }
     }
 
     /// The delay before a worker reconnects.
@@ -62,6 +66,8 @@ impl Faults {
 
     pub fn fault(&self, chance: &mut Random) -> Option<Fault> {
         let is_done = chance.chance(500);
-        chance.chance(self.failed).then_some(if is_done { Fault::Done } else { Fault::Undone })
+        chance
+            .chance(self.failed)
+            .then_some(if is_done { Fault::Done } else { Fault::Undone })
     }
 }

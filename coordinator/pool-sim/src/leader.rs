@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
-use proto::internal::{Caller, Command, Entry, ExpireSession, call_request::Request, call_response::Response, command};
+use proto::internal::{
+    Caller, Command, Entry, ExpireSession, call_request::Request, call_response::Response, command,
+};
 use proto::v1::{AttemptKey, CoordinatorMessage, Role, coordinator_message::Message};
 use scheduler::State;
 
@@ -56,7 +58,14 @@ impl Leader {
             ..Settings::new("forecast".to_owned(), 1)
         };
         let core = Core::new(settings, 0, State::new());
-        let mut leader = Self { core, index: 0, term: 0, now_ms, log_lag_ms: 0, stored: VecDeque::new() };
+        let mut leader = Self {
+            core,
+            index: 0,
+            term: 0,
+            now_ms,
+            log_lag_ms: 0,
+            stored: VecDeque::new(),
+        };
         leader.elect();
         // The new leader raises the rules version step by step to its own.
         leader.settle();
@@ -66,22 +75,40 @@ impl Leader {
     /// Begins a new term; the leader forgets everything that is not in the log.
     pub fn elect(&mut self) {
         if self.term > 0 {
-            self.step(Input::Role { term: self.term + 1, leading: false });
+            self.step(Input::Role {
+                term: self.term + 1,
+                leading: false,
+            });
         }
         self.term += 1;
-        self.step(Input::Role { term: self.term, leading: true });
+        self.step(Input::Role {
+            term: self.term,
+            leading: true,
+        });
         self.commit(Bytes::new());
         self.log_lag_ms = self.now_ms - self.state().time_ms();
     }
 
     /// Ends a worker's session, if it has one, by the entry that a leader proposes when renewals stay away.
     pub fn expire(&mut self, worker: &str) {
-        let Some((session, _)) = self.state().session_of(worker) else { return };
-        let expire =
-            command::Command::ExpireSession(ExpireSession { session, reason: "its machine is gone".to_owned() });
+        let Some((session, _)) = self.state().session_of(worker) else {
+            return;
+        };
+        let expire = command::Command::ExpireSession(ExpireSession {
+            session,
+            reason: "its machine is gone".to_owned(),
+        });
         let (time_ms, wall_ms) = (self.now_ms - self.log_lag_ms, self.now_ms as i64);
-        let commands = vec![Command { command: Some(expire) }];
-        self.commit(proto::entry::encode(&Entry { proposer: 0, sequence: 0, time_ms, wall_ms, commands }));
+        let commands = vec![Command {
+            command: Some(expire),
+        }];
+        self.commit(proto::entry::encode(&Entry {
+            proposer: 0,
+            sequence: 0,
+            time_ms,
+            wall_ms,
+            commands,
+        }));
     }
 
     /// The time before which the core does nothing by itself.
@@ -108,8 +135,16 @@ impl Leader {
 
     /// Makes a call as an admin.
     pub fn ask(&mut self, call: CallId, request: Request) {
-        let caller = Caller { name: "forecast".to_owned(), role: Role::Client.into(), ..Caller::default() };
-        self.step(Input::Open { call, caller, request });
+        let caller = Caller {
+            name: "forecast".to_owned(),
+            role: Role::Client.into(),
+            ..Caller::default()
+        };
+        self.step(Input::Open {
+            call,
+            caller,
+            request,
+        });
     }
 
     /// Ends a batch of inputs, with all that follows at this moment.
@@ -120,29 +155,46 @@ impl Leader {
             if outputs.is_empty() {
                 return told;
             }
-            outputs.into_iter().for_each(|output| told.extend(self.obey(output)));
+            outputs
+                .into_iter()
+                .for_each(|output| told.extend(self.obey(output)));
             while let Some(number) = self.stored.pop_front() {
-                self.step(Input::SegmentsHeld { first: number, last: number });
+                self.step(Input::SegmentsHeld {
+                    first: number,
+                    last: number,
+                });
             }
         }
     }
 
     fn commit(&mut self, data: Bytes) {
         self.index += 1;
-        self.step(Input::Committed { index: self.index, term: self.term, data });
+        self.step(Input::Committed {
+            index: self.index,
+            term: self.term,
+            data,
+        });
     }
 
     fn obey(&mut self, output: Effect) -> Option<LeaderOutput> {
         match output {
             Effect::Propose { data, .. } => self.commit(data),
-            Effect::Read { context } => self.step(Input::ReadReady { context, index: self.index }),
+            Effect::Read { context } => self.step(Input::ReadReady {
+                context,
+                index: self.index,
+            }),
             Effect::StoreSegment { number, .. } => self.stored.push_back(number),
             Effect::Fleet(orders) => return Some(LeaderOutput::Fleet(orders)),
             Effect::Finish { call, result } => {
-                return Some(LeaderOutput::Finished(call, result.err().map(|refusal| refusal.message)));
+                return Some(LeaderOutput::Finished(
+                    call,
+                    result.err().map(|refusal| refusal.message),
+                ));
             }
             Effect::Respond { call, response } => return answer(call, response),
-            Effect::Halt { reason } => unreachable!("the core reads what it wrote itself: {reason}"),
+            Effect::Halt { reason } => {
+                unreachable!("the core reads what it wrote itself: {reason}")
+            }
             Effect::Applied { .. }
             | Effect::Snapshot { .. }
             | Effect::Digest { .. }
@@ -162,15 +214,25 @@ impl Leader {
 fn answer(call: CallId, response: Response) -> Option<LeaderOutput> {
     match response {
         Response::Job(job) => Some(LeaderOutput::Accepted(call, job.id)),
-        Response::Coordinator(CoordinatorMessage { message: Some(Message::Opened(opened)) }) => {
-            Some(LeaderOutput::Opened(call, opened.session))
-        }
-        Response::Coordinator(CoordinatorMessage { message: Some(Message::Ended(_)) }) => {
-            Some(LeaderOutput::Over(call))
-        }
-        Response::Coordinator(CoordinatorMessage { message: Some(Message::Instructions(instructions)) }) => {
-            let grants = instructions.grants.into_iter().filter_map(|grant| grant.attempt).collect();
-            let kills = instructions.kills.into_iter().filter_map(|kill| kill.attempt).collect();
+        Response::Coordinator(CoordinatorMessage {
+            message: Some(Message::Opened(opened)),
+        }) => Some(LeaderOutput::Opened(call, opened.session)),
+        Response::Coordinator(CoordinatorMessage {
+            message: Some(Message::Ended(_)),
+        }) => Some(LeaderOutput::Over(call)),
+        Response::Coordinator(CoordinatorMessage {
+            message: Some(Message::Instructions(instructions)),
+        }) => {
+            let grants = instructions
+                .grants
+                .into_iter()
+                .filter_map(|grant| grant.attempt)
+                .collect();
+            let kills = instructions
+                .kills
+                .into_iter()
+                .filter_map(|kill| kill.attempt)
+                .collect();
             Some(LeaderOutput::Instructed(call, grants, kills))
         }
         _ => None,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, OpenSession, Report, ReportItem, Role, SpotNotice, WorkerMessage,
-    open_session::Resume, report_item::Item, worker_message::Message,
+    AttemptKey, Capacity, Cause, Ended, OpenSession, Report, ReportItem, Role, SpotNotice,
+    WorkerMessage, open_session::Resume, report_item::Item, worker_message::Message,
 };
 
 /// The label of a worker that names its machine.
@@ -20,7 +20,11 @@ pub(crate) fn key(attempt: &AttemptKey) -> Key {
 }
 
 fn attempt((job_id, ordinal, attempt): Key) -> AttemptKey {
-    AttemptKey { job_id, ordinal, attempt }
+    AttemptKey {
+        job_id,
+        ordinal,
+        attempt,
+    }
 }
 
 /// A machine from its start to its end.
@@ -52,7 +56,13 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub fn new(pool: usize, name: String, worker: String, since_ms: u64) -> Self {
-        Self { pool, name, worker, since_ms, ..Self::default() }
+        Self {
+            pool,
+            name,
+            worker,
+            since_ms,
+            ..Self::default()
+        }
     }
 
     /// The worker's inputs to the leader when it joins, or reconnects after losing its stream.
@@ -60,9 +70,18 @@ impl Machine {
         (self.call, self.is_attached) = (Some(call), false);
         self.connection += 1;
         let unsaid = self.unsaid.iter().filter_map(|item| item.attempt);
-        let held = self.running.keys().map(|key| attempt(*key)).chain(unsaid).collect();
-        let resume =
-            self.session.map(|session| Resume { session, connection: self.connection, held, ..Resume::default() });
+        let held = self
+            .running
+            .keys()
+            .map(|key| attempt(*key))
+            .chain(unsaid)
+            .collect();
+        let resume = self.session.map(|session| Resume {
+            session,
+            connection: self.connection,
+            held,
+            ..Resume::default()
+        });
         // An instance of a group is known by its worker's name.
         let is_named = self.name == self.worker;
         let label = is_named.then(|| (MACHINE_LABEL.to_owned(), self.name.clone()));
@@ -73,9 +92,20 @@ impl Machine {
             capacity: Some(capacity),
             ..OpenSession::default()
         };
-        let caller = Caller { name: self.worker.clone(), role: Role::Worker.into(), ..Caller::default() };
+        let caller = Caller {
+            name: self.worker.clone(),
+            role: Role::Worker.into(),
+            ..Caller::default()
+        };
         let request = Request::WorkerConnect(WorkerConnect::default());
-        [Input::Open { call, caller, request }, says(call, Message::Open(open))]
+        [
+            Input::Open {
+                call,
+                caller,
+                request,
+            },
+            says(call, Message::Open(open)),
+        ]
     }
 
     /// Notes that the leader has opened or resumed the session on this stream.
@@ -85,9 +115,17 @@ impl Machine {
 
     /// Forgets the ended session and its attempts.
     pub fn forget_session(&mut self) {
-        let fresh =
-            Self::new(self.pool, std::mem::take(&mut self.name), std::mem::take(&mut self.worker), self.since_ms);
-        *self = Self { call: self.call, reclaimed: self.reclaimed, ..fresh };
+        let fresh = Self::new(
+            self.pool,
+            std::mem::take(&mut self.name),
+            std::mem::take(&mut self.worker),
+            self.since_ms,
+        );
+        *self = Self {
+            call: self.call,
+            reclaimed: self.reclaimed,
+            ..fresh
+        };
     }
 
     /// Notes that the worker's stream has closed.
@@ -106,15 +144,25 @@ impl Machine {
 
     /// The message with the Spot notice, if there is one and the worker has a session.
     pub fn notice(&self) -> Option<Input> {
-        self.stream().filter(|_| self.reclaimed).map(|call| says(call, Message::SpotNotice(SpotNotice {})))
+        self.stream()
+            .filter(|_| self.reclaimed)
+            .map(|call| says(call, Message::SpotNotice(SpotNotice {})))
     }
 
     /// Ends an attempt; returns whether it was still running.
     pub fn end(&mut self, key: Key, cause: Cause, run_ms: u64) -> bool {
-        let ended = Ended { cause: cause.into(), run_ms, retryable: true, ..Ended::default() };
+        let ended = Ended {
+            cause: cause.into(),
+            run_ms,
+            retryable: true,
+            ..Ended::default()
+        };
         let is_running = self.running.remove(&key).is_some();
         if is_running {
-            self.unsaid.push(ReportItem { attempt: Some(attempt(key)), item: Some(Item::Ended(ended)) });
+            self.unsaid.push(ReportItem {
+                attempt: Some(attempt(key)),
+                item: Some(Item::Ended(ended)),
+            });
         }
         is_running
     }
@@ -125,10 +173,21 @@ impl Machine {
         let items = std::mem::take(&mut self.unsaid);
         let first_sequence = self.reported + 1;
         self.reported += items.len() as u64;
-        Some(says(call, Message::Report(Report { first_sequence, items })))
+        Some(says(
+            call,
+            Message::Report(Report {
+                first_sequence,
+                items,
+            }),
+        ))
     }
 }
 
 fn says(call: CallId, message: Message) -> Input {
-    Input::Worker { call, message: WorkerMessage { message: Some(message) } }
+    Input::Worker {
+        call,
+        message: WorkerMessage {
+            message: Some(message),
+        },
+    }
 }

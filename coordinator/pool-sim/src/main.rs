@@ -38,25 +38,45 @@ fn main() -> ExitCode {
         Options::Compare { folder } => compare_all(&folder),
         Options::Storm { days, seed } => weather(seed, days),
     };
-    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_good {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn compare_all(folder: &Path) -> bool {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut traces: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|end| end == "csv")).collect();
+    let files = fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    let mut traces: Vec<PathBuf> = files
+        .filter(|path| path.extension().is_some_and(|end| end == "csv"))
+        .collect();
     traces.sort();
     if traces.is_empty() {
         eprintln!("error: no traces in `{}`", folder.display());
         return false;
     }
-    println!("{:<14}{:<18}{:>10}{:>10}{:>10}", "trace", "", "mean wait", "95% wait", "hours");
+    println!(
+        "{:<14}{:<18}{:>10}{:>10}{:>10}",
+        "trace", "", "mean wait", "95% wait", "hours"
+    );
     traces.iter().fold(true, |all, trace| compare(trace) & all)
 }
 
 /// The machines on which traces are compared. The pool has its defaults.
 fn terms() -> Terms {
-    let machine = Capacity { cpu_milli: 4_000, memory_mib: 15_360, ..Capacity::default() };
-    Terms::of(vec![PoolTerms { boot_ms: 90_000, ..PoolTerms::new("pool", 50, machine) }])
+    let machine = Capacity {
+        cpu_milli: 4_000,
+        memory_mib: 15_360,
+        ..Capacity::default()
+    };
+    Terms::of(vec![PoolTerms {
+        boot_ms: 90_000,
+        ..PoolTerms::new("pool", 50, machine)
+    }])
 }
 
 fn compare(path: &Path) -> bool {
@@ -65,8 +85,10 @@ fn compare(path: &Path) -> bool {
     let trace = trace.and_then(|text| Trace::read(&text).map_err(|error| error.to_string()));
     let outcomes = trace.and_then(|trace| {
         let played = |policy| play(&trace, &terms(), policy).map_err(|error| error.to_string());
-        let always =
-            Outcome { machine_ms: trace.least_machine_ms(&terms().pools[0].machine), ..played(Policy::Always)? };
+        let always = Outcome {
+            machine_ms: trace.least_machine_ms(&terms().pools[0].machine),
+            ..played(Policy::Always)?
+        };
         Ok([played(Policy::Pool)?, played(Policy::Tracking)?, always])
     });
     let outcomes = match outcomes {
@@ -76,16 +98,24 @@ fn compare(path: &Path) -> bool {
             return false;
         }
     };
-    for (who, one) in ["pool", "target tracking", "clairvoyant bound"].into_iter().zip(&outcomes) {
+    for (who, one) in ["pool", "target tracking", "clairvoyant bound"]
+        .into_iter()
+        .zip(&outcomes)
+    {
         let (mean, most) = (one.mean_wait_seconds(), one.wait_seconds(950));
-        println!("{name:<14}{who:<18}{mean:>8.1} s{most:>8.0} s{:>10.1}", one.machine_hours());
+        println!(
+            "{name:<14}{who:<18}{mean:>8.1} s{most:>8.0} s{:>10.1}",
+            one.machine_hours()
+        );
     }
     let [pool, tracking, _] = outcomes;
     let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
     let cost = pool.machine_hours() / tracking.machine_hours();
     let is_met = wait <= MAX_WAIT && cost <= 1.0;
     let word = if is_met { "ok" } else { "MISSED" };
-    println!("{name:<14}{wait:.2} of the wait (at most {MAX_WAIT}), {cost:.3} of the hours (at most 1): {word}\n");
+    println!(
+        "{name:<14}{wait:.2} of the wait (at most {MAX_WAIT}), {cost:.3} of the hours (at most 1): {word}\n"
+    );
     is_met
 }
 
@@ -99,7 +129,9 @@ fn weather(first: u64, days: u64) -> bool {
         lost += day.lost;
         if !day.is_weathered() {
             broken += 1;
-            println!("day {seed}: {day:?}\n  again: cargo run --release -p pool-sim -- storm --days 1 --seed {seed}");
+            println!(
+                "day {seed}: {day:?}\n  again: cargo run --release -p pool-sim -- storm --days 1 --seed {seed}"
+            );
         }
     }
     println!(

@@ -54,8 +54,12 @@ impl Outcome {
 
     /// A quantile of the waits, in seconds: `permille` 950 gives the 95th percentile.
     pub fn wait_seconds(&self, permille: usize) -> f64 {
-        let place = (self.waits_ms.len() * permille).div_ceil(1_000).saturating_sub(1);
-        self.waits_ms.get(place).map_or(0.0, |wait| *wait as f64 / 1e3)
+        let place = (self.waits_ms.len() * permille)
+            .div_ceil(1_000)
+            .saturating_sub(1);
+        self.waits_ms
+            .get(place)
+            .map_or(0.0, |wait| *wait as f64 / 1e3)
     }
 
     /// The billed time, in machine hours.
@@ -72,8 +76,15 @@ impl Outcome {
     pub(crate) fn note(&mut self, before: Moment, now: Moment) {
         self.most = self.most.max(now.machines);
         // The last sample is a maximum, and must not stand for a quiet time after it.
-        let end_ms = self.moments.last().map(|last| last.at_ms + SAMPLE_INTERVAL_MS);
-        self.moments.extend(end_ms.filter(|end_ms| *end_ms < now.at_ms).map(|at_ms| Moment { at_ms, ..before }));
+        let end_ms = self
+            .moments
+            .last()
+            .map(|last| last.at_ms + SAMPLE_INTERVAL_MS);
+        self.moments.extend(
+            end_ms
+                .filter(|end_ms| *end_ms < now.at_ms)
+                .map(|at_ms| Moment { at_ms, ..before }),
+        );
         match self.moments.last_mut() {
             // Samples within one interval are merged into their maximum.
             Some(last) if now.at_ms < last.at_ms + SAMPLE_INTERVAL_MS => {

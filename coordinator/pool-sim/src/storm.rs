@@ -45,9 +45,17 @@ impl Storm {
 /// Plays a day with jobs, machines and faults that the seed alone decides.
 pub fn storm(seed: u64) -> Storm {
     let mut chance = Random::new(seed);
-    let jobs = (0..10 + chance.below(40)).map(|_| job(&mut chance)).collect();
-    let Ok(trace) = Trace::new(jobs) else { return Storm::default() };
-    let machine = Capacity { cpu_milli: 4_000, memory_mib: 16_384, ..Capacity::default() };
+    let jobs = (0..10 + chance.below(40))
+        .map(|_| job(&mut chance))
+        .collect();
+    let Ok(trace) = Trace::new(jobs) else {
+        return Storm::default();
+    };
+    let machine = Capacity {
+        cpu_milli: 4_000,
+        memory_mib: 16_384,
+        ..Capacity::default()
+    };
     let max = 1 + chance.below(12) as u32;
     let pool = PoolTerms {
         idle_ms: Some(chance.below(10) * MINUTE_MS).filter(|_| seed % 3 != 2),
@@ -55,8 +63,16 @@ pub fn storm(seed: u64) -> Storm {
         backlog_ms: (seed % 5 < 2).then_some(0),
         ..PoolTerms::new("pool", max, machine)
     };
-    let pools = if matches!(seed % 7, 2..=4) { several_sizes(&pool, &mut chance) } else { vec![pool] };
-    let terms = Terms { spot_loss: 0.3 * chance.share(), seed, ..Terms::of(pools) };
+    let pools = if matches!(seed % 7, 2..=4) {
+        several_sizes(&pool, &mut chance)
+    } else {
+        vec![pool]
+    };
+    let terms = Terms {
+        spot_loss: 0.3 * chance.share(),
+        seed,
+        ..Terms::of(pools)
+    };
     let mut rate = |most: u64| chance.below(most + 1);
     let faults = Faults {
         lost_leader: rate(100),
@@ -105,11 +121,21 @@ fn weather(world: &mut World, over_limit: &mut bool) -> Result<(), Stuck> {
 
 /// Machines that come up after a failed start are adopted or retired whatever the limit, so they don't count.
 fn is_over_limit(world: &World) -> bool {
-    let Some(limit) = world.terms.pools[0].shared_limit.as_ref().filter(|_| !world.faults.in_group) else {
+    let Some(limit) = world.terms.pools[0]
+        .shared_limit
+        .as_ref()
+        .filter(|_| !world.faults.in_group)
+    else {
         return false;
     };
     let cpu_milli = |pool: &PoolTerms| {
-        world.leader.state().machines(&pool.name).iter().filter(|machine| !machine.retired).count() as u64
+        world
+            .leader
+            .state()
+            .machines(&pool.name)
+            .iter()
+            .filter(|machine| !machine.retired)
+            .count() as u64
             * pool.machine.cpu_milli
     };
     world.terms.pools.iter().map(cpu_milli).sum::<u64>() > u64::from(limit.max_cpus()) * 1_000
@@ -119,9 +145,20 @@ fn is_over_limit(world: &World) -> bool {
 fn several_sizes(base: &PoolTerms, chance: &mut Random) -> Vec<PoolTerms> {
     let max_cpus = 4 + chance.below(44) as u32;
     let size = |cpus: u64| {
-        let machine = Capacity { cpu_milli: cpus * 1_000, memory_mib: cpus * 4_096, ..base.machine };
-        let price = chance.chance(900).then(|| cpus as f64 * (1.0 + chance.share()));
-        let mut pool = PoolTerms { name: format!("cpu{cpus}"), machine, price, ..base.clone() };
+        let machine = Capacity {
+            cpu_milli: cpus * 1_000,
+            memory_mib: cpus * 4_096,
+            ..base.machine
+        };
+        let price = chance
+            .chance(900)
+            .then(|| cpus as f64 * (1.0 + chance.share()));
+        let mut pool = PoolTerms {
+            name: format!("cpu{cpus}"),
+            machine,
+            price,
+            ..base.clone()
+        };
         pool.share_limit(max_cpus);
         pool
     };

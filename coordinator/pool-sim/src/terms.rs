@@ -48,24 +48,49 @@ pub struct PoolTerms {
 impl Terms {
     /// These pools, without Spot interruptions or evictions.
     pub fn of(pools: Vec<PoolTerms>) -> Self {
-        Self { pools, spot_loss: 0.0, preemptible: Vec::new(), seed: 1 }
+        Self {
+            pools,
+            spot_loss: 0.0,
+            preemptible: Vec::new(),
+            seed: 1,
+        }
     }
 
     /// The alternatives to several pools: each one that holds all playable tasks, alone and with the CPUs of all.
     pub fn single_pools(&self, trace: &Trace) -> Vec<Self> {
         let mut by_limit: BTreeMap<Option<&str>, u64> = BTreeMap::new();
         for pool in &self.pools {
-            let sum = by_limit.entry(pool.shared_limit.as_ref().map(|limit| &*limit.name)).or_default();
-            *sum = (*sum + u64::from(pool.max) * pool.machine.cpu_milli).min(pool.limit_cpu_milli());
+            let sum = by_limit
+                .entry(pool.shared_limit.as_ref().map(|limit| &*limit.name))
+                .or_default();
+            *sum =
+                (*sum + u64::from(pool.max) * pool.machine.cpu_milli).min(pool.limit_cpu_milli());
         }
         let alone = |pool: &PoolTerms| {
-            let max = (by_limit.values().sum::<u64>() / pool.machine.cpu_milli).clamp(pool.min.into(), MACHINES.into())
-                as u32;
-            Self { pools: vec![PoolTerms { max, shared_limit: None, ..pool.clone() }], ..self.clone() }
+            let max = (by_limit.values().sum::<u64>() / pool.machine.cpu_milli)
+                .clamp(pool.min.into(), MACHINES.into()) as u32;
+            Self {
+                pools: vec![PoolTerms {
+                    max,
+                    shared_limit: None,
+                    ..pool.clone()
+                }],
+                ..self.clone()
+            }
         };
-        let holds_all = |pool: &&PoolTerms| trace.jobs().iter().all(|job| pool.holds(job) || !self.holds(job));
+        let holds_all = |pool: &&PoolTerms| {
+            trace
+                .jobs()
+                .iter()
+                .all(|job| pool.holds(job) || !self.holds(job))
+        };
         let may_grow = |pool: &&PoolTerms| pool.machine.cpu_milli <= pool.limit_cpu_milli();
-        self.pools.iter().filter(may_grow).filter(holds_all).map(alone).collect()
+        self.pools
+            .iter()
+            .filter(may_grow)
+            .filter(holds_all)
+            .map(alone)
+            .collect()
     }
 
     pub(crate) fn holds(&self, job: &Job) -> bool {
@@ -91,11 +116,16 @@ impl PoolTerms {
 
     /// Puts the pool under the one limit of all pools for which this is called.
     pub fn share_limit(&mut self, max_cpus: u32) {
-        self.shared_limit = Some(SharedLimit { name: "default".to_owned(), max_cpus: Some(max_cpus) });
+        self.shared_limit = Some(SharedLimit {
+            name: "default".to_owned(),
+            max_cpus: Some(max_cpus),
+        });
     }
 
     fn limit_cpu_milli(&self) -> u64 {
-        self.shared_limit.as_ref().map_or(u64::MAX, |limit| u64::from(limit.max_cpus()) * 1_000)
+        self.shared_limit
+            .as_ref()
+            .map_or(u64::MAX, |limit| u64::from(limit.max_cpus()) * 1_000)
     }
 
     fn holds(&self, job: &Job) -> bool {
@@ -103,8 +133,10 @@ impl PoolTerms {
     }
 
     pub(crate) fn settings(&self, groups: Vec<String>) -> PoolSettings {
-        let span =
-            |ms: u64| prost_types::Duration { seconds: (ms / 1_000) as i64, nanos: (ms % 1_000) as i32 * 1_000_000 };
+        let span = |ms: u64| prost_types::Duration {
+            seconds: (ms / 1_000) as i64,
+            nanos: (ms % 1_000) as i32 * 1_000_000,
+        };
         let price = |price: f64| MachinePrice {
             instance_type: self.name.clone(),
             micros_an_hour: (price * 1e6).round() as u64,

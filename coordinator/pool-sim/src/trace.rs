@@ -63,14 +63,21 @@ pub enum Malformed {
 
 impl Malformed {
     fn line(line: u64, what: impl Into<String>) -> Self {
-        Self::Line { line, what: what.into() }
+        Self::Line {
+            line,
+            what: what.into(),
+        }
     }
 }
 
 impl Trace {
     /// Sorts jobs by their time, and has the first one begin at 0.
     pub fn new(mut jobs: Vec<Job>) -> Result<Self, Malformed> {
-        let first_ms = jobs.iter().map(|job| job.submit_ms).min().ok_or(Malformed::Empty)?;
+        let first_ms = jobs
+            .iter()
+            .map(|job| job.submit_ms)
+            .min()
+            .ok_or(Malformed::Empty)?;
         let tasks: u64 = jobs.iter().map(|job| u64::from(job.tasks)).sum();
         if jobs.len() > MOST_JOBS || tasks > MAX_TASKS {
             return Err(Malformed::TooLong);
@@ -80,7 +87,10 @@ impl Trace {
             job.run_ms = job.run_ms.max(MIN_MS);
         }
         jobs.sort_by_key(|job| job.submit_ms);
-        if jobs.last().is_some_and(|job| job.submit_ms as f64 > MAX_SECONDS * 1e3) {
+        if jobs
+            .last()
+            .is_some_and(|job| job.submit_ms as f64 > MAX_SECONDS * 1e3)
+        {
             return Err(Malformed::TooWide);
         }
         Ok(Self { jobs })
@@ -88,14 +98,22 @@ impl Trace {
 
     /// Reads `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`, or the Standard Workload Format, whichever it is.
     pub fn read(text: &[u8]) -> Result<Self, Malformed> {
-        Self::new(if Self::is_workload_log(text) { swf::read(text)? } else { table::read(text)? })
+        Self::new(if Self::is_workload_log(text) {
+            swf::read(text)?
+        } else {
+            table::read(text)?
+        })
     }
 
     /// Whether a text is in the Standard Workload Format: its first line that is no comment has only numbers.
     pub fn is_workload_log(text: &[u8]) -> bool {
         let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let is_numeric = |byte: &u8| byte.is_ascii_digit() || byte.is_ascii_whitespace() || b".-+eE".contains(byte);
-        lines.find(|line| !line.is_empty() && !line.starts_with(b";")).is_some_and(|line| line.iter().all(is_numeric))
+        let is_numeric = |byte: &u8| {
+            byte.is_ascii_digit() || byte.is_ascii_whitespace() || b".-+eE".contains(byte)
+        };
+        lines
+            .find(|line| !line.is_empty() && !line.starts_with(b";"))
+            .is_some_and(|line| line.iter().all(is_numeric))
     }
 
     /// The jobs, in the order in which they are submitted.
@@ -112,12 +130,15 @@ impl Trace {
     pub fn least_machine_ms(&self, machine: &Capacity) -> u64 {
         let work = |share: fn(&Job) -> u64, of: u64| -> u128 {
             let jobs = self.jobs.iter().filter(|job| job.fits(machine));
-            let sum =
-                jobs.map(|job| u128::from(job.tasks) * u128::from(job.run_ms) * u128::from(share(job))).sum::<u128>();
+            let sum = jobs
+                .map(|job| u128::from(job.tasks) * u128::from(job.run_ms) * u128::from(share(job)))
+                .sum::<u128>();
             sum.checked_div(u128::from(of)).unwrap_or_default()
         };
-        let (cpus, memory) =
-            (work(|job| job.cpu_milli, machine.cpu_milli), work(|job| job.memory_mib, machine.memory_mib));
+        let (cpus, memory) = (
+            work(|job| job.cpu_milli, machine.cpu_milli),
+            work(|job| job.memory_mib, machine.memory_mib),
+        );
         u64::try_from(cpus.max(memory)).unwrap_or(u64::MAX)
     }
 }
@@ -132,7 +153,10 @@ impl Job {
 /// Milliseconds of a submit's time, which counts from any moment, such as the Unix epoch.
 fn moment_ms(line: u64, field: &str, seconds: f64) -> Result<u64, Malformed> {
     if !(0.0..=1e10).contains(&seconds) {
-        return Err(Malformed::line(line, format!("{field}: {seconds} isn't a time in seconds")));
+        return Err(Malformed::line(
+            line,
+            format!("{field}: {seconds} isn't a time in seconds"),
+        ));
     }
     Ok((seconds * 1e3).round() as u64)
 }
@@ -140,7 +164,10 @@ fn moment_ms(line: u64, field: &str, seconds: f64) -> Result<u64, Malformed> {
 /// Milliseconds of a number of seconds that was read.
 fn milliseconds(line: u64, field: &str, seconds: f64) -> Result<u64, Malformed> {
     if !(0.0..=MAX_SECONDS).contains(&seconds) {
-        return Err(Malformed::line(line, format!("{field}: {seconds} isn't a time from 0 to ten years, in seconds")));
+        return Err(Malformed::line(
+            line,
+            format!("{field}: {seconds} isn't a time from 0 to ten years, in seconds"),
+        ));
     }
     Ok((seconds * 1e3) as u64)
 }

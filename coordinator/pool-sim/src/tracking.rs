@@ -42,11 +42,31 @@ impl Tracking {
             cpus += count * job.cpu_milli as f64;
             memory += count * job.memory_mib as f64;
         }
-        let Capacity { cpu_milli, memory_mib, .. } = terms.machine;
-        let by = |has: u64, sum: f64| if sum > 0.0 { has as f64 * tasks / sum } else { f64::INFINITY };
-        let at_once = by(cpu_milli, cpus).min(by(memory_mib, memory)).max(1.0).min(cpu_milli as f64);
+        let Capacity {
+            cpu_milli,
+            memory_mib,
+            ..
+        } = terms.machine;
+        let by = |has: u64, sum: f64| {
+            if sum > 0.0 {
+                has as f64 * tasks / sum
+            } else {
+                f64::INFINITY
+            }
+        };
+        let at_once = by(cpu_milli, cpus)
+            .min(by(memory_mib, memory))
+            .max(1.0)
+            .min(cpu_milli as f64);
         let target = at_once * (terms.boot_ms as f64 * tasks / run.max(1.0)).max(1.0);
-        Self { target, least: terms.min, most: terms.max, high: 0, low: 0, desired: terms.min }
+        Self {
+            target,
+            least: terms.min,
+            most: terms.max,
+            high: 0,
+            low: 0,
+            desired: terms.min,
+        }
     }
 
     /// Takes one minute's data point, and returns the desired number of instances.
@@ -55,7 +75,11 @@ impl Tracking {
         // An empty group must grow even if fewer tasks wait than the target.
         let is_high = figure > self.target || (waiting > 0 && in_service == 0);
         self.high = if is_high { HIGH.min(self.high + 1) } else { 0 };
-        self.low = if figure < LOW_SHARE * self.target && !is_high { LOW.min(self.low + 1) } else { 0 };
+        self.low = if figure < LOW_SHARE * self.target && !is_high {
+            LOW.min(self.low + 1)
+        } else {
+            0
+        };
         let needed = (waiting as f64 / self.target).ceil() as u32;
         if self.high >= HIGH {
             self.desired = self.desired.max(needed);
@@ -73,9 +97,18 @@ mod tests {
 
     #[test]
     fn it_grows_after_three_minutes_and_shrinks_after_fifteen() {
-        let mut tracking = Tracking { target: 2.0, least: 0, most: 10, high: 0, low: 0, desired: 0 };
+        let mut tracking = Tracking {
+            target: 2.0,
+            least: 0,
+            most: 10,
+            high: 0,
+            low: 0,
+            desired: 0,
+        };
         let mut minutes = |count: usize, waiting, in_service| {
-            (0..count).map(|_| tracking.decide(waiting, in_service)).collect::<Vec<u32>>()
+            (0..count)
+                .map(|_| tracking.decide(waiting, in_service))
+                .collect::<Vec<u32>>()
         };
         assert_eq!(minutes(3, 9, 0), [0, 0, 5]);
         assert_eq!(minutes(3, 100, 5), [10; 3], "never above the most");

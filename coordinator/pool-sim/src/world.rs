@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator_core::{CallId, FleetDone, FleetOrder, Input};
 use proto::internal::call_request::Request;
 use proto::v1::{
-    Cause, CreateQueueRequest, IndexRange, JobSpec, Placement, QueueSettings, Resources, SetPoolRequest,
-    SetQueueRequest, SubmitJobRequest, TaskArray,
+    Cause, CreateQueueRequest, IndexRange, JobSpec, Placement, QueueSettings, Resources,
+    SetPoolRequest, SetQueueRequest, SubmitJobRequest, TaskArray,
 };
 
 use crate::{
@@ -49,7 +49,9 @@ pub enum Stuck {
     #[error("the grid wouldn't take it: {0}")]
     Refused(String),
     /// Tasks wait, and nothing starts or ends.
-    #[error("{waiting} tasks would wait for ever, from {since_seconds} s after the first submit on")]
+    #[error(
+        "{waiting} tasks would wait for ever, from {since_seconds} s after the first submit on"
+    )]
     Waiting {
         /// The number of waiting tasks.
         waiting: u64,
@@ -169,9 +171,18 @@ impl<'t> World<'t> {
             asked: BTreeMap::new(),
             unsubmitted: trace.jobs().len(),
             progress_ms: BEGIN_MS,
-            longest_ms: trace.jobs().iter().map(|job| job.run_ms).max().unwrap_or_default(),
+            longest_ms: trace
+                .jobs()
+                .iter()
+                .map(|job| job.run_ms)
+                .max()
+                .unwrap_or_default(),
             outcome: Outcome {
-                cost: terms.pools.iter().find_map(|pool| pool.price).and(Some(0.0)),
+                cost: terms
+                    .pools
+                    .iter()
+                    .find_map(|pool| pool.price)
+                    .and(Some(0.0)),
                 ..Outcome::default()
             },
             load: Moment::default(),
@@ -197,15 +208,29 @@ impl<'t> World<'t> {
                 ..QueueSettings::default()
             })
         };
-        for name in queues.into_iter().filter(|name| !name.is_empty() && *name != DEFAULT_QUEUE) {
+        for name in queues
+            .into_iter()
+            .filter(|name| !name.is_empty() && *name != DEFAULT_QUEUE)
+        {
             let (name, settings) = (name.to_owned(), settings_of(name));
             self.ask(
-                Request::CreateQueue(CreateQueueRequest { name, settings, ..CreateQueueRequest::default() }),
+                Request::CreateQueue(CreateQueueRequest {
+                    name,
+                    settings,
+                    ..CreateQueueRequest::default()
+                }),
                 None,
             );
         }
         let (name, settings) = (DEFAULT_QUEUE.to_owned(), settings_of(DEFAULT_QUEUE));
-        self.ask(Request::SetQueue(SetQueueRequest { name, settings, ..SetQueueRequest::default() }), None);
+        self.ask(
+            Request::SetQueue(SetQueueRequest {
+                name,
+                settings,
+                ..SetQueueRequest::default()
+            }),
+            None,
+        );
         match self.policy {
             Policy::Pool => self.make_pools(),
             Policy::Tracking => self.after(0, Event::Minute),
@@ -217,10 +242,17 @@ impl<'t> World<'t> {
 
     fn make_pools(&mut self) {
         for pool in &self.terms.pools {
-            let (name, settings) =
-                (pool.name.clone(), Some(pool.settings(self.faults.group(&pool.name).into_iter().collect())));
+            let (name, settings) = (
+                pool.name.clone(),
+                Some(pool.settings(self.faults.group(&pool.name).into_iter().collect())),
+            );
             self.ask(
-                Request::SetPool(SetPoolRequest { name, settings, create: true, ..SetPoolRequest::default() }),
+                Request::SetPool(SetPoolRequest {
+                    name,
+                    settings,
+                    create: true,
+                    ..SetPoolRequest::default()
+                }),
                 None,
             );
         }
@@ -240,7 +272,8 @@ impl<'t> World<'t> {
     /// Schedules an event after a delay.
     pub fn after(&mut self, span_ms: u64, event: Event) {
         let number = self.number();
-        self.events.insert((self.now_ms.saturating_add(span_ms), number), event);
+        self.events
+            .insert((self.now_ms.saturating_add(span_ms), number), event);
     }
 
     /// Whether every job has come and gone.
@@ -256,12 +289,24 @@ impl<'t> World<'t> {
     pub fn advance(&mut self) -> Result<(), Stuck> {
         let event_ms = self.events.first_key_value().map(|((at_ms, _), _)| *at_ms);
         // The core has no deadlines for the retries that faults cause, so it is polled while there is a machine or a job.
-        let lists_none = || self.terms.pools.iter().all(|pool| self.leader.state().machines(&pool.name).is_empty());
+        let lists_none = || {
+            self.terms
+                .pools
+                .iter()
+                .all(|pool| self.leader.state().machines(&pool.name).is_empty())
+        };
         let is_empty = || self.is_idle() && self.machines.is_empty() && lists_none();
-        let poll_ms = (self.faults != Faults::default() && !is_empty()).then_some(self.now_ms + POLL_MS);
-        let wake_ms = self.leader.wake_ms().map(|wake_ms| wake_ms.max(self.now_ms + TICK_MS));
-        self.now_ms =
-            [event_ms, poll_ms, wake_ms].into_iter().flatten().min().unwrap_or(self.now_ms + STALL_TIMEOUT_MS);
+        let poll_ms =
+            (self.faults != Faults::default() && !is_empty()).then_some(self.now_ms + POLL_MS);
+        let wake_ms = self
+            .leader
+            .wake_ms()
+            .map(|wake_ms| wake_ms.max(self.now_ms + TICK_MS));
+        self.now_ms = [event_ms, poll_ms, wake_ms]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(self.now_ms + STALL_TIMEOUT_MS);
         self.leader.set_time(self.now_ms);
         while let Some(event) = self.due() {
             if !matches!(event, Event::Minute) {
@@ -279,7 +324,10 @@ impl<'t> World<'t> {
         let patience_ms = STALL_TIMEOUT_MS + if is_stalled { 0 } else { self.longest_ms };
         if backlog.unended_jobs > 0 && self.now_ms > self.progress_ms + patience_ms {
             let since_seconds = (self.progress_ms - BEGIN_MS) / 1_000;
-            return Err(Stuck::Waiting { waiting: backlog.queued_tasks + backlog.leased_tasks, since_seconds });
+            return Err(Stuck::Waiting {
+                waiting: backlog.queued_tasks + backlog.leased_tasks,
+                since_seconds,
+            });
         }
         Ok(())
     }
@@ -306,17 +354,28 @@ impl<'t> World<'t> {
             Event::Notice(number) => {
                 if let Some(machine) = self.machines.get_mut(&number) {
                     machine.reclaimed = true;
-                    machine.notice().into_iter().for_each(|input| self.leader.step(input));
+                    machine
+                        .notice()
+                        .into_iter()
+                        .for_each(|input| self.leader.step(input));
                 }
             }
             Event::Reclaim(number) => {
-                let running = self.machines.get(&number).map(|machine| machine.running.clone()).unwrap_or_default();
+                let running = self
+                    .machines
+                    .get(&number)
+                    .map(|machine| machine.running.clone())
+                    .unwrap_or_default();
                 self.outcome.lost += running.len() as u64;
-                running.into_keys().for_each(|key| self.end(number, key, Cause::SpotReclaimed, 0));
+                running
+                    .into_keys()
+                    .for_each(|key| self.end(number, key, Cause::SpotReclaimed, 0));
             }
             Event::Lose(number) => self.lose(number),
             Event::Carry(order, term) => self.carry_out(order, term),
-            Event::Done(done, term) if term == self.leader.term() => self.leader.step(Input::Fleet(vec![done])),
+            Event::Done(done, term) if term == self.leader.term() => {
+                self.leader.step(Input::Fleet(vec![done]))
+            }
             Event::Done(..) => {}
             Event::Minute => self.track(),
             Event::Elect => self.elect(),
@@ -327,7 +386,9 @@ impl<'t> World<'t> {
     }
 
     fn submit(&mut self, place: usize) {
-        let Some(job) = self.trace.jobs().get(place) else { return };
+        let Some(job) = self.trace.jobs().get(place) else {
+            return;
+        };
         self.unsubmitted -= 1;
         self.progress_ms = self.now_ms;
         if let Some(next) = self.trace.jobs().get(place + 1) {
@@ -337,15 +398,26 @@ impl<'t> World<'t> {
             self.outcome.too_large += u64::from(job.tasks);
             return;
         }
-        let ranges = vec![IndexRange { first: 1, last: u64::from(job.tasks), step: 1 }];
+        let ranges = vec![IndexRange {
+            first: 1,
+            last: u64::from(job.tasks),
+            step: 1,
+        }];
         let spec = JobSpec {
             queue: job.queue.clone(),
             command: vec!["true".to_owned()],
             array: (job.tasks > 1).then_some(TaskArray { ranges, rows: None }),
-            resources: Some(Resources { cpu_milli: job.cpu_milli, memory_mib: job.memory_mib, ..Resources::default() }),
+            resources: Some(Resources {
+                cpu_milli: job.cpu_milli,
+                memory_mib: job.memory_mib,
+                ..Resources::default()
+            }),
             ..JobSpec::default()
         };
-        let request = SubmitJobRequest { spec: Some(spec.into()), request_id: String::new() };
+        let request = SubmitJobRequest {
+            spec: Some(spec.into()),
+            request_id: String::new(),
+        };
         self.ask(Request::SubmitJob(request), Some(place));
     }
 
@@ -355,15 +427,26 @@ impl<'t> World<'t> {
 
     fn connect(&mut self, number: u64) {
         let call = CallId(self.number());
-        let Some(machine) = self.machines.get_mut(&number) else { return };
+        let Some(machine) = self.machines.get_mut(&number) else {
+            return;
+        };
         self.streams.insert(call, number);
         let pool = &self.terms.pools[machine.pool];
-        let name = if self.policy == Policy::Pool { &pool.name } else { "" };
-        machine.connect(call, name, pool.machine).into_iter().for_each(|input| self.leader.step(input));
+        let name = if self.policy == Policy::Pool {
+            &pool.name
+        } else {
+            ""
+        };
+        machine
+            .connect(call, name, pool.machine)
+            .into_iter()
+            .for_each(|input| self.leader.step(input));
     }
 
     fn end(&mut self, number: u64, key: Key, cause: Cause, run_ms: u64) {
-        let Some(machine) = self.machines.get_mut(&number) else { return };
+        let Some(machine) = self.machines.get_mut(&number) else {
+            return;
+        };
         if machine.end(key, cause, run_ms) {
             self.reporting.insert(number);
             self.progress_ms = self.now_ms;
@@ -378,7 +461,8 @@ impl<'t> World<'t> {
             waiting: backlog.queued_tasks,
             running: backlog.leased_tasks,
         };
-        self.outcome.note(std::mem::replace(&mut self.load, load), load);
+        self.outcome
+            .note(std::mem::replace(&mut self.load, load), load);
     }
 
     /// The outcome, with all machines billed until now.

@@ -10,8 +10,8 @@ use proto::{
 
 pub use self::bootstrap::NewCluster;
 use crate::{
-    FileLog, FileVolume, Log, LogSettings, Owner, Recovered, ReplicaError, Reserve, SnapshotFiles, Snapshots, Volume,
-    recover,
+    FileLog, FileVolume, Log, LogSettings, Owner, Recovered, ReplicaError, Reserve, SnapshotFiles,
+    Snapshots, Volume, recover,
     volume::{failed, read_whole, settle, sync_failed},
 };
 
@@ -64,31 +64,56 @@ impl DataDirectory {
     pub fn open(path: &Path, name: &str, drawn_id: u64) -> Result<DataDirectory, ReplicaError> {
         let mut volume = FileVolume::open(path)?;
         if failed_marker::is_removed(path) {
-            return Err(ReplicaError::Removed { path: path.to_owned() });
+            return Err(ReplicaError::Removed {
+                path: path.to_owned(),
+            });
         }
         if failed_marker::is_condemned(path) {
-            return Err(ReplicaError::Condemned { path: path.to_owned() });
+            return Err(ReplicaError::Condemned {
+                path: path.to_owned(),
+            });
         }
         bootstrap::finish(path)?;
         settle(&mut volume)?;
         let identity = match read_record::<Member>(&volume, IDENTITY)? {
-            Some(member) if member.name == name => Identity { member_id: member.id, name: member.name },
+            Some(member) if member.name == name => Identity {
+                member_id: member.id,
+                name: member.name,
+            },
             Some(member) => {
                 let path = volume.path(IDENTITY);
-                return Err(ReplicaError::IdentityDiffers { path, found: member.name, wanted: name.to_owned() });
+                return Err(ReplicaError::IdentityDiffers {
+                    path,
+                    found: member.name,
+                    wanted: name.to_owned(),
+                });
             }
             None if path.join(LOG).exists() || path.join(BOOTSTRAP).exists() => {
-                return Err(ReplicaError::IdentityMissing { path: path.to_owned() });
+                return Err(ReplicaError::IdentityMissing {
+                    path: path.to_owned(),
+                });
             }
             None => {
-                let identity = Identity { member_id: drawn_id, name: name.to_owned() };
-                let member = Member { id: drawn_id, name: name.to_owned(), ..Member::default() };
+                let identity = Identity {
+                    member_id: drawn_id,
+                    name: name.to_owned(),
+                };
+                let member = Member {
+                    id: drawn_id,
+                    name: name.to_owned(),
+                    ..Member::default()
+                };
                 write_record(&mut volume, IDENTITY, &member)?;
                 identity
             }
         };
         let bootstrap = read_record(&volume, BOOTSTRAP)?;
-        Ok(DataDirectory { volume, identity, bootstrap, reserve: None })
+        Ok(DataDirectory {
+            volume,
+            identity,
+            bootstrap,
+            reserve: None,
+        })
     }
 
     /// Marks the directory as unusable, because a sync failed or it is an old copy; every later start refuses it. The
@@ -142,7 +167,10 @@ impl DataDirectory {
                 return Ok(());
             }
             let cluster_id = existing.cluster_id.clone();
-            return Err(ReplicaError::BootstrapDiffers { path: self.volume.path(""), cluster_id });
+            return Err(ReplicaError::BootstrapDiffers {
+                path: self.volume.path(""),
+                cluster_id,
+            });
         }
         let log = FileVolume::open(&self.volume.path(LOG))?;
         Log::create(log, &self.owner(&request), &configuration(&request))?;
@@ -156,7 +184,9 @@ impl DataDirectory {
     /// # Errors
     /// A disk failure.
     pub fn snapshots(&self) -> Result<SnapshotFiles, ReplicaError> {
-        Snapshots::open(FileVolume::open(&self.volume.path(SNAPSHOTS))?.sparing(self.reserve.clone()))
+        Snapshots::open(
+            FileVolume::open(&self.volume.path(SNAPSHOTS))?.sparing(self.reserve.clone()),
+        )
     }
 
     /// Joins an existing cluster, starting after a stored snapshot that lists this disk as a member. The change is
@@ -165,19 +195,33 @@ impl DataDirectory {
     /// # Errors
     /// [`ReplicaError::BootstrapInvalid`] if the snapshot doesn't count this disk; [`ReplicaError::BootstrapDiffers`] if it is a member
     /// of a cluster already.
-    pub fn join(&mut self, cluster_id: &str, snapshot: &SnapshotMetadata) -> Result<(), ReplicaError> {
+    pub fn join(
+        &mut self,
+        cluster_id: &str,
+        snapshot: &SnapshotMetadata,
+    ) -> Result<(), ReplicaError> {
         if let Some(existing) = &self.bootstrap {
             let cluster_id = existing.cluster_id.clone();
-            return Err(ReplicaError::BootstrapDiffers { path: self.volume.path(""), cluster_id });
+            return Err(ReplicaError::BootstrapDiffers {
+                path: self.volume.path(""),
+                cluster_id,
+            });
         }
         let members = snapshot.configuration.clone().unwrap_or_default().members;
-        if !members.iter().any(|member| member.id == self.identity.member_id) {
+        if !members
+            .iter()
+            .any(|member| member.id == self.identity.member_id)
+        {
             return Err(ReplicaError::BootstrapInvalid {
                 field: "snapshot",
                 reason: "doesn't count this disk as a member",
             });
         }
-        let request = canonical(&BootstrapRequest { cluster_id: cluster_id.to_owned(), members, single: false });
+        let request = canonical(&BootstrapRequest {
+            cluster_id: cluster_id.to_owned(),
+            members,
+            single: false,
+        });
         let log = FileVolume::open(&self.volume.path(LOG))?;
         Log::create_behind(log, &self.owner(&request), snapshot)?;
         write_record(&mut self.volume, BOOTSTRAP, &request)?;
@@ -189,9 +233,14 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`ReplicaError::NotBootstrapped`]; [`ReplicaError::Wiped`] if it was bootstrapped and the log is gone.
-    pub fn recover(&self, settings: LogSettings) -> Result<(FileLog, SnapshotFiles, Recovered), ReplicaError> {
+    pub fn recover(
+        &self,
+        settings: LogSettings,
+    ) -> Result<(FileLog, SnapshotFiles, Recovered), ReplicaError> {
         let path = self.volume.path("");
-        let Some(bootstrap) = &self.bootstrap else { return Err(ReplicaError::NotBootstrapped { path }) };
+        let Some(bootstrap) = &self.bootstrap else {
+            return Err(ReplicaError::NotBootstrapped { path });
+        };
         if !path.join(LOG).is_dir() {
             return Err(ReplicaError::Wiped { path });
         }
@@ -200,18 +249,27 @@ impl DataDirectory {
         let mut snapshots = self.snapshots()?;
         let mut recovered = recover(contents, &mut snapshots)?;
         if recovered.configuration.members.is_empty() {
-            recovered.configuration.members.clone_from(&bootstrap.members);
+            recovered
+                .configuration
+                .members
+                .clone_from(&bootstrap.members);
         }
         Ok((log, snapshots, recovered))
     }
 
     fn owner(&self, bootstrap: &BootstrapRequest) -> Owner {
-        Owner { cluster_id: bootstrap.cluster_id.clone(), member_id: self.identity.member_id }
+        Owner {
+            cluster_id: bootstrap.cluster_id.clone(),
+            member_id: self.identity.member_id,
+        }
     }
 }
 
 fn configuration(bootstrap: &BootstrapRequest) -> Configuration {
-    Configuration { voters: bootstrap.members.iter().map(|member| member.id).collect(), ..Configuration::default() }
+    Configuration {
+        voters: bootstrap.members.iter().map(|member| member.id).collect(),
+        ..Configuration::default()
+    }
 }
 
 /// The request with its members sorted by id, and reduced to id, name and addresses.
@@ -228,7 +286,11 @@ fn canonical(request: &BootstrapRequest) -> BootstrapRequest {
         })
         .collect();
     members.sort_by_key(|member| member.id);
-    BootstrapRequest { cluster_id: request.cluster_id.clone(), members, single: false }
+    BootstrapRequest {
+        cluster_id: request.cluster_id.clone(),
+        members,
+        single: false,
+    }
 }
 
 fn validate(request: &BootstrapRequest, identity: &Identity) -> Result<(), ReplicaError> {
@@ -243,48 +305,89 @@ fn validate(request: &BootstrapRequest, identity: &Identity) -> Result<(), Repli
     if members.iter().any(|member| member.id == 0) {
         return invalid("members.id", "can't be 0; ask each member for its id first");
     }
-    if members.iter().any(|member| member.peer_address.is_empty() || member.address.is_empty()) {
+    if members
+        .iter()
+        .any(|member| member.peer_address.is_empty() || member.address.is_empty())
+    {
         return invalid("members.peer_address", "and members.address can't be empty");
     }
-    let distinct = |key: fn(&Member) -> String| members.iter().map(key).collect::<BTreeSet<_>>().len() == members.len();
+    let distinct = |key: fn(&Member) -> String| {
+        members.iter().map(key).collect::<BTreeSet<_>>().len() == members.len()
+    };
     if !distinct(|member| member.id.to_string()) {
         return invalid("members.id", "names a member twice");
     }
     if !distinct(|member| member.name.clone()) || !distinct(|member| member.peer_address.clone()) {
-        return invalid("members", "has two members with one name or one peer address");
+        return invalid(
+            "members",
+            "has two members with one name or one peer address",
+        );
     }
-    if !members.iter().any(|member| member.id == identity.member_id && member.name == identity.name) {
-        return invalid("members", "doesn't contain the member that is asked, under its id and name");
+    if !members
+        .iter()
+        .any(|member| member.id == identity.member_id && member.name == identity.name)
+    {
+        return invalid(
+            "members",
+            "doesn't contain the member that is asked, under its id and name",
+        );
     }
     Ok(())
 }
 
-fn read_record<M: Message + Default>(volume: &FileVolume, name: &str) -> Result<Option<M>, ReplicaError> {
+fn read_record<M: Message + Default>(
+    volume: &FileVolume,
+    name: &str,
+) -> Result<Option<M>, ReplicaError> {
     if !volume.path(name).exists() {
         return Ok(None);
     }
     let bytes = read_whole(volume, name)?;
-    let corrupt = |reason| ReplicaError::Corrupt { path: volume.path(name), offset: 0, reason };
-    let (checksum, encoded) = bytes.split_first_chunk::<4>().ok_or(corrupt("it is too short"))?;
+    let corrupt = |reason| ReplicaError::Corrupt {
+        path: volume.path(name),
+        offset: 0,
+        reason,
+    };
+    let (checksum, encoded) = bytes
+        .split_first_chunk::<4>()
+        .ok_or(corrupt("it is too short"))?;
     if u32::from_le_bytes(*checksum) != crc32c::crc32c(encoded) {
         return Err(corrupt("it doesn't fit its checksum"));
     }
-    M::decode(encoded).map(Some).map_err(|_| corrupt("it can't be read"))
+    M::decode(encoded)
+        .map(Some)
+        .map_err(|_| corrupt("it can't be read"))
 }
 
 /// Writes a record atomically and durably, by renaming a temporary file.
-fn write_record<M: Message>(volume: &mut FileVolume, name: &str, message: &M) -> Result<(), ReplicaError> {
+fn write_record<M: Message>(
+    volume: &mut FileVolume,
+    name: &str,
+    message: &M,
+) -> Result<(), ReplicaError> {
     let encoded = message.encode_to_vec();
     let mut bytes = crc32c::crc32c(&encoded).to_le_bytes().to_vec();
     bytes.extend_from_slice(&encoded);
     let unfinished = format!("{name}.new");
     let path = volume.path(&unfinished);
     if path.exists() {
-        volume.remove(&unfinished).map_err(failed("remove", path.clone()))?;
+        volume
+            .remove(&unfinished)
+            .map_err(failed("remove", path.clone()))?;
     }
-    volume.create(&unfinished).map_err(failed("create", path.clone()))?;
-    volume.append(&unfinished, &bytes).map_err(failed("write", path.clone()))?;
-    volume.sync(&unfinished).map_err(sync_failed(path.clone()))?;
-    volume.rename(&unfinished, name).map_err(failed("rename", path))?;
-    volume.sync_directory().map_err(sync_failed(volume.path("")))
+    volume
+        .create(&unfinished)
+        .map_err(failed("create", path.clone()))?;
+    volume
+        .append(&unfinished, &bytes)
+        .map_err(failed("write", path.clone()))?;
+    volume
+        .sync(&unfinished)
+        .map_err(sync_failed(path.clone()))?;
+    volume
+        .rename(&unfinished, name)
+        .map_err(failed("rename", path))?;
+    volume
+        .sync_directory()
+        .map_err(sync_failed(volume.path("")))
 }

@@ -149,7 +149,9 @@ impl ReplicaError {
     /// restarted), 71 when the disk is damaged, 73 for a removed member, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
-            ReplicaError::Sync { .. } | ReplicaError::Condemned { .. } | ReplicaError::Poisoned { .. } => 70,
+            ReplicaError::Sync { .. }
+            | ReplicaError::Condemned { .. }
+            | ReplicaError::Poisoned { .. } => 70,
             ReplicaError::Removed { .. } => 73,
             ReplicaError::Corrupt { .. }
             | ReplicaError::Contradiction { .. }

@@ -67,7 +67,8 @@ pub use self::replica::{JoinState, MembershipError, PeerMessageError, Replica};
 pub use self::settings::{Election, LogLevel, LogSink, Settings, TICK_MS, Trailing};
 pub use self::snapshots::{IncomingSnapshot, SnapshotContent, Snapshots};
 pub use self::step::{
-    Committed, Compaction, Follower, FollowerState, Input, Outputs, Proposal, RaftRole, ReadReady, Role, Status, Write,
+    Committed, Compaction, Follower, FollowerState, Input, Outputs, Proposal, RaftRole, ReadReady,
+    Role, Status, Write,
 };
 pub use self::volume::{Crash, FileVolume, MemoryVolume, Reserve, Volume};
 

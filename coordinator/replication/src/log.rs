@@ -35,7 +35,9 @@ pub struct LogSettings {
 
 impl Default for LogSettings {
     fn default() -> LogSettings {
-        LogSettings { segment_bytes: 64 << 20 }
+        LogSettings {
+            segment_bytes: 64 << 20,
+        }
     }
 }
 
@@ -85,17 +87,41 @@ struct Segment {
 impl<V: Volume> Log<V> {
     /// Makes an empty log for a member of `configuration`, in place of whatever unfinished one is there. Durable when
     /// it returns.
-    pub fn create(volume: V, owner: &Owner, configuration: &Configuration) -> Result<V, ReplicaError> {
+    pub fn create(
+        volume: V,
+        owner: &Owner,
+        configuration: &Configuration,
+    ) -> Result<V, ReplicaError> {
         // The term starts at 1, because raft-rs can't send a rejection of a vote in term 0.
-        let hard_state = Some(HardState { term: 1, vote: 0, commit: 0 });
+        let hard_state = Some(HardState {
+            term: 1,
+            vote: 0,
+            commit: 0,
+        });
         let configuration = Some(configuration.clone());
-        Self::create_with(volume, owner, LogState { hard_state, configuration, ..LogState::default() })
+        Self::create_with(
+            volume,
+            owner,
+            LogState {
+                hard_state,
+                configuration,
+                ..LogState::default()
+            },
+        )
     }
 
     /// Like [`Log::create`], for a member that joins later: the log starts after a snapshot that is already stored.
-    pub fn create_behind(volume: V, owner: &Owner, snapshot: &SnapshotMetadata) -> Result<V, ReplicaError> {
+    pub fn create_behind(
+        volume: V,
+        owner: &Owner,
+        snapshot: &SnapshotMetadata,
+    ) -> Result<V, ReplicaError> {
         let state = LogState {
-            hard_state: Some(HardState { term: snapshot.term, vote: 0, commit: snapshot.index }),
+            hard_state: Some(HardState {
+                term: snapshot.term,
+                vote: 0,
+                commit: snapshot.index,
+            }),
             base_index: snapshot.index,
             base_term: snapshot.term,
             configuration: snapshot.configuration.clone(),
@@ -106,7 +132,9 @@ impl<V: Volume> Log<V> {
 
     fn create_with(mut volume: V, owner: &Owner, state: LogState) -> Result<V, ReplicaError> {
         for name in volume.names().map_err(failed("list", volume.path("")))? {
-            volume.remove(&name).map_err(failed("remove", volume.path(&name)))?;
+            volume
+                .remove(&name)
+                .map_err(failed("remove", volume.path(&name)))?;
         }
         let mut log = Log {
             volume,
@@ -131,15 +159,22 @@ impl<V: Volume> Log<V> {
     /// # Errors
     /// [`ReplicaError::Wiped`] if there is none, [`ReplicaError::Corrupt`] and [`ReplicaError::Contradiction`] if it can't be
     /// trusted.
-    pub fn open(volume: V, owner: &Owner, settings: LogSettings) -> Result<(Log<V>, LogContents), ReplicaError> {
+    pub fn open(
+        volume: V,
+        owner: &Owner,
+        settings: LogSettings,
+    ) -> Result<(Log<V>, LogContents), ReplicaError> {
         recovery::open(volume, owner, settings)
     }
 
     /// Appends one step's write; durable after the next [`Log::sync`].
     pub fn append(&mut self, write: &Write) -> Result<(), ReplicaError> {
         self.check()?;
-        let content =
-            LogWrite { hard_state: write.hard_state, entries: write.entries.clone(), snapshot: write.snapshot.clone() };
+        let content = LogWrite {
+            hard_state: write.hard_state,
+            entries: write.entries.clone(),
+            snapshot: write.snapshot.clone(),
+        };
         let payload = content.encode_to_vec();
         let current = self.current();
         if current.length + format::record_length(payload.len()) > self.settings.segment_bytes {
@@ -182,7 +217,9 @@ impl<V: Volume> Log<V> {
     /// a torn tail. The mark itself is not synced. Call this after about 100 ms without a write.
     pub fn idle(&mut self) -> Result<(), ReplicaError> {
         self.check()?;
-        if self.marked_sequence < self.content_sequence && self.content_sequence <= self.synced_sequence {
+        if self.marked_sequence < self.content_sequence
+            && self.content_sequence <= self.synced_sequence
+        {
             self.write_record(Kind::Mark, &[])?;
         }
         Ok(())
@@ -195,7 +232,11 @@ impl<V: Volume> Log<V> {
             self.state.base_index = compaction.base_index;
             self.state.base_term = compaction.base_term;
         }
-        let newest = self.state.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        let newest = self
+            .state
+            .snapshot
+            .as_ref()
+            .map_or(0, |snapshot| snapshot.index);
         if compaction.snapshot.index > newest {
             self.state.snapshot = Some(compaction.snapshot.clone());
         }
@@ -221,25 +262,49 @@ impl<V: Volume> Log<V> {
     }
 
     fn check(&self) -> Result<(), ReplicaError> {
-        if self.poisoned { Err(ReplicaError::Poisoned { path: self.volume.path("") }) } else { Ok(()) }
+        if self.poisoned {
+            Err(ReplicaError::Poisoned {
+                path: self.volume.path(""),
+            })
+        } else {
+            Ok(())
+        }
     }
 
     fn current(&self) -> Segment {
-        *self.segments.last().expect("a log is always in some segment")
+        *self
+            .segments
+            .last()
+            .expect("a log is always in some segment")
     }
 
     /// Starts a segment. Its file and header are durable before its first record is written.
     fn begin_segment(&mut self, number: u64) -> Result<(), ReplicaError> {
         let name = format::segment_name(number);
         let path = self.volume.path(&name);
-        let header = Header { number, first_sequence: self.next_sequence, owner: self.owner.clone() }.encode();
+        let header = Header {
+            number,
+            first_sequence: self.next_sequence,
+            owner: self.owner.clone(),
+        }
+        .encode();
         self.poisoned = true;
-        self.volume.create(&name).map_err(failed("create", path.clone()))?;
-        self.volume.append(&name, &header).map_err(failed("write", path.clone()))?;
+        self.volume
+            .create(&name)
+            .map_err(failed("create", path.clone()))?;
+        self.volume
+            .append(&name, &header)
+            .map_err(failed("write", path.clone()))?;
         self.volume.sync(&name).map_err(sync_failed(path))?;
-        self.volume.sync_directory().map_err(sync_failed(self.volume.path("")))?;
+        self.volume
+            .sync_directory()
+            .map_err(sync_failed(self.volume.path("")))?;
         self.poisoned = false;
-        self.segments.push(Segment { number, length: header.len() as u64, last_index: 0 });
+        self.segments.push(Segment {
+            number,
+            length: header.len() as u64,
+            last_index: 0,
+        });
         let payload = self.state.encode_to_vec();
         self.write_record(Kind::State, &payload)
     }
@@ -247,7 +312,13 @@ impl<V: Volume> Log<V> {
     fn write_record(&mut self, kind: Kind, payload: &[u8]) -> Result<(), ReplicaError> {
         let current = self.current();
         let sequence = self.next_sequence;
-        let record = format::encode_record(current.number, sequence, self.synced_sequence, kind, payload);
+        let record = format::encode_record(
+            current.number,
+            sequence,
+            self.synced_sequence,
+            kind,
+            payload,
+        );
         let name = format::segment_name(current.number);
         if let Err(error) = self.volume.append(&name, &record) {
             // Part of the record may be in the file, so a record appended after it would look like corruption.
@@ -268,13 +339,18 @@ impl<V: Volume> Log<V> {
     fn remove_segments(&mut self) -> Result<(), ReplicaError> {
         let base = self.state.base_index;
         let old = self.segments.len() - 1;
-        let count = self.segments[..old].iter().take_while(|segment| segment.last_index <= base).count();
+        let count = self.segments[..old]
+            .iter()
+            .take_while(|segment| segment.last_index <= base)
+            .count();
         if count == 0 {
             return Ok(());
         }
         for segment in self.segments.drain(..count) {
             let name = format::segment_name(segment.number);
-            self.volume.remove(&name).map_err(failed("remove", self.volume.path(&name)))?;
+            self.volume
+                .remove(&name)
+                .map_err(failed("remove", self.volume.path(&name)))?;
         }
         self.volume.sync_directory().map_err(|error| {
             self.poisoned = true;

@@ -10,11 +10,12 @@ use raft::{
 };
 
 use self::{
-    members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout, unpersisted::UnpersistedSteps,
-    validate::Kind,
+    members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout,
+    unpersisted::UnpersistedSteps, validate::Kind,
 };
 use crate::{
-    Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing, Write,
+    Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings,
+    Trailing, Write,
 };
 
 mod batch;
@@ -87,7 +88,10 @@ impl Replica {
     /// If what was recovered contradicts itself, or `settings.id` is no member.
     pub fn new(settings: Settings, recovered: Recovered) -> Result<Replica, ReplicaError> {
         check_recovered(&settings, &recovered)?;
-        let applied = recovered.snapshot.as_ref().map_or(recovered.base_index, |snapshot| snapshot.index);
+        let applied = recovered
+            .snapshot
+            .as_ref()
+            .map_or(recovered.base_index, |snapshot| snapshot.index);
         let members = Members::new(recovered.configuration.clone());
         let written = recovered.hard_state;
         let election = settings.election.ticks();
@@ -112,8 +116,10 @@ impl Replica {
         };
         let storage = MemoryStorage::new(recovered);
         let logger = logger::logger(settings.log.clone());
-        let node = RawNode::new(&config, storage, &logger)
-            .map_err(|source| ReplicaError::Consensus { source: Box::new(source) })?;
+        let node =
+            RawNode::new(&config, storage, &logger).map_err(|source| ReplicaError::Consensus {
+                source: Box::new(source),
+            })?;
         let mut replica = Replica {
             node,
             id: settings.id,
@@ -134,7 +140,11 @@ impl Replica {
             heard: BTreeMap::new(),
             known_terms: BTreeMap::new(),
             told_commit: BTreeMap::new(),
-            role: Role { term: written.term, leader: None, leading: false },
+            role: Role {
+                term: written.term,
+                leader: None,
+                leading: false,
+            },
             outputs: Outputs::default(),
         };
         replica.timeout.spread(&mut replica.node);
@@ -159,7 +169,11 @@ impl Replica {
             Input::SnapshotStored { metadata } => self.snapshot_stored(metadata),
             Input::Installed { metadata } => self.applied(metadata.index),
             Input::SnapshotReport { to, delivered } => {
-                let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+                let status = if delivered {
+                    SnapshotStatus::Finish
+                } else {
+                    SnapshotStatus::Failure
+                };
                 self.node.report_snapshot(to, status);
             }
             Input::Unreachable { to } => self.node.report_unreachable(to),
@@ -207,7 +221,9 @@ impl Replica {
 
     fn tick(&mut self) {
         self.ticks += 1;
-        self.outputs.lost_reads.append(&mut self.reads.expire(self.ticks));
+        self.outputs
+            .lost_reads
+            .append(&mut self.reads.expire(self.ticks));
         self.ask_again();
         // raft-rs must not campaign during an install: it would read unapplied entries that the snapshot replaced.
         if self.installing.is_none() {
@@ -238,29 +254,47 @@ impl Replica {
     fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, PeerMessageError> {
         let kind = validate::check(message, self.id, &self.members.configuration.removed)?;
         let installing = self.installing.is_some();
-        let current = validate::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
+        let current =
+            validate::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
         Ok(current.then_some(kind))
     }
 
     fn propose(&mut self) {
-        let (proposals, empty): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.proposals).into_iter().partition(|proposal| !proposal.data.is_empty());
-        self.outputs.dropped.extend(empty.iter().map(|proposal| proposal.id));
+        let (proposals, empty): (Vec<_>, Vec<_>) = std::mem::take(&mut self.proposals)
+            .into_iter()
+            .partition(|proposal| !proposal.data.is_empty());
+        self.outputs
+            .dropped
+            .extend(empty.iter().map(|proposal| proposal.id));
         if proposals.is_empty() {
             return;
         }
-        let entries: Vec<Entry> =
-            proposals.iter().map(|proposal| Entry { data: proposal.data.clone(), ..Entry::default() }).collect();
-        let mut message = Message { from: self.id, ..Message::default() };
+        let entries: Vec<Entry> = proposals
+            .iter()
+            .map(|proposal| Entry {
+                data: proposal.data.clone(),
+                ..Entry::default()
+            })
+            .collect();
+        let mut message = Message {
+            from: self.id,
+            ..Message::default()
+        };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
         // A follower would forward the proposals, and could then not report their outcome.
         if self.leading() && self.node.raft.step(message).is_ok() {
             let term = self.node.raft.term;
             let first = self.node.raft.raft_log.last_index() + 1 - proposals.len() as u64;
-            self.undecided.extend((first..).zip(proposals).map(|(index, proposal)| (index, (term, proposal.id))));
+            self.undecided.extend(
+                (first..)
+                    .zip(proposals)
+                    .map(|(index, proposal)| (index, (term, proposal.id))),
+            );
         } else {
-            self.outputs.dropped.extend(proposals.iter().map(|proposal| proposal.id));
+            self.outputs
+                .dropped
+                .extend(proposals.iter().map(|proposal| proposal.id));
         }
     }
 
@@ -286,9 +320,18 @@ impl Replica {
         }
         let voters = |id: &u64| *id != self.id && self.members.configuration.voters.contains(id);
         let best = || {
-            let active = self.members.configuration.voters.iter().filter(|id| voters(id));
+            let active = self
+                .members
+                .configuration
+                .voters
+                .iter()
+                .filter(|id| voters(id));
             active.max_by_key(|id| {
-                self.node.raft.prs().get(**id).map(|progress| (progress.recent_active, progress.matched))
+                self.node
+                    .raft
+                    .prs()
+                    .get(**id)
+                    .map(|progress| (progress.recent_active, progress.matched))
             })
         };
         if let Some(to) = to.filter(voters).or_else(|| best().copied()) {
@@ -321,7 +364,11 @@ impl Replica {
         storage.set_snapshot(metadata.clone());
         storage.compact(base);
         let (base_index, base_term) = storage.base();
-        self.outputs.compact = Some(Compaction { snapshot: metadata, base_index, base_term });
+        self.outputs.compact = Some(Compaction {
+            snapshot: metadata,
+            base_index,
+            base_term,
+        });
     }
 
     /// The last entry to compact. The trailing entries stay, and so do entries that an active follower still needs, up
@@ -330,9 +377,23 @@ impl Replica {
         let storage = self.node.store();
         let usual = storage.trailing_base(snapshot, self.trailing);
         let bytes = self.trailing.bytes.saturating_mul(4);
-        let most = storage.trailing_base(snapshot, Trailing { entries: u64::MAX, bytes });
-        let needed = self.node.raft.prs().iter().filter(|(id, progress)| **id != self.id && progress.recent_active);
-        let needed = needed.map(|(_, progress)| progress.matched).min().filter(|_| self.leading());
+        let most = storage.trailing_base(
+            snapshot,
+            Trailing {
+                entries: u64::MAX,
+                bytes,
+            },
+        );
+        let needed = self
+            .node
+            .raft
+            .prs()
+            .iter()
+            .filter(|(id, progress)| **id != self.id && progress.recent_active);
+        let needed = needed
+            .map(|(_, progress)| progress.matched)
+            .min()
+            .filter(|_| self.leading());
         let base = needed.map_or(usual, |needed| usual.min(needed.max(most)));
         base.min(self.node.raft.raft_log.applied)
     }
@@ -340,7 +401,11 @@ impl Replica {
     fn note_role(&mut self) {
         let raft = &self.node.raft;
         let leader = (raft.leader_id != 0).then_some(raft.leader_id);
-        let role = Role { term: raft.term, leader, leading: self.leading() };
+        let role = Role {
+            term: raft.term,
+            leader,
+            leading: self.leading(),
+        };
         if role == self.role {
             return;
         }
@@ -368,7 +433,11 @@ impl Replica {
             self.applied_goal = self.applied_goal.max(metadata.index);
             self.outputs.install = Some(metadata.clone());
         }
-        let entries: Vec<LogEntry> = ready.entries().iter().map(convert::entry_from_raft).collect();
+        let entries: Vec<LogEntry> = ready
+            .entries()
+            .iter()
+            .map(convert::entry_from_raft)
+            .collect();
         let new_entries = ready.take_entries();
         self.node.mut_store().append(new_entries);
         self.take_committed(ready.take_committed_entries());
@@ -377,7 +446,11 @@ impl Replica {
         }
         let write = self.write(&ready, entries, snapshot);
         let messages = ready.take_persisted_messages();
-        self.held.push(number, write.as_ref().map(|write| write.must_sync), messages);
+        self.held.push(
+            number,
+            write.as_ref().map(|write| write.must_sync),
+            messages,
+        );
         self.outputs.write = write;
         self.node.advance_append_async(ready);
         let released = self.held.released();
@@ -395,15 +468,32 @@ impl Replica {
                 }
             }
             let changes = entry.get_entry_type() == EntryType::EntryConfChangeV2;
-            let Entry { index, term, data, .. } = entry;
-            let members = if changes { self.apply_change(&data) } else { None };
+            let Entry {
+                index, term, data, ..
+            } = entry;
+            let members = if changes {
+                self.apply_change(&data)
+            } else {
+                None
+            };
             let data = if changes { Bytes::new() } else { data };
-            self.outputs.committed.push(Committed { index, term, data, members, proposal });
+            self.outputs.committed.push(Committed {
+                index,
+                term,
+                data,
+                members,
+                proposal,
+            });
         }
     }
 
     /// The write for a `Ready`, if any. A change of only the commit index waits for the next write or a timeout.
-    fn write(&mut self, ready: &Ready, entries: Vec<LogEntry>, snapshot: Option<SnapshotMetadata>) -> Option<Write> {
+    fn write(
+        &mut self,
+        ready: &Ready,
+        entries: Vec<LogEntry>,
+        snapshot: Option<SnapshotMetadata>,
+    ) -> Option<Write> {
         let hard_state = convert::hard_state_from_raft(&self.node.raft.hard_state());
         let changed = hard_state != self.written;
         let since = *self.unwritten_since.get_or_insert(self.ticks);
@@ -417,15 +507,26 @@ impl Replica {
         self.unwritten_since = None;
         self.written = hard_state;
         let hard_state = changed.then_some(hard_state);
-        Some(Write { number: ready.number(), hard_state, entries, snapshot, must_sync: ready.must_sync() })
+        Some(Write {
+            number: ready.number(),
+            hard_state,
+            entries,
+            snapshot,
+            must_sync: ready.must_sync(),
+        })
     }
 
     /// Tells raft-rs what is persisted, then sends the held messages. In this order, no reply can elect a leader that
     /// still has unpersisted entries.
     fn release(&mut self, released: Option<(u64, Vec<Message>)>) {
-        let Some((number, messages)) = released else { return };
+        let Some((number, messages)) = released else {
+            return;
+        };
         self.node.on_persist_ready(number);
-        if self.installing.is_some_and(|installing| installing <= number) {
+        if self
+            .installing
+            .is_some_and(|installing| installing <= number)
+        {
             self.installing = None;
         }
         self.send(messages);
@@ -433,7 +534,10 @@ impl Replica {
 
     fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
-            if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat) {
+            if matches!(
+                message.get_msg_type(),
+                MessageType::MsgAppend | MessageType::MsgHeartbeat
+            ) {
                 self.told_commit.insert(message.to, message.commit);
             }
             let mut message = convert::message_from_raft(message);
@@ -449,12 +553,25 @@ impl Replica {
 
 /// Refuses a recovered state that would make raft-rs panic.
 fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), ReplicaError> {
-    let contradiction = |reason, left, right| Err(ReplicaError::Contradiction { reason, left, right });
+    let contradiction = |reason, left, right| {
+        Err(ReplicaError::Contradiction {
+            reason,
+            left,
+            right,
+        })
+    };
     let configuration = &recovered.configuration;
     if validate::check_configuration(configuration, settings.id).is_err() {
-        return contradiction("the member isn't part of its own group", settings.id, configuration.voters.len() as u64);
+        return contradiction(
+            "the member isn't part of its own group",
+            settings.id,
+            configuration.voters.len() as u64,
+        );
     }
-    let applied = recovered.snapshot.as_ref().map_or(recovered.base_index, |snapshot| snapshot.index);
+    let applied = recovered
+        .snapshot
+        .as_ref()
+        .map_or(recovered.base_index, |snapshot| snapshot.index);
     let (commit, last) = (recovered.hard_state.commit, recovered.last_index());
     if recovered.hard_state.term == 0 {
         return contradiction("a member's term is never 0", 0, 0);
@@ -463,7 +580,11 @@ fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), Rep
         return contradiction("more is committed than the log holds", commit, last);
     }
     if applied > commit || applied < recovered.base_index {
-        return contradiction("the snapshot isn't between the log's base and its commit index", applied, commit);
+        return contradiction(
+            "the snapshot isn't between the log's base and its commit index",
+            applied,
+            commit,
+        );
     }
     Ok(())
 }

@@ -45,7 +45,10 @@ pub struct Trailing {
 
 impl Default for Trailing {
     fn default() -> Trailing {
-        Trailing { entries: 50_000, bytes: 64 << 20 }
+        Trailing {
+            entries: 50_000,
+            bytes: 64 << 20,
+        }
     }
 }
 

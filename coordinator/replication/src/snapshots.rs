@@ -58,7 +58,11 @@ impl<V: Volume> Snapshots<V> {
     /// [`ReplicaError::Corrupt`] for a damaged footer; contents are verified when they are loaded.
     pub fn open(mut volume: V) -> Result<Snapshots<V>, ReplicaError> {
         let names = settle(&mut volume)?;
-        let mut snapshots = Snapshots { volume, stored: Vec::new(), begun: 0 };
+        let mut snapshots = Snapshots {
+            volume,
+            stored: Vec::new(),
+            begun: 0,
+        };
         for name in &names {
             if name.ends_with(UNFINISHED) {
                 snapshots.remove(name)?;
@@ -67,7 +71,9 @@ impl<V: Volume> Snapshots<V> {
                 snapshots.stored.push(metadata);
             }
         }
-        snapshots.stored.sort_by_key(|metadata| (metadata.index, metadata.term));
+        snapshots
+            .stored
+            .sort_by_key(|metadata| (metadata.index, metadata.term));
         Ok(snapshots)
     }
 
@@ -77,19 +83,41 @@ impl<V: Volume> Snapshots<V> {
     }
 
     /// Begins a snapshot of this member's own state.
-    pub fn begin(&mut self, index: u64, term: u64, members: &Configuration) -> Result<IncomingSnapshot, ReplicaError> {
-        let metadata = SnapshotMetadata { index, term, configuration: Some(members.clone()), size: 0, checksum: 0 };
+    pub fn begin(
+        &mut self,
+        index: u64,
+        term: u64,
+        members: &Configuration,
+    ) -> Result<IncomingSnapshot, ReplicaError> {
+        let metadata = SnapshotMetadata {
+            index,
+            term,
+            configuration: Some(members.clone()),
+            size: 0,
+            checksum: 0,
+        };
         self.begin_file(metadata, None)
     }
 
     /// Begins to receive a snapshot that a leader announced.
-    pub fn receive(&mut self, announced: &SnapshotMetadata) -> Result<IncomingSnapshot, ReplicaError> {
-        let metadata = SnapshotMetadata { size: 0, checksum: 0, ..announced.clone() };
+    pub fn receive(
+        &mut self,
+        announced: &SnapshotMetadata,
+    ) -> Result<IncomingSnapshot, ReplicaError> {
+        let metadata = SnapshotMetadata {
+            size: 0,
+            checksum: 0,
+            ..announced.clone()
+        };
         self.begin_file(metadata, Some(announced.clone()))
     }
 
     /// Adds bytes at the end. After a failure the snapshot is removed.
-    pub fn write(&mut self, incoming: &mut IncomingSnapshot, bytes: &[u8]) -> Result<(), ReplicaError> {
+    pub fn write(
+        &mut self,
+        incoming: &mut IncomingSnapshot,
+        bytes: &[u8],
+    ) -> Result<(), ReplicaError> {
         self.append(&incoming.name, bytes)?;
         incoming.metadata.size += bytes.len() as u64;
         incoming.metadata.checksum = crc32c::crc32c_append(incoming.metadata.checksum, bytes);
@@ -101,23 +129,40 @@ impl<V: Volume> Snapshots<V> {
     /// # Errors
     /// [`ReplicaError::SnapshotDamaged`] if it isn't what was announced; it is removed then.
     pub fn finish(&mut self, incoming: IncomingSnapshot) -> Result<SnapshotMetadata, ReplicaError> {
-        let IncomingSnapshot { name, metadata, announced } = incoming;
+        let IncomingSnapshot {
+            name,
+            metadata,
+            announced,
+        } = incoming;
         if let Some(announced) = announced
             && (announced.size, announced.checksum) != (metadata.size, metadata.checksum)
         {
             self.remove(&name)?;
-            let reason = if announced.size == metadata.size { "its checksum is wrong" } else { "its size is wrong" };
-            return Err(ReplicaError::SnapshotDamaged { index: metadata.index, reason });
+            let reason = if announced.size == metadata.size {
+                "its checksum is wrong"
+            } else {
+                "its size is wrong"
+            };
+            return Err(ReplicaError::SnapshotDamaged {
+                index: metadata.index,
+                reason,
+            });
         }
         let footer = encode_footer(&metadata);
         let path = self.volume.path(&name);
         self.append(&name, &footer)?;
         self.volume.sync(&name).map_err(sync_failed(path.clone()))?;
-        self.volume.rename(&name, &snapshot_name(&metadata)).map_err(failed("rename", path))?;
-        self.volume.sync_directory().map_err(sync_failed(self.volume.path("")))?;
-        self.stored.retain(|stored| (stored.index, stored.term) != (metadata.index, metadata.term));
+        self.volume
+            .rename(&name, &snapshot_name(&metadata))
+            .map_err(failed("rename", path))?;
+        self.volume
+            .sync_directory()
+            .map_err(sync_failed(self.volume.path("")))?;
+        self.stored
+            .retain(|stored| (stored.index, stored.term) != (metadata.index, metadata.term));
         self.stored.push(metadata.clone());
-        self.stored.sort_by_key(|metadata| (metadata.index, metadata.term));
+        self.stored
+            .sort_by_key(|metadata| (metadata.index, metadata.term));
         Ok(metadata)
     }
 
@@ -153,7 +198,11 @@ impl<V: Volume> Snapshots<V> {
         }
         if content.len() as u64 != metadata.size || crc32c::crc32c(&content) != metadata.checksum {
             let path = self.volume.path(&snapshot_name(metadata));
-            return Err(ReplicaError::Corrupt { path, offset: 0, reason: "the content doesn't fit its checksum" });
+            return Err(ReplicaError::Corrupt {
+                path,
+                offset: 0,
+                reason: "the content doesn't fit its checksum",
+            });
         }
         Ok(content)
     }
@@ -163,20 +212,41 @@ impl<V: Volume> Snapshots<V> {
     ///
     /// # Errors
     /// [`ReplicaError::SnapshotMissing`] once it was pruned.
-    pub fn read(&self, metadata: &SnapshotMetadata, offset: u64, length: usize) -> Result<Vec<u8>, ReplicaError> {
-        if !self.stored.iter().any(|stored| (stored.index, stored.term) == (metadata.index, metadata.term)) {
-            return Err(ReplicaError::SnapshotMissing { index: metadata.index });
+    pub fn read(
+        &self,
+        metadata: &SnapshotMetadata,
+        offset: u64,
+        length: usize,
+    ) -> Result<Vec<u8>, ReplicaError> {
+        if !self
+            .stored
+            .iter()
+            .any(|stored| (stored.index, stored.term) == (metadata.index, metadata.term))
+        {
+            return Err(ReplicaError::SnapshotMissing {
+                index: metadata.index,
+            });
         }
-        let length = length.min(usize::try_from(metadata.size.saturating_sub(offset)).unwrap_or(usize::MAX));
+        let length =
+            length.min(usize::try_from(metadata.size.saturating_sub(offset)).unwrap_or(usize::MAX));
         let name = snapshot_name(metadata);
-        self.volume.read(&name, offset, length).map_err(failed("read", self.volume.path(&name)))
+        self.volume
+            .read(&name, offset, length)
+            .map_err(failed("read", self.volume.path(&name)))
     }
 
     /// Deletes old snapshots. The newest two up to `durable_index` (which the log has durably recorded) are kept, and
     /// so are all later snapshots, which may still have to be installed.
     pub fn prune(&mut self, durable_index: u64) -> Result<(), ReplicaError> {
-        let relied = self.stored.iter().filter(|metadata| metadata.index <= durable_index).count();
-        let old: Vec<SnapshotMetadata> = self.stored.drain(..relied.saturating_sub(RETAINED_SNAPSHOTS)).collect();
+        let relied = self
+            .stored
+            .iter()
+            .filter(|metadata| metadata.index <= durable_index)
+            .count();
+        let old: Vec<SnapshotMetadata> = self
+            .stored
+            .drain(..relied.saturating_sub(RETAINED_SNAPSHOTS))
+            .collect();
         for metadata in old {
             self.remove(&snapshot_name(&metadata))?;
         }
@@ -206,8 +276,14 @@ impl<V: Volume> Snapshots<V> {
     ) -> Result<IncomingSnapshot, ReplicaError> {
         self.begun += 1;
         let name = format!("incoming-{}{UNFINISHED}", self.begun);
-        self.volume.create(&name).map_err(failed("create", self.volume.path(&name)))?;
-        Ok(IncomingSnapshot { name, metadata, announced })
+        self.volume
+            .create(&name)
+            .map_err(failed("create", self.volume.path(&name)))?;
+        Ok(IncomingSnapshot {
+            name,
+            metadata,
+            announced,
+        })
     }
 
     /// A file that can't be written is removed, or it would keep a full disk full.
@@ -221,19 +297,37 @@ impl<V: Volume> Snapshots<V> {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), ReplicaError> {
-        self.volume.remove(name).map_err(failed("remove", self.volume.path(name)))
+        self.volume
+            .remove(name)
+            .map_err(failed("remove", self.volume.path(name)))
     }
 
     fn read_footer(&self, name: &str) -> Result<SnapshotMetadata, ReplicaError> {
         let path = self.volume.path(name);
-        let length = self.volume.length(name).map_err(failed("measure", path.clone()))?;
-        let read = |offset, bytes| self.volume.read(name, offset, bytes).map_err(failed("read", path.clone()));
-        let corrupt = |offset, reason| ReplicaError::Corrupt { path: path.clone(), offset, reason };
-        let at = length.checked_sub(FOOTER_BYTES).ok_or(corrupt(0, "it is too short for a snapshot"))?;
+        let length = self
+            .volume
+            .length(name)
+            .map_err(failed("measure", path.clone()))?;
+        let read = |offset, bytes| {
+            self.volume
+                .read(name, offset, bytes)
+                .map_err(failed("read", path.clone()))
+        };
+        let corrupt = |offset, reason| ReplicaError::Corrupt {
+            path: path.clone(),
+            offset,
+            reason,
+        };
+        let at = length
+            .checked_sub(FOOTER_BYTES)
+            .ok_or(corrupt(0, "it is too short for a snapshot"))?;
         let footer = read(at, FOOTER_BYTES as usize)?;
         let damaged = || corrupt(at, "the footer is damaged");
         let number = |range: std::ops::Range<usize>| {
-            footer.get(range).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes)
+            footer
+                .get(range)
+                .and_then(|bytes| bytes.try_into().ok())
+                .map(u32::from_le_bytes)
         };
         let size = u64::from(number(8..12).ok_or_else(damaged)?);
         let start = at.checked_sub(size).ok_or_else(damaged)?;
@@ -265,10 +359,19 @@ impl Snapshots<FileVolume> {
     ///
     /// # Errors
     /// [`ReplicaError::Io`], if it is gone already.
-    pub fn open_content(&self, metadata: &SnapshotMetadata) -> Result<SnapshotContent, ReplicaError> {
+    pub fn open_content(
+        &self,
+        metadata: &SnapshotMetadata,
+    ) -> Result<SnapshotContent, ReplicaError> {
         let path = self.volume.path(&snapshot_name(metadata));
         let file = File::open(&path).map_err(failed("open", path.clone()))?;
-        Ok(SnapshotContent { path, file, left: metadata.size, checksum: 0, expected: metadata.checksum })
+        Ok(SnapshotContent {
+            path,
+            file,
+            left: metadata.size,
+            checksum: 0,
+            expected: metadata.checksum,
+        })
     }
 }
 
@@ -279,12 +382,18 @@ impl SnapshotContent {
     /// [`ReplicaError::Corrupt`] with the last bytes, if all together aren't what was stored.
     pub fn next(&mut self, length: u64) -> Result<Vec<u8>, ReplicaError> {
         let mut bytes = vec![0; length.min(self.left) as usize];
-        self.file.read_exact(&mut bytes).map_err(failed("read", self.path.clone()))?;
+        self.file
+            .read_exact(&mut bytes)
+            .map_err(failed("read", self.path.clone()))?;
         self.left -= bytes.len() as u64;
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
         if self.left == 0 && self.checksum != self.expected {
             let reason = "the content doesn't fit its checksum";
-            return Err(ReplicaError::Corrupt { path: self.path.clone(), offset: 0, reason });
+            return Err(ReplicaError::Corrupt {
+                path: self.path.clone(),
+                offset: 0,
+                reason,
+            });
         }
         Ok(bytes)
     }

@@ -44,27 +44,43 @@ pub(crate) fn settle<V: Volume>(volume: &mut V) -> Result<Vec<String>, ReplicaEr
     for name in &names {
         volume.sync(name).map_err(sync_failed(volume.path(name)))?;
     }
-    volume.sync_directory().map_err(sync_failed(volume.path("")))?;
+    volume
+        .sync_directory()
+        .map_err(sync_failed(volume.path("")))?;
     for name in &names {
-        volume.forget_cached(name).map_err(failed("drop the page cache of", volume.path(name)))?;
+        volume
+            .forget_cached(name)
+            .map_err(failed("drop the page cache of", volume.path(name)))?;
     }
     Ok(names)
 }
 
 /// Reads a whole file.
 pub(crate) fn read_whole<V: Volume>(volume: &V, name: &str) -> Result<Vec<u8>, ReplicaError> {
-    let length = volume.length(name).map_err(failed("measure", volume.path(name)))?;
-    let bytes = volume.read(name, 0, length as usize).map_err(failed("read", volume.path(name)))?;
+    let length = volume
+        .length(name)
+        .map_err(failed("measure", volume.path(name)))?;
+    let bytes = volume
+        .read(name, 0, length as usize)
+        .map_err(failed("read", volume.path(name)))?;
     if bytes.len() as u64 == length {
         Ok(bytes)
     } else {
         let source = io::Error::from(io::ErrorKind::UnexpectedEof);
-        Err(ReplicaError::Io { doing: "read", path: volume.path(name), source })
+        Err(ReplicaError::Io {
+            doing: "read",
+            path: volume.path(name),
+            source,
+        })
     }
 }
 
 pub(crate) fn failed(doing: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> ReplicaError {
-    move |source| ReplicaError::Io { doing, path, source }
+    move |source| ReplicaError::Io {
+        doing,
+        path,
+        source,
+    }
 }
 
 pub(crate) fn sync_failed(path: PathBuf) -> impl FnOnce(io::Error) -> ReplicaError {

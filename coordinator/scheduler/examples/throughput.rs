@@ -11,9 +11,13 @@ use std::{
 
 use proto::{
     internal::{
-        Command, Entry, GrantTasks, JobSubmission, OpenSession, SubmitJobs, WorkerReport, command::Command as C,
+        Command, Entry, GrantTasks, JobSubmission, OpenSession, SubmitJobs, WorkerReport,
+        command::Command as C,
     },
-    v1::{AttemptKey, Capacity, Cause, Ended, IndexRange, Report, ReportItem, Resources, report_item::Item},
+    v1::{
+        AttemptKey, Capacity, Cause, Ended, IndexRange, Report, ReportItem, Resources,
+        report_item::Item,
+    },
 };
 use scheduler::{Applied, Cursor, Event, Outcome, State, plan};
 
@@ -29,8 +33,16 @@ impl Grid {
     fn apply(&mut self, command: C) -> (Applied, Duration) {
         self.index += 1;
         let (time_ms, wall_ms) = (self.index, self.index as i64);
-        let commands = vec![Command { command: Some(command) }];
-        let entry = Entry { proposer: 1, sequence: self.index, time_ms, wall_ms, commands };
+        let commands = vec![Command {
+            command: Some(command),
+        }];
+        let entry = Entry {
+            proposer: 1,
+            sequence: self.index,
+            time_ms,
+            wall_ms,
+            commands,
+        };
         let start = Instant::now();
         let applied = self.state.apply(self.index, &entry);
         (applied, start.elapsed())
@@ -47,23 +59,48 @@ fn ended(key: AttemptKey) -> ReportItem {
         max_memory_kib: 1800,
         ..Ended::default()
     };
-    ReportItem { attempt: Some(key), item: Some(Item::Ended(ended)) }
+    ReportItem {
+        attempt: Some(key),
+        item: Some(Item::Ended(ended)),
+    }
 }
 
 fn main() {
-    let tasks: u64 = std::env::args().nth(1).map_or(500_000, |count| count.parse().unwrap());
-    let mut grid = Grid { state: State::new(), index: 0 };
-    let capacity = Some(Capacity { cpu_milli: 1000, ..Capacity::default() });
+    let tasks: u64 = std::env::args()
+        .nth(1)
+        .map_or(500_000, |count| count.parse().unwrap());
+    let mut grid = Grid {
+        state: State::new(),
+        index: 0,
+    };
+    let capacity = Some(Capacity {
+        cpu_milli: 1000,
+        ..Capacity::default()
+    });
     for worker in ["w1", "w2"] {
-        grid.apply(C::OpenSession(OpenSession { worker: worker.to_owned(), capacity, ..OpenSession::default() }));
+        grid.apply(C::OpenSession(OpenSession {
+            worker: worker.to_owned(),
+            capacity,
+            ..OpenSession::default()
+        }));
     }
     let job = JobSubmission {
-        resources: Some(Resources { cpu_milli: 1000, ..Resources::default() }),
-        ranges: vec![IndexRange { first: 0, last: 2 * tasks - 1, step: 1 }],
+        resources: Some(Resources {
+            cpu_milli: 1000,
+            ..Resources::default()
+        }),
+        ranges: vec![IndexRange {
+            first: 0,
+            last: 2 * tasks - 1,
+            step: 1,
+        }],
         is_array: true,
         ..JobSubmission::default()
     };
-    let (_, submitted) = grid.apply(C::SubmitJobs(SubmitJobs { jobs: vec![job], ..SubmitJobs::default() }));
+    let (_, submitted) = grid.apply(C::SubmitJobs(SubmitJobs {
+        jobs: vec![job],
+        ..SubmitJobs::default()
+    }));
     println!("submit of {} tasks: {submitted:?}", 2 * tasks);
 
     let heard: BTreeSet<u64> = [1, 2].into();
@@ -76,7 +113,9 @@ fn main() {
         planning += start.elapsed();
         plans += 1;
         if !planned.grants.is_empty() {
-            let (applied, took) = grid.apply(C::GrantTasks(GrantTasks { runs: planned.grants }));
+            let (applied, took) = grid.apply(C::GrantTasks(GrantTasks {
+                runs: planned.grants,
+            }));
             granting += took;
             for event in applied.events {
                 if let Event::Granted { session, key, .. } = event {
@@ -90,15 +129,28 @@ fn main() {
             let first_sequence = sequences[worker] + 1;
             sequences[worker] += items.len() as u64;
             done += items.len() as u64;
-            let report = Some(Report { first_sequence, items });
-            let (applied, took) = grid.apply(C::WorkerReport(WorkerReport { session: worker as u64 + 1, report }));
+            let report = Some(Report {
+                first_sequence,
+                items,
+            });
+            let (applied, took) = grid.apply(C::WorkerReport(WorkerReport {
+                session: worker as u64 + 1,
+                report,
+            }));
             ending += took;
-            assert!(matches!(&applied.outcomes[0], Ok(Outcome::Reported { verdicts, .. }) if verdicts.is_empty()));
+            assert!(
+                matches!(&applied.outcomes[0], Ok(Outcome::Reported { verdicts, .. }) if verdicts.is_empty())
+            );
         }
     }
     let each = |total: Duration| total.as_secs_f64() * 1e6 / done as f64;
     println!("{done} ends, {plans} plans; microseconds a task:");
-    println!("plan {:.2}  grant {:.2}  end {:.2}", each(planning), each(granting), each(ending));
+    println!(
+        "plan {:.2}  grant {:.2}  end {:.2}",
+        each(planning),
+        each(granting),
+        each(ending)
+    );
 
     let start = Instant::now();
     let snapshot: Vec<_> = grid.state.encode().collect();
@@ -106,5 +158,9 @@ fn main() {
     println!("snapshot: {bytes} bytes in {:?}", start.elapsed());
     let start = Instant::now();
     let restored = State::decode(snapshot).unwrap();
-    println!("restored in {:?}, digest {}", start.elapsed(), restored.digest() == grid.state.digest());
+    println!(
+        "restored in {:?}, digest {}",
+        start.elapsed(),
+        restored.digest() == grid.state.digest()
+    );
 }

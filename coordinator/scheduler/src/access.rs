@@ -77,7 +77,11 @@ impl Revocations {
     /// `token:ID` may be both a token and an identity that later tokens have adopted. The token's revocation, which is
     /// the kind that has an end, leaves the holders of those later tokens alone.
     pub fn covers(&self, name: &str, source: &str) -> bool {
-        self.has(source) || self.0.get(name).is_some_and(|known| known.until_ms == 0 || source.is_empty())
+        self.has(source)
+            || self
+                .0
+                .get(name)
+                .is_some_and(|known| known.until_ms == 0 || source.is_empty())
     }
 
     /// Whether both sets share their storage, which proves them equal without comparing elements.
@@ -109,7 +113,14 @@ pub fn token_id(secret_hash: &[u8]) -> String {
 
 /// The name of those who log in with a user's token.
 pub fn token_identity(token: &v1::Token) -> String {
-    format!("{TOKEN}{}", if token.name.is_empty() { &token.id } else { &token.name })
+    format!(
+        "{TOKEN}{}",
+        if token.name.is_empty() {
+            &token.id
+        } else {
+            &token.name
+        }
+    )
 }
 
 impl Token {
@@ -132,13 +143,21 @@ impl Token {
 
 impl State {
     /// The roles bound to a name or to any of its groups, each with its queue (empty for all queues).
-    pub fn roles_of<'s>(&'s self, name: &'s str, groups: &'s [String]) -> impl Iterator<Item = (UserRole, &'s str)> {
+    pub fn roles_of<'s>(
+        &'s self,
+        name: &'s str,
+        groups: &'s [String],
+    ) -> impl Iterator<Item = (UserRole, &'s str)> {
         let groups = groups.iter().map(|group| format!("{GROUP}{group}"));
         let subjects = std::iter::once(name.to_owned()).chain(groups);
         subjects.flat_map(|subject| {
             let subject: Arc<str> = subject.into();
             let from = (subject.clone(), Arc::from(""), i32::MIN);
-            let bound = self.access.roles.range(from..).take_while(move |(of, ..)| *of == subject);
+            let bound = self
+                .access
+                .roles
+                .range(from..)
+                .take_while(move |(of, ..)| *of == subject);
             bound.filter_map(|(_, queue, role)| Some((UserRole::try_from(*role).ok()?, &**queue)))
         })
     }
@@ -150,23 +169,38 @@ impl State {
 
     /// The token with this id, unless it has expired.
     pub fn token(&self, id: &str) -> Option<v1::Token> {
-        self.access.tokens.get(id).filter(|token| token.until_ms > self.time_ms).map(|token| token.view(id))
+        self.access
+            .tokens
+            .get(id)
+            .filter(|token| token.until_ms > self.time_ms)
+            .map(|token| token.view(id))
     }
 
     /// All unexpired tokens, ordered by id.
     pub fn tokens(&self) -> Vec<v1::Token> {
-        self.access.tokens.keys().filter_map(|id| self.token(id)).collect()
+        self.access
+            .tokens
+            .keys()
+            .filter_map(|id| self.token(id))
+            .collect()
     }
 
     /// All revocations, ordered by subject.
     pub fn revoked(&self) -> Vec<v1::Revocation> {
-        self.access.revocations.keys().filter_map(|subject| self.revocation(subject)).collect()
+        self.access
+            .revocations
+            .keys()
+            .filter_map(|subject| self.revocation(subject))
+            .collect()
     }
 
     /// The revocation of a subject, if any.
     pub fn revocation(&self, subject: &str) -> Option<v1::Revocation> {
         let known = self.access.revocations.get(subject)?;
-        Some(v1::Revocation { subject: subject.to_owned(), create_time: Some(timestamp(known.created_ms)) })
+        Some(v1::Revocation {
+            subject: subject.to_owned(),
+            create_time: Some(timestamp(known.created_ms)),
+        })
     }
 
     /// The grants of secrets, by source.
@@ -177,7 +211,9 @@ impl State {
     /// Whether somebody's jobs in a queue may have a secret.
     pub fn may_have(&self, source: &str, owner: &str, queue: &str) -> bool {
         let granted = |owner: &str, queue: &str| {
-            self.access.secrets.contains(&(Arc::from(source), Arc::from(owner), Arc::from(queue)))
+            self.access
+                .secrets
+                .contains(&(Arc::from(source), Arc::from(owner), Arc::from(queue)))
         };
         granted(owner, "") || granted("", queue) || granted(owner, queue)
     }
@@ -191,7 +227,11 @@ impl State {
     pub fn waiting_for(&self, job: u64) -> Vec<u64> {
         let (mut reached, mut next) = (BTreeSet::new(), vec![job]);
         while let Some(of) = next.pop() {
-            let waiting = self.indexes.dependents.range((of, 0)..=(of, u64::MAX)).map(|(_, waiting)| *waiting);
+            let waiting = self
+                .indexes
+                .dependents
+                .range((of, 0)..=(of, u64::MAX))
+                .map(|(_, waiting)| *waiting);
             next.extend(waiting.filter(|waiting| reached.insert(*waiting)));
         }
         reached.into_iter().collect()
@@ -205,11 +245,19 @@ impl State {
 }
 
 fn binding((subject, queue, role): &(Arc<str>, Arc<str>, i32)) -> RoleBinding {
-    RoleBinding { subject: subject.to_string(), role: *role, queue: queue.to_string() }
+    RoleBinding {
+        subject: subject.to_string(),
+        role: *role,
+        queue: queue.to_string(),
+    }
 }
 
 fn secret_grant((source, owner, queue): &(Arc<str>, Arc<str>, Arc<str>)) -> SecretGrant {
-    SecretGrant { source: source.to_string(), owner: owner.to_string(), queue: queue.to_string() }
+    SecretGrant {
+        source: source.to_string(),
+        owner: owner.to_string(),
+        queue: queue.to_string(),
+    }
 }
 
 impl Access {
@@ -246,8 +294,8 @@ impl Access {
     pub fn read(header: state_header::Access) -> Result<Self, SnapshotError> {
         let mut access = Self::default();
         for token in header.tokens {
-            let secret_hash =
-                <[u8; 32]>::try_from(&token.secret_hash[..]).map_err(|_| SnapshotError("a hash isn't 32 bytes"))?;
+            let secret_hash = <[u8; 32]>::try_from(&token.secret_hash[..])
+                .map_err(|_| SnapshotError("a hash isn't 32 bytes"))?;
             let role = token.role();
             let read = Token {
                 secret_hash,
@@ -263,13 +311,32 @@ impl Access {
                 expire_ms: token.expire_ms,
                 creator: token.creator,
             };
-            access.tokens.insert(token_id(&secret_hash).into(), Arc::new(read));
+            access
+                .tokens
+                .insert(token_id(&secret_hash).into(), Arc::new(read));
         }
-        access.roles =
-            header.roles.into_iter().map(|bound| (bound.subject.into(), bound.queue.into(), bound.role)).collect();
+        access.roles = header
+            .roles
+            .into_iter()
+            .map(|bound| (bound.subject.into(), bound.queue.into(), bound.role))
+            .collect();
         let revoked = |one: state_header::Revocation| {
-            let state_header::Revocation { subject, created_ms, until_ms, token_name, token_until_ms } = one;
-            (Arc::<str>::from(subject), Revocation { created_ms, until_ms, token_name, token_until_ms })
+            let state_header::Revocation {
+                subject,
+                created_ms,
+                until_ms,
+                token_name,
+                token_until_ms,
+            } = one;
+            (
+                Arc::<str>::from(subject),
+                Revocation {
+                    created_ms,
+                    until_ms,
+                    token_name,
+                    token_until_ms,
+                },
+            )
         };
         access.revocations = header.revocations.into_iter().map(revoked).collect();
         let granted = |one: SecretGrant| (one.source.into(), one.owner.into(), one.queue.into());

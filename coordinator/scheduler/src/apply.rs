@@ -211,7 +211,10 @@ impl State {
 
     /// The outcome of a request that was accepted before.
     pub(crate) fn answered_before(&self, command: &Command) -> Result<Option<Outcome>, Rejection> {
-        Ok(self.requests.answered(request_of(command))?.map(|answer| answer.outcome(command)))
+        Ok(self
+            .requests
+            .answered(request_of(command))?
+            .map(|answer| answer.outcome(command)))
     }
 
     /// Refuses exactly what applying the command now would refuse.
@@ -250,7 +253,9 @@ impl<'s> Step<'s> {
         self.state.admit_new(command)?;
         self.meter_before(command);
         let outcome = self.carry_out(command);
-        self.state.requests.store(request_of(command), &outcome, self.state.time_ms);
+        self.state
+            .requests
+            .store(request_of(command), &outcome, self.state.time_ms);
         self.state.requests.bound(self.state.most_request_ids());
         self.settle();
         Ok(outcome)
@@ -279,10 +284,18 @@ impl<'s> Step<'s> {
             }
         }
         for (job, first, count) in merged {
-            self.state.post_changed_tasks(job, Span::run(first, first + count));
-            self.events.push(Event::TasksChanged { job, tasks: OrdinalRange::run(first, count) });
+            self.state
+                .post_changed_tasks(job, Span::run(first, first + count));
+            self.events.push(Event::TasksChanged {
+                job,
+                tasks: OrdinalRange::run(first, count),
+            });
         }
-        self.events.extend(self.changed_jobs.into_iter().map(|job| Event::JobChanged { job }));
+        self.events.extend(
+            self.changed_jobs
+                .into_iter()
+                .map(|job| Event::JobChanged { job }),
+        );
         self.events
     }
 
@@ -295,7 +308,8 @@ impl<'s> Step<'s> {
 
     /// Notes the change of tasks that had not ended before it, and are all in one place now.
     fn touch_tasks(&mut self, job: u64, first: u32, count: u32) {
-        self.state.post_task_ends(job, Span::run(first, first + count));
+        self.state
+            .post_task_ends(job, Span::run(first, first + count));
         self.touch_range(job, first, count);
     }
 
@@ -306,7 +320,9 @@ impl<'s> Step<'s> {
             self.twins.push((job, first, count));
         }
         match self.changed_tasks.last_mut() {
-            Some((same, start, length)) if *same == job && *start + *length == first => *length += count,
+            Some((same, start, length)) if *same == job && *start + *length == first => {
+                *length += count
+            }
             _ => self.changed_tasks.push((job, first, count)),
         }
     }
@@ -317,9 +333,16 @@ impl<'s> Step<'s> {
         self.enforce_max_costs();
         loop {
             self.settle_jobs();
-            let Some((id, first, count)) = self.twins.pop() else { return self.state.count_footprints() };
-            let waiting: Vec<u64> =
-                self.state.indexes.twins.range((id, 0)..=(id, u64::MAX)).map(|(_, waiting)| *waiting).collect();
+            let Some((id, first, count)) = self.twins.pop() else {
+                return self.state.count_footprints();
+            };
+            let waiting: Vec<u64> = self
+                .state
+                .indexes
+                .twins
+                .range((id, 0)..=(id, u64::MAX))
+                .map(|(_, waiting)| *waiting)
+                .collect();
             for waiting in waiting {
                 self.weigh_twins(waiting, first, first + count);
             }
@@ -334,7 +357,17 @@ impl<'s> Step<'s> {
             self.changed_jobs.insert(id);
             self.state.index_budgets_of(id);
             self.state.note_wait(id);
-            let State { rules, time_ms, jobs, indexes, queues, history, wall_ms, delays, .. } = &mut *self.state;
+            let State {
+                rules,
+                time_ms,
+                jobs,
+                indexes,
+                queues,
+                history,
+                wall_ms,
+                delays,
+                ..
+            } = &mut *self.state;
             let job = jobs.get_mut(id).expect("a touched job exists");
             let ended = job.ended();
             let ends_now = ended && job.ended_ms.get().is_none();
@@ -343,7 +376,14 @@ impl<'s> Step<'s> {
                 history.set_free(*rules, id, job, false);
             }
             if ends_now {
-                job.end(*wall_ms, if *rules >= Feature::LogTime.since() { *time_ms } else { 0 });
+                job.end(
+                    *wall_ms,
+                    if *rules >= Feature::LogTime.since() {
+                        *time_ms
+                    } else {
+                        0
+                    },
+                );
             } else if !ended {
                 (job.ended_ms, job.ended_s) = (OptionalTime::NONE, 0);
             }
@@ -366,9 +406,13 @@ impl<'s> Step<'s> {
             indexes.count_unended(&job.terms, before.unended, now.unended);
             indexes.count_unpublished(&job.terms.owner, before.publishing, now.publishing);
             if now.queued != before.queued {
-                let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+                let queue = queues
+                    .get_mut(&job.terms.queue)
+                    .expect("a job's queue exists");
                 let (now, before) = (u64::from(now.queued), u64::from(before.queued));
-                queue.count(&job.terms.owner, |load| load.queued = load.queued + now - before);
+                queue.count(&job.terms.owner, |load| {
+                    load.queued = load.queued + now - before
+                });
             }
             if ended {
                 self.state.weigh_for_history(id);

@@ -46,7 +46,15 @@ impl Blobs {
                 self.bytes += data.len() as u64;
                 // The data is copied: a slice would keep the whole entry in memory.
                 let (data, owner) = (Bytes::copy_from_slice(data), owner.clone());
-                self.stored.insert(hash, Blob { data, until_ms, owner, uses: 0 });
+                self.stored.insert(
+                    hash,
+                    Blob {
+                        data,
+                        until_ms,
+                        owner,
+                        uses: 0,
+                    },
+                );
                 self.unused.insert((until_ms, hash));
             }
         }
@@ -63,7 +71,10 @@ impl Blobs {
 
     /// Adds a job's reference to a blob.
     pub fn take_up(&mut self, hash: &Hash) {
-        let blob = self.stored.get_mut(hash).expect("submits that refer to unknown blobs are rejected");
+        let blob = self
+            .stored
+            .get_mut(hash)
+            .expect("submits that refer to unknown blobs are rejected");
         if blob.uses == 0 {
             self.unused.remove(&(blob.until_ms, *hash));
         }
@@ -72,7 +83,10 @@ impl Blobs {
 
     /// Removes a job's reference to a blob.
     pub fn give_back(&mut self, hash: &Hash) {
-        let blob = self.stored.get_mut(hash).expect("what a job refers to is stored");
+        let blob = self
+            .stored
+            .get_mut(hash)
+            .expect("what a job refers to is stored");
         blob.uses -= 1;
         if blob.uses == 0 {
             self.unused.insert((blob.until_ms, *hash));
@@ -85,7 +99,11 @@ impl Blobs {
 
     /// Removes and returns the next expired blob.
     pub fn expire(&mut self, time_ms: u64) -> Option<(Hash, Blob)> {
-        let (until_ms, hash) = self.unused.get_min().copied().filter(|(until_ms, _)| *until_ms <= time_ms)?;
+        let (until_ms, hash) = self
+            .unused
+            .get_min()
+            .copied()
+            .filter(|(until_ms, _)| *until_ms <= time_ms)?;
         self.unused.remove(&(until_ms, hash));
         let blob = self.stored.remove(&hash).expect("what is unused is stored");
         self.bytes -= blob.data.len() as u64;

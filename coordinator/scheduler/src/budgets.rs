@@ -34,7 +34,10 @@ impl Scope {
 
     /// The scopes to which a job's attempts are charged.
     pub fn paying_for(terms: &JobSettings) -> [Self; 2] {
-        [Self::Queue(terms.queue.clone()), Self::Owner(terms.owner.clone())]
+        [
+            Self::Queue(terms.queue.clone()),
+            Self::Owner(terms.owner.clone()),
+        ]
     }
 }
 
@@ -60,12 +63,17 @@ impl Budgets {
     }
 
     pub fn of_mut(&mut self, scope: &Scope) -> &mut [Budget] {
-        self.0.get_mut(scope).map(Vec::as_mut_slice).unwrap_or_default()
+        self.0
+            .get_mut(scope)
+            .map(Vec::as_mut_slice)
+            .unwrap_or_default()
     }
 
     /// The budgets that limit an owner's jobs in a queue.
     pub fn covering(&self, owner: Arc<str>, queue: Arc<str>) -> impl Iterator<Item = &Budget> {
-        [Scope::Grid, Scope::Queue(queue), Scope::Owner(owner)].into_iter().flat_map(|scope| self.of(&scope))
+        [Scope::Grid, Scope::Queue(queue), Scope::Owner(owner)]
+            .into_iter()
+            .flat_map(|scope| self.of(&scope))
     }
 
     /// Adds a budget, or replaces the one with its scope and name.
@@ -110,13 +118,16 @@ impl Job {
 impl State {
     /// The spent budgets that keep a job's tasks from starting.
     fn budgets_blocking<'s>(&'s self, job: &'s Job) -> impl Iterator<Item = &'s Budget> {
-        let budgets = self.budgets.covering(job.terms.owner.clone(), job.terms.queue.clone());
+        let budgets = self
+            .budgets
+            .covering(job.terms.owner.clone(), job.terms.queue.clone());
         budgets.filter(move |budget| budget.spent_index.is_some() && !self.is_exempt(job, budget))
     }
 
     /// Whether a job may exceed a budget, because the attempt that submitted it still runs and may be waiting for it.
     fn is_exempt(&self, job: &Job, budget: &Budget) -> bool {
-        let parent = proto::parent::of(job.text.spec()).and_then(|parent| self.attempt_of_parent(&parent));
+        let parent =
+            proto::parent::of(job.text.spec()).and_then(|parent| self.attempt_of_parent(&parent));
         // Tasks keep starting in other queues. If they all counted, a queue's budget would limit nothing.
         parent.is_some_and(|(parent, lease)| {
             budget.queue.is_empty()
@@ -138,7 +149,11 @@ impl State {
         }
         let job = self.jobs.get_mut(id).expect("it was found");
         self.indexes.set_ready(id, job, false);
-        job.indexed.readiness = if is_over { Readiness::OverBudget } else { Readiness::Unready };
+        job.indexed.readiness = if is_over {
+            Readiness::OverBudget
+        } else {
+            Readiness::Unready
+        };
         self.indexes.set_ready(id, job, job.ready());
         self.note_wait(id);
     }
@@ -146,7 +161,10 @@ impl State {
     /// Updates all unfinished jobs that these scopes may cover, in time linear in their number.
     pub(crate) fn index_budgets(&mut self, scopes: &[Scope]) {
         for (owner, jobs) in &self.indexes.open.clone() {
-            if scopes.iter().any(|scope| !matches!(scope, Scope::Owner(other) if other != owner)) {
+            if scopes
+                .iter()
+                .any(|scope| !matches!(scope, Scope::Owner(other) if other != owner))
+            {
                 jobs.iter().for_each(|(_, id)| self.index_budgets_of(id));
             }
         }
@@ -157,8 +175,13 @@ impl State {
         if self.budgets.is_empty() {
             return;
         }
-        let Some(index) = self.index_of(job, ordinal) else { return };
-        let links = self.indexes.children.range((job, index, 0)..=(job, index, u64::MAX));
+        let Some(index) = self.index_of(job, ordinal) else {
+            return;
+        };
+        let links = self
+            .indexes
+            .children
+            .range((job, index, 0)..=(job, index, u64::MAX));
         for child in links.map(|(.., child)| *child).collect::<Vec<_>>() {
             self.index_budgets_of(child);
         }

@@ -33,15 +33,33 @@ pub struct Violation {
 }
 
 /// Fails with a violation unless the two are equal.
-fn equal<T: PartialEq + std::fmt::Debug>(invariant: &'static str, found: &T, expected: &T) -> Result<(), Violation> {
+fn equal<T: PartialEq + std::fmt::Debug>(
+    invariant: &'static str,
+    found: &T,
+    expected: &T,
+) -> Result<(), Violation> {
     if found == expected {
         return Ok(());
     }
-    Err(Violation { invariant, detail: format!("found {found:?}, expected {expected:?}") })
+    Err(Violation {
+        invariant,
+        detail: format!("found {found:?}, expected {expected:?}"),
+    })
 }
 
-fn holds(invariant: &'static str, condition: bool, detail: impl Fn() -> String) -> Result<(), Violation> {
-    if condition { Ok(()) } else { Err(Violation { invariant, detail: detail() }) }
+fn holds(
+    invariant: &'static str,
+    condition: bool,
+    detail: impl Fn() -> String,
+) -> Result<(), Violation> {
+    if condition {
+        Ok(())
+    } else {
+        Err(Violation {
+            invariant,
+            detail: detail(),
+        })
+    }
 }
 
 /// Totals recomputed from the records, job by job.
@@ -76,8 +94,14 @@ struct RecomputedTotals {
 impl State {
     /// Checks every invariant, in time proportional to the state: for tests, simulations and doubts.
     pub fn check(&self) -> Result<(), Violation> {
-        let newest = self.removed_newest().map(|(owner, job)| (owner.clone(), *job)).collect();
-        let mut census = RecomputedTotals { newest, ..RecomputedTotals::default() };
+        let newest = self
+            .removed_newest()
+            .map(|(owner, job)| (owner.clone(), *job))
+            .collect();
+        let mut census = RecomputedTotals {
+            newest,
+            ..RecomputedTotals::default()
+        };
         for (id, job) in self.jobs.iter() {
             self.check_job(id, job, &mut census)?;
             self.check_gang(id, job)?;
@@ -92,10 +116,19 @@ impl State {
         self.check_tables(&census)
     }
 
-    fn check_job(&self, id: u64, job: &Job, census: &mut RecomputedTotals) -> Result<(), Violation> {
+    fn check_job(
+        &self,
+        id: u64,
+        job: &Job,
+        census: &mut RecomputedTotals,
+    ) -> Result<(), Violation> {
         let counts = &job.counts;
         let at = |what: &str| format!("job {id}: {what}: {counts:?}");
-        equal("a job's counts add up to its size", &counts.total(), &job.tasks.count())?;
+        equal(
+            "a job's counts add up to its size",
+            &counts.total(),
+            &job.tasks.count(),
+        )?;
         let places = job.tasks.census();
         let by_counts = [
             counts.pending,
@@ -106,14 +139,31 @@ impl State {
             counts.skipped,
             counts.blocked,
         ];
-        holds("counts agree with the tasks' places", places == by_counts, || at(&format!("{places:?}")))?;
-        equal("a job has an end time exactly when it has ended", &job.ended_ms.get().is_some(), &job.ended())?;
+        holds(
+            "counts agree with the tasks' places",
+            places == by_counts,
+            || at(&format!("{places:?}")),
+        )?;
+        equal(
+            "a job has an end time exactly when it has ended",
+            &job.ended_ms.get().is_some(),
+            &job.ended(),
+        )?;
         let ranges: u64 = job.ranges().iter().map(proto::v1::IndexRange::count).sum();
-        equal("a job has a task for each index", &ranges, &u64::from(job.tasks.count()))?;
-        let failed = job.failures().map_or(0, |failures| failures.groups.values().map(|group| group.count).sum());
+        equal(
+            "a job has a task for each index",
+            &ranges,
+            &u64::from(job.tasks.count()),
+        )?;
+        let failed = job.failures().map_or(0, |failures| {
+            failures.groups.values().map(|group| group.count).sum()
+        });
         equal("every failed task is in a group", &failed, &counts.failed)?;
         let (mut backoff, mut leased, mut running, mut publishing) = (0, 0, 0, 0);
-        let load = census.loads.entry((job.terms.queue.clone(), job.terms.owner.clone())).or_default();
+        let load = census
+            .loads
+            .entry((job.terms.queue.clone(), job.terms.owner.clone()))
+            .or_default();
         load.queued += u64::from(counts.queued());
         let mut grown = 0;
         for (due, which) in job.deadlines().into_iter().zip(0u8..) {
@@ -122,10 +172,22 @@ impl State {
         for (ordinal, record) in &job.records {
             let place = job.tasks.place(*ordinal);
             let newest = job.tasks.newest_attempt(*ordinal);
-            let which = || format!("task {id}/{ordinal}: {record:?}, place {place:?}, newest end of attempt {newest}");
-            holds("attempt numbers rise", record.attempt >= 1 && record.attempt <= job.highest_attempt, which)?;
+            let which = || {
+                format!(
+                    "task {id}/{ordinal}: {record:?}, place {place:?}, newest end of attempt {newest}"
+                )
+            };
+            holds(
+                "attempt numbers rise",
+                record.attempt >= 1 && record.attempt <= job.highest_attempt,
+                which,
+            )?;
             let in_line = matches!(record.phase, Phase::Pending) && record.memory_mib == 0;
-            let expected = if in_line { TaskPhase::Pending } else { TaskPhase::Active };
+            let expected = if in_line {
+                TaskPhase::Pending
+            } else {
+                TaskPhase::Active
+            };
             holds("records agree with places", place == expected, which)?;
             holds(
                 "attempts are within their budgets",
@@ -139,7 +201,11 @@ impl State {
                     grown += 1;
                     let ask = Arc::new(job.terms.ask.grown(record.memory_mib));
                     let bucket = self.indexes.bucket_for(&job.terms, ask);
-                    census.grown.entry(bucket).or_default().insert((turn_of(&job.terms, id), *ordinal));
+                    census
+                        .grown
+                        .entry(bucket)
+                        .or_default()
+                        .insert((turn_of(&job.terms, id), *ordinal));
                 }
                 Phase::Pending => {}
                 Phase::Backoff { until_ms } => {
@@ -147,11 +213,23 @@ impl State {
                     census.timers.insert((*until_ms, id, *ordinal));
                 }
                 Phase::Leased(lease) => {
-                    *if lease.start_ms.is_some() { &mut running } else { &mut leased } += 1;
-                    holds("a leased attempt has not ended", record.attempt > newest, which)?;
+                    *if lease.start_ms.is_some() {
+                        &mut running
+                    } else {
+                        &mut leased
+                    } += 1;
+                    holds(
+                        "a leased attempt has not ended",
+                        record.attempt > newest,
+                        which,
+                    )?;
                     let once = !job.terms.at_most_once
                         || (!lease.ahead && job.facts(*ordinal).iter().all(|one| one.session == 0));
-                    holds("a task to run at most once is neither leased ahead nor twice", once, which)?;
+                    holds(
+                        "a task to run at most once is neither leased ahead nor twice",
+                        once,
+                        which,
+                    )?;
                     let shape = lease.shape(job.terms.shape());
                     let session = census.sessions.entry(lease.session).or_default();
                     session.leases.insert((id, *ordinal));
@@ -168,7 +246,11 @@ impl State {
                 Phase::Ended(_) => running += 1,
                 Phase::Publishing(publication) => {
                     publishing += 1;
-                    holds("a publishing attempt has not ended", record.attempt > newest, which)?;
+                    holds(
+                        "a publishing attempt has not ended",
+                        record.attempt > newest,
+                        which,
+                    )?;
                     match publication.assigned {
                         None => {
                             census.orphans.insert((id, *ordinal));
@@ -182,38 +264,73 @@ impl State {
             }
         }
         let by_records = [backoff, leased, running, publishing, grown];
-        let expected = [counts.backoff, counts.leased, counts.running, counts.publishing, counts.grown];
+        let expected = [
+            counts.backoff,
+            counts.leased,
+            counts.running,
+            counts.publishing,
+            counts.grown,
+        ];
         equal("counts agree with records", &by_records, &expected)?;
         for edge in job.after() {
-            holds("a job waits for older ones", edge.job < id, || format!("job {id} waits for {}", edge.job))?;
+            holds("a job waits for older ones", edge.job < id, || {
+                format!("job {id} waits for {}", edge.job)
+            })?;
             census.dependents.insert((edge.job, id));
             if edge.is_by_task() {
                 census.twins.insert((edge.job, id));
             }
         }
         let by_task = job.waits_by_task();
-        holds("only tasks with twins wait for them", by_task || counts.blocked == 0, || at("blocked"))?;
-        holds("no child runs before its parents", job.released || counts.active() == 0, || at("not released"))?;
+        holds(
+            "only tasks with twins wait for them",
+            by_task || counts.blocked == 0,
+            || at("blocked"),
+        )?;
+        holds(
+            "no child runs before its parents",
+            job.released || counts.active() == 0,
+            || at("not released"),
+        )?;
         holds(
             "a job is released when all it waits for is met",
             job.released
-                == (job.not_before_ms().is_none() && job.after().iter().all(|one| one.met || one.is_by_task())),
+                == (job.not_before_ms().is_none()
+                    && job.after().iter().all(|one| one.met || one.is_by_task())),
             || at("released"),
         )?;
         if job.ready() {
-            census.ready.entry(self.indexes.bucket(&job.terms)).or_default().insert(turn_of(&job.terms, id));
+            census
+                .ready
+                .entry(self.indexes.bucket(&job.terms))
+                .or_default()
+                .insert(turn_of(&job.terms, id));
         }
         census.jobs += 1;
-        census.ended.extend(time_of_end(self.rules, job).map(|ended| ((ended, id), kept_bytes(job))));
+        census
+            .ended
+            .extend(time_of_end(self.rules, job).map(|ended| ((ended, id), kept_bytes(job))));
         let owner = census.owners.entry(job.terms.owner.clone()).or_default();
         owner.jobs += 1;
         owner.tasks += u64::from(counts.unended());
         owner.unpublished += u64::from(counts.publishing);
         owner.job_bytes += bytes_of(job);
-        owner.output_tasks += if job.terms.ask.has_outputs { counts.unended().into() } else { 0 };
+        owner.output_tasks += if job.terms.ask.has_outputs {
+            counts.unended().into()
+        } else {
+            0
+        };
         let bytes = footprint::of_job(job);
-        *(if job.ended() { &mut census.ended_bytes } else { &mut owner.memory_bytes }) += bytes;
-        census.written_bytes += if self.history.is_written(id) { bytes } else { 0 };
+        *(if job.ended() {
+            &mut census.ended_bytes
+        } else {
+            &mut owner.memory_bytes
+        }) += bytes;
+        census.written_bytes += if self.history.is_written(id) {
+            bytes
+        } else {
+            0
+        };
         if census.settings.insert(job.terms.clone()) {
             owner.memory_bytes += footprint::of_settings(&job.terms);
         }
@@ -234,77 +351,220 @@ impl State {
     fn check_sessions(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         for (id, session) in &self.sessions {
             let expected = census.sessions.get(id).cloned().unwrap_or_default();
-            equal("a session's holdings agree with the records", &session.holds, &expected)?;
+            equal(
+                "a session's holdings agree with the records",
+                &session.holds,
+                &expected,
+            )?;
             let capacity = &session.about.capacity;
-            holds("no worker is over its capacity", session.holds.used.fits(capacity), || {
-                format!("session {id}: {:?} of {capacity:?}", session.holds.used)
-            })?;
-            holds("what is held ahead is bounded", session.holds.ahead.len() <= limits::AHEAD, || {
-                format!("session {id}")
-            })?;
-            equal("a worker's name leads to its session", &self.indexes.workers.get(&session.about.worker), &Some(id))?;
+            holds(
+                "no worker is over its capacity",
+                session.holds.used.fits(capacity),
+                || format!("session {id}: {:?} of {capacity:?}", session.holds.used),
+            )?;
+            holds(
+                "what is held ahead is bounded",
+                session.holds.ahead.len() <= limits::AHEAD,
+                || format!("session {id}"),
+            )?;
+            equal(
+                "a worker's name leads to its session",
+                &self.indexes.workers.get(&session.about.worker),
+                &Some(id),
+            )?;
         }
-        equal("each live session has a worker", &self.indexes.workers.len(), &self.sessions.len())?;
-        let dead = census.sessions.keys().find(|id| !self.sessions.contains_key(*id));
-        holds("no lease outlives its session", dead.is_none(), || format!("session {dead:?}"))
+        equal(
+            "each live session has a worker",
+            &self.indexes.workers.len(),
+            &self.sessions.len(),
+        )?;
+        let dead = census
+            .sessions
+            .keys()
+            .find(|id| !self.sessions.contains_key(*id));
+        holds("no lease outlives its session", dead.is_none(), || {
+            format!("session {dead:?}")
+        })
     }
 
     fn check_indexes(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         let indexes = &self.indexes;
-        let ready: BTreeMap<Bucket, BTreeSet<QueuePosition>> =
-            indexes.ready.iter().map(|(bucket, line)| (bucket.clone(), line.iter().collect())).collect();
-        equal("the order of the queues agrees with the jobs", &ready, &census.ready)?;
-        let owned: BTreeSet<(Arc<str>, u64)> =
-            indexes.open.iter().flat_map(|(owner, jobs)| jobs.iter().map(|(_, job)| (owner.clone(), job))).collect();
-        equal("unended jobs are listed by owner", &owned, &census.open_by_owner)?;
-        equal("timers agree with back-offs", &indexes.timers.iter().copied().collect(), &census.timers)?;
-        let reviews = self.sessions.iter().map(|(id, session)| (session.health.evidence.review_ms, *id));
+        let ready: BTreeMap<Bucket, BTreeSet<QueuePosition>> = indexes
+            .ready
+            .iter()
+            .map(|(bucket, line)| (bucket.clone(), line.iter().collect()))
+            .collect();
+        equal(
+            "the order of the queues agrees with the jobs",
+            &ready,
+            &census.ready,
+        )?;
+        let owned: BTreeSet<(Arc<str>, u64)> = indexes
+            .open
+            .iter()
+            .flat_map(|(owner, jobs)| jobs.iter().map(|(_, job)| (owner.clone(), job)))
+            .collect();
+        equal(
+            "unended jobs are listed by owner",
+            &owned,
+            &census.open_by_owner,
+        )?;
+        equal(
+            "timers agree with back-offs",
+            &indexes.timers.iter().copied().collect(),
+            &census.timers,
+        )?;
+        let reviews = self
+            .sessions
+            .iter()
+            .map(|(id, session)| (session.health.evidence.review_ms, *id));
         let reviews: BTreeSet<_> = reviews.filter(|(due, _)| *due > 0).collect();
-        equal("reviews agree with quarantines", &indexes.quarantines.iter().copied().collect(), &reviews)?;
-        equal("deadlines agree with time limits", &indexes.deadlines.iter().copied().collect(), &census.deadlines)?;
-        let grown: BTreeMap<_, BTreeSet<_>> =
-            indexes.grown.iter().map(|(bucket, line)| (bucket.clone(), line.iter().copied().collect())).collect();
-        equal("tasks whose memory grew stand in their lines", &grown, &census.grown)?;
-        equal("twins agree with edges", &indexes.twins.iter().copied().collect(), &census.twins)?;
-        equal("orphans agree with publications", &indexes.orphans.iter().copied().collect(), &census.orphans)?;
-        equal("dependents agree with edges", &indexes.dependents.iter().copied().collect(), &census.dependents)?;
-        let open: Vec<_> = census.dependents.iter().filter(|(_, other)| !self.job_has_ended(*other)).collect();
-        equal("open dependents agree with edges", &indexes.open_dependents.iter().collect(), &open)?;
-        let newest = indexes.newest.iter().map(|(owner, job)| (owner.clone(), *job)).collect();
-        equal("the newest job of each owner is known", &newest, &census.newest)?;
-        let sums = (indexes.owners.all.tasks, indexes.owners.all.unpublished, indexes.spec_bytes);
-        equal("sums agree with the jobs", &sums, &(census.unended, census.unpublished, census.spec_bytes))
+        equal(
+            "reviews agree with quarantines",
+            &indexes.quarantines.iter().copied().collect(),
+            &reviews,
+        )?;
+        equal(
+            "deadlines agree with time limits",
+            &indexes.deadlines.iter().copied().collect(),
+            &census.deadlines,
+        )?;
+        let grown: BTreeMap<_, BTreeSet<_>> = indexes
+            .grown
+            .iter()
+            .map(|(bucket, line)| (bucket.clone(), line.iter().copied().collect()))
+            .collect();
+        equal(
+            "tasks whose memory grew stand in their lines",
+            &grown,
+            &census.grown,
+        )?;
+        equal(
+            "twins agree with edges",
+            &indexes.twins.iter().copied().collect(),
+            &census.twins,
+        )?;
+        equal(
+            "orphans agree with publications",
+            &indexes.orphans.iter().copied().collect(),
+            &census.orphans,
+        )?;
+        equal(
+            "dependents agree with edges",
+            &indexes.dependents.iter().copied().collect(),
+            &census.dependents,
+        )?;
+        let open: Vec<_> = census
+            .dependents
+            .iter()
+            .filter(|(_, other)| !self.job_has_ended(*other))
+            .collect();
+        equal(
+            "open dependents agree with edges",
+            &indexes.open_dependents.iter().collect(),
+            &open,
+        )?;
+        let newest = indexes
+            .newest
+            .iter()
+            .map(|(owner, job)| (owner.clone(), *job))
+            .collect();
+        equal(
+            "the newest job of each owner is known",
+            &newest,
+            &census.newest,
+        )?;
+        let sums = (
+            indexes.owners.all.tasks,
+            indexes.owners.all.unpublished,
+            indexes.spec_bytes,
+        );
+        equal(
+            "sums agree with the jobs",
+            &sums,
+            &(census.unended, census.unpublished, census.spec_bytes),
+        )
     }
 
     fn check_history(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         let history = &self.history;
         let count = history.segments.len();
-        let written = |id: u64| history.cuts.contains_key(&id) || history.part.is_some_and(|part| part.job == id);
+        let written = |id: u64| {
+            history.cuts.contains_key(&id) || history.part.is_some_and(|part| part.job == id)
+        };
         let staying = |id: u64| self.jobs.get(id).filter(|job| self.stays_as_newest(job));
-        let newest = |id: u64| staying(id).is_some_and(|job| census.newest.get(&job.terms.owner) == Some(&id));
+        let newest = |id: u64| {
+            staying(id).is_some_and(|job| census.newest.get(&job.terms.owner) == Some(&id))
+        };
         let bound = |id: u64| newest(id) || census.twins.iter().any(|(twin, _)| *twin == id);
-        let free = census.ended.iter().filter(|((_, id), _)| !written(*id) && !bound(*id));
+        let free = census
+            .ended
+            .iter()
+            .filter(|((_, id), _)| !written(*id) && !bound(*id));
         let free: BTreeMap<_, _> = free.map(|(ended, bytes)| (*ended, *bytes)).collect();
-        let listed: BTreeSet<_> = history.free.iter().chain(&history.free_failed).copied().collect();
-        equal("ended jobs that may leave are listed", &listed, &free.keys().copied().collect())?;
-        equal("their bytes add up", &history.free_bytes, &free.values().sum())?;
-        equal("the memory of ended jobs adds up", &self.indexes.ledger.ended_bytes, &census.ended_bytes)?;
-        equal("the memory of written jobs adds up", &history.written_bytes, &census.written_bytes)?;
-        equal("jobs that are here are counted", &self.jobs.here(), &census.jobs)?;
-        holds("what is settled was cut", history.settled as usize <= count, || format!("{}", history.settled))?;
+        let listed: BTreeSet<_> = history
+            .free
+            .iter()
+            .chain(&history.free_failed)
+            .copied()
+            .collect();
+        equal(
+            "ended jobs that may leave are listed",
+            &listed,
+            &free.keys().copied().collect(),
+        )?;
+        equal(
+            "their bytes add up",
+            &history.free_bytes,
+            &free.values().sum(),
+        )?;
+        equal(
+            "the memory of ended jobs adds up",
+            &self.indexes.ledger.ended_bytes,
+            &census.ended_bytes,
+        )?;
+        equal(
+            "the memory of written jobs adds up",
+            &history.written_bytes,
+            &census.written_bytes,
+        )?;
+        equal(
+            "jobs that are here are counted",
+            &self.jobs.here(),
+            &census.jobs,
+        )?;
+        holds(
+            "what is settled was cut",
+            history.settled as usize <= count,
+            || format!("{}", history.settled),
+        )?;
         let ended = |id: u64| self.jobs.get(id).is_some_and(Job::ended);
         for (id, cut) in &history.cuts {
-            let good = ended(*id) && cut.last_segment() as usize <= count && cut.last_segment() > history.settled;
-            holds("what was written has ended, and waits to be settled", good, || format!("job {id}: {cut:?}"))?;
+            let good = ended(*id)
+                && cut.last_segment() as usize <= count
+                && cut.last_segment() > history.settled;
+            holds(
+                "what was written has ended, and waits to be settled",
+                good,
+                || format!("job {id}: {cut:?}"),
+            )?;
         }
         let part = history.part;
         let good = part.is_none_or(|part| ended(part.job) && part.first_segment as usize <= count);
-        holds("what is being written has ended", good, || format!("{part:?}"))?;
-        for (first, _, gone) in self.jobs.gone_runs().filter(|(.., gone)| !gone.is_removed()) {
+        holds("what is being written has ended", good, || {
+            format!("{part:?}")
+        })?;
+        for (first, _, gone) in self
+            .jobs
+            .gone_runs()
+            .filter(|(.., gone)| !gone.is_removed())
+        {
             let last = gone.first_segment + gone.segments - 1;
-            holds("jobs leave when their segments are settled", last <= history.settled, || {
-                format!("job {first}: {gone:?}")
-            })?;
+            holds(
+                "jobs leave when their segments are settled",
+                last <= history.settled,
+                || format!("job {first}: {gone:?}"),
+            )?;
         }
         Ok(())
     }
@@ -312,18 +572,38 @@ impl State {
     fn check_tables(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         for (name, license) in &self.licenses.by_name {
             let used = census.licenses.get(name).copied().unwrap_or_default();
-            equal("a license's use agrees with the leases", &license.used, &used)?;
+            equal(
+                "a license's use agrees with the leases",
+                &license.used,
+                &used,
+            )?;
         }
-        let lost = census.licenses.keys().find(|name| !self.licenses.by_name.contains_key(*name));
-        holds("a license in use is known", lost.is_none(), || format!("{lost:?}"))?;
+        let lost = census
+            .licenses
+            .keys()
+            .find(|name| !self.licenses.by_name.contains_key(*name));
+        holds("a license in use is known", lost.is_none(), || {
+            format!("{lost:?}")
+        })?;
         for (name, queue) in &self.queues {
-            let of_it = census.loads.range((name.clone(), "".into())..).take_while(|((queue, _), _)| queue == name);
+            let of_it = census
+                .loads
+                .range((name.clone(), "".into())..)
+                .take_while(|((queue, _), _)| queue == name);
             let owners: BTreeMap<Arc<str>, Load> = of_it
                 .filter(|(_, load)| **load != Load::default())
                 .map(|((_, owner), load)| (owner.clone(), *load))
                 .collect();
-            let found = queue.owners.iter().map(|(owner, load)| (owner.clone(), *load)).collect();
-            equal("what owners have in a queue agrees with the jobs", &found, &owners)?;
+            let found = queue
+                .owners
+                .iter()
+                .map(|(owner, load)| (owner.clone(), *load))
+                .collect();
+            equal(
+                "what owners have in a queue agrees with the jobs",
+                &found,
+                &owners,
+            )?;
             let mut all = Load::default();
             for load in owners.values() {
                 (all.queued, all.running) = (all.queued + load.queued, all.running + load.running);
@@ -339,7 +619,11 @@ impl State {
         let (mut bytes, mut unused) = (0, BTreeSet::new());
         let mut owners = census.owners.clone();
         for (hash, blob) in &self.blobs.stored {
-            equal("a blob's uses agree with the jobs", &blob.uses, &census.blob_uses.get(hash).copied().unwrap_or(0))?;
+            equal(
+                "a blob's uses agree with the jobs",
+                &blob.uses,
+                &census.blob_uses.get(hash).copied().unwrap_or(0),
+            )?;
             bytes += blob.data.len() as u64;
             owners.entry(blob.owner.clone()).or_default().blob_bytes += blob.data.len() as u64;
             if blob.uses == 0 {
@@ -347,39 +631,88 @@ impl State {
             }
         }
         equal("blobs add up", &self.blobs.bytes, &bytes)?;
-        equal("unused blobs have a time", &self.blobs.unused.iter().copied().collect(), &unused)?;
-        let missing = census.blob_uses.keys().find(|hash| !self.blobs.stored.contains_key(*hash));
-        holds("a job's blobs are stored", missing.is_none(), || format!("{missing:?}"))?;
-        let streams: BTreeSet<_> = self.streams.known.iter().map(|(key, stream)| (stream.minute, *key)).collect();
-        equal("streams agree with their order", &self.streams.order.iter().copied().collect(), &streams)?;
+        equal(
+            "unused blobs have a time",
+            &self.blobs.unused.iter().copied().collect(),
+            &unused,
+        )?;
+        let missing = census
+            .blob_uses
+            .keys()
+            .find(|hash| !self.blobs.stored.contains_key(*hash));
+        holds("a job's blobs are stored", missing.is_none(), || {
+            format!("{missing:?}")
+        })?;
+        let streams: BTreeSet<_> = self
+            .streams
+            .known
+            .iter()
+            .map(|(key, stream)| (stream.minute, *key))
+            .collect();
+        equal(
+            "streams agree with their order",
+            &self.streams.order.iter().copied().collect(),
+            &streams,
+        )?;
         for stream in self.streams.known.values() {
             owners.entry(stream.owner.clone()).or_default().streams += 1;
-            let mut next = stream.answers.first().map_or(stream.last + 1, |run| run.first);
+            let mut next = stream
+                .answers
+                .first()
+                .map_or(stream.last + 1, |run| run.first);
             for run in &stream.answers {
                 equal("the answers of a stream have no gap", &run.first, &next)?;
                 next += u64::from(run.count);
             }
-            equal("the answers of a stream end with its last number", &next, &(stream.last + 1))?;
+            equal(
+                "the answers of a stream end with its last number",
+                &next,
+                &(stream.last + 1),
+            )?;
         }
-        let held: BTreeMap<_, _> =
-            self.indexes.owners.by_name.iter().map(|(name, held)| (name.clone(), *held)).collect();
+        let held: BTreeMap<_, _> = self
+            .indexes
+            .owners
+            .by_name
+            .iter()
+            .map(|(name, held)| (name.clone(), *held))
+            .collect();
         equal("what each owner has adds up", &held, &owners)?;
-        let counts: [fn(&Holdings) -> u64; 5] =
-            [|one| one.jobs, |one| one.tasks, |one| one.job_bytes, |one| one.blob_bytes, |one| one.streams];
+        let counts: [fn(&Holdings) -> u64; 5] = [
+            |one| one.jobs,
+            |one| one.tasks,
+            |one| one.job_bytes,
+            |one| one.blob_bytes,
+            |one| one.streams,
+        ];
         for count in counts {
             let sum = owners.values().map(count).sum();
-            equal("what all owners have adds up", &count(&self.indexes.owners.all), &sum)?;
+            equal(
+                "what all owners have adds up",
+                &count(&self.indexes.owners.all),
+                &sum,
+            )?;
         }
         let ids = self.requests.order.values().map(imbl::Vector::len).sum();
-        equal("request ids agree with their order", &self.requests.answers.len(), &ids)?;
-        let total = self.sessions.values().fold(Shape::default(), |mut sum, session| {
-            sum.add(&session.holds.used);
-            sum
-        });
-        let queues = self.queues.values().fold(Shape::default(), |mut sum, queue| {
-            sum.add(&queue.load.used);
-            sum
-        });
+        equal(
+            "request ids agree with their order",
+            &self.requests.answers.len(),
+            &ids,
+        )?;
+        let total = self
+            .sessions
+            .values()
+            .fold(Shape::default(), |mut sum, session| {
+                sum.add(&session.holds.used);
+                sum
+            });
+        let queues = self
+            .queues
+            .values()
+            .fold(Shape::default(), |mut sum, queue| {
+                sum.add(&queue.load.used);
+                sum
+            });
         equal("what queues use is what workers give", &queues, &total)
     }
 }

@@ -27,23 +27,37 @@ pub(crate) fn key_of(owner: &str, name: &str, revision: u32) -> DefinitionKey {
 }
 
 pub(crate) fn id_of((owner, (name, Reverse(revision))): &DefinitionKey) -> DefinitionId {
-    DefinitionId { owner: owner.to_string(), name: name.to_string(), revision: *revision }
+    DefinitionId {
+        owner: owner.to_string(),
+        name: name.to_string(),
+        revision: *revision,
+    }
 }
 
 /// A revision of the definition that a command names. A request id keeps only the number, which saves its memory.
 pub(crate) fn named_by(command: &Command, revision: u32) -> DefinitionId {
     let (owner, name) = match command {
-        Command::RegisterDefinition(asked) => (asked.request.clone().unwrap_or_default().owner, asked.name.clone()),
+        Command::RegisterDefinition(asked) => (
+            asked.request.clone().unwrap_or_default().owner,
+            asked.name.clone(),
+        ),
         Command::DeregisterDefinition(asked) => (asked.owner.clone(), asked.name.clone()),
         Command::ShareDefinition(asked) => (asked.owner.clone(), asked.name.clone()),
         _ => Default::default(),
     };
-    DefinitionId { owner, name, revision }
+    DefinitionId {
+        owner,
+        name,
+        revision,
+    }
 }
 
 /// The amounts that an active revision adds to its owner's holdings.
 pub(crate) fn holdings_of(body: &[u8]) -> Holdings {
-    Holdings { definition_bytes: RECORD_BYTES + body.len() as u64, ..Holdings::default() }
+    Holdings {
+        definition_bytes: RECORD_BYTES + body.len() as u64,
+        ..Holdings::default()
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -75,25 +89,46 @@ pub(crate) struct Definitions {
 
 impl Definitions {
     /// The revisions of an owner's name, newest first.
-    pub fn revisions(&self, owner: &str, name: &str) -> impl Iterator<Item = (&DefinitionKey, &Definition)> {
-        self.stored.range(key_of(owner, name, u32::MAX)..=key_of(owner, name, 0))
+    pub fn revisions(
+        &self,
+        owner: &str,
+        name: &str,
+    ) -> impl Iterator<Item = (&DefinitionKey, &Definition)> {
+        self.stored
+            .range(key_of(owner, name, u32::MAX)..=key_of(owner, name, 0))
     }
 
     /// The highest number that an owner's name has had since it last had no revision.
     pub fn highest(&self, owner: &str, name: &str) -> u32 {
-        self.revisions(owner, name).next().map_or(0, |(_, newest)| newest.highest)
+        self.revisions(owner, name)
+            .next()
+            .map_or(0, |(_, newest)| newest.highest)
     }
 
     /// The owner whose definition is shared under a name.
     pub fn shared_by(&self, name: &str) -> Option<&str> {
         let newest: Position = (name.into(), Reverse(u32::MAX));
-        self.shared.get_next(&newest).filter(|((found, _), _)| **found == *name).map(|(_, owner)| &**owner)
+        self.shared
+            .get_next(&newest)
+            .filter(|((found, _), _)| **found == *name)
+            .map(|(_, owner)| &**owner)
     }
 
     pub fn pieces(&self) -> impl Iterator<Item = StateDefinitions> {
         let mut all = self.stored.iter().map(|(key, definition)| {
-            let Definition { body, shared, deregistered_index, highest } = definition.clone();
-            state_definitions::Revision { id: Some(id_of(key)), body, shared, deregistered_index, highest }
+            let Definition {
+                body,
+                shared,
+                deregistered_index,
+                highest,
+            } = definition.clone();
+            state_definitions::Revision {
+                id: Some(id_of(key)),
+                body,
+                shared,
+                deregistered_index,
+                highest,
+            }
         });
         std::iter::from_fn(move || {
             let revisions: Vec<_> = all.by_ref().take(REVISIONS_PER_PIECE).collect();
@@ -104,16 +139,29 @@ impl Definitions {
 
 impl State {
     pub(crate) fn read_definitions(&mut self, piece: StateDefinitions) {
-        for state_definitions::Revision { id, body, shared, deregistered_index, highest } in piece.revisions {
+        for state_definitions::Revision {
+            id,
+            body,
+            shared,
+            deregistered_index,
+            highest,
+        } in piece.revisions
+        {
             let id = id.unwrap_or_default();
             // A slice would keep the whole piece in memory.
-            let definition = Definition { body: Bytes::copy_from_slice(&body), shared, deregistered_index, highest };
+            let definition = Definition {
+                body: Bytes::copy_from_slice(&body),
+                shared,
+                deregistered_index,
+                highest,
+            };
             self.insert_definition(key_of(&id.owner, &id.name, id.revision), definition);
         }
     }
 
     pub(crate) fn insert_definition(&mut self, key: DefinitionKey, definition: Definition) {
-        let (table, held, (owner, position)) = (&mut self.definitions, holdings_of(&definition.body), &key);
+        let (table, held, (owner, position)) =
+            (&mut self.definitions, holdings_of(&definition.body), &key);
         if let Some(index) = definition.deregistered_index {
             table.inactive.insert((index, key.clone()));
             table.inactive_bytes += held.definition_bytes;
@@ -127,8 +175,13 @@ impl State {
     }
 
     fn remove_definition(&mut self, key: &DefinitionKey) -> Definition {
-        let definition = self.definitions.stored.remove(key).expect("it was looked up");
-        let (table, held, (owner, position)) = (&mut self.definitions, holdings_of(&definition.body), key);
+        let definition = self
+            .definitions
+            .stored
+            .remove(key)
+            .expect("it was looked up");
+        let (table, held, (owner, position)) =
+            (&mut self.definitions, holdings_of(&definition.body), key);
         if let Some(index) = definition.deregistered_index {
             table.inactive.remove(&(index, key.clone()));
             table.inactive_bytes -= held.definition_bytes;
@@ -141,7 +194,11 @@ impl State {
         definition
     }
 
-    pub(crate) fn change_definition(&mut self, key: &DefinitionKey, change: impl FnOnce(&mut Definition)) {
+    pub(crate) fn change_definition(
+        &mut self,
+        key: &DefinitionKey,
+        change: impl FnOnce(&mut Definition),
+    ) {
         let mut definition = self.remove_definition(key);
         change(&mut definition);
         self.insert_definition(key.clone(), definition);
@@ -155,7 +212,11 @@ impl State {
             let (owner, (name, _)) = &key;
             let highest = self.definitions.highest(owner, name);
             self.remove_definition(&key);
-            let newest = self.definitions.revisions(owner, name).next().map(|(newest, _)| newest.clone());
+            let newest = self
+                .definitions
+                .revisions(owner, name)
+                .next()
+                .map(|(newest, _)| newest.clone());
             if let Some(newest) = newest {
                 self.change_definition(&newest, |definition| definition.highest = highest);
             }

@@ -39,9 +39,25 @@ pub(crate) fn next(
 /// Appends the counts and flags of a job that the entry changed.
 fn put_job(bytes: &mut Vec<u8>, job: &Job) {
     let counts = &job.counts;
-    let by_place = [counts.pending, counts.backoff, counts.leased, counts.running, counts.publishing];
-    let by_end = [counts.succeeded, counts.failed, counts.cancelled, counts.skipped, job.highest_attempt];
-    for count in by_place.into_iter().chain(by_end).chain([counts.blocked, counts.grown]) {
+    let by_place = [
+        counts.pending,
+        counts.backoff,
+        counts.leased,
+        counts.running,
+        counts.publishing,
+    ];
+    let by_end = [
+        counts.succeeded,
+        counts.failed,
+        counts.cancelled,
+        counts.skipped,
+        job.highest_attempt,
+    ];
+    for count in by_place
+        .into_iter()
+        .chain(by_end)
+        .chain([counts.blocked, counts.grown])
+    {
         bytes.put_u32_le(count);
     }
     bytes.put_u8(u8::from(job.held) | u8::from(job.released) << 1);
@@ -69,7 +85,11 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             bytes.put_u8(0);
             bytes.put_u8(rejection.code as u8);
         }
-        Ok(Outcome::Jobs { first, count, duplicate }) => {
+        Ok(Outcome::Jobs {
+            first,
+            count,
+            duplicate,
+        }) => {
             put_number(bytes, 1, *first);
             bytes.put_u32_le(*count);
             bytes.put_u8(u8::from(*duplicate));
@@ -78,13 +98,21 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             bytes.put_u8(2);
             bytes.put_slice(hash);
         }
-        Ok(Outcome::Cancelled { job, count, note: _ }) => {
+        Ok(Outcome::Cancelled {
+            job,
+            count,
+            note: _,
+        }) => {
             put_number(bytes, 3, *job);
             bytes.put_u64_le(u64::from(*count));
         }
         Ok(Outcome::Job(job)) => put_number(bytes, 4, *job),
         Ok(Outcome::Session(session)) => put_number(bytes, 5, *session),
-        Ok(Outcome::Reported { applied_sequence, gap, verdicts }) => {
+        Ok(Outcome::Reported {
+            applied_sequence,
+            gap,
+            verdicts,
+        }) => {
             put_number(bytes, 6, *applied_sequence);
             bytes.put_u8(u8::from(*gap));
             for (sequence, verdict) in verdicts {
@@ -100,7 +128,11 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
         Ok(Outcome::Nothing) => bytes.put_u8(9),
         Ok(Outcome::Queue(name)) => put_name(bytes, 10, name),
         Ok(Outcome::FairShare(half_life_ms)) => put_number(bytes, 11, *half_life_ms),
-        Ok(Outcome::Streamed { last, whole, decided }) => {
+        Ok(Outcome::Streamed {
+            last,
+            whole,
+            decided,
+        }) => {
             put_number(bytes, 13, *last);
             bytes.put_u8(u8::from(*whole));
             for one in decided {
@@ -132,7 +164,13 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             put_name(bytes, 21, &id.name);
             bytes.put_u32_le(id.revision);
         }
-        Ok(Outcome::Schedule(ScheduleOutcome { id, run, first_job, skipped, refused: _ })) => {
+        Ok(Outcome::Schedule(ScheduleOutcome {
+            id,
+            run,
+            first_job,
+            skipped,
+            refused: _,
+        })) => {
             put_number(bytes, 30, *id);
             bytes.put_u32_le(*run);
             bytes.put_u64_le(*first_job);
@@ -161,7 +199,12 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             bytes.put_u32_le(tasks.first);
             bytes.put_u32_le(tasks.count);
         }
-        Event::Granted { session, key, ahead, resources } => {
+        Event::Granted {
+            session,
+            key,
+            ahead,
+            resources,
+        } => {
             put_attempt(bytes, 3, *session, key);
             bytes.put_u8(u8::from(*ahead));
             if let Some(resources) = resources {
@@ -174,7 +217,14 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
         Event::NodeStarts { session, key } => put_attempt(bytes, 60, *session, key),
         Event::AttemptStarted { session, key } => put_attempt(bytes, 4, *session, key),
         Event::AttemptReturned { session, key } => put_attempt(bytes, 5, *session, key),
-        Event::AttemptEnded { session, key, cause, exit_code, signal, end } => {
+        Event::AttemptEnded {
+            session,
+            key,
+            cause,
+            exit_code,
+            signal,
+            end,
+        } => {
             put_attempt(bytes, 6, *session, key);
             bytes.put_i32_le(*cause as i32);
             bytes.put_i32_le(*exit_code);
@@ -187,7 +237,11 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
                 End::Retried { not_before_ms } => put_number(bytes, 5, *not_before_ms),
             }
         }
-        Event::KillAsked { session, key, cause } => {
+        Event::KillAsked {
+            session,
+            key,
+            cause,
+        } => {
             put_attempt(bytes, 7, *session, key);
             bytes.put_i32_le(*cause as i32);
         }
@@ -201,11 +255,19 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             put_number(bytes, 10, *session);
             put_text(bytes, worker);
         }
-        Event::SessionChanged { session, silent, draining } => {
+        Event::SessionChanged {
+            session,
+            silent,
+            draining,
+        } => {
             put_number(bytes, 11, *session);
             bytes.put_u8(u8::from(*silent) | u8::from(*draining) << 1);
         }
-        Event::SessionEnded { session, worker, reason } => {
+        Event::SessionEnded {
+            session,
+            worker,
+            reason,
+        } => {
             put_number(bytes, 12, *session);
             put_text(bytes, worker);
             match reason {
@@ -217,7 +279,11 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             bytes.put_u8(13);
             bytes.put_slice(hash);
         }
-        Event::SegmentCut { number, checksum, data: _ } => {
+        Event::SegmentCut {
+            number,
+            checksum,
+            data: _,
+        } => {
             bytes.put_u8(16);
             bytes.put_u32_le(*number);
             bytes.put_slice(checksum);

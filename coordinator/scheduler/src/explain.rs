@@ -32,79 +32,142 @@ pub struct Pool {
 
 impl State {
     /// Says why a job or one of its tasks waits, why it failed, or where it runs; `None` if it doesn't exist.
-    pub fn explain(&self, id: u64, ordinal: Option<u32>, pools: &[Pool]) -> Option<v1::Explanation> {
+    pub fn explain(
+        &self,
+        id: u64,
+        ordinal: Option<u32>,
+        pools: &[Pool],
+    ) -> Option<v1::Explanation> {
         let job = self.jobs.get(id)?;
         if ordinal.is_some_and(|ordinal| ordinal >= job.tasks.count()) {
             return None;
         }
         // A job is explained by the first of its tasks that waits, or else by itself.
         let waits = match ordinal {
-            Some(ordinal) => matches!(state_of(job, ordinal), TaskState::Queued | TaskState::Waiting),
+            Some(ordinal) => matches!(
+                state_of(job, ordinal),
+                TaskState::Queued | TaskState::Waiting
+            ),
             None => job.counts.queued() > 0,
         };
-        let mut reasons = if waits { self.reasons(id, job, ordinal, pools) } else { Vec::new() };
+        let mut reasons = if waits {
+            self.reasons(id, job, ordinal, pools)
+        } else {
+            Vec::new()
+        };
         if !reasons.is_empty()
             && let Some(reason) = self.reason_of_parent(job, &self.ask_of(job, ordinal))
         {
             reasons.insert(0, reason);
         }
-        let (position, ahead) = if waits { self.position(id, job) } else { (None, None) };
+        let (position, ahead) = if waits {
+            self.position(id, job)
+        } else {
+            (None, None)
+        };
         let mut no_preemption = None;
         if let Some(reason) = waits.then(|| self.reason_of_claims(id)).flatten() {
             reasons.insert(0, reason);
         } else if waits && !reasons.is_empty() && reasons.iter().all(is_about_workers) {
             let reason = self.reason_of_preemption(id, job, &self.ask_of(job, ordinal));
-            no_preemption = reason.is_none().then(|| self.why_not_preempting(job)).flatten();
+            no_preemption = reason
+                .is_none()
+                .then(|| self.why_not_preempting(job))
+                .flatten();
             reasons.splice(..0, reason);
         }
         let mut summary = match ordinal {
             Some(ordinal) => self.task_summary(id, job, ordinal, &reasons),
-            None => self.gang_summary(id, job).unwrap_or_else(|| self.job_summary(id, job, &reasons)),
+            None => self
+                .gang_summary(id, job)
+                .unwrap_or_else(|| self.job_summary(id, job, &reasons)),
         };
         summary.extend(waits.then(|| self.remark_on_reservation(id)).flatten());
         summary.extend(no_preemption.map(|why| format!("; {why}")));
         summary += &preemption::remark_on_evictions(job, ordinal);
         let waits_for_room = |one: &Reason| {
             use WaitReason as R;
-            let (cpu, memory, gpu, scratch) =
-                (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
-            [cpu, memory, gpu, scratch, R::ResourcesLicense, R::Priority, R::FairShare].contains(&one.reason())
+            let (cpu, memory, gpu, scratch) = (
+                R::ResourcesCpu,
+                R::ResourcesMemory,
+                R::ResourcesGpu,
+                R::ResourcesScratch,
+            );
+            [
+                cpu,
+                memory,
+                gpu,
+                scratch,
+                R::ResourcesLicense,
+                R::Priority,
+                R::FairShare,
+            ]
+            .contains(&one.reason())
         };
         // The queue's pace says nothing about reserved room.
-        let is_reserved = reasons.iter().any(|one| one.reason() == WaitReason::Priority && one.workers > 0)
+        let is_reserved = reasons
+            .iter()
+            .any(|one| one.reason() == WaitReason::Priority && one.workers > 0)
             || self.reservations().iter().any(|one| one.job_id == id);
         let room_alone = waits && !is_reserved && reasons.iter().all(waits_for_room);
-        let tried = self.task_to_look_at(job, ordinal).map(|ordinal| (ordinal, self.task(id, ordinal, true)));
+        let tried = self
+            .task_to_look_at(job, ordinal)
+            .map(|ordinal| (ordinal, self.task(id, ordinal, true)));
         let (attempts_index, attempts) = match tried {
-            Some((ordinal, Some(task))) if !task.attempts.is_empty() => (job.index_of(ordinal), task.attempts),
+            Some((ordinal, Some(task))) if !task.attempts.is_empty() => {
+                (job.index_of(ordinal), task.attempts)
+            }
             Some(_) | None => (None, Vec::new()),
         };
         Some(v1::Explanation {
             job_id: id,
             index: ordinal.and_then(|ordinal| job.index_of(ordinal)),
-            state: ordinal.map_or(task_state_of(job.state()), |ordinal| state_of(job, ordinal)) as i32,
+            state: ordinal.map_or(task_state_of(job.state()), |ordinal| state_of(job, ordinal))
+                as i32,
             summary,
             reasons,
             position,
             ahead,
-            estimated_start_time: if room_alone { self.estimated_start(id, job) } else { None },
+            estimated_start_time: if room_alone {
+                self.estimated_start(id, job)
+            } else {
+                None
+            },
             job_state: job.state() as i32,
             attempts,
             attempts_index,
-            evicted_for: job.extra.as_deref().map(|extra| extra.evicted_for).filter(|claimant| *claimant != 0),
+            evicted_for: job
+                .extra
+                .as_deref()
+                .map(|extra| extra.evicted_for)
+                .filter(|claimant| *claimant != 0),
         })
     }
 
     /// The task whose attempts are shown: the requested task if it has failed before, or the job's first such task.
     fn task_to_look_at(&self, job: &Job, ordinal: Option<u32>) -> Option<u32> {
-        let failed = |ordinal: u32| job.newest_fact(ordinal).is_some_and(|fact| fact.place != TaskPhase::Succeeded);
+        let failed = |ordinal: u32| {
+            job.newest_fact(ordinal)
+                .is_some_and(|fact| fact.place != TaskPhase::Succeeded)
+        };
         match ordinal {
             Some(ordinal) => failed(ordinal).then_some(ordinal),
             None => {
-                let ended = job.tasks.next(0, TaskPhase::Failed).map(|(ordinal, _)| ordinal);
+                let ended = job
+                    .tasks
+                    .next(0, TaskPhase::Failed)
+                    .map(|(ordinal, _)| ordinal);
                 let was_retried = |one: &Record| one.failures > 0 || one.evictions > 0;
-                let again = || job.records.iter().find(|(_, one)| was_retried(one)).map(|(ordinal, _)| *ordinal);
-                job.failed_node().or(ended).or_else(again).filter(|ordinal| failed(*ordinal))
+                let again = || {
+                    job.records
+                        .iter()
+                        .find(|(_, one)| was_retried(one))
+                        .map(|(ordinal, _)| *ordinal)
+                };
+                job.failed_node()
+                    .or(ended)
+                    .or_else(again)
+                    .filter(|ordinal| failed(*ordinal))
             }
         }
     }
@@ -124,8 +187,13 @@ impl State {
         }
         if let Some(until_ms) = self.backoff_until(id, job, ordinal) {
             let seconds = until_ms.saturating_sub(self.time_ms).div_ceil(1000);
-            let last = self.why_backed_off(job, ordinal).map(|why| format!("; the last one ended: {why}"));
-            let detail = format!("the next attempt may start in {seconds} s{}", last.unwrap_or_default());
+            let last = self
+                .why_backed_off(job, ordinal)
+                .map(|why| format!("; the last one ended: {why}"));
+            let detail = format!(
+                "the next attempt may start in {seconds} s{}",
+                last.unwrap_or_default()
+            );
             reasons.push(reason(WaitReason::RetryBackoff, 0, detail, ""));
         }
         if job.room() == 0 {
@@ -139,9 +207,18 @@ impl State {
             let name = &job.terms.queue;
             if queue.paused {
                 let advice = format!("resume it with `millgrid queue resume {name}`");
-                reasons.push(reason(WaitReason::QueuePaused, 0, format!("queue `{name}` is paused"), advice));
+                reasons.push(reason(
+                    WaitReason::QueuePaused,
+                    0,
+                    format!("queue `{name}` is paused"),
+                    advice,
+                ));
             }
-            if ask.shapes.iter().all(|shape| queue.room(&queue.load, shape) == 0) {
+            if ask
+                .shapes
+                .iter()
+                .all(|shape| queue.room(&queue.load, shape) == 0)
+            {
                 let detail = format!("queue `{name}` has reached its limits");
                 let advice = format!("raise them with `millgrid queue set {name}`");
                 reasons.push(reason(WaitReason::QueueLimit, 0, detail, advice));
@@ -152,7 +229,11 @@ impl State {
         for (name, count) in &ask.licenses {
             let free = self.licenses.free(name);
             if free < u64::from(*count) {
-                let total = self.licenses.by_name.get(&**name).map_or(0, |license| license.total);
+                let total = self
+                    .licenses
+                    .by_name
+                    .get(&**name)
+                    .map_or(0, |license| license.total);
                 let detail = format!("license {name}: {count} asked, {free} of {total} free");
                 reasons.push(reason(
                     WaitReason::ResourcesLicense,
@@ -169,15 +250,26 @@ impl State {
             let advice = "it starts when more of them are published; check their workers' logs for the cause";
             reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
         }
-        reasons.extend(self.reasons_of_placement(id, &ask, pools, &self.barriers(id, turn_of(&job.terms, id), &ask)));
+        reasons.extend(self.reasons_of_placement(
+            id,
+            &ask,
+            pools,
+            &self.barriers(id, turn_of(&job.terms, id), &ask),
+        ));
         reasons.extend(self.reason_of_memory(job));
-        let may_start = !job.held && job.released && !reasons.iter().any(|one| one.reason() == WaitReason::QueuePaused);
+        let may_start = !job.held
+            && job.released
+            && !reasons
+                .iter()
+                .any(|one| one.reason() == WaitReason::QueuePaused);
         if may_start {
             reasons.extend(self.reason_of_share(job));
         }
         // Nothing blocks the job, so either other jobs come first or its grant is about to be planned.
         if let (true, Some(ahead)) = (reasons.is_empty(), self.position(id, job).1) {
-            let detail = format!("jobs before it in its queue are served first, the last of them job {ahead}");
+            let detail = format!(
+                "jobs before it in its queue are served first, the last of them job {ahead}"
+            );
             let advice = format!("`millgrid job reprioritize {id} --priority N` moves it forward");
             reasons.push(reason(WaitReason::Priority, 0, detail, advice));
         }
@@ -187,9 +279,16 @@ impl State {
     /// The reason to wait, if the owner's quota in the queue is used up.
     fn reason_of_quota(&self, job: &Job, ask: &Requirements) -> Option<Reason> {
         let (name, owner) = (&job.terms.queue, &job.terms.owner);
-        let queue = self.queues.get(name).filter(|queue| !queue.quotas.is_empty())?;
+        let queue = self
+            .queues
+            .get(name)
+            .filter(|queue| !queue.quotas.is_empty())?;
         let load = queue.load_of(owner);
-        if ask.shapes.iter().any(|shape| queue.quotas.room(owner, &load, shape) > 0) {
+        if ask
+            .shapes
+            .iter()
+            .any(|shape| queue.quotas.room(owner, &load, shape) > 0)
+        {
             return None;
         }
         let why = queue.quotas.why_full(owner, &load, ask.shape());
@@ -203,23 +302,47 @@ impl State {
             Some(ordinal) => job.tasks.place(ordinal) == TaskPhase::Blocked,
             None => job.counts.blocked > 0 && job.counts.blocked == job.counts.unended(),
         };
-        let holds_up = |edge: &&Edge| if edge.is_by_task() { blocked } else { !edge.met };
+        let holds_up = |edge: &&Edge| {
+            if edge.is_by_task() {
+                blocked
+            } else {
+                !edge.met
+            }
+        };
         let open = job.after().iter().filter(holds_up);
         let dependency = |edge: &Edge| {
             let detail = match (edge.is_by_task(), ordinal) {
                 (true, Some(ordinal)) => {
                     let index = self.index_of(edge.job, ordinal);
-                    format!("waits for the success of task {}.{}", edge.job, index.unwrap_or_default())
+                    format!(
+                        "waits for the success of task {}.{}",
+                        edge.job,
+                        index.unwrap_or_default()
+                    )
                 }
                 (true, None) => {
-                    format!("each task waits for the success of the task with the same index in job {}", edge.job)
+                    format!(
+                        "each task waits for the success of the task with the same index in job {}",
+                        edge.job
+                    )
                 }
                 (false, _) => format!("waits for {} of job {}", edge.word(), edge.job),
             };
-            reason(WaitReason::Dependency, 0, detail, format!("see `millgrid explain {}`", edge.job))
+            reason(
+                WaitReason::Dependency,
+                0,
+                detail,
+                format!("see `millgrid explain {}`", edge.job),
+            )
         };
-        let in_sequence = (blocked && job.terms.sequential)
-            .then(|| reason(WaitReason::Dependency, 0, "each task waits for the success of the one before it", ""));
+        let in_sequence = (blocked && job.terms.sequential).then(|| {
+            reason(
+                WaitReason::Dependency,
+                0,
+                "each task waits for the success of the one before it",
+                "",
+            )
+        });
         open.take(10).map(dependency).chain(in_sequence).collect()
     }
 
@@ -228,19 +351,31 @@ impl State {
         let record = match ordinal {
             Some(ordinal) => job.records.get(&ordinal),
             // The job's only remaining tasks may be tasks whose memory has grown.
-            None if job.counts.pending == 0 => job.records.values().find(|record| record.memory_mib > 0),
+            None if job.counts.pending == 0 => {
+                job.records.values().find(|record| record.memory_mib > 0)
+            }
             None => None,
         };
-        job.terms.ask.grown(record.map_or(0, |record| record.memory_mib))
+        job.terms
+            .ask
+            .grown(record.map_or(0, |record| record.memory_mib))
     }
 
     /// Describes the end that caused the back-off, e.g. that S3 didn't answer.
     fn why_backed_off(&self, job: &Job, ordinal: Option<u32>) -> Option<String> {
-        let backs_off =
-            |(ordinal, record): (&u32, &Record)| matches!(record.phase, Phase::Backoff { .. }).then_some(*ordinal);
+        let backs_off = |(ordinal, record): (&u32, &Record)| {
+            matches!(record.phase, Phase::Backoff { .. }).then_some(*ordinal)
+        };
         let ordinal = ordinal.or_else(|| job.records.iter().find_map(backs_off))?;
-        let fact = job.newest_fact(ordinal).filter(|fact| !fact.detail.is_empty())?;
-        Some(describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail))
+        let fact = job
+            .newest_fact(ordinal)
+            .filter(|fact| !fact.detail.is_empty())?;
+        Some(describe_end(
+            fact.cause,
+            Some(fact.exit_code),
+            fact.signal,
+            &fact.detail,
+        ))
     }
 
     /// The end of a task's back-off. For a job without pending tasks, the end of its earliest back-off.
@@ -251,19 +386,38 @@ impl State {
                 Phase::Pending | Phase::Leased(_) | Phase::Publishing(_) | Phase::Ended(_) => None,
             },
             None if job.counts.pending > 0 || job.counts.backoff == 0 => None,
-            None => self.indexes.timers.iter().find(|(_, of, _)| *of == id).map(|(until_ms, ..)| *until_ms),
+            None => self
+                .indexes
+                .timers
+                .iter()
+                .find(|(_, of, _)| *of == id)
+                .map(|(until_ms, ..)| *until_ms),
         }
     }
 }
 
 /// Whether a reason describes workers, or other work that comes first, rather than a limit that holds the job back.
 fn is_about_workers(one: &Reason) -> bool {
-    one.workers > 0 || matches!(one.reason(), WaitReason::FairShare | WaitReason::Parent | WaitReason::Gang)
+    one.workers > 0
+        || matches!(
+            one.reason(),
+            WaitReason::FairShare | WaitReason::Parent | WaitReason::Gang
+        )
 }
 
 /// A reason for people and programs.
-fn reason(reason: WaitReason, workers: u32, detail: impl Into<String>, advice: impl Into<String>) -> Reason {
-    Reason { reason: reason as i32, workers, detail: detail.into(), advice: advice.into() }
+fn reason(
+    reason: WaitReason,
+    workers: u32,
+    detail: impl Into<String>,
+    advice: impl Into<String>,
+) -> Reason {
+    Reason {
+        reason: reason as i32,
+        workers,
+        detail: detail.into(),
+        advice: advice.into(),
+    }
 }
 
 /// The task state that corresponds to a job state.

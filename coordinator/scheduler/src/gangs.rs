@@ -13,7 +13,10 @@ use crate::{
 impl WorkerDescriptor {
     /// The zone that all nodes of a job must share; empty if the worker names none.
     pub fn zone(&self) -> &str {
-        self.labels.get(proto::gang::ZONE_LABEL).or_else(|| self.labels.get("zone")).map_or("", String::as_str)
+        self.labels
+            .get(proto::gang::ZONE_LABEL)
+            .or_else(|| self.labels.get("zone"))
+            .map_or("", String::as_str)
     }
 }
 
@@ -33,7 +36,8 @@ impl Job {
     /// Whether this is a multi-node job that needs workers: it is queued, or its failed attempt is being stopped.
     pub fn awaits_nodes(&self) -> bool {
         let may_restart = |gang: &Gang| gang.first_failure.is_some() && gang.stopped.is_none();
-        let restarts = self.gang().is_some_and(may_restart) && !self.terms.at_most_once && self.startable();
+        let restarts =
+            self.gang().is_some_and(may_restart) && !self.terms.at_most_once && self.startable();
         self.terms.nodes() > 0 && (self.ready() || restarts)
     }
 }
@@ -48,8 +52,16 @@ impl State {
     pub fn start_of_node(&self, key: &AttemptKey) -> Option<StartNode> {
         let job = self.jobs.get(key.job_id)?;
         let gang = job.gang().filter(|gang| gang.has_started())?;
-        let lease = job.records.get(&key.ordinal).filter(|record| record.attempt == key.attempt)?.lease()?;
-        let start = || StartNode { attempt: Some(*key), addresses: gang.addresses.clone(), port: gang.port };
+        let lease = job
+            .records
+            .get(&key.ordinal)
+            .filter(|record| record.attempt == key.attempt)?
+            .lease()?;
+        let start = || StartNode {
+            attempt: Some(*key),
+            addresses: gang.addresses.clone(),
+            port: gang.port,
+        };
         lease.kill.is_none().then(start)
     }
 }

@@ -82,7 +82,10 @@ pub(crate) enum NextPart {
 
 impl Cut {
     /// The place of a job that is removed.
-    pub const NOWHERE: Self = Self { first_segment: 0, segments: 0 };
+    pub const NOWHERE: Self = Self {
+        first_segment: 0,
+        segments: 0,
+    };
 
     pub fn last_segment(&self) -> u32 {
         self.first_segment + self.segments - 1
@@ -118,11 +121,23 @@ impl History {
 
     /// Puts an ended job among those that may be written, or takes it out.
     pub fn set_free(&mut self, rules: u32, id: u64, job: &Job, free: bool) {
-        let Some(ended) = time_of_end(rules, job) else { return };
-        let set = if job.state() == JobState::Failed { &mut self.free_failed } else { &mut self.free };
+        let Some(ended) = time_of_end(rules, job) else {
+            return;
+        };
+        let set = if job.state() == JobState::Failed {
+            &mut self.free_failed
+        } else {
+            &mut self.free
+        };
         if free && set.insert((ended, id)).is_none() {
             self.free_bytes += kept_bytes(job);
-        } else if !free && self.free.remove(&(ended, id)).or_else(|| self.free_failed.remove(&(ended, id))).is_some() {
+        } else if !free
+            && self
+                .free
+                .remove(&(ended, id))
+                .or_else(|| self.free_failed.remove(&(ended, id)))
+                .is_some()
+        {
             self.free_bytes -= kept_bytes(job);
         }
     }
@@ -133,7 +148,8 @@ impl History {
 
     /// Whether the jobs that may be written are enough for a whole segment.
     pub fn fills_segment(&self) -> bool {
-        self.free_jobs() >= limits::SEGMENT_JOBS as u64 || self.free_bytes >= limits::SEGMENT_BYTES as u64
+        self.free_jobs() >= limits::SEGMENT_JOBS as u64
+            || self.free_bytes >= limits::SEGMENT_BYTES as u64
     }
 
     pub fn is_written(&self, id: u64) -> bool {
@@ -145,7 +161,11 @@ impl History {
 /// Older rules used the wall clock, in milliseconds.
 pub(crate) fn time_of_end(rules: u32, job: &Job) -> Option<i64> {
     let ended_ms = job.ended_ms.get()?;
-    Some(if rules >= Feature::LogTime.since() { i64::from(job.ended_s) } else { ended_ms })
+    Some(if rules >= Feature::LogTime.since() {
+        i64::from(job.ended_s)
+    } else {
+        ended_ms
+    })
 }
 
 /// The bytes of an ended job: its submission and the facts of its attempts. The value must not change while the job is
@@ -182,7 +202,10 @@ impl State {
 
     /// Whether there is enough to write for more than one segment, by the number of jobs or by their bytes.
     pub fn is_history_full(&self) -> bool {
-        let over = self.history.free_jobs().saturating_sub(self.history.keep_jobs);
+        let over = self
+            .history
+            .free_jobs()
+            .saturating_sub(self.history.keep_jobs);
         self.history.part.is_some()
             || over >= limits::SEGMENT_JOBS as u64
             || self.is_heavy(limits::SEGMENT_BYTES as u64)
@@ -199,7 +222,10 @@ impl State {
     /// The ended job to be written next, if one is due.
     fn next_to_write(&self, time_ms: u64, wall_ms: i64) -> Option<u64> {
         let history = &self.history;
-        let mut oldest = [&history.free, &history.free_failed].into_iter().filter_map(OrdSet::get_min).copied();
+        let mut oldest = [&history.free, &history.free_failed]
+            .into_iter()
+            .filter_map(OrdSet::get_min)
+            .copied();
         if self.excess_bytes() > 0 {
             // Failed jobs go last, since a job in the history can't be retried.
             return oldest.next().map(|(_, id)| id);
@@ -207,7 +233,9 @@ impl State {
         let (ended, id) = oldest.min()?;
         let many = history.free_jobs() > history.keep_jobs || self.is_heavy(0);
         let age = if self.has(Feature::LogTime) {
-            i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(1_000 * ended)
+            i64::try_from(time_ms)
+                .unwrap_or(i64::MAX)
+                .saturating_sub(1_000 * ended)
         } else {
             wall_ms.saturating_sub(ended)
         };
@@ -217,10 +245,21 @@ impl State {
     /// Switches the history to log time. Jobs that have already ended count as ending now, because only the wall clock
     /// knows their real age.
     pub(crate) fn date_ends_by_log_time(&mut self) {
-        (self.history.free, self.history.free_failed, self.history.free_bytes) = (OrdSet::new(), OrdSet::new(), 0);
-        let ended: Vec<(u64, i64)> = self.jobs.iter().filter_map(|(id, job)| Some((id, job.ended_ms.get()?))).collect();
+        (
+            self.history.free,
+            self.history.free_failed,
+            self.history.free_bytes,
+        ) = (OrdSet::new(), OrdSet::new(), 0);
+        let ended: Vec<(u64, i64)> = self
+            .jobs
+            .iter()
+            .filter_map(|(id, job)| Some((id, job.ended_ms.get()?)))
+            .collect();
         for (id, ended_ms) in ended {
-            self.jobs.get_mut(id).expect("it was listed").end(ended_ms, self.time_ms);
+            self.jobs
+                .get_mut(id)
+                .expect("it was listed")
+                .end(ended_ms, self.time_ms);
             self.weigh_for_history(id);
         }
     }
@@ -233,7 +272,13 @@ impl State {
             .get(id)
             .filter(|job| self.stays_as_newest(job))
             .and_then(|job| self.indexes.newest.get(&job.terms.owner));
-        newest == Some(&id) || self.indexes.twins.range((id, 0)..=(id, u64::MAX)).next().is_some()
+        newest == Some(&id)
+            || self
+                .indexes
+                .twins
+                .range((id, 0)..=(id, u64::MAX))
+                .next()
+                .is_some()
     }
 
     /// Under a memory limit a large array moves even if it is its owner's newest job: it could keep everyone from submitting.

@@ -77,7 +77,11 @@ pub(crate) fn turn_of(terms: &JobSettings, id: u64) -> QueuePosition {
 
 /// The amounts that one job adds to its owner's holdings. Tasks are counted separately, because they end one by one.
 fn one_job(job: &Job) -> Holdings {
-    Holdings { jobs: 1, job_bytes: bytes_of(job), ..Holdings::default() }
+    Holdings {
+        jobs: 1,
+        job_bytes: bytes_of(job),
+        ..Holdings::default()
+    }
 }
 
 impl Indexes {
@@ -88,8 +92,13 @@ impl Indexes {
 
     /// The bucket of a job's tasks whose requirements differ from the job's.
     pub fn bucket_for(&self, terms: &JobSettings, ask: Arc<Requirements>) -> Bucket {
-        let owner = (ask.has_outputs || self.by_owner.contains(&terms.queue)).then(|| terms.owner.clone());
-        Bucket { queue: terms.queue.clone(), ask, owner }
+        let owner =
+            (ask.has_outputs || self.by_owner.contains(&terms.queue)).then(|| terms.owner.clone());
+        Bucket {
+            queue: terms.queue.clone(),
+            ask,
+            owner,
+        }
     }
 
     /// Splits a queue's buckets by owner, or merges them. Takes time linear in the queue's waiting jobs.
@@ -103,19 +112,33 @@ impl Indexes {
             self.by_owner.remove(queue);
         }
         let in_it = |bucket: &&Bucket| bucket.queue == *queue;
-        let terms = |(_, id): QueuePosition| jobs.get(id).expect("what stands in a line is a job").terms.clone();
+        let terms = |(_, id): QueuePosition| {
+            jobs.get(id)
+                .expect("what stands in a line is a job")
+                .terms
+                .clone()
+        };
         let ready: Vec<Bucket> = self.ready.keys().filter(in_it).cloned().collect();
-        let ready: Vec<_> = ready.into_iter().filter_map(|bucket| self.ready.remove_with_key(&bucket)).collect();
+        let ready: Vec<_> = ready
+            .into_iter()
+            .filter_map(|bucket| self.ready.remove_with_key(&bucket))
+            .collect();
         for turn in ready.iter().flat_map(|(_, line)| line.iter()) {
             let bucket = self.bucket(&terms(turn));
             self.ready.entry(bucket).or_default().insert(turn);
         }
         let grown: Vec<Bucket> = self.grown.keys().filter(in_it).cloned().collect();
-        let grown: Vec<_> = grown.into_iter().filter_map(|bucket| self.grown.remove_with_key(&bucket)).collect();
+        let grown: Vec<_> = grown
+            .into_iter()
+            .filter_map(|bucket| self.grown.remove_with_key(&bucket))
+            .collect();
         for (before, line) in grown {
             for (turn, ordinal) in line {
                 let bucket = self.bucket_for(&terms(turn), before.ask.clone());
-                self.grown.entry(bucket).or_default().insert((turn, ordinal));
+                self.grown
+                    .entry(bucket)
+                    .or_default()
+                    .insert((turn, ordinal));
             }
         }
     }
@@ -131,7 +154,10 @@ impl Indexes {
     /// Updates an owner's count of unpublished tasks when a job's count changes from `before` to `now`.
     pub fn count_unpublished(&mut self, owner: &Arc<str>, before: u32, now: u32) {
         if before != now {
-            let tasks = |tasks: u32| Holdings { unpublished: tasks.into(), ..Holdings::default() };
+            let tasks = |tasks: u32| Holdings {
+                unpublished: tasks.into(),
+                ..Holdings::default()
+            };
             self.owners.change(owner, tasks(before), tasks(now));
         }
     }
@@ -172,9 +198,15 @@ impl Indexes {
         let ask = self.intern_ask(job.terms.ask.grown(memory_mib));
         let (bucket, turn) = (self.bucket_for(&job.terms, ask), turn_of(&job.terms, id));
         if queued {
-            self.grown.entry(bucket).or_default().insert((turn, ordinal));
+            self.grown
+                .entry(bucket)
+                .or_default()
+                .insert((turn, ordinal));
         } else {
-            let line = self.grown.get_mut(&bucket).expect("a grown task stands in its line");
+            let line = self
+                .grown
+                .get_mut(&bucket)
+                .expect("a grown task stands in its line");
             line.remove(&(turn, ordinal));
             if line.is_empty() {
                 self.grown.remove(&bucket);
@@ -185,7 +217,9 @@ impl Indexes {
     /// Sets the timers of a job's time limits as they are now.
     pub fn set_deadlines(&mut self, id: u64, job: &mut Job) {
         let due = job.deadlines();
-        let Some(extra) = job.extra.as_deref_mut() else { return };
+        let Some(extra) = job.extra.as_deref_mut() else {
+            return;
+        };
         for (at, which) in [(0, 0u8), (1, 1), (2, 2)] {
             if extra.armed[at] != due[at] {
                 self.deadlines.extend(due[at].map(|due| (due, id, which)));
@@ -199,19 +233,28 @@ impl Indexes {
 
     /// The shared copy of an owner's name.
     pub fn owner(&self, name: &str) -> Arc<str> {
-        self.newest.get_key_value(name).map_or_else(|| name.into(), |(known, _)| known.clone())
+        self.newest
+            .get_key_value(name)
+            .map_or_else(|| name.into(), |(known, _)| known.clone())
     }
 
     pub fn set_ready(&mut self, id: u64, job: &mut Job, ready: bool) {
         if (job.indexed.readiness == Readiness::Ready) == ready {
             return;
         }
-        job.indexed.readiness = if ready { Readiness::Ready } else { Readiness::Unready };
+        job.indexed.readiness = if ready {
+            Readiness::Ready
+        } else {
+            Readiness::Unready
+        };
         let (bucket, turn) = (self.bucket(&job.terms), turn_of(&job.terms, id));
         if ready {
             self.ready.entry(bucket).or_default().insert(turn);
         } else {
-            let line = self.ready.get_mut(&bucket).expect("a ready job stands in its bucket");
+            let line = self
+                .ready
+                .get_mut(&bucket)
+                .expect("a ready job stands in its bucket");
             line.remove(turn);
             if line.is_empty() {
                 self.ready.remove(&bucket);
@@ -221,7 +264,9 @@ impl Indexes {
 
     /// The jobs that tasks of a job have submitted, and that have not ended.
     pub fn children_of(&self, id: u64) -> impl Iterator<Item = u64> {
-        self.children.range((id, 0, 0)..(id + 1, 0, 0)).map(|(.., child)| *child)
+        self.children
+            .range((id, 0, 0)..(id + 1, 0, 0))
+            .map(|(.., child)| *child)
     }
 
     pub fn set_open(&mut self, id: u64, job: &mut Job, open: bool) {
@@ -231,7 +276,8 @@ impl Indexes {
         self.count_footprint(job, job.indexed.footprint, 0);
         job.indexed.open = open;
         if (open || !self.children.is_empty())
-            && let Some(parent) = proto::parent::of(job.text.spec()).filter(|parent| parent.job_id < id)
+            && let Some(parent) =
+                proto::parent::of(job.text.spec()).filter(|parent| parent.job_id < id)
         {
             let link = (parent.job_id, parent.index, id);
             if open {
@@ -252,7 +298,10 @@ impl Indexes {
         if open {
             self.open.entry(owner.clone()).or_default().insert((0, id));
         } else {
-            let jobs = self.open.get_mut(owner).expect("an open job is among its owner's");
+            let jobs = self
+                .open
+                .get_mut(owner)
+                .expect("an open job is among its owner's");
             jobs.remove((0, id));
             if jobs.is_empty() {
                 self.open.remove(owner);
@@ -278,8 +327,15 @@ impl Indexes {
     /// Drops the terms and requirements of departed jobs that only these tables refer to. Values that a snapshot still
     /// refers to are checked again on the next call.
     pub fn drop_unused_terms(&mut self) {
-        let unused: Vec<_> = self.left_terms.iter().filter(|terms| Arc::strong_count(terms) == 2).cloned().collect();
-        unused.into_iter().for_each(|terms| self.drop_if_unused(terms));
+        let unused: Vec<_> = self
+            .left_terms
+            .iter()
+            .filter(|terms| Arc::strong_count(terms) == 2)
+            .cloned()
+            .collect();
+        unused
+            .into_iter()
+            .for_each(|terms| self.drop_if_unused(terms));
     }
 
     /// Drops the terms of one job that has left, unless another job or a snapshot has them.
@@ -316,7 +372,9 @@ impl Indexes {
                 Phase::Publishing(publication) if publication.assigned.is_none() => {
                     self.orphans.insert((id, *ordinal));
                 }
-                Phase::Pending if record.memory_mib > 0 => self.set_grown(id, job, *ordinal, record.memory_mib, true),
+                Phase::Pending if record.memory_mib > 0 => {
+                    self.set_grown(id, job, *ordinal, record.memory_mib, true)
+                }
                 Phase::Publishing(_) | Phase::Pending | Phase::Leased(_) | Phase::Ended(_) => {}
             }
         }
@@ -324,7 +382,11 @@ impl Indexes {
 }
 
 fn drop_unshared<T: Ord>(table: &mut OrdSet<Arc<T>>) {
-    let unused: Vec<_> = table.iter().filter(|value| Arc::strong_count(value) == 1).cloned().collect();
+    let unused: Vec<_> = table
+        .iter()
+        .filter(|value| Arc::strong_count(value) == 1)
+        .cloned()
+        .collect();
     for value in unused {
         table.remove(&value);
     }
@@ -341,8 +403,12 @@ mod tests {
     fn terms_that_a_job_has_replaced_do_not_pile_up() {
         let mut indexes = Indexes::default();
         for priority in 0..1_000 {
-            let asked = JobSubmission { priority, ..JobSubmission::default() };
-            let _present = indexes.intern(asked.terms("ann".into(), "default".into(), asked.ask().into()));
+            let asked = JobSubmission {
+                priority,
+                ..JobSubmission::default()
+            };
+            let _present =
+                indexes.intern(asked.terms("ann".into(), "default".into(), asked.ask().into()));
             indexes.note_replaced_terms();
             assert!((1..=3).contains(&indexes.terms.len()));
         }

@@ -39,7 +39,9 @@ pub(crate) use self::{
     outputs::{Outputs, Published},
     published_keys::PublishedKeys,
     record::{Kill, Lease, Phase, Publication, Record},
-    settings::{HasJobTerms, JobSettings, Rule, admit_max_cost, admit_terms, admit_time_limit, backoff_of},
+    settings::{
+        HasJobTerms, JobSettings, Rule, admit_max_cost, admit_terms, admit_time_limit, backoff_of,
+    },
     span::Span,
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
@@ -47,7 +49,11 @@ pub(crate) use self::{
 use crate::preemption::Losses;
 
 /// A plain job is an array with the index 0 alone.
-static PLAIN: [IndexRange; 1] = [IndexRange { first: 0, last: 0, step: 1 }];
+static PLAIN: [IndexRange; 1] = [IndexRange {
+    first: 0,
+    last: 0,
+    step: 1,
+}];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
@@ -124,7 +130,9 @@ impl Counts {
             TaskPhase::Failed => &mut self.failed,
             TaskPhase::Cancelled => &mut self.cancelled,
             TaskPhase::Skipped => &mut self.skipped,
-            TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked => unreachable!("not an end"),
+            TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked => {
+                unreachable!("not an end")
+            }
         }
     }
 }
@@ -233,17 +241,26 @@ impl Edge {
             JobState::Unspecified | JobState::Waiting | JobState::Queued | JobState::Running => {
                 return DependencyState::Open;
             }
-            JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped => state,
+            JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped => {
+                state
+            }
         };
-        let by_code =
-            || exit_code.and_then(|code| u32::try_from(code).ok()).is_some_and(|c| self.exit_codes.contains(&c));
+        let by_code = || {
+            exit_code
+                .and_then(|code| u32::try_from(code).ok())
+                .is_some_and(|c| self.exit_codes.contains(&c))
+        };
         let met = match self.condition {
             On::Any => true,
             On::Success | On::Element | On::Unspecified => ended == JobState::Succeeded,
             On::Failure => ended == JobState::Failed,
             On::ExitCode => by_code(),
         };
-        if met { DependencyState::Met } else { DependencyState::Impossible }
+        if met {
+            DependencyState::Met
+        } else {
+            DependencyState::Impossible
+        }
     }
 
     /// The condition in words, for messages.
@@ -256,7 +273,9 @@ impl Edge {
                 format!("the exit code {}", codes.join(" or "))
             }
             DependencyCondition::Element => "the same task".to_owned(),
-            DependencyCondition::Success | DependencyCondition::Unspecified => "the success".to_owned(),
+            DependencyCondition::Success | DependencyCondition::Unspecified => {
+                "the success".to_owned()
+            }
         }
     }
 }
@@ -292,7 +311,10 @@ pub(crate) struct Indexed {
 impl Job {
     pub fn ranges(&self) -> &[IndexRange] {
         match self.extra.as_deref() {
-            Some(RareFields { ranges: Some(array), .. }) => array.ranges(),
+            Some(RareFields {
+                ranges: Some(array),
+                ..
+            }) => array.ranges(),
             _ => &PLAIN,
         }
     }
@@ -300,7 +322,10 @@ impl Job {
     /// The index of a task.
     pub fn index_of(&self, ordinal: u32) -> Option<u64> {
         match self.extra.as_deref() {
-            Some(RareFields { ranges: Some(array), .. }) => array.index_of(ordinal),
+            Some(RareFields {
+                ranges: Some(array),
+                ..
+            }) => array.index_of(ordinal),
             _ => (ordinal == 0).then_some(0),
         }
     }
@@ -316,13 +341,21 @@ impl Job {
     /// The log times at which its `queue_time_limit`, its `total_time_limit` and the wait for its nodes are over, as far as
     /// they still matter.
     pub fn deadlines(&self) -> [Option<u64>; 3] {
-        let Some(extra) = self.extra.as_deref() else { return [None; 3] };
+        let Some(extra) = self.extra.as_deref() else {
+            return [None; 3];
+        };
         let due = |at: usize, limit_ms: u64| {
-            let since = extra.released_ms.filter(|_| limit_ms > 0 && !extra.fired[at] && !self.ended())?;
+            let since = extra
+                .released_ms
+                .filter(|_| limit_ms > 0 && !extra.fired[at] && !self.ended())?;
             Some(since.saturating_add(limit_ms))
         };
         let barrier = extra.gang.as_deref().and_then(Gang::deadline);
-        [due(0, self.terms.queue_time_limit_ms), due(1, self.terms.total_time_limit_ms), barrier]
+        [
+            due(0, self.terms.queue_time_limit_ms),
+            due(1, self.terms.total_time_limit_ms),
+            barrier,
+        ]
     }
 
     pub fn extra_mut(&mut self) -> &mut RareFields {
@@ -339,7 +372,10 @@ impl Job {
     }
 
     pub fn former_revisions(&self) -> &[FormerRevision] {
-        self.extra.as_deref().and_then(|extra| extra.revisions.as_deref()).map_or(&[], Vec::as_slice)
+        self.extra
+            .as_deref()
+            .and_then(|extra| extra.revisions.as_deref())
+            .map_or(&[], Vec::as_slice)
     }
 
     /// The number of the current revision.
@@ -349,7 +385,10 @@ impl Job {
 
     /// Bytes of the specs that retries have replaced.
     pub fn replaced_spec_bytes(&self) -> usize {
-        self.former_revisions().iter().map(|former| former.spec.len()).sum()
+        self.former_revisions()
+            .iter()
+            .map(|former| former.spec.len())
+            .sum()
     }
 
     pub fn failures(&self) -> Option<&Failures> {
@@ -361,7 +400,11 @@ impl Job {
         if counts.active() > 0 {
             JobState::Running
         } else if counts.unended() > 0 {
-            if self.released && counts.blocked < counts.unended() { JobState::Queued } else { JobState::Waiting }
+            if self.released && counts.blocked < counts.unended() {
+                JobState::Queued
+            } else {
+                JobState::Waiting
+            }
         } else if counts.failed > 0 {
             JobState::Failed
         } else if counts.cancelled > 0 {
@@ -403,7 +446,10 @@ impl Job {
 
     /// The number of a task's latest attempt; 0: none yet.
     pub fn attempt_of(&self, ordinal: u32) -> u32 {
-        let recorded = self.records.get(&ordinal).map_or(0, |record| record.attempt);
+        let recorded = self
+            .records
+            .get(&ordinal)
+            .map_or(0, |record| record.attempt);
         recorded.max(self.tasks.newest_attempt(ordinal))
     }
 
@@ -433,7 +479,13 @@ impl Job {
     /// The node whose end made a multi-node job fail.
     pub fn failed_node(&self) -> Option<u32> {
         let has_failed = self.terms.nodes() > 0 && self.state() == JobState::Failed;
-        let rank = *self.failures().filter(|_| has_failed)?.decisive()?.1.ordinals.first()?;
+        let rank = *self
+            .failures()
+            .filter(|_| has_failed)?
+            .decisive()?
+            .1
+            .ordinals
+            .first()?;
         self.newest_fact(rank).map(|_| rank)
     }
 
@@ -446,7 +498,9 @@ impl Job {
     pub fn verdict(&self) -> (Cause, Option<i32>, i32) {
         match self.state() {
             JobState::Succeeded => (Cause::ExitCode, Some(0), 0),
-            JobState::Failed => self.failures().map_or((Cause::Unspecified, None, 0), Failures::verdict),
+            JobState::Failed => self
+                .failures()
+                .map_or((Cause::Unspecified, None, 0), Failures::verdict),
             JobState::Cancelled => (Cause::Cancelled, None, 0),
             JobState::Skipped => (Cause::Dependency, None, 0),
             JobState::Unspecified | JobState::Waiting | JobState::Queued | JobState::Running => {

@@ -57,8 +57,8 @@ pub use outbox::{Notice, Outbox, UnsentEnd};
 pub use outcome::{Applied, End, Event, Outcome, SessionEnd, StreamDecision, Verdict};
 pub use owners::{Holdings, share};
 pub use plan::{
-    Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Supply, WantedLaunch, plan,
-    plan_near, plan_with,
+    Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Supply,
+    WantedLaunch, plan, plan_near, plan_with,
 };
 pub use pools::{Clearing, GroupTerms, Launch, MachineView, PoolTerms, Shortage};
 pub use proto::limits;
@@ -71,6 +71,6 @@ pub use schedules::ScheduleOutcome;
 pub use snapshot::SnapshotError;
 pub use state::State;
 pub use view::{
-    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page, SessionView,
-    TimelineQuery, Totals,
+    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page,
+    SessionView, TimelineQuery, Totals,
 };

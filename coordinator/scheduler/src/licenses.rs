@@ -26,7 +26,9 @@ impl Licenses {
     /// Counts how many more tasks with these needs the free licenses allow.
     pub fn room(&self, needed: &BTreeMap<Box<str>, u32>) -> u64 {
         let each = needed.iter().filter(|(_, count)| **count > 0);
-        each.map(|(name, count)| self.free(name) / u64::from(*count)).min().unwrap_or(u64::MAX)
+        each.map(|(name, count)| self.free(name) / u64::from(*count))
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     pub fn free(&self, name: &str) -> u64 {
@@ -41,7 +43,10 @@ impl Licenses {
 
     pub fn give_back(&mut self, needed: &BTreeMap<Box<str>, u32>) {
         for (name, count) in needed {
-            let license = self.by_name.get_mut(&**name).expect("a license in use is known");
+            let license = self
+                .by_name
+                .get_mut(&**name)
+                .expect("a license in use is known");
             license.used -= u64::from(*count);
             if *license == License::default() {
                 self.by_name.remove(&**name);

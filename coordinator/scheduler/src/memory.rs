@@ -35,7 +35,9 @@ pub struct Memory {
 impl Memory {
     /// The part of the limit that is used or reserved; 0 without a limit.
     pub fn percent(&self) -> u64 {
-        (100 * (self.used_bytes + self.reserved_bytes)).checked_div(self.limit_bytes).unwrap_or(0)
+        (100 * (self.used_bytes + self.reserved_bytes))
+            .checked_div(self.limit_bytes)
+            .unwrap_or(0)
     }
 }
 
@@ -85,26 +87,50 @@ impl State {
 
     /// The bytes of ended jobs that have yet to be written to the history to leave a third of the limit free.
     pub(crate) fn excess_bytes(&self) -> u64 {
-        self.limited_memory().map_or(0, |Memory { used_bytes, reserved_bytes, limit_bytes }| {
-            // Settings count against their owner's share until their last job has left.
-            let settings = self.indexes.ledger.settings_bytes.saturating_sub(limit_bytes / 8);
-            (used_bytes + reserved_bytes)
-                .saturating_sub(limit_bytes / 3 * 2)
-                .max(settings)
-                .saturating_sub(self.history.written_bytes)
-        })
+        self.limited_memory().map_or(
+            0,
+            |Memory {
+                 used_bytes,
+                 reserved_bytes,
+                 limit_bytes,
+             }| {
+                // Settings count against their owner's share until their last job has left.
+                let settings = self
+                    .indexes
+                    .ledger
+                    .settings_bytes
+                    .saturating_sub(limit_bytes / 8);
+                (used_bytes + reserved_bytes)
+                    .saturating_sub(limit_bytes / 3 * 2)
+                    .max(settings)
+                    .saturating_sub(self.history.written_bytes)
+            },
+        )
     }
 
     /// Whether ended jobs should move without waiting for more: they fill a segment, or submits are about to be refused.
     pub(crate) fn is_memory_pressing(&self) -> bool {
-        let Memory { used_bytes, limit_bytes, .. } = self.memory();
-        self.excess_bytes() > limit_bytes / 64 && (self.history.fills_segment() || used_bytes > limit_bytes / 16 * 15)
+        let Memory {
+            used_bytes,
+            limit_bytes,
+            ..
+        } = self.memory();
+        self.excess_bytes() > limit_bytes / 64
+            && (self.history.fills_segment() || used_bytes > limit_bytes / 16 * 15)
     }
 
     /// Refuses a request for which there is no room. An owner may take seven eighths of what the others leave.
     pub(crate) fn admit_memory(&self, owner: &str, more: Holdings) -> Result<(), Rejection> {
-        let Some(Memory { used_bytes, reserved_bytes, limit_bytes }) = self.limited_memory() else { return Ok(()) };
-        let [mine, asked] = [self.indexes.owners.of(owner), more].map(|held| held.used_bytes() + held.reserved_bytes());
+        let Some(Memory {
+            used_bytes,
+            reserved_bytes,
+            limit_bytes,
+        }) = self.limited_memory()
+        else {
+            return Ok(());
+        };
+        let [mine, asked] = [self.indexes.owners.of(owner), more]
+            .map(|held| held.used_bytes() + held.reserved_bytes());
         let others = used_bytes + reserved_bytes - self.indexes.ledger.ended_bytes - mine;
         // An array that has outgrown the limit must not keep out everyone's small jobs.
         let share = (limit_bytes.saturating_sub(others) / 8 * 7).max(limit_bytes / 128);
@@ -112,8 +138,13 @@ impl State {
             return Ok(());
         } else if mine + asked > share {
             let [mine, asked, share] = [mine, asked, share].map(size);
-            let cause = format!("`{owner}` holds {mine} and asks for {asked} more, above a share of {share}");
-            (cause, "submit fewer tasks at once, wait for jobs to finish or cancel some")
+            let cause = format!(
+                "`{owner}` holds {mine} and asks for {asked} more, above a share of {share}"
+            );
+            (
+                cause,
+                "submit fewer tasks at once, wait for jobs to finish or cancel some",
+            )
         } else if used_bytes > limit_bytes {
             // The request is left out of this sum, since ended jobs make room only for jobs that were accepted.
             let cause = format!("jobs take {} of {}", size(used_bytes), size(limit_bytes));
@@ -122,8 +153,14 @@ impl State {
             return Ok(());
         };
         let smallest = size(self.voter_memory_bytes);
-        Err(Rejection::exhausted(ErrorReason::MemoryFull, "", format!("the coordinators are short of memory: {cause}"))
-            .hint(format!("{way_out}, or give every coordinator more than {smallest}")))
+        Err(Rejection::exhausted(
+            ErrorReason::MemoryFull,
+            "",
+            format!("the coordinators are short of memory: {cause}"),
+        )
+        .hint(format!(
+            "{way_out}, or give every coordinator more than {smallest}"
+        )))
     }
 
     /// Whether an owner's tasks with outputs must wait, since outputs may be far larger than the room reserved for them.
@@ -133,19 +170,26 @@ impl State {
 
     /// Whether an array's tasks must wait, since retries may take far more than the room reserved for one attempt.
     pub(crate) fn lacks_memory_for_attempts(&self, job: &Job) -> bool {
-        job.terms.nodes() == 0 && job.highest_attempt > 1 && self.stops_growth_of(|| job.tasks.footprint())
+        job.terms.nodes() == 0
+            && job.highest_attempt > 1
+            && self.stops_growth_of(|| job.tasks.footprint())
     }
 
     /// What holds little is not the cause of a shortage, and may use the last sixteenth.
     fn stops_growth_of(&self, bytes: impl FnOnce() -> u64) -> bool {
-        self.limited_memory().is_some_and(|Memory { used_bytes, limit_bytes, .. }| {
-            used_bytes > limit_bytes / 16 * 15 && bytes() > limit_bytes / 32
-        })
+        self.limited_memory().is_some_and(
+            |Memory {
+                 used_bytes,
+                 limit_bytes,
+                 ..
+             }| { used_bytes > limit_bytes / 16 * 15 && bytes() > limit_bytes / 32 },
+        )
     }
 
     /// The reason to wait that a shortage gives.
     pub(crate) fn reason_of_memory(&self, job: &Job) -> Option<Reason> {
-        let for_outputs = job.terms.ask.has_outputs && self.lacks_memory_for_outputs(&job.terms.owner);
+        let for_outputs =
+            job.terms.ask.has_outputs && self.lacks_memory_for_outputs(&job.terms.owner);
         (for_outputs || self.lacks_memory_for_attempts(job)).then(|| Reason {
             reason: WaitReason::NoCapacity as i32,
             detail: "the coordinators have no memory left to record more of its tasks".to_owned(),
@@ -158,7 +202,8 @@ impl State {
     pub(crate) fn most_request_ids(&self) -> usize {
         match self.voter_memory_bytes {
             0 => limits::REQUEST_IDS,
-            bytes => ((bytes / 16 / REQUEST_ID_BYTES) as usize).clamp(limits::LEAST_REQUEST_IDS, limits::REQUEST_IDS),
+            bytes => ((bytes / 16 / REQUEST_ID_BYTES) as usize)
+                .clamp(limits::LEAST_REQUEST_IDS, limits::REQUEST_IDS),
         }
     }
 }

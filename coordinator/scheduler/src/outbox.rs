@@ -69,7 +69,11 @@ pub struct Outbox {
 impl Outbox {
     pub(crate) fn new(destination: Destination) -> Self {
         // Webhooks need no setting.
-        Self { destination, open: destination == Destination::Webhooks, ..Self::default() }
+        Self {
+            destination,
+            open: destination == Destination::Webhooks,
+            ..Self::default()
+        }
     }
 
     /// Whether ends are collected.
@@ -104,12 +108,16 @@ impl Outbox {
 
     /// The ends that wait from this position on, each with its position.
     pub fn since(&self, position: u64) -> impl Iterator<Item = (u64, Notice)> + '_ {
-        self.ends.range(position..).map(|(position, (notice, _))| (*position, *notice))
+        self.ends
+            .range(position..)
+            .map(|(position, (notice, _))| (*position, *notice))
     }
 
     /// The position of the oldest end that waits, or else of the next one.
     fn first(&self) -> u64 {
-        self.ends.get_min().map_or(self.next, |(position, _)| *position)
+        self.ends
+            .get_min()
+            .map_or(self.next, |(position, _)| *position)
     }
 
     /// Takes `count` ends while fewer than `most` wait and their owner has no more than remains free. Those without room are
@@ -122,9 +130,12 @@ impl Outbox {
         most: usize,
     ) {
         let free = most.saturating_sub(self.ends.len());
-        let room = owner.map_or(free, |owner| free.saturating_sub(self.shares.get(owner).copied().unwrap_or(0)) / 2);
+        let room = owner.map_or(free, |owner| {
+            free.saturating_sub(self.shares.get(owner).copied().unwrap_or(0)) / 2
+        });
         let taken = count.min(room);
-        ends.take(taken).for_each(|end| self.push(end.into(), owner));
+        ends.take(taken)
+            .for_each(|end| self.push(end.into(), owner));
         self.dropped = self.dropped.saturating_add((count - taken) as u64);
     }
 
@@ -132,7 +143,9 @@ impl Outbox {
         if let Some(owner) = owner {
             *self.shares.entry(owner.clone()).or_default() += 1;
         }
-        if let (Destination::Accounting, Notice::End(UnsentEnd { job, task: None })) = (self.destination, notice) {
+        if let (Destination::Accounting, Notice::End(UnsentEnd { job, task: None })) =
+            (self.destination, notice)
+        {
             self.job_ends.insert((job, self.next));
         }
         self.ends.insert(self.next, (notice, owner.cloned()));
@@ -140,7 +153,9 @@ impl Outbox {
     }
 
     fn remove(&mut self, position: u64) {
-        let Some((notice, owner)) = self.ends.remove(&position) else { return };
+        let Some((notice, owner)) = self.ends.remove(&position) else {
+            return;
+        };
         if let Notice::End(UnsentEnd { job, task: None }) = notice {
             self.job_ends.remove(&(job, position));
         }
@@ -165,15 +180,32 @@ impl State {
 
     /// Whether an end of this job has yet to be written to the accounting database.
     pub(crate) fn awaits_accounting(&self, job: u64) -> bool {
-        self.outbox(Destination::Accounting).job_ends.range((job, 0)..=(job, u64::MAX)).next().is_some()
+        self.outbox(Destination::Accounting)
+            .job_ends
+            .range((job, 0)..=(job, u64::MAX))
+            .next()
+            .is_some()
     }
 
     pub(crate) fn admit_outbox(&self, set: &SetOutbox) -> Result<(), Rejection> {
-        if *set != (SetOutbox { open: set.open, sent: set.sent, ..SetOutbox::default() }) {
+        if *set
+            != (SetOutbox {
+                open: set.open,
+                sent: set.sent,
+                ..SetOutbox::default()
+            })
+        {
             self.admit_since(Feature::Destinations.since())?;
         }
-        let unknown = |_| Rejection::invalid("destination", format!("there is no destination {}", set.destination));
-        Destination::try_from(set.destination).map(|_| ()).map_err(unknown)
+        let unknown = |_| {
+            Rejection::invalid(
+                "destination",
+                format!("there is no destination {}", set.destination),
+            )
+        };
+        Destination::try_from(set.destination)
+            .map(|_| ())
+            .map_err(unknown)
     }
 }
 
@@ -187,11 +219,17 @@ impl Step<'_> {
             }
         }
         let before = outbox.waiting();
-        let sent = if set.open { set.sent.min(outbox.next) } else { outbox.next };
+        let sent = if set.open {
+            set.sent.min(outbox.next)
+        } else {
+            outbox.next
+        };
         while outbox.first() < sent {
             outbox.remove(outbox.first());
         }
-        set.also_sent.iter().for_each(|position| outbox.remove(*position));
+        set.also_sent
+            .iter()
+            .for_each(|position| outbox.remove(*position));
         (outbox.open, outbox.all_tasks) = (set.open, set.all_tasks);
         Outcome::Count((before - outbox.waiting()) as u32)
     }

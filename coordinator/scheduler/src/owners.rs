@@ -48,7 +48,11 @@ pub(crate) const ONE_STREAM: Holdings = Holdings {
 impl Holdings {
     /// The holdings for a number of one job's unended tasks.
     pub(crate) fn of_tasks(tasks: u64, has_outputs: bool) -> Self {
-        Self { tasks, output_tasks: if has_outputs { tasks } else { 0 }, ..Self::default() }
+        Self {
+            tasks,
+            output_tasks: if has_outputs { tasks } else { 0 },
+            ..Self::default()
+        }
     }
 
     fn each(self, other: Self, change: impl Fn(u64, u64) -> u64) -> Self {
@@ -80,7 +84,10 @@ impl Owners {
 
     /// Takes `before` from what an owner has, and adds `after`.
     pub fn change(&mut self, owner: &Arc<str>, before: Holdings, after: Holdings) {
-        let changed = |sum: Holdings| sum.each(after, |one, more| one + more).each(before, |one, less| one - less);
+        let changed = |sum: Holdings| {
+            sum.each(after, |one, more| one + more)
+                .each(before, |one, less| one - less)
+        };
         self.all = changed(self.all);
         match self.by_name.get_mut(owner) {
             Some(holdings) => {
@@ -90,7 +97,8 @@ impl Owners {
                 }
             }
             None if before != after => {
-                self.by_name.insert(owner.clone(), changed(Holdings::default()));
+                self.by_name
+                    .insert(owner.clone(), changed(Holdings::default()));
             }
             None => {}
         }
@@ -170,20 +178,33 @@ pub fn share(most: u64, others: u64) -> u64 {
 impl State {
     /// The holdings of every owner who has any, by name.
     pub fn owners(&self) -> impl Iterator<Item = (&str, Holdings)> {
-        self.indexes.owners.by_name.iter().map(|(name, holdings)| (&**name, *holdings))
+        self.indexes
+            .owners
+            .by_name
+            .iter()
+            .map(|(name, holdings)| (&**name, *holdings))
     }
 
     /// Refuses blobs of so many bytes together, if they are more than the owner's share has room for.
     pub fn check_blobs(&self, owner: &str, bytes: u64) -> Result<(), Rejection> {
         match self.has(Feature::OwnerShares) {
-            true => self.admit_share(owner, Holdings { blob_bytes: bytes, ..Holdings::default() }),
+            true => self.admit_share(
+                owner,
+                Holdings {
+                    blob_bytes: bytes,
+                    ..Holdings::default()
+                },
+            ),
             false => Ok(()),
         }
     }
 
     /// The number of unpublished tasks that keeps an owner's tasks with outputs from being granted, if it does.
     pub(crate) fn too_many_unpublished(&self, owner: &str) -> Option<u64> {
-        let (all, most) = (self.indexes.owners.all.unpublished, limits::UNPUBLISHED as u64);
+        let (all, most) = (
+            self.indexes.owners.all.unpublished,
+            limits::UNPUBLISHED as u64,
+        );
         if !self.has(Feature::UnpublishedShares) {
             return (all >= most).then_some(all);
         }
@@ -198,18 +219,33 @@ impl State {
 
     /// Whether [`Self::holds_up_outputs`] applies to the tasks of a bucket.
     pub(crate) fn awaits_publications(&self, bucket: &Bucket) -> bool {
-        bucket.ask.has_outputs && bucket.owner.as_deref().is_some_and(|owner| self.holds_up_outputs(owner))
+        bucket.ask.has_outputs
+            && bucket
+                .owner
+                .as_deref()
+                .is_some_and(|owner| self.holds_up_outputs(owner))
     }
 
     /// Refuses a request that would leave an owner with more than is free.
     pub(crate) fn admit_share(&self, owner: &str, more: Holdings) -> Result<(), Rejection> {
         let (mine, all) = (self.indexes.owners.of(owner), self.indexes.owners.all);
-        for Kind { name, field, count, most, hint } in KINDS {
+        for Kind {
+            name,
+            field,
+            count,
+            most,
+            hint,
+        } in KINDS
+        {
             let (mine, all, more) = (count(&mine), count(&all), count(&more));
             let share = share(most, all - mine);
             if more > 0 && mine + more > share {
-                let message = format!("`{owner}` has {mine} {name} and asks for {more} more, above a share of {share}");
-                return Err(Rejection::exhausted(ErrorReason::OwnerShare, field, message).hint(hint));
+                let message = format!(
+                    "`{owner}` has {mine} {name} and asks for {more} more, above a share of {share}"
+                );
+                return Err(
+                    Rejection::exhausted(ErrorReason::OwnerShare, field, message).hint(hint),
+                );
             }
         }
         self.admit_memory(owner, more)
@@ -218,19 +254,46 @@ impl State {
 
 /// The bytes that a job takes of its owner's share. Only a new spec changes the value.
 pub(crate) fn bytes_of(job: &Job) -> u64 {
-    let after = job.after().iter().map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len()).sum::<usize>();
-    let (ranges, blobs) = job
-        .extra
-        .as_deref()
-        .map_or((0, 0), |extra| (extra.ranges.as_ref().map_or(0, |array| array.ranges().len()), extra.blobs.len()));
-    let labels = job.terms.labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
-    (job.text.size() + job.replaced_spec_bytes() + labels + after + RANGE_BYTES * ranges + HASH_BYTES * blobs) as u64
+    let after = job
+        .after()
+        .iter()
+        .map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len())
+        .sum::<usize>();
+    let (ranges, blobs) = job.extra.as_deref().map_or((0, 0), |extra| {
+        (
+            extra
+                .ranges
+                .as_ref()
+                .map_or(0, |array| array.ranges().len()),
+            extra.blobs.len(),
+        )
+    });
+    let labels = job
+        .terms
+        .labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum::<usize>();
+    (job.text.size()
+        + job.replaced_spec_bytes()
+        + labels
+        + after
+        + RANGE_BYTES * ranges
+        + HASH_BYTES * blobs) as u64
 }
 
 /// Estimates [`bytes_of`] for a submission; inexact, since the name may have a placeholder.
 pub(crate) fn bytes_asked(job: &JobSubmission) -> u64 {
-    let after = job.after.iter().map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len()).sum::<usize>();
-    let labels = job.labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+    let after = job
+        .after
+        .iter()
+        .map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len())
+        .sum::<usize>();
+    let labels = job
+        .labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum::<usize>();
     let lists = RANGE_BYTES * job.ranges.len() + HASH_BYTES * job.blobs.len();
     (job.spec.len() + job.name.len() + labels + after + lists) as u64
 }
@@ -246,10 +309,16 @@ mod tests {
     #[test]
     fn who_has_nothing_any_more_is_forgotten() {
         let (mut owners, ann): (Owners, Arc<str>) = (Owners::default(), "ann".into());
-        let tasks = |tasks| Holdings { tasks, ..Holdings::default() };
+        let tasks = |tasks| Holdings {
+            tasks,
+            ..Holdings::default()
+        };
         owners.add(&ann, tasks(5));
         owners.change(&ann, tasks(5), tasks(2));
-        assert_eq!((owners.of("ann"), owners.all, owners.of("bob")), (tasks(2), tasks(2), tasks(0)));
+        assert_eq!(
+            (owners.of("ann"), owners.all, owners.of("bob")),
+            (tasks(2), tasks(2), tasks(0))
+        );
         owners.take(&ann, tasks(2));
         assert!(owners.by_name.is_empty() && owners.all == tasks(0));
     }
@@ -261,7 +330,10 @@ mod tests {
             let owner: Arc<str> = format!("owner-{number}").into();
             let mut more = limits::UNENDED_TASKS;
             while more > 0 {
-                let tasks = Holdings { tasks: more, ..Holdings::default() };
+                let tasks = Holdings {
+                    tasks: more,
+                    ..Holdings::default()
+                };
                 match state.admit_share(&owner, tasks) {
                     Ok(()) => state.indexes.owners.add(&owner, tasks),
                     Err(_) => more /= 2,
@@ -271,7 +343,15 @@ mod tests {
         let left = limits::UNENDED_TASKS - state.indexes.owners.all.tasks;
         assert!(
             left >= limits::UNENDED_TASKS >> 12
-                && state.admit_share("ann", Holdings { tasks: 1_000, ..Holdings::default() }).is_ok()
+                && state
+                    .admit_share(
+                        "ann",
+                        Holdings {
+                            tasks: 1_000,
+                            ..Holdings::default()
+                        }
+                    )
+                    .is_ok()
         );
     }
 }

@@ -27,7 +27,8 @@ use std::{
 
 use proto::{
     internal::{
-        GrantGang, GrantRun, OpenSession, OrdinalRange, Preempt, assign_publications::Assignment, command::Command,
+        GrantGang, GrantRun, OpenSession, OrdinalRange, Preempt, assign_publications::Assignment,
+        command::Command,
     },
     v1::AttemptKey,
 };
@@ -105,7 +106,15 @@ pub fn plan_near<'s>(
     budget: usize,
 ) -> Plan {
     let heard = relevant(state, heard);
-    run(Planner { locality: Some(locality), ..Planner::new(state, heard, budget) }, heard, &[], cursor)
+    run(
+        Planner {
+            locality: Some(locality),
+            ..Planner::new(state, heard, budget)
+        },
+        heard,
+        &[],
+        cursor,
+    )
 }
 
 /// The plan that there would be if these workers joined now, in this order; the state knows nothing of them. Its grants name
@@ -117,7 +126,10 @@ pub fn plan_with(
     cursor: &Cursor,
     budget: usize,
 ) -> Plan {
-    let joining: Vec<WorkerDescriptor> = joining.iter().map(|open| WorkerDescriptor::of(open, state.wall_ms)).collect();
+    let joining: Vec<WorkerDescriptor> = joining
+        .iter()
+        .map(|open| WorkerDescriptor::of(open, state.wall_ms))
+        .collect();
     let heard = relevant(state, heard);
     run(Planner::new(state, heard, budget), heard, &joining, cursor)
 }
@@ -127,15 +139,29 @@ pub fn plan_with(
 fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
     static NONE: BTreeSet<u64> = BTreeSet::new();
     let indexes = &state.indexes;
-    let nothing_waits = indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
+    let nothing_waits =
+        indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
     let keeps_room = || {
         !state.reservations().is_empty()
-            || (state.preempts() && state.sessions.values().any(|session| !session.claims.is_empty()))
+            || (state.preempts()
+                && state
+                    .sessions
+                    .values()
+                    .any(|session| !session.claims.is_empty()))
     };
-    if nothing_waits && !keeps_room() { &NONE } else { heard }
+    if nothing_waits && !keeps_room() {
+        &NONE
+    } else {
+        heard
+    }
 }
 
-fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [WorkerDescriptor], cursor: &Cursor) -> Plan {
+fn run<'s>(
+    mut planner: Planner<'s>,
+    heard: &BTreeSet<u64>,
+    joining: &'s [WorkerDescriptor],
+    cursor: &Cursor,
+) -> Plan {
     let publications = planner.publications(heard);
     planner.add_workers(joining);
     planner.reserving.is_resumed = !cursor.at.is_empty();
@@ -145,10 +171,17 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
     let cursor = planner.fill(cursor);
     if cursor.is_none() {
         planner.grant_ahead();
-        search_from_ms = planner.preempting.pause_until_ms(planner.state.time_ms).unwrap_or(search_from_ms);
+        search_from_ms = planner
+            .preempting
+            .pause_until_ms(planner.state.time_ms)
+            .unwrap_or(search_from_ms);
     } else {
         // The rest of the pass is another plan, which knows only what is stored.
-        planner.reserving.held.iter().for_each(|held| held.contest());
+        planner
+            .reserving
+            .held
+            .iter()
+            .for_each(|held| held.contest());
     }
     Plan {
         reservations: planner.reservation_changes(),
@@ -156,7 +189,10 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
         grants: planner.grants,
         publications,
         finished: cursor.is_none(),
-        cursor: Cursor { search_from_ms, ..cursor.unwrap_or_default() },
+        cursor: Cursor {
+            search_from_ms,
+            ..cursor.unwrap_or_default()
+        },
         preempt: planner.preempting.command,
         wake_ms: planner.wake_ms,
     }
@@ -209,20 +245,41 @@ impl<'s> Planner<'s> {
         let mut workers = Vec::with_capacity(heard.len());
         for id in heard {
             while sessions.next_if(|(other, _)| *other < id).is_some() {}
-            let session = sessions.next_if(|(other, _)| *other == id).map(|(_, session)| session);
-            workers.extend(session.filter(|session| session.accepts()).map(|session| Worker::of(*id, session)));
+            let session = sessions
+                .next_if(|(other, _)| *other == id)
+                .map(|(_, session)| session);
+            workers.extend(
+                session
+                    .filter(|session| session.accepts())
+                    .map(|session| Worker::of(*id, session)),
+            );
         }
-        let of_pools = workers.iter_mut().filter(|worker| state.pools.contains_key(&*worker.about.pool));
+        let of_pools = workers
+            .iter_mut()
+            .filter(|worker| state.pools.contains_key(&*worker.about.pool));
         of_pools.for_each(|worker| worker.tenure = WorkerLifetime::Pooled);
         let mut capacity = Shape::default();
-        workers.iter().for_each(|worker| capacity.add(&worker.about.capacity));
-        let of = |queue: &Queue| (queue.load, queue.usage.until(state.time_ms, &queue.load.used, state.half_life_ms));
+        workers
+            .iter()
+            .for_each(|worker| capacity.add(&worker.about.capacity));
+        let of = |queue: &Queue| {
+            (
+                queue.load,
+                queue
+                    .usage
+                    .until(state.time_ms, &queue.load.used, state.half_life_ms),
+            )
+        };
         Self {
             state,
             workers,
             locality: None,
             capacity,
-            loads: state.queues.iter().map(|(name, queue)| (&**name, of(queue))).collect(),
+            loads: state
+                .queues
+                .iter()
+                .map(|(name, queue)| (&**name, of(queue)))
+                .collect(),
             owners: BTreeMap::new(),
             licenses: BTreeMap::new(),
             taken: BTreeMap::new(),
@@ -239,19 +296,26 @@ impl<'s> Planner<'s> {
 
     /// A planner that answers questions, with all workers that aren't silent.
     fn of_responsive(state: &'s State) -> Self {
-        let responsive = state.sessions.iter().filter(|(_, session)| session.silent_since_ms.is_none());
+        let responsive = state
+            .sessions
+            .iter()
+            .filter(|(_, session)| session.silent_since_ms.is_none());
         let mut planner = Self::new(state, &responsive.map(|(id, _)| *id).collect(), 0);
         planner.take_up_reservations();
         planner
     }
 
     fn position_of(&self, session: u64) -> Option<usize> {
-        self.workers.binary_search_by_key(&session, |worker| worker.session).ok()
+        self.workers
+            .binary_search_by_key(&session, |worker| worker.session)
+            .ok()
     }
 
     /// The positions of the workers that haven't joined yet.
     fn expected(&self) -> std::ops::Range<usize> {
-        self.workers.partition_point(|worker| worker.session < self.state.next_session())..self.workers.len()
+        self.workers
+            .partition_point(|worker| worker.session < self.state.next_session())
+            ..self.workers.len()
     }
 
     fn wake_at(&mut self, time_ms: Option<u64>) {
@@ -266,7 +330,10 @@ impl<'s> Planner<'s> {
             } else {
                 WorkerLifetime::Fixed
             };
-            self.workers.push(Worker { tenure, ..Worker::new(session, about) });
+            self.workers.push(Worker {
+                tenure,
+                ..Worker::new(session, about)
+            });
         }
     }
 
@@ -276,12 +343,27 @@ impl<'s> Planner<'s> {
         let mut turns = BTreeMap::new();
         let assign = |(job_id, ordinal): &(u64, u32)| {
             let job = self.state.jobs.get(*job_id)?;
-            let attempt = AttemptKey { job_id: *job_id, ordinal: *ordinal, attempt: job.records.get(ordinal)?.attempt };
+            let attempt = AttemptKey {
+                job_id: *job_id,
+                ordinal: *ordinal,
+                attempt: job.records.get(ordinal)?.attempt,
+            };
             let needs = (&*job.terms.queue, self.state.needs_results_label(*job_id));
-            let sessions = turns.entry(needs).or_insert_with(|| self.publishers(needs, heard).into_iter().cycle());
-            Some(Assignment { attempt: Some(attempt), session: sessions.next()? })
+            let sessions = turns
+                .entry(needs)
+                .or_insert_with(|| self.publishers(needs, heard).into_iter().cycle());
+            Some(Assignment {
+                attempt: Some(attempt),
+                session: sessions.next()?,
+            })
         };
-        self.state.indexes.orphans.iter().filter_map(assign).take(limits::GRANTS_IN_AN_ENTRY).collect()
+        self.state
+            .indexes
+            .orphans
+            .iter()
+            .filter_map(assign)
+            .take(limits::GRANTS_IN_AN_ENTRY)
+            .collect()
     }
 
     /// The sessions that may publish for a queue. A publisher decides whether the task has succeeded, and acts for its owner.
@@ -293,12 +375,24 @@ impl<'s> Planner<'s> {
                     && (!needs_label || session.about.labels.contains_key(proto::results::LABEL))
             })
         };
-        let ready: Vec<u64> = self.workers.iter().map(|worker| worker.session).filter(serves).collect();
-        if ready.is_empty() { heard.iter().copied().filter(serves).collect() } else { ready }
+        let ready: Vec<u64> = self
+            .workers
+            .iter()
+            .map(|worker| worker.session)
+            .filter(serves)
+            .collect();
+        if ready.is_empty() {
+            heard.iter().copied().filter(serves).collect()
+        } else {
+            ready
+        }
     }
 
     fn job(&self, id: u64) -> &'s Job {
-        self.state.jobs.get(id).expect("what stands in a line is a job")
+        self.state
+            .jobs
+            .get(id)
+            .expect("what stands in a line is a job")
     }
 
     /// Whether tasks of this bucket may be granted at all.
@@ -307,7 +401,10 @@ impl<'s> Planner<'s> {
     }
 
     fn queue(&self, bucket: &Bucket) -> &'s Queue {
-        self.state.queues.get(&bucket.queue).expect("a bucket's queue exists")
+        self.state
+            .queues
+            .get(&bucket.queue)
+            .expect("a bucket's queue exists")
     }
 
     /// Tasks of a head that this plan may still grant.
@@ -318,7 +415,9 @@ impl<'s> Planner<'s> {
         }
         let taken = self.taken.get(&head.turn.1).copied().unwrap_or_default();
         let queued = match head.grown {
-            Some(ordinal) => u32::from(job.startable() && !self.preempting.placed.contains(&(head.turn.1, ordinal))),
+            Some(ordinal) => u32::from(
+                job.startable() && !self.preempting.placed.contains(&(head.turn.1, ordinal)),
+            ),
             None => job.counts.pending - (taken.count - taken.grown),
         };
         queued.min(job.room().saturating_sub(taken.count))
@@ -362,12 +461,21 @@ impl<'s> Planner<'s> {
             }
             let wanted = u64::from(self.pending(&head)).min(quota);
             let granted = self.place(&head, wanted);
-            let spread = |at: usize| self.spreads.get(&(&*head.bucket.queue, &*head.bucket.ask, at));
-            let full = (0..head.bucket.ask.shapes.len()).all(|at| spread(at).is_some_and(Spread::is_empty))
+            let spread = |at: usize| {
+                self.spreads
+                    .get(&(&*head.bucket.queue, &*head.bucket.ask, at))
+            };
+            let full = (0..head.bucket.ask.shapes.len())
+                .all(|at| spread(at).is_some_and(Spread::is_empty))
                 && self.reserved_room(&head, false).is_none();
             // Once all its tasks have claims, the next job of the bucket may claim room too.
             let has_claims = full && self.preempt(&head);
-            let closed = head.bucket.ask.shapes.iter().all(|shape| self.allowance(&head, shape) == 0);
+            let closed = head
+                .bucket
+                .ask
+                .shapes
+                .iter()
+                .all(|shape| self.allowance(&head, shape) == 0);
             if has_claims {
                 lane.push_next(self.state, &head);
             } else if (full || closed) && self.pending(&head) > 0 {
@@ -405,14 +513,23 @@ impl<'s> Planner<'s> {
             }
             // Every plan makes progress, however small its budget.
             let steps = self.steps.max(MIN_GRANTS);
-            let most = (wanted - granted).min(self.allowance(head, &shape)).min(self.tasks as u64).min(steps as u64);
+            let most = (wanted - granted)
+                .min(self.allowance(head, &shape))
+                .min(self.tasks as u64)
+                .min(steps as u64);
             if most == 0 {
                 continue;
             }
             let mut placed = self.place_retries(head, alternative, most);
             placed += self.place_near(head, alternative, most - placed);
             let spread = self.spreads.get_mut(&key).expect("it was made");
-            let shares = spread.take(&mut self.workers, &head.bucket.ask, &shape, (most - placed) as usize, &[]);
+            let shares = spread.take(
+                &mut self.workers,
+                &head.bucket.ask,
+                &shape,
+                (most - placed) as usize,
+                &[],
+            );
             granted += placed + self.hand_out(head, &shares, alternative, false);
         }
         granted + self.use_reserved_room(head, wanted - granted, false)
@@ -424,11 +541,24 @@ impl<'s> Planner<'s> {
 
     /// A head's first queued task at or above `from`.
     fn queued_from(&self, head: &Head, from: u32) -> Option<u32> {
-        head.grown.or_else(|| Some(self.job(head.turn.1).tasks.next(from, TaskPhase::Pending)?.0))
+        head.grown.or_else(|| {
+            Some(
+                self.job(head.turn.1)
+                    .tasks
+                    .next(from, TaskPhase::Pending)?
+                    .0,
+            )
+        })
     }
 
     /// Proposes grants of a job's lowest queued tasks for `shares` of (worker's position, count); returns their number.
-    fn hand_out(&mut self, head: &Head<'s>, shares: &[(usize, usize)], alternative: usize, ahead: bool) -> u64 {
+    fn hand_out(
+        &mut self,
+        head: &Head<'s>,
+        shares: &[(usize, usize)],
+        alternative: usize,
+        ahead: bool,
+    ) -> u64 {
         let (id, job) = (head.turn.1, self.job(head.turn.1));
         let mut at = self.next_ordinal(head);
         let mut total = 0u32;
@@ -444,7 +574,13 @@ impl<'s> Planner<'s> {
                 self.workers[*worker].granted = id;
                 let session = self.workers[*worker].session;
                 let tasks = Some(OrdinalRange::run(first, count));
-                self.grants.push(GrantRun { session, job_id: id, tasks, ahead, alternative: alternative as u32 });
+                self.grants.push(GrantRun {
+                    session,
+                    job_id: id,
+                    tasks,
+                    ahead,
+                    alternative: alternative as u32,
+                });
                 if head.grown.is_none() {
                     at = first + count;
                 }
@@ -471,13 +607,27 @@ impl<'s> Planner<'s> {
         let taken = self.taken.entry(head.turn.1).or_default();
         taken.count += total;
         taken.grown += if head.grown.is_some() { total } else { 0 };
-        let (load, _) = self.loads.get_mut(&*head.bucket.queue).expect("every queue has a load");
+        let (load, _) = self
+            .loads
+            .get_mut(&*head.bucket.queue)
+            .expect("every queue has a load");
         let shape = &head.bucket.ask.shapes[alternative];
         (0..total).for_each(|_| load.lease(shape, ahead));
-        self.preempting.placed.extend(head.grown.filter(|_| total > 0).map(|ordinal| (head.turn.1, ordinal)));
+        self.preempting.placed.extend(
+            head.grown
+                .filter(|_| total > 0)
+                .map(|ordinal| (head.turn.1, ordinal)),
+        );
         if let Some(owner) = head.bucket.owner.as_deref() {
-            let queue = self.state.queues.get(&head.bucket.queue).expect("a bucket's queue exists");
-            let load = self.owners.entry((&*head.bucket.queue, owner)).or_insert_with(|| queue.load_of(owner));
+            let queue = self
+                .state
+                .queues
+                .get(&head.bucket.queue)
+                .expect("a bucket's queue exists");
+            let load = self
+                .owners
+                .entry((&*head.bucket.queue, owner))
+                .or_insert_with(|| queue.load_of(owner));
             (0..total).for_each(|_| load.lease(shape, ahead));
         }
         for (name, each) in &head.bucket.ask.licenses {

@@ -130,16 +130,23 @@ impl WorkerDescriptor {
     /// Whether a worker that has yet to join is bound to have a varying label with one of these values, or with any if there
     /// are none. A pool would otherwise replace machines for ever for a job that excludes them.
     pub fn will_have(&self, label: &str, values: &[Box<str>]) -> bool {
-        let has_all = |zones: &String| zones.split(',').all(|zone| values.iter().any(|value| **value == *zone));
+        let has_all = |zones: &String| {
+            zones
+                .split(',')
+                .all(|zone| values.iter().any(|value| **value == *zone))
+        };
         self.worker.is_empty()
             && VARYING_LABELS.contains(&label)
             && !self.labels.contains_key(label)
-            && (values.is_empty() || (label == ZONE_LABEL && self.labels.get(ZONES_LABEL).is_some_and(has_all)))
+            && (values.is_empty()
+                || (label == ZONE_LABEL && self.labels.get(ZONES_LABEL).is_some_and(has_all)))
     }
 
     /// The machine of a pool that a worker says it is on, if it is on one.
     pub fn pool_machine(&self) -> &str {
-        self.labels.get(MACHINE_LABEL).map_or(&*self.worker, String::as_str)
+        self.labels
+            .get(MACHINE_LABEL)
+            .map_or(&*self.worker, String::as_str)
     }
 
     /// Whether the worker names its machine by the label, which rules out a mere coincidence of names.
@@ -151,7 +158,8 @@ impl WorkerDescriptor {
 impl Machine {
     /// Whether a worker is on this machine, whose name is `name`.
     pub fn has(&self, name: &str, about: &WorkerDescriptor) -> bool {
-        self.worker.as_ref() == Some(&about.worker) && (!self.group.is_empty() || about.pool_machine() == name)
+        self.worker.as_ref() == Some(&about.worker)
+            && (!self.group.is_empty() || about.pool_machine() == name)
     }
 }
 
@@ -188,7 +196,12 @@ impl Pool {
     /// A pool with the defaults of a version of the rules.
     pub fn by_rules(rules: u32) -> Self {
         if rules >= Feature::AutoIdle.since() {
-            Self { auto_idle: true, idle_ms: AUTO_IDLE_MS, backlog_ms: BACKLOG_MS, ..Self::new() }
+            Self {
+                auto_idle: true,
+                idle_ms: AUTO_IDLE_MS,
+                backlog_ms: BACKLOG_MS,
+                ..Self::new()
+            }
         } else {
             Self::new()
         }
@@ -211,23 +224,34 @@ impl Pool {
             } else {
                 labels.insert(name.clone(), value.clone())
             };
-            self.groups.iter_mut().for_each(|group| _ = Arc::make_mut(&mut group.labels).remove(name));
+            self.groups
+                .iter_mut()
+                .for_each(|group| _ = Arc::make_mut(&mut group.labels).remove(name));
         }
         if !set.groups.is_empty() {
             let group = |name: &String| {
                 let known = self.group(name).cloned();
-                known.unwrap_or_else(|| Group { name: name.as_str().into(), ..Group::default() })
+                known.unwrap_or_else(|| Group {
+                    name: name.as_str().into(),
+                    ..Group::default()
+                })
             };
             self.groups = set.groups.iter().map(group).collect();
         }
         if let Some(machine) = &set.machine {
-            self.groups.iter_mut().for_each(|group| group.machine = Some(machine.into()));
+            self.groups
+                .iter_mut()
+                .for_each(|group| group.machine = Some(machine.into()));
         }
         take(&mut self.auto_prices, set.auto_prices);
         if !self.auto_prices {
-            self.groups.iter_mut().for_each(|group| (group.prices, group.currency) = Default::default());
+            self.groups
+                .iter_mut()
+                .for_each(|group| (group.prices, group.currency) = Default::default());
         }
-        set.removed_prices.iter().for_each(|instance_type| _ = self.prices.remove(&**instance_type));
+        set.removed_prices
+            .iter()
+            .for_each(|instance_type| _ = self.prices.remove(&**instance_type));
         self.prices.extend(set.prices.iter().map(read_price));
     }
 
@@ -240,10 +264,19 @@ impl Pool {
         let mut labels = (*group.labels).clone();
         if labels.is_empty() {
             // No worker of the group was seen yet. A job that needs one of these features must be able to start the first.
-            let features = [proto::image::LABEL, proto::archives::LABEL, proto::results::LABEL, proto::gang::LABEL];
+            let features = [
+                proto::image::LABEL,
+                proto::archives::LABEL,
+                proto::results::LABEL,
+                proto::gang::LABEL,
+            ];
             labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));
             labels.insert(proto::labels::SANDBOX.to_owned(), "on".to_owned());
-            if !self.labels.keys().any(|name| name.starts_with(proto::mounts::LABEL_PREFIX)) {
+            if !self
+                .labels
+                .keys()
+                .any(|name| name.starts_with(proto::mounts::LABEL_PREFIX))
+            {
                 labels.insert(proto::mounts::UNKNOWN_LABEL.to_owned(), "on".to_owned());
             }
         }
@@ -254,13 +287,23 @@ impl Pool {
         let capacity = Some(group.shape().into());
         WorkerDescriptor {
             labels,
-            ..WorkerDescriptor::of(&OpenSession { pool: name.to_owned(), capacity, ..OpenSession::default() }, 0)
+            ..WorkerDescriptor::of(
+                &OpenSession {
+                    pool: name.to_owned(),
+                    capacity,
+                    ..OpenSession::default()
+                },
+                0,
+            )
         }
     }
 
     /// The number of machines that are not retired.
     pub fn kept(&self) -> u32 {
-        self.machines.values().filter(|machine| !machine.retired).count() as u32
+        self.machines
+            .values()
+            .filter(|machine| !machine.retired)
+            .count() as u32
     }
 
     /// The machine that a worker is on: as it says itself, or as the fleet has said.
@@ -271,12 +314,21 @@ impl Pool {
         if self.groups.iter().all(|group| group.name.is_empty()) {
             return None;
         }
-        self.machines.iter().find(|(name, machine)| machine.has(name, about)).map(|(name, _)| name.clone())
+        self.machines
+            .iter()
+            .find(|(name, machine)| machine.has(name, about))
+            .map(|(name, _)| name.clone())
     }
 
     /// Updates a group's expected capacity and labels, and the pool's boot time, from a machine's first join.
     pub fn learn(&mut self, name: &str, about: &WorkerDescriptor, now_ms: u64, rules: u32) {
-        let Some(machine) = self.machines.get_mut(name).filter(|machine| !machine.joined) else { return };
+        let Some(machine) = self
+            .machines
+            .get_mut(name)
+            .filter(|machine| !machine.joined)
+        else {
+            return;
+        };
         machine.joined = true;
         let took_ms = now_ms.saturating_sub(machine.since_ms);
         // A discovered machine began to boot before `since_ms`, so a sample counts as at least half the estimate.
@@ -290,10 +342,17 @@ impl Pool {
         if let Some(group) = self.groups.iter_mut().find(|one| one.name == group) {
             group.machine = Some(about.capacity);
             if let Some(zone) = zone {
-                let zones = zone.split(',').chain(group.zones.split_terminator(',')).take(ZONE_SAMPLES);
+                let zones = zone
+                    .split(',')
+                    .chain(group.zones.split_terminator(','))
+                    .take(ZONE_SAMPLES);
                 group.zones = zones.collect::<Vec<_>>().join(",").into();
             }
-            group.instance_type = about.labels.get(TYPE_LABEL).map(|name| name.as_str().into()).unwrap_or_default();
+            group.instance_type = about
+                .labels
+                .get(TYPE_LABEL)
+                .map(|name| name.as_str().into())
+                .unwrap_or_default();
             if rules >= Feature::PoolLabels.since() {
                 let mut labels = about.labels.clone();
                 labels.retain(|name, _| !VARYING_LABELS.contains(&name.as_str()));
@@ -312,6 +371,9 @@ impl State {
     /// The session of a machine's worker, if it lives and is still on that machine.
     pub(crate) fn session_on(&self, name: &str, machine: &Machine) -> Option<u64> {
         let id = *self.indexes.workers.get(machine.worker.as_ref()?)?;
-        self.sessions.get(&id).filter(|session| machine.has(name, &session.about)).map(|_| id)
+        self.sessions
+            .get(&id)
+            .filter(|session| machine.has(name, &session.about))
+            .map(|_| id)
     }
 }

@@ -71,13 +71,18 @@ impl Eviction {
 
     /// This request on top of an earlier one: the sooner kill, and any claimant. `None` if it changes nothing.
     pub fn after(&self, earlier: Option<&Self>) -> Option<Self> {
-        let Some(earlier) = earlier.filter(|earlier| !earlier.is_requeue() && !self.is_requeue()) else {
+        let Some(earlier) = earlier.filter(|earlier| !earlier.is_requeue() && !self.is_requeue())
+        else {
             return (!self.is_requeue()).then(|| self.clone());
         };
         let sooner = std::cmp::min_by_key(earlier, self, |one| one.since_ms + one.max_grace_ms);
         if earlier.claimant == 0 && self.claimant != 0 {
-            let max_grace_ms = (sooner.since_ms + sooner.max_grace_ms).saturating_sub(self.since_ms);
-            return Some(Self { max_grace_ms, ..self.clone() });
+            let max_grace_ms =
+                (sooner.since_ms + sooner.max_grace_ms).saturating_sub(self.since_ms);
+            return Some(Self {
+                max_grace_ms,
+                ..self.clone()
+            });
         }
         (sooner != earlier).then(|| Self {
             since_ms: self.since_ms,
@@ -118,12 +123,20 @@ impl Session {
 
     /// The free capacity that a task of this job may take.
     pub fn room_for(&self, job: u64) -> Shape {
-        if self.claims.iter().any(|claim| claim.job == job) { self.free() } else { self.free().less(&self.claimed()) }
+        if self.claims.iter().any(|claim| claim.job == job) {
+            self.free()
+        } else {
+            self.free().less(&self.claimed())
+        }
     }
 
     /// Ends a claim of a job, if it has one here, because one of its tasks was granted.
     pub fn use_claim(&mut self, job: u64, shape: &Shape) {
-        if let Some(position) = self.claims.iter().position(|claim| claim.job == job && claim.shape == *shape) {
+        if let Some(position) = self
+            .claims
+            .iter()
+            .position(|claim| claim.job == job && claim.shape == *shape)
+        {
             self.claims.remove(position);
         }
     }
@@ -139,7 +152,8 @@ impl Queue {
 
     /// Whether the queue still has its guarantee at `load`, which is left after the eviction of a task of this shape.
     pub fn keeps_guarantee(&self, load: &Load, shape: &Shape) -> bool {
-        self.guaranteed_amounts(load, shape).all(|(held, guaranteed)| held >= guaranteed)
+        self.guaranteed_amounts(load, shape)
+            .all(|(held, guaranteed)| held >= guaranteed)
     }
 
     /// The amount at `load`, and the guarantee, of each guaranteed quantity that a task of this shape uses.
@@ -151,7 +165,9 @@ impl Queue {
             (shape.memory_mib, load.used.memory_mib, guarantee.memory_mib),
             (shape.gpus.into(), load.used.gpus.into(), guarantee.gpus),
         ];
-        let covered = amounts.into_iter().filter(|(asked, _, guaranteed)| *asked > 0 && *guaranteed > 0);
+        let covered = amounts
+            .into_iter()
+            .filter(|(asked, _, guaranteed)| *asked > 0 && *guaranteed > 0);
         covered.map(|(_, held, guaranteed)| (held, guaranteed))
     }
 }
@@ -168,12 +184,18 @@ pub(crate) struct EvictionRight<'s> {
 impl<'s> EvictionRight<'s> {
     /// The grounds of a claimant of this shape; `load` is that of its queue, with the claimant.
     pub fn new(name: &'s str, queue: &Queue, load: &Load, shape: &Shape) -> Self {
-        Self { queue: name, tier: queue.policy.tier, guaranteed: queue.is_guaranteed(load, shape) }
+        Self {
+            queue: name,
+            tier: queue.policy.tier,
+            guaranteed: queue.is_guaranteed(load, shape),
+        }
     }
 
     /// Whether the claimant may evict tasks of another queue.
     pub fn hold_against(&self, name: &str, queue: &Queue) -> bool {
-        queue.policy.preemptible && name != self.queue && (self.guaranteed || self.tier > queue.policy.tier)
+        queue.policy.preemptible
+            && name != self.queue
+            && (self.guaranteed || self.tier > queue.policy.tier)
     }
 }
 
@@ -185,14 +207,24 @@ impl State {
 
     /// Recomputes `Queue::may_evict`, after a change of the queues' settings.
     pub(crate) fn note_evicting_queues(&mut self) {
-        let preemptible = || self.queues.values().filter(|queue| queue.policy.preemptible);
-        let (count, lowest) = (preemptible().count(), preemptible().map(|queue| queue.policy.tier).min());
+        let preemptible = || {
+            self.queues
+                .values()
+                .filter(|queue| queue.policy.preemptible)
+        };
+        let (count, lowest) = (
+            preemptible().count(),
+            preemptible().map(|queue| queue.policy.tier).min(),
+        );
         let may_evict = |queue: &Queue| {
             let others = count - usize::from(queue.policy.preemptible);
             lowest.is_some_and(|lowest| queue.policy.tier > lowest)
                 || (others > 0 && queue.guarantee != Default::default())
         };
-        let changed = self.queues.iter().filter(|(_, queue)| queue.may_evict != may_evict(queue));
+        let changed = self
+            .queues
+            .iter()
+            .filter(|(_, queue)| queue.may_evict != may_evict(queue));
         for name in changed.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.queues.get_mut(&name).expect("it was listed").may_evict ^= true;
         }
@@ -201,32 +233,54 @@ impl State {
     /// Whether a job's next task may evict tasks of some queue that has any running.
     pub(crate) fn has_eviction_right(&self, job: &Job) -> bool {
         let name = &*job.terms.queue;
-        let may_start = |queue: &&Queue| queue.may_evict && self.room_for_nodes(job) >= job.terms.nodes().max(1).into();
-        let Some(queue) = self.queues.get(name).filter(may_start) else { return false };
+        let may_start = |queue: &&Queue| {
+            queue.may_evict && self.room_for_nodes(job) >= job.terms.nodes().max(1).into()
+        };
+        let Some(queue) = self.queues.get(name).filter(may_start) else {
+            return false;
+        };
         let shape = job.terms.shape();
-        let grounds = EvictionRight::new(name, queue, &queue.load.with(shape, job.terms.nodes().max(1)), shape);
-        self.queues.iter().any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other))
+        let grounds = EvictionRight::new(
+            name,
+            queue,
+            &queue.load.with(shape, job.terms.nodes().max(1)),
+            shape,
+        );
+        self.queues
+            .iter()
+            .any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other))
     }
 
     /// The job and ordinal of each attempt that was evicted for a waiting claimant, and has not ended yet.
     pub(crate) fn victims(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
-        let claimed = self.sessions.values().filter(|session| !session.claims.is_empty());
-        claimed.flat_map(|session| session.holds.leases.iter().copied()).filter(|(job, ordinal)| {
-            let record = self
-                .jobs
-                .get(*job)
-                .filter(|job| !job.is_held() && !job.is_blocked_by_budget())
-                .and_then(|job| job.records.get(ordinal));
-            record.is_some_and(|record| {
-                record.eviction.is_some() && record.lease().is_some_and(|lease| !lease.is_stopped_for_good())
+        let claimed = self
+            .sessions
+            .values()
+            .filter(|session| !session.claims.is_empty());
+        claimed
+            .flat_map(|session| session.holds.leases.iter().copied())
+            .filter(|(job, ordinal)| {
+                let record = self
+                    .jobs
+                    .get(*job)
+                    .filter(|job| !job.is_held() && !job.is_blocked_by_budget())
+                    .and_then(|job| job.records.get(ordinal));
+                record.is_some_and(|record| {
+                    record.eviction.is_some()
+                        && record
+                            .lease()
+                            .is_some_and(|lease| !lease.is_stopped_for_good())
+                })
             })
-        })
     }
 
     /// The state as it would be at a later log time. Explanations need it, since protections end without an entry.
     pub fn as_of(&self, time_ms: u64) -> Cow<'_, Self> {
         if time_ms > self.time_ms && (self.preempts() || !self.reservations().is_empty()) {
-            Cow::Owned(Self { time_ms, ..self.clone() })
+            Cow::Owned(Self {
+                time_ms,
+                ..self.clone()
+            })
         } else {
             Cow::Borrowed(self)
         }
@@ -234,21 +288,41 @@ impl State {
 
     /// The bound on the grace of an attempt that is being evicted or cancelled.
     pub fn max_grace_ms(&self, key: &AttemptKey) -> Option<u64> {
-        let record = self.jobs.get(key.job_id)?.records.get(&key.ordinal).filter(|one| one.attempt == key.attempt)?;
-        record.eviction.as_deref().filter(|eviction| !eviction.is_requeue()).map(|eviction| eviction.max_grace_ms)
+        let record = self
+            .jobs
+            .get(key.job_id)?
+            .records
+            .get(&key.ordinal)
+            .filter(|one| one.attempt == key.attempt)?;
+        record
+            .eviction
+            .as_deref()
+            .filter(|eviction| !eviction.is_requeue())
+            .map(|eviction| eviction.max_grace_ms)
     }
 
     /// Notes since when a job has had tasks ready to start, if its queue waits before it evicts.
     pub(crate) fn note_wait(&mut self, id: u64) {
-        let Self { jobs, queues, pools, time_ms, .. } = self;
+        let Self {
+            jobs,
+            queues,
+            pools,
+            time_ms,
+            ..
+        } = self;
         let job = jobs.get(id).expect("a touched job exists");
         let waits = job.ready() || (job.counts.grown > 0 && !job.is_blocked_by_budget());
         if waits == job.waiting_since_ms().is_some() {
             return;
         }
-        let delays = |queue: &Queue| queue.may_evict && queue.policy.after_ms.map_or(!pools.is_empty(), |ms| ms > 0);
+        let delays = |queue: &Queue| {
+            queue.may_evict && queue.policy.after_ms.map_or(!pools.is_empty(), |ms| ms > 0)
+        };
         if !waits || queues.get(&job.terms.queue).is_some_and(delays) {
-            jobs.get_mut(id).expect("it was found").extra_mut().waiting_since_ms = waits.then_some(*time_ms);
+            jobs.get_mut(id)
+                .expect("it was found")
+                .extra_mut()
+                .waiting_since_ms = waits.then_some(*time_ms);
         }
     }
 }
@@ -260,32 +334,85 @@ impl Job {
     }
 
     pub fn losses(&self) -> Losses {
-        self.extra.as_deref().map(|extra| extra.losses).unwrap_or_default()
+        self.extra
+            .as_deref()
+            .map(|extra| extra.losses)
+            .unwrap_or_default()
     }
 }
 
 impl From<&Claim> for state_sessions::Claim {
-    fn from(&Claim { job, shape, alternative, grown, until_ms }: &Claim) -> Self {
-        Self { job_id: job, resources: Some(shape.into()), alternative, grown, until_ms }
+    fn from(
+        &Claim {
+            job,
+            shape,
+            alternative,
+            grown,
+            until_ms,
+        }: &Claim,
+    ) -> Self {
+        Self {
+            job_id: job,
+            resources: Some(shape.into()),
+            alternative,
+            grown,
+            until_ms,
+        }
     }
 }
 
 impl From<&state_sessions::Claim> for Claim {
     fn from(
-        &state_sessions::Claim { job_id, resources, alternative, grown, until_ms }: &state_sessions::Claim,
+        &state_sessions::Claim {
+            job_id,
+            resources,
+            alternative,
+            grown,
+            until_ms,
+        }: &state_sessions::Claim,
     ) -> Self {
-        Self { job: job_id, shape: Shape::from(&resources.unwrap_or_default()), alternative, grown, until_ms }
+        Self {
+            job: job_id,
+            shape: Shape::from(&resources.unwrap_or_default()),
+            alternative,
+            grown,
+            until_ms,
+        }
     }
 }
 
 impl From<&Eviction> for state_tasks::Eviction {
-    fn from(&Eviction { claimant, ref by, since_ms, max_grace_ms }: &Eviction) -> Self {
-        Self { claimant, by: by.to_string(), since_ms, max_grace_ms }
+    fn from(
+        &Eviction {
+            claimant,
+            ref by,
+            since_ms,
+            max_grace_ms,
+        }: &Eviction,
+    ) -> Self {
+        Self {
+            claimant,
+            by: by.to_string(),
+            since_ms,
+            max_grace_ms,
+        }
     }
 }
 
 impl From<state_tasks::Eviction> for Eviction {
-    fn from(state_tasks::Eviction { claimant, by, since_ms, max_grace_ms }: state_tasks::Eviction) -> Self {
-        Self { claimant, by: by.into(), since_ms, max_grace_ms }
+    fn from(
+        state_tasks::Eviction {
+            claimant,
+            by,
+            since_ms,
+            max_grace_ms,
+        }: state_tasks::Eviction,
+    ) -> Self {
+        Self {
+            claimant,
+            by: by.into(),
+            since_ms,
+            max_grace_ms,
+        }
     }
 }

@@ -86,9 +86,21 @@ impl Load {
             (most, each) => most.saturating_sub(used) / each,
         };
         left(limits.max_running, self.running, 1)
-            .min(left(limits.max_cpu_milli, self.used.cpu_milli, shape.cpu_milli))
-            .min(left(limits.max_memory_mib, self.used.memory_mib, shape.memory_mib))
-            .min(left(limits.max_gpus, self.used.gpus.into(), shape.gpus.into()))
+            .min(left(
+                limits.max_cpu_milli,
+                self.used.cpu_milli,
+                shape.cpu_milli,
+            ))
+            .min(left(
+                limits.max_memory_mib,
+                self.used.memory_mib,
+                shape.memory_mib,
+            ))
+            .min(left(
+                limits.max_gpus,
+                self.used.gpus.into(),
+                shape.gpus.into(),
+            ))
     }
 }
 
@@ -131,10 +143,21 @@ impl Queue {
         take(&mut self.limits.max_gpus, settings.max_gpus);
         take(&mut self.guarantee.running, settings.guaranteed_running);
         take(&mut self.guarantee.cpu_milli, settings.guaranteed_cpu_milli);
-        take(&mut self.guarantee.memory_mib, settings.guaranteed_memory_mib);
+        take(
+            &mut self.guarantee.memory_mib,
+            settings.guaranteed_memory_mib,
+        );
         take(&mut self.guarantee.gpus, settings.guaranteed_gpus);
-        take(&mut self.placement, settings.placement.and_then(|placement| Placement::try_from(placement).ok()));
-        self.patience_ms = settings.patience.and_then(milliseconds).or(self.patience_ms);
+        take(
+            &mut self.placement,
+            settings
+                .placement
+                .and_then(|placement| Placement::try_from(placement).ok()),
+        );
+        self.patience_ms = settings
+            .patience
+            .and_then(milliseconds)
+            .or(self.patience_ms);
         self.policy.set(settings);
     }
 

@@ -47,7 +47,11 @@ impl Quotas {
 
     /// An owner's quota, or else the default quota, or else no limits.
     pub fn of(&self, owner: &str) -> Quota {
-        self.0.get(owner).or_else(|| self.0.get("")).copied().unwrap_or_default()
+        self.0
+            .get(owner)
+            .or_else(|| self.0.get(""))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Counts how many more tasks of this shape an owner's quota allows at the given load.
@@ -57,18 +61,41 @@ impl Quotas {
 
     /// Describes the limit of an owner's quota that blocks a task of this shape at the given load.
     pub fn why_full(&self, owner: &str, load: &Load, shape: &Shape) -> String {
-        let QueueLimits { max_running, max_cpu_milli, max_memory_mib, max_gpus, .. } = self.of(owner).limits;
+        let QueueLimits {
+            max_running,
+            max_cpu_milli,
+            max_memory_mib,
+            max_gpus,
+            ..
+        } = self.of(owner).limits;
         let alone = |limits: QueueLimits| load.room(&limits, shape) == 0;
-        if alone(QueueLimits { max_running, ..QueueLimits::default() }) {
+        if alone(QueueLimits {
+            max_running,
+            ..QueueLimits::default()
+        }) {
             format!("{} tasks run, {max_running} may at once", load.running)
-        } else if alone(QueueLimits { max_cpu_milli, ..QueueLimits::default() }) {
+        } else if alone(QueueLimits {
+            max_cpu_milli,
+            ..QueueLimits::default()
+        }) {
             let cpus = |milli: u64| Resource::Cpu.amount(milli);
-            format!("they use {} cpus of {}", cpus(load.used.cpu_milli), cpus(max_cpu_milli))
-        } else if alone(QueueLimits { max_gpus, ..QueueLimits::default() }) {
+            format!(
+                "they use {} cpus of {}",
+                cpus(load.used.cpu_milli),
+                cpus(max_cpu_milli)
+            )
+        } else if alone(QueueLimits {
+            max_gpus,
+            ..QueueLimits::default()
+        }) {
             format!("they use {} gpus of {max_gpus}", load.used.gpus)
         } else {
             let memory = |mib: u64| Resource::Memory.amount(mib);
-            format!("they use {} of memory of {}", memory(load.used.memory_mib), memory(max_memory_mib))
+            format!(
+                "they use {} of memory of {}",
+                memory(load.used.memory_mib),
+                memory(max_memory_mib)
+            )
         }
     }
 
@@ -92,7 +119,13 @@ impl Quotas {
     pub fn read(quotas: Vec<v1::Quota>) -> Self {
         let read = |quota: v1::Quota| {
             let limits = quota.limits.unwrap_or_default();
-            (Arc::from(quota.owner), Quota { limits, max_submits: quota.max_submits })
+            (
+                Arc::from(quota.owner),
+                Quota {
+                    limits,
+                    max_submits: quota.max_submits,
+                },
+            )
         };
         Self(quotas.into_iter().map(read).collect())
     }

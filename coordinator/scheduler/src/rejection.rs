@@ -40,14 +40,39 @@ pub struct Rejection {
 }
 
 impl From<Rejection> for Refusal {
-    fn from(Rejection { code, reason, field, message, hint }: Rejection) -> Self {
-        Self { code: code as i32, reason: reason.to_string(), message, hint, field: field.to_owned() }
+    fn from(
+        Rejection {
+            code,
+            reason,
+            field,
+            message,
+            hint,
+        }: Rejection,
+    ) -> Self {
+        Self {
+            code: code as i32,
+            reason: reason.to_string(),
+            message,
+            hint,
+            field: field.to_owned(),
+        }
     }
 }
 
 impl Rejection {
-    pub(crate) fn new(code: Code, reason: ErrorReason, field: &'static str, message: impl Into<String>) -> Self {
-        Self { code, reason, field, message: message.into(), hint: String::new() }
+    pub(crate) fn new(
+        code: Code,
+        reason: ErrorReason,
+        field: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
+        Self {
+            code,
+            reason,
+            field,
+            message: message.into(),
+            hint: String::new(),
+        }
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
@@ -61,15 +86,31 @@ impl Rejection {
     }
 
     pub(crate) fn invalid(field: &'static str, message: impl Into<String>) -> Self {
-        Self::new(Code::InvalidArgument, ErrorReason::InvalidArgument, field, message)
+        Self::new(
+            Code::InvalidArgument,
+            ErrorReason::InvalidArgument,
+            field,
+            message,
+        )
     }
 
     /// Refuses a count above its bound. `found` begins the message, with `{}` for the count.
-    pub(crate) fn at_most<T: Ord + Display>(field: &'static str, count: T, most: T, found: &str) -> Result<(), Self> {
+    pub(crate) fn at_most<T: Ord + Display>(
+        field: &'static str,
+        count: T,
+        most: T,
+        found: &str,
+    ) -> Result<(), Self> {
         if count <= most {
             return Ok(());
         }
-        Err(Self::invalid(field, format!("{}, {most} at most", found.replace("{}", &count.to_string()))))
+        Err(Self::invalid(
+            field,
+            format!(
+                "{}, {most} at most",
+                found.replace("{}", &count.to_string())
+            ),
+        ))
     }
 
     /// Refuses a value outside its bounds.
@@ -81,15 +122,31 @@ impl Rejection {
         if bounds.contains(&value) {
             return Ok(());
         }
-        Err(Self::invalid(field, format!("the {field} {value} isn't between {} and {}", bounds.start(), bounds.end())))
+        Err(Self::invalid(
+            field,
+            format!(
+                "the {field} {value} isn't between {} and {}",
+                bounds.start(),
+                bounds.end()
+            ),
+        ))
     }
 
     pub(crate) fn job_not_found(field: &'static str, job: u64) -> Self {
-        Self::new(Code::NotFound, ErrorReason::JobNotFound, field, format!("job {job} doesn't exist"))
-            .hint("list them with `millgrid ls --all`")
+        Self::new(
+            Code::NotFound,
+            ErrorReason::JobNotFound,
+            field,
+            format!("job {job} doesn't exist"),
+        )
+        .hint("list them with `millgrid ls --all`")
     }
 
-    pub(crate) fn exhausted(reason: ErrorReason, field: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn exhausted(
+        reason: ErrorReason,
+        field: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
         Self::new(Code::ResourceExhausted, reason, field, message)
     }
 

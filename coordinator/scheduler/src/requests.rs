@@ -74,9 +74,15 @@ pub enum Note {
 
 impl Note {
     pub(crate) fn from_code(code: u32) -> Option<Self> {
-        [Self::None, Self::JobEnded, Self::TasksEnded, Self::Publishing, Self::AskedBefore]
-            .into_iter()
-            .find(|note| *note as u32 == code)
+        [
+            Self::None,
+            Self::JobEnded,
+            Self::TasksEnded,
+            Self::Publishing,
+            Self::AskedBefore,
+        ]
+        .into_iter()
+        .find(|note| *note as u32 == code)
     }
 
     /// The message for the caller who cancelled this job; empty for [`Note::None`].
@@ -85,8 +91,12 @@ impl Note {
             Self::None => String::new(),
             Self::JobEnded => format!("job {job} had ended before"),
             Self::TasksEnded => format!("these tasks of job {job} had ended before"),
-            Self::Publishing => format!("outputs of job {job} are being published: those tasks end by themselves"),
-            Self::AskedBefore => format!("what runs of job {job} was asked to stop before; `--grace 0` kills it now"),
+            Self::Publishing => {
+                format!("outputs of job {job} are being published: those tasks end by themselves")
+            }
+            Self::AskedBefore => {
+                format!("what runs of job {job} was asked to stop before; `--grace 0` kills it now")
+            }
         }
     }
 }
@@ -95,8 +105,15 @@ impl CompactOutcome {
     /// The stored form of an outcome; `None` for outcomes of commands that aren't deduplicated by request id.
     fn of(outcome: &Outcome) -> Option<Self> {
         Some(match outcome {
-            Outcome::Jobs { first, count, .. } => Self::Jobs { first: *first, count: *count },
-            Outcome::Cancelled { job, count, note } => Self::Cancelled { job: *job, count: *count, note: *note },
+            Outcome::Jobs { first, count, .. } => Self::Jobs {
+                first: *first,
+                count: *count,
+            },
+            Outcome::Cancelled { job, count, note } => Self::Cancelled {
+                job: *job,
+                count: *count,
+                note: *note,
+            },
             Outcome::Job(job) => Self::Job(*job),
             Outcome::Worker(name) => Self::Worker(name.as_str().into()),
             Outcome::Queue(name) => Self::Queue(name.as_str().into()),
@@ -107,9 +124,14 @@ impl CompactOutcome {
             Outcome::Role(binding) => Self::Role(Box::new(binding.clone())),
             Outcome::Revocation(subject) => Self::Revocation(subject.as_str().into()),
             Outcome::Budget(name) => Self::Budget(name.as_str().into()),
-            Outcome::Definition(id) => Self::Definition { revision: id.revision },
+            Outcome::Definition(id) => Self::Definition {
+                revision: id.revision,
+            },
             Outcome::Pool(name) => Self::Pool(name.as_str().into()),
-            Outcome::Schedule(outcome) => Self::Schedule { id: outcome.id, run: outcome.run },
+            Outcome::Schedule(outcome) => Self::Schedule {
+                id: outcome.id,
+                run: outcome.run,
+            },
             Outcome::Secret(grant) => Self::Secret(Box::new(grant.clone())),
             Outcome::Blob(_)
             | Outcome::Session(_)
@@ -123,8 +145,16 @@ impl CompactOutcome {
     /// The answer to a repeat of the command.
     pub fn outcome(&self, repeat: &Command) -> Outcome {
         match self {
-            Self::Jobs { first, count } => Outcome::Jobs { first: *first, count: *count, duplicate: true },
-            Self::Cancelled { job, count, note } => Outcome::Cancelled { job: *job, count: *count, note: *note },
+            Self::Jobs { first, count } => Outcome::Jobs {
+                first: *first,
+                count: *count,
+                duplicate: true,
+            },
+            Self::Cancelled { job, count, note } => Outcome::Cancelled {
+                job: *job,
+                count: *count,
+                note: *note,
+            },
             Self::Job(job) => Outcome::Job(*job),
             Self::Worker(name) => Outcome::Worker(name.to_string()),
             Self::Queue(name) => Outcome::Queue(name.to_string()),
@@ -135,11 +165,15 @@ impl CompactOutcome {
             Self::Role(binding) => Outcome::Role(RoleBinding::clone(binding)),
             Self::Revocation(subject) => Outcome::Revocation(subject.to_string()),
             Self::Budget(name) => Outcome::Budget(name.to_string()),
-            Self::Definition { revision } => Outcome::Definition(definitions::named_by(repeat, *revision)),
-            Self::Pool(name) => Outcome::Pool(name.to_string()),
-            Self::Schedule { id, run } => {
-                Outcome::Schedule(ScheduleOutcome { id: *id, run: *run, ..ScheduleOutcome::default() })
+            Self::Definition { revision } => {
+                Outcome::Definition(definitions::named_by(repeat, *revision))
             }
+            Self::Pool(name) => Outcome::Pool(name.to_string()),
+            Self::Schedule { id, run } => Outcome::Schedule(ScheduleOutcome {
+                id: *id,
+                run: *run,
+                ..ScheduleOutcome::default()
+            }),
             Self::Secret(grant) => Outcome::Secret(SecretGrant::clone(grant)),
         }
     }
@@ -164,27 +198,60 @@ fn payload_of(request: &Request) -> Key {
 
 impl Requests {
     /// The stored answer to a request, if any; a conflict if its id was used for other content.
-    pub fn answered(&self, request: Option<&Request>) -> Result<Option<&CompactOutcome>, Rejection> {
-        let Some(request) = request.filter(|request| !request.id.is_empty()) else { return Ok(None) };
-        Rejection::at_most("request_id", request.id.len(), limits::REQUEST_ID_BYTES, "the request id has {} bytes")?;
+    pub fn answered(
+        &self,
+        request: Option<&Request>,
+    ) -> Result<Option<&CompactOutcome>, Rejection> {
+        let Some(request) = request.filter(|request| !request.id.is_empty()) else {
+            return Ok(None);
+        };
+        Rejection::at_most(
+            "request_id",
+            request.id.len(),
+            limits::REQUEST_ID_BYTES,
+            "the request id has {} bytes",
+        )?;
         match self.answers.get(&key_of(request)) {
             None => Ok(None),
             Some(stored) if stored.payload == payload_of(request) => Ok(Some(&stored.answer)),
             Some(_) => {
-                let message = format!("the request id `{}` was used for another request", request.id);
-                Err(Rejection::new(Code::AlreadyExists, ErrorReason::RequestIdConflict, "request_id", message)
-                    .hint("use a new id, or none, for a request with other content"))
+                let message = format!(
+                    "the request id `{}` was used for another request",
+                    request.id
+                );
+                Err(Rejection::new(
+                    Code::AlreadyExists,
+                    ErrorReason::RequestIdConflict,
+                    "request_id",
+                    message,
+                )
+                .hint("use a new id, or none, for a request with other content"))
             }
         }
     }
 
     /// Stores the outcome of a request that has an id, to answer repeats.
     pub fn store(&mut self, request: Option<&Request>, outcome: &Outcome, time_ms: u64) {
-        let Some(request) = request.filter(|request| !request.id.is_empty()) else { return };
-        let answer = CompactOutcome::of(outcome).expect("a command with a request has an outcome that is kept");
-        let owner = if self.by_owner { request.owner.as_str() } else { "" };
+        let Some(request) = request.filter(|request| !request.id.is_empty()) else {
+            return;
+        };
+        let answer = CompactOutcome::of(outcome)
+            .expect("a command with a request has an outcome that is kept");
+        let owner = if self.by_owner {
+            request.owner.as_str()
+        } else {
+            ""
+        };
         let minute = (time_ms + limits::REQUEST_ID_MS).div_ceil(MINUTE_MS);
-        self.put(owner, minute, key_of(request), Stored { payload: payload_of(request), answer });
+        self.put(
+            owner,
+            minute,
+            key_of(request),
+            Stored {
+                payload: payload_of(request),
+                answer,
+            },
+        );
     }
 
     /// Stores an answer as its owner's newest.
@@ -212,8 +279,12 @@ impl Requests {
     }
 
     fn forget_first(&mut self, owner: &Arc<str>) {
-        let Some(order) = self.order.get_mut(owner) else { return };
-        let Some((minute, key)) = order.pop_front() else { return };
+        let Some(order) = self.order.get_mut(owner) else {
+            return;
+        };
+        let Some((minute, key)) = order.pop_front() else {
+            return;
+        };
         self.answers.remove(&key);
         let next = order.front().map(|(minute, _)| *minute);
         if next != Some(minute) {
@@ -232,7 +303,12 @@ impl Requests {
     /// Removes the expired ids, and returns their number.
     pub fn expire(&mut self, time_ms: u64) -> u32 {
         let mut count = 0;
-        while let Some((_, owner)) = self.due.get_min().filter(|(due, _)| due * MINUTE_MS <= time_ms).cloned() {
+        while let Some((_, owner)) = self
+            .due
+            .get_min()
+            .filter(|(due, _)| due * MINUTE_MS <= time_ms)
+            .cloned()
+        {
             self.forget_first(&owner);
             count += 1;
         }
@@ -250,13 +326,19 @@ mod tests {
 
     #[test]
     fn whoever_has_most_ids_loses_the_oldest() {
-        let mut requests = Requests { by_owner: true, ..Requests::default() };
+        let mut requests = Requests {
+            by_owner: true,
+            ..Requests::default()
+        };
         let mut add = |owner: &str, number: u8| {
             requests.put(
                 owner,
                 u64::from(number),
                 key(number),
-                Stored { payload: key(0), answer: CompactOutcome::Job(1) },
+                Stored {
+                    payload: key(0),
+                    answer: CompactOutcome::Job(1),
+                },
             );
             requests.bound(8);
         };
@@ -266,7 +348,17 @@ mod tests {
         let kept: Vec<u8> = requests.answers.keys().map(|key| key[0]).collect();
         assert_eq!(kept, [1, 97, 98, 99, 100, 101, 102, 103]);
         assert_eq!(requests.next_timer_ms(), Some(MINUTE_MS));
-        assert_eq!((requests.expire(99 * MINUTE_MS), requests.next_timer_ms()), (4, Some(100 * MINUTE_MS)));
-        assert_eq!((requests.expire(u64::MAX), requests.order.len(), requests.due.len()), (4, 0, 0));
+        assert_eq!(
+            (requests.expire(99 * MINUTE_MS), requests.next_timer_ms()),
+            (4, Some(100 * MINUTE_MS))
+        );
+        assert_eq!(
+            (
+                requests.expire(u64::MAX),
+                requests.order.len(),
+                requests.due.len()
+            ),
+            (4, 0, 0)
+        );
     }
 }

@@ -63,15 +63,27 @@ impl Requirements {
 
     /// These requirements with every shape's memory raised to at least `memory_mib`.
     pub fn grown(&self, memory_mib: u64) -> Self {
-        let grow = |shape: &Shape| Shape { memory_mib: shape.memory_mib.max(memory_mib), ..*shape };
-        Self { shapes: self.shapes.iter().map(grow).collect(), ..self.clone() }
+        let grow = |shape: &Shape| Shape {
+            memory_mib: shape.memory_mib.max(memory_mib),
+            ..*shape
+        };
+        Self {
+            shapes: self.shapes.iter().map(grow).collect(),
+            ..self.clone()
+        }
     }
 
     /// The reason why a worker is not eligible for these tasks, regardless of its capacity.
     pub fn unmet(&self, about: &WorkerDescriptor) -> Option<UnmetRequirement<'_>> {
-        let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
+        let constraint = self
+            .constraints
+            .iter()
+            .find(|one| !one.preferred && !one.holds(about));
         let of_another = !about.serves(&self.queue);
-        let is_too_old = self.constraints.iter().any(|one| *one.label == *FIRST_BUILD_LABEL)
+        let is_too_old = self
+            .constraints
+            .iter()
+            .any(|one| *one.label == *FIRST_BUILD_LABEL)
             && WorkerRelease::of(&about.version, about.machine.is_some()) == WorkerRelease::First;
         constraint
             .map(UnmetRequirement::Constraint)
@@ -81,19 +93,27 @@ impl Requirements {
 
     /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.
     pub fn shape_on(&self, about: &WorkerDescriptor) -> Option<&Shape> {
-        self.shapes.iter().find(|shape| shape.fits(&about.capacity)).filter(|_| self.unmet(about).is_none())
+        self.shapes
+            .iter()
+            .find(|shape| shape.fits(&about.capacity))
+            .filter(|_| self.unmet(about).is_none())
     }
 
     /// The number of preferred constraints that a worker meets.
     pub fn preference_score(&self, about: &WorkerDescriptor) -> usize {
-        self.constraints.iter().filter(|one| one.preferred && one.holds(about)).count()
+        self.constraints
+            .iter()
+            .filter(|one| one.preferred && one.holds(about))
+            .count()
     }
 }
 
 impl WorkerDescriptor {
     /// Whether the worker may have anything to do with the jobs of a queue.
     pub fn serves(&self, queue: &str) -> bool {
-        self.labels.get(QUEUE_LABEL).is_none_or(|only| only == queue)
+        self.labels
+            .get(QUEUE_LABEL)
+            .is_none_or(|only| only == queue)
     }
 }
 
@@ -104,9 +124,11 @@ impl Constraint {
             WORKER_LABEL => Some(&*about.worker),
             label => about.labels.get(label).map(String::as_str),
         };
-        let is_accepted = |value: &str| self.values.is_empty() || self.values.iter().any(|one| **one == *value);
+        let is_accepted =
+            |value: &str| self.values.is_empty() || self.values.iter().any(|one| **one == *value);
         let matches = |label: &str| {
-            value_of(label).is_some_and(is_accepted) || (self.negated && about.will_have(label, &self.values))
+            value_of(label).is_some_and(is_accepted)
+                || (self.negated && about.will_have(label, &self.values))
         };
         (matches(&self.label) || self.or_labels.iter().any(|label| matches(label))) != self.negated
     }
@@ -121,10 +143,18 @@ impl From<&v1::Constraint> for Constraint {
     fn from(asked: &v1::Constraint) -> Self {
         Self {
             label: asked.label.as_str().into(),
-            values: asked.values.iter().map(|value| value.as_str().into()).collect(),
+            values: asked
+                .values
+                .iter()
+                .map(|value| value.as_str().into())
+                .collect(),
             negated: asked.negated,
             preferred: asked.preferred,
-            or_labels: asked.or_labels.iter().map(|label| label.as_str().into()).collect(),
+            or_labels: asked
+                .or_labels
+                .iter()
+                .map(|label| label.as_str().into())
+                .collect(),
         }
     }
 }

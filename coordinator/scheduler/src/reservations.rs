@@ -25,7 +25,10 @@ pub(crate) struct Precedence {
 impl Queue {
     /// The standing of one more task of this shape at `load`, or of all nodes of a job.
     pub fn standing(&self, load: &Load, shape: &Shape, nodes: u32) -> Precedence {
-        Precedence { guaranteed: self.is_guaranteed(&load.with(shape, nodes.max(1)), shape), tier: self.policy.tier }
+        Precedence {
+            guaranteed: self.is_guaranteed(&load.with(shape, nodes.max(1)), shape),
+            tier: self.policy.tier,
+        }
     }
 }
 
@@ -48,14 +51,27 @@ impl State {
     }
 
     /// The commands that leave the `kept` reservations, followed by the `added` ones.
-    pub(crate) fn commands_for(&self, mut kept: Vec<Reservation>, added: Vec<Reservation>) -> Vec<Command> {
+    pub(crate) fn commands_for(
+        &self,
+        mut kept: Vec<Reservation>,
+        added: Vec<Reservation>,
+    ) -> Vec<Command> {
         if !self.has(Feature::Reservations) {
             return self.former_commands_for(&[kept, added].concat());
         }
         let jobs = self.reservations.iter().map(|old| old.job_id);
-        let released = jobs.filter(|id| kept.iter().all(|one| one.job_id != *id)).collect();
+        let released = jobs
+            .filter(|id| kept.iter().all(|one| one.job_id != *id))
+            .collect();
         kept.retain(|one| !self.reservations.contains(one));
-        let change = ChangeReservations { released, moved: kept, added };
-        Vec::from_iter((change != ChangeReservations::default()).then_some(Command::ChangeReservations(change)))
+        let change = ChangeReservations {
+            released,
+            moved: kept,
+            added,
+        };
+        Vec::from_iter(
+            (change != ChangeReservations::default())
+                .then_some(Command::ChangeReservations(change)),
+        )
     }
 }

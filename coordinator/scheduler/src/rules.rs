@@ -31,7 +31,10 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
 pub const NEWEST_RULES: u32 = 9;
-const _: () = assert!(proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES, "a field of spec.proto needs newer rules");
+const _: () = assert!(
+    proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES,
+    "a field of spec.proto needs newer rules"
+);
 
 /// A behaviour that a version of the rules introduced. Older versions keep the behaviour that they had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,18 +194,26 @@ impl State {
 
     /// Whether a job with this encoded spec is written in the syntax of rules 2. The job may be in the history.
     pub fn has_legacy_syntax(&self, job: u64, spec: &[u8]) -> bool {
-        (!self.has(Feature::LiteralBraces) || job <= self.last_legacy_job) && !proto::legacy::is_marked_current(spec)
+        (!self.has(Feature::LiteralBraces) || job <= self.last_legacy_job)
+            && !proto::legacy::is_marked_current(spec)
     }
 
     pub(crate) fn most_retries(&self) -> u32 {
-        if self.has(Feature::RetryLimit) { limits::RETRIES } else { limits::FORMER_RETRIES }
+        if self.has(Feature::RetryLimit) {
+            limits::RETRIES
+        } else {
+            limits::FORMER_RETRIES
+        }
     }
 
     pub(crate) fn admit_raise(&self, raise: &RaiseRules) -> Result<(), Rejection> {
         if raise.version == self.rules + 1 && raise.version <= NEWEST_RULES {
             return Ok(());
         }
-        let message = format!("the rules are at version {}, and can't be raised to {}", self.rules, raise.version);
+        let message = format!(
+            "the rules are at version {}, and can't be raised to {}",
+            self.rules, raise.version
+        );
         Err(Rejection::conflict(ErrorReason::RulesVersion, message))
     }
 
@@ -211,7 +222,10 @@ impl State {
         if self.rules >= needed {
             return Ok(());
         }
-        let message = format!("the grid follows rules {}, and this needs {needed}", self.rules);
+        let message = format!(
+            "the grid follows rules {}, and this needs {needed}",
+            self.rules
+        );
         Err(Rejection::conflict(ErrorReason::RulesTooOld, message)
             .hint("it rises by itself once all coordinators run a release that knows it"))
     }

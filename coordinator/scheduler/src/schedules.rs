@@ -72,13 +72,23 @@ impl Schedules {
     }
 
     pub fn count_of(&self, owner: &str) -> usize {
-        self.by_name.range((owner.to_owned(), String::new())..).take_while(|((of, _), _)| of == owner).count()
+        self.by_name
+            .range((owner.to_owned(), String::new())..)
+            .take_while(|((of, _), _)| of == owner)
+            .count()
     }
 
     /// The snapshot pieces. A grid that never had a schedule has none, so older releases can read its snapshot.
     pub fn pieces(&self) -> impl Iterator<Item = StateSchedules> + '_ {
-        let count = if self.last_version == 0 { 0 } else { self.by_id.len().div_ceil(SCHEDULES_PER_PIECE).max(1) };
-        let mut schedules = self.by_id.values().map(|schedule| Schedule::clone(schedule));
+        let count = if self.last_version == 0 {
+            0
+        } else {
+            self.by_id.len().div_ceil(SCHEDULES_PER_PIECE).max(1)
+        };
+        let mut schedules = self
+            .by_id
+            .values()
+            .map(|schedule| Schedule::clone(schedule));
         (0..count).map(move |_| StateSchedules {
             last_version: self.last_version,
             schedules: schedules.by_ref().take(SCHEDULES_PER_PIECE).collect(),
@@ -90,12 +100,19 @@ impl Schedules {
 pub(crate) fn holdings_of(definition: &ScheduleDefinition) -> Holdings {
     let bytes = definition.jobs.len() + definition.blobs.len() * size_of::<Hash>();
     let job_bytes = RECORD_BYTES + bytes as u64;
-    Holdings { job_bytes, memory_bytes: job_bytes, ..Holdings::default() }
+    Holdings {
+        job_bytes,
+        memory_bytes: job_bytes,
+        ..Holdings::default()
+    }
 }
 
 /// The blobs that a schedule keeps stored.
 pub(crate) fn blobs_of(schedule: &Schedule) -> impl Iterator<Item = Hash> + '_ {
-    let hashes = schedule.definition.iter().flat_map(|definition| &definition.blobs);
+    let hashes = schedule
+        .definition
+        .iter()
+        .flat_map(|definition| &definition.blobs);
     hashes.filter_map(|hash| Hash::try_from(&hash[..]).ok())
 }
 
@@ -104,7 +121,11 @@ pub(crate) fn jobs_of(run: &Run) -> std::ops::Range<u64> {
 }
 
 fn overlap_of(schedule: &Schedule) -> Overlap {
-    schedule.definition.as_ref().map(ScheduleDefinition::overlap).unwrap_or_default()
+    schedule
+        .definition
+        .as_ref()
+        .map(ScheduleDefinition::overlap)
+        .unwrap_or_default()
 }
 
 impl State {
@@ -114,8 +135,15 @@ impl State {
     }
 
     /// The schedules from this owner and name on, in that order.
-    pub fn schedules_from(&self, owner: &str, name: &str) -> impl Iterator<Item = &Schedule> + use<'_> {
-        let named = self.schedules.by_name.range((owner.to_owned(), name.to_owned())..);
+    pub fn schedules_from(
+        &self,
+        owner: &str,
+        name: &str,
+    ) -> impl Iterator<Item = &Schedule> + use<'_> {
+        let named = self
+            .schedules
+            .by_name
+            .range((owner.to_owned(), name.to_owned())..);
         named.filter_map(|(_, id)| self.schedule_by_id(*id))
     }
 
@@ -126,8 +154,12 @@ impl State {
 
     /// An owner's schedule of this name.
     pub fn find_schedule(&self, owner: &str, name: &str) -> Result<&Schedule, Rejection> {
-        let id = self.schedules.by_name.get(&(owner.to_owned(), name.to_owned()));
-        id.and_then(|id| self.schedule_by_id(*id)).ok_or_else(|| Rejection::schedule_not_found(owner, name))
+        let id = self
+            .schedules
+            .by_name
+            .get(&(owner.to_owned(), name.to_owned()));
+        id.and_then(|id| self.schedule_by_id(*id))
+            .ok_or_else(|| Rejection::schedule_not_found(owner, name))
     }
 
     /// The waiting slot that may start now: first the one that the overlap rule queued, then those of a backfill.
@@ -140,44 +172,67 @@ impl State {
         let is_free = match overlap_of(schedule) {
             Overlap::Allow => {
                 unfinished.len() < limits::SCHEDULE_RUNS
-                    && unfinished.iter().all(|run| run.trigger() != RunTrigger::Backfill)
+                    && unfinished
+                        .iter()
+                        .all(|run| run.trigger() != RunTrigger::Backfill)
             }
-            Overlap::Unspecified | Overlap::Skip | Overlap::Queue | Overlap::Replace => unfinished.is_empty(),
+            Overlap::Unspecified | Overlap::Skip | Overlap::Queue | Overlap::Replace => {
+                unfinished.is_empty()
+            }
         };
         is_free.then_some(next)
     }
 
     pub(crate) fn unfinished_runs<'s>(&self, schedule: &'s Schedule) -> Vec<&'s Run> {
-        schedule.active.iter().filter(|run| self.unfinished_job(run).is_some()).collect()
+        schedule
+            .active
+            .iter()
+            .filter(|run| self.unfinished_job(run).is_some())
+            .collect()
     }
 
     fn unfinished_job(&self, run: &Run) -> Option<u64> {
         // The last job of a flow usually ends last.
-        jobs_of(run).rev().find(|id| self.jobs.get(*id).is_some_and(|job| !job.ended()))
+        jobs_of(run)
+            .rev()
+            .find(|id| self.jobs.get(*id).is_some_and(|job| !job.ended()))
     }
 
     pub(crate) fn admission(&self, schedule: &Schedule) -> Admission {
         let unfinished = self.unfinished_runs(schedule);
         let job = unfinished.last().and_then(|run| self.unfinished_job(run));
         // A backfill must not cost the present its runs.
-        let only_backfill = unfinished.iter().all(|run| run.trigger() == RunTrigger::Backfill);
+        let only_backfill = unfinished
+            .iter()
+            .all(|run| run.trigger() == RunTrigger::Backfill);
         match (overlap_of(schedule), job, &schedule.waiting) {
             (Overlap::Allow, ..) if unfinished.len() >= limits::SCHEDULE_RUNS => {
                 Admission::Skip(format!("{} earlier runs have not ended", unfinished.len()))
             }
             (Overlap::Allow, ..) | (_, None, None) => Admission::Start,
             (Overlap::Replace, ..) => Admission::Replace,
-            (_, _, Some(_)) => Admission::Skip("an earlier slot is still waiting to start".to_owned()),
-            (overlap, Some(_), None) if overlap == Overlap::Queue || only_backfill => Admission::Wait,
-            (_, Some(job), None) => Admission::Skip(format!("job {job} of an earlier run has not ended")),
+            (_, _, Some(_)) => {
+                Admission::Skip("an earlier slot is still waiting to start".to_owned())
+            }
+            (overlap, Some(_), None) if overlap == Overlap::Queue || only_backfill => {
+                Admission::Wait
+            }
+            (_, Some(job), None) => {
+                Admission::Skip(format!("job {job} of an earlier run has not ended"))
+            }
         }
     }
 
     /// Whether these credentials are revoked, by name, by token or by a serial number.
     pub(crate) fn is_caller_revoked(&self, caller: &Caller) -> bool {
         let revoked = self.revocations();
-        revoked.covers(&caller.name, caller.grant.as_ref().map_or("", |grant| &grant.source))
-            || caller.serials.iter().any(|serial| revoked.has(&format!("serial:{serial}")))
+        revoked.covers(
+            &caller.name,
+            caller.grant.as_ref().map_or("", |grant| &grant.source),
+        ) || caller
+            .serials
+            .iter()
+            .any(|serial| revoked.has(&format!("serial:{serial}")))
     }
 
     /// Adds a schedule whose blobs are stored to the table, and to its owner's holdings.
@@ -190,16 +245,28 @@ impl State {
         let owner = self.indexes.owner(&schedule.owner);
         self.indexes.owners.add(&owner, holdings_of(definition));
         blobs_of(&schedule).for_each(|hash| self.blobs.take_up(&hash));
-        self.schedules.by_name.insert((schedule.owner.clone(), schedule.name.clone()), schedule.id);
+        self.schedules
+            .by_name
+            .insert((schedule.owner.clone(), schedule.name.clone()), schedule.id);
         self.schedules.by_id.insert(schedule.id, Arc::new(schedule));
     }
 
     /// Undoes [`Self::add_schedule`].
     pub(crate) fn take_schedule(&mut self, owner: &str, name: &str) -> Option<Schedule> {
-        let id = self.schedules.by_name.remove(&(owner.to_owned(), name.to_owned()))?;
+        let id = self
+            .schedules
+            .by_name
+            .remove(&(owner.to_owned(), name.to_owned()))?;
         let schedule = Arc::unwrap_or_clone(self.schedules.by_id.remove(&id)?);
         let owner = self.indexes.owner(owner);
-        self.indexes.owners.take(&owner, schedule.definition.as_ref().map(holdings_of).unwrap_or_default());
+        self.indexes.owners.take(
+            &owner,
+            schedule
+                .definition
+                .as_ref()
+                .map(holdings_of)
+                .unwrap_or_default(),
+        );
         blobs_of(&schedule).for_each(|hash| self.blobs.give_back(&hash));
         Some(schedule)
     }
@@ -219,7 +286,12 @@ impl State {
 impl Rejection {
     /// The answer for a schedule that doesn't exist, or that the caller may not see.
     pub fn schedule_not_found(owner: &str, name: &str) -> Self {
-        Self::new(Code::NotFound, ErrorReason::ScheduleNotFound, "name", format!("`{owner}` has no schedule `{name}`"))
-            .hint("list them with `millgrid schedule ls --all`")
+        Self::new(
+            Code::NotFound,
+            ErrorReason::ScheduleNotFound,
+            "name",
+            format!("`{owner}` has no schedule `{name}`"),
+        )
+        .hint("list them with `millgrid schedule ls --all`")
     }
 }

@@ -39,8 +39,14 @@ impl Resource {
     pub fn amount(self, amount: u64) -> String {
         match self {
             Self::Cpu if amount.is_multiple_of(1000) => format!("{}", amount / 1000),
-            Self::Cpu => format!("{}.{}", amount / 1000, format!("{:03}", amount % 1000).trim_end_matches('0')),
-            Self::Memory if amount > 0 && amount.is_multiple_of(1024) => format!("{} GiB", amount / 1024),
+            Self::Cpu => format!(
+                "{}.{}",
+                amount / 1000,
+                format!("{:03}", amount % 1000).trim_end_matches('0')
+            ),
+            Self::Memory if amount > 0 && amount.is_multiple_of(1024) => {
+                format!("{} GiB", amount / 1024)
+            }
             Self::Memory => format!("{amount} MiB"),
             Self::Gpu => format!("{amount}"),
             Self::Scratch => format!("{amount} GiB"),
@@ -50,7 +56,12 @@ impl Resource {
 
 impl Shape {
     /// The largest capacity that a worker may have.
-    pub const MOST: Self = Self { cpu_milli: CPU_MILLI, memory_mib: MEMORY_MIB, scratch_gib: SCRATCH_GIB, gpus: GPUS };
+    pub const MOST: Self = Self {
+        cpu_milli: CPU_MILLI,
+        memory_mib: MEMORY_MIB,
+        scratch_gib: SCRATCH_GIB,
+        gpus: GPUS,
+    };
 
     pub fn amount(&self, resource: Resource) -> u64 {
         match resource {
@@ -73,13 +84,22 @@ impl Shape {
     /// The resources for which [`Self::fits`] says no.
     pub fn lacking(&self, free: &Self) -> impl Iterator<Item = Resource> {
         let (asked, free) = (*self, *free);
-        Resource::ALL.into_iter().filter(move |resource| asked.amount(*resource) > free.amount(*resource))
+        Resource::ALL
+            .into_iter()
+            .filter(move |resource| asked.amount(*resource) > free.amount(*resource))
     }
 
     /// The share of `whole` that this takes, by the resource of which it takes most; in millionths.
     pub fn millionths_of(&self, whole: &Self) -> u64 {
-        let share = |resource| self.amount(resource).saturating_mul(1_000_000) / whole.amount(resource).max(1);
-        Resource::ALL.into_iter().map(share).max().unwrap_or(0).min(1_000_000)
+        let share = |resource| {
+            self.amount(resource).saturating_mul(1_000_000) / whole.amount(resource).max(1)
+        };
+        Resource::ALL
+            .into_iter()
+            .map(share)
+            .max()
+            .unwrap_or(0)
+            .min(1_000_000)
     }
 
     /// The number of tasks of this shape that fit into `free` together.
@@ -101,7 +121,10 @@ impl Shape {
 
     /// Subtracts `other`. Panics on underflow, which means that the accounting is wrong.
     pub fn subtract(&mut self, other: &Self) {
-        assert!(other.fits(self), "more is given back than was taken: {other:?} of {self:?}");
+        assert!(
+            other.fits(self),
+            "more is given back than was taken: {other:?} of {self:?}"
+        );
         self.cpu_milli -= other.cpu_milli;
         self.memory_mib -= other.memory_mib;
         self.scratch_gib -= other.scratch_gib;
@@ -123,32 +146,86 @@ impl Shape {
         let parts: Vec<String> = Resource::ALL
             .into_iter()
             .filter(|resource| self.amount(*resource) > 0)
-            .map(|resource| format!("{} {}", resource.name(), resource.amount(self.amount(resource))))
+            .map(|resource| {
+                format!(
+                    "{} {}",
+                    resource.name(),
+                    resource.amount(self.amount(resource))
+                )
+            })
             .collect();
         parts.join(", ")
     }
 }
 
 impl From<&Resources> for Shape {
-    fn from(&Resources { cpu_milli, memory_mib, scratch_gib, gpus }: &Resources) -> Self {
-        Self { cpu_milli, memory_mib, scratch_gib, gpus }
+    fn from(
+        &Resources {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }: &Resources,
+    ) -> Self {
+        Self {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }
     }
 }
 
 impl From<&Capacity> for Shape {
-    fn from(&Capacity { cpu_milli, memory_mib, scratch_gib, gpus }: &Capacity) -> Self {
-        Self { cpu_milli, memory_mib, scratch_gib, gpus }
+    fn from(
+        &Capacity {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }: &Capacity,
+    ) -> Self {
+        Self {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }
     }
 }
 
 impl From<Shape> for Resources {
-    fn from(Shape { cpu_milli, memory_mib, scratch_gib, gpus }: Shape) -> Self {
-        Self { cpu_milli, memory_mib, scratch_gib, gpus }
+    fn from(
+        Shape {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }: Shape,
+    ) -> Self {
+        Self {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }
     }
 }
 
 impl From<Shape> for Capacity {
-    fn from(Shape { cpu_milli, memory_mib, scratch_gib, gpus }: Shape) -> Self {
-        Self { cpu_milli, memory_mib, scratch_gib, gpus }
+    fn from(
+        Shape {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }: Shape,
+    ) -> Self {
+        Self {
+            cpu_milli,
+            memory_mib,
+            scratch_gib,
+            gpus,
+        }
     }
 }

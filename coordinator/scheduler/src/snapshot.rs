@@ -32,6 +32,13 @@ fn fact_bytes(fact: &EndedAttempt) -> Vec<u8> {
 }
 
 fn fact_from(entries: &[u8]) -> Option<EndedAttempt> {
-    let facts = AttemptRecords { newest: vec![1].into_boxed_slice(), entries: entries.to_vec() };
-    if facts.readable() { facts.newest(0, 0) } else { None }
+    let facts = AttemptRecords {
+        newest: vec![1].into_boxed_slice(),
+        entries: entries.to_vec(),
+    };
+    if facts.readable() {
+        facts.newest(0, 0)
+    } else {
+        None
+    }
 }

@@ -124,21 +124,42 @@ impl State {
     /// # Panics
     /// When the index doesn't rise, or a command is absent, which strict decoding excludes.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
-        assert!(index > self.index, "entry {index} was applied before: the state is at {}", self.index);
+        assert!(
+            index > self.index,
+            "entry {index} was applied before: the state is at {}",
+            self.index
+        );
         self.index = index;
         // Log time never goes back, whatever a leader says. The wall clock does, when it was wrong.
         self.time_ms = self.time_ms.max(entry.time_ms);
-        self.wall_ms = if self.has(Feature::LogTime) { entry.wall_ms } else { self.wall_ms.max(entry.wall_ms) };
+        self.wall_ms = if self.has(Feature::LogTime) {
+            entry.wall_ms
+        } else {
+            self.wall_ms.max(entry.wall_ms)
+        };
         let mut step = Step::new(self);
         let mut marked = false;
         let mut outcomes = Vec::with_capacity(entry.commands.len());
         for command in &entry.commands {
-            let command = command.command.as_ref().expect("an entry without a command is not decoded");
+            let command = command
+                .command
+                .as_ref()
+                .expect("an entry without a command is not decoded");
             marked |= matches!(command, command::Command::Mark(_));
             outcomes.push(step.obey(command));
         }
-        let applied = Applied { outcomes, events: step.finish() };
-        self.chain = digest::next(&self.chain, index, self.time_ms, self.wall_ms, &applied, &self.jobs);
+        let applied = Applied {
+            outcomes,
+            events: step.finish(),
+        };
+        self.chain = digest::next(
+            &self.chain,
+            index,
+            self.time_ms,
+            self.wall_ms,
+            &applied,
+            &self.jobs,
+        );
         if marked {
             self.marks.push((index, self.chain));
             if self.marks.len() > limits::MARKS {
@@ -170,7 +191,10 @@ impl State {
 
     /// The digest after an entry that held a `Mark`; the last [`limits::MARKS`] are kept.
     pub fn mark(&self, index: u64) -> Option<[u8; 32]> {
-        self.marks.iter().find(|(marked, _)| *marked == index).map(|(_, digest)| *digest)
+        self.marks
+            .iter()
+            .find(|(marked, _)| *marked == index)
+            .map(|(_, digest)| *digest)
     }
 
     /// The newest mark: its index and digest.

@@ -56,10 +56,19 @@ impl Run {
     /// The part of the run within `from..end`, if any.
     fn within(&self, from: u64, end: u64) -> Option<StreamDecision> {
         let (first, end) = (self.first.max(from), self.end().min(end));
-        let count = u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)?;
+        let count = u32::try_from(end.checked_sub(first)?)
+            .ok()
+            .filter(|count| *count > 0)?;
         Some(match &self.answer {
-            StreamAnswer::Jobs(job) => StreamDecision::Jobs { first, count, job: job + (first - self.first) },
-            StreamAnswer::Refused(refusal) => StreamDecision::Refused { sequence: first, refusal: Arc::clone(refusal) },
+            StreamAnswer::Jobs(job) => StreamDecision::Jobs {
+                first,
+                count,
+                job: job + (first - self.first),
+            },
+            StreamAnswer::Refused(refusal) => StreamDecision::Refused {
+                sequence: first,
+                refusal: Arc::clone(refusal),
+            },
         })
     }
 }
@@ -81,35 +90,60 @@ impl Stream {
 
     /// Whether the client must take answers before more of its jobs are decided.
     pub fn is_full(&self) -> bool {
-        let waiting = self.answers.first().map_or(0, |run| self.last + 1 - run.first);
-        let refused = self.answers.iter().filter(|run| matches!(run.answer, StreamAnswer::Refused(_))).count();
+        let waiting = self
+            .answers
+            .first()
+            .map_or(0, |run| self.last + 1 - run.first);
+        let refused = self
+            .answers
+            .iter()
+            .filter(|run| matches!(run.answer, StreamAnswer::Refused(_)))
+            .count();
         waiting >= limits::STREAM_UNANSWERED || refused >= limits::STREAM_REFUSALS
     }
 
     /// Decides the next number.
     pub fn decide(&mut self, answer: StreamAnswer) {
         self.last += 1;
-        if let (Some(Run { first, count, answer: StreamAnswer::Jobs(job) }), StreamAnswer::Jobs(next)) =
-            (self.answers.last_mut(), &answer)
+        if let (
+            Some(Run {
+                first,
+                count,
+                answer: StreamAnswer::Jobs(job),
+            }),
+            StreamAnswer::Jobs(next),
+        ) = (self.answers.last_mut(), &answer)
             && *first + u64::from(*count) == self.last
             && *job + u64::from(*count) == *next
         {
             *count += 1;
         } else {
-            self.answers.push(Run { first: self.last, count: 1, answer });
+            self.answers.push(Run {
+                first: self.last,
+                count: 1,
+                answer,
+            });
         }
     }
 
     /// The answers to these numbers, as far as they are decided and kept.
     pub fn answers(&self, first: u64, end: u64) -> Vec<StreamDecision> {
-        self.answers.iter().filter_map(|run| run.within(first, end)).collect()
+        self.answers
+            .iter()
+            .filter_map(|run| run.within(first, end))
+            .collect()
     }
 }
 
 impl Streams {
     pub fn put(&mut self, key: Key, stream: Stream, time_ms: u64) {
         let minute = (time_ms + limits::REQUEST_ID_MS).div_ceil(MINUTE_MS);
-        if let Some(before) = self.known.get(&key).map(|known| known.minute).filter(|before| *before != minute) {
+        if let Some(before) = self
+            .known
+            .get(&key)
+            .map(|known| known.minute)
+            .filter(|before| *before != minute)
+        {
             self.order.remove(&(before, key));
         }
         self.order.insert((minute, key));
@@ -128,7 +162,11 @@ impl Streams {
 
     /// Removes and returns the next expired stream.
     pub fn expire(&mut self, time_ms: u64) -> Option<Stream> {
-        let (_, key) = self.order.get_min().copied().filter(|(due, _)| due * MINUTE_MS <= time_ms)?;
+        let (_, key) = self
+            .order
+            .get_min()
+            .copied()
+            .filter(|(due, _)| due * MINUTE_MS <= time_ms)?;
         self.remove(&key)
     }
 }

@@ -28,12 +28,18 @@ impl Usage {
             return self;
         }
         if half_life_ms < STEPS {
-            return Self { at_ms: now_ms, ..Self::default() };
+            return Self {
+                at_ms: now_ms,
+                ..Self::default()
+            };
         }
         let step = half_life_ms / STEPS;
         let horizon = step * STEPS * HALF_LIVES;
         if now_ms - self.at_ms > horizon {
-            self = Self { at_ms: now_ms - horizon, ..Self::default() };
+            self = Self {
+                at_ms: now_ms - horizon,
+                ..Self::default()
+            };
         }
         while self.at_ms < now_ms {
             let boundary = (self.at_ms / step + 1) * step;
@@ -48,7 +54,9 @@ impl Usage {
     }
 
     fn add(&mut self, used: &Shape, milliseconds: u64) {
-        let more = |sum: &mut u64, amount: u64| *sum = sum.saturating_add(amount.saturating_mul(milliseconds));
+        let more = |sum: &mut u64, amount: u64| {
+            *sum = sum.saturating_add(amount.saturating_mul(milliseconds))
+        };
         more(&mut self.cpu, used.cpu_milli);
         more(&mut self.memory, used.memory_mib);
         more(&mut self.gpus, u64::from(used.gpus));
@@ -56,7 +64,12 @@ impl Usage {
     }
 
     fn shrink(&mut self) {
-        for sum in [&mut self.cpu, &mut self.memory, &mut self.gpus, &mut self.scratch] {
+        for sum in [
+            &mut self.cpu,
+            &mut self.memory,
+            &mut self.gpus,
+            &mut self.scratch,
+        ] {
             *sum = ((u128::from(*sum) * SHRINK) >> 32) as u64;
         }
     }
@@ -83,12 +96,18 @@ mod tests {
     const HALF_LIFE: u64 = 640_000;
 
     fn used(cpu_milli: u64) -> Shape {
-        Shape { cpu_milli, ..Shape::default() }
+        Shape {
+            cpu_milli,
+            ..Shape::default()
+        }
     }
 
     #[test]
     fn use_counts_half_after_a_half_life() {
-        let start = Usage { cpu: 1 << 40, ..Usage::default() };
+        let start = Usage {
+            cpu: 1 << 40,
+            ..Usage::default()
+        };
         let after = start.until(HALF_LIFE, &used(0), HALF_LIFE);
         assert!(after.cpu.abs_diff(1 << 39) < 1 << 20, "{after:?}");
         let long_after = start.until(HALF_LIFE * 11, &used(0), HALF_LIFE);
@@ -99,7 +118,10 @@ mod tests {
     fn constant_use_settles_at_the_memory_of_the_half_life() {
         let settled = Usage::default().until(HALF_LIFE * 10, &used(1000), HALF_LIFE);
         let expected = 1000 * memory_ms(HALF_LIFE);
-        assert!(settled.cpu.abs_diff(expected) < expected / 50, "{settled:?}, not {expected}");
+        assert!(
+            settled.cpu.abs_diff(expected) < expected / 50,
+            "{settled:?}, not {expected}"
+        );
     }
 
     #[test]
@@ -114,6 +136,12 @@ mod tests {
 
     #[test]
     fn without_a_half_life_nothing_is_remembered() {
-        assert_eq!(Usage::default().until(5, &used(9), 0), Usage { at_ms: 5, ..Usage::default() });
+        assert_eq!(
+            Usage::default().until(5, &used(9), 0),
+            Usage {
+                at_ms: 5,
+                ..Usage::default()
+            }
+        );
     }
 }

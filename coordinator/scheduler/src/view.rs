@@ -154,10 +154,16 @@ pub struct LogLocation {
 
 /// Converts milliseconds to the API's duration.
 pub(crate) fn duration(ms: u64) -> prost_types::Duration {
-    prost_types::Duration { seconds: (ms / 1_000) as i64, nanos: (ms % 1_000) as i32 * 1_000_000 }
+    prost_types::Duration {
+        seconds: (ms / 1_000) as i64,
+        nanos: (ms % 1_000) as i32 * 1_000_000,
+    }
 }
 
 pub(crate) fn timestamp(wall_ms: i64) -> Timestamp {
     let nanos = wall_ms.rem_euclid(1000) as i32 * 1_000_000;
-    Timestamp { seconds: wall_ms.div_euclid(1000), nanos }
+    Timestamp {
+        seconds: wall_ms.div_euclid(1000),
+        nanos,
+    }
 }

@@ -41,7 +41,9 @@ impl Grid {
             now_ms: 0,
             ends: BinaryHeap::new(),
             sequences: BTreeMap::new(),
-            waiting: (1..=workers).map(|session| (session, (VecDeque::new(), cpus))).collect(),
+            waiting: (1..=workers)
+                .map(|session| (session, (VecDeque::new(), cpus)))
+                .collect(),
             used: BTreeMap::new(),
             random: 7,
         };
@@ -49,9 +51,19 @@ impl Grid {
             grid.apply(join(&format!("w{worker}"), "", cpus));
         }
         for (name, weight, cpus, _) in loads {
-            let settings = Some(QueueSettings { weight: Some(*weight), ..QueueSettings::default() });
-            grid.apply(C::CreateQueue(CreateQueue { name: (*name).to_owned(), settings, ..CreateQueue::default() }));
-            let job = JobSubmission { queue: (*name).to_owned(), ..array(1_000_000, cpus * 1000) };
+            let settings = Some(QueueSettings {
+                weight: Some(*weight),
+                ..QueueSettings::default()
+            });
+            grid.apply(C::CreateQueue(CreateQueue {
+                name: (*name).to_owned(),
+                settings,
+                ..CreateQueue::default()
+            }));
+            let job = JobSubmission {
+                queue: (*name).to_owned(),
+                ..array(1_000_000, cpus * 1000)
+            };
             grid.apply(submit(vec![job]));
         }
         grid
@@ -64,7 +76,10 @@ impl Grid {
     }
 
     fn between(&mut self, (low, high): (u64, u64)) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         low + (self.random >> 33) % (high - low + 1)
     }
 
@@ -76,9 +91,20 @@ impl Grid {
         if planned.grants.is_empty() {
             return;
         }
-        for event in self.apply(C::GrantTasks(GrantTasks { runs: planned.grants })).events {
-            let Event::Granted { session, key, .. } = event else { continue };
-            self.waiting.get_mut(&session).unwrap().0.push_back((key.job_id, key.ordinal, key.attempt));
+        for event in self
+            .apply(C::GrantTasks(GrantTasks {
+                runs: planned.grants,
+            }))
+            .events
+        {
+            let Event::Granted { session, key, .. } = event else {
+                continue;
+            };
+            self.waiting.get_mut(&session).unwrap().0.push_back((
+                key.job_id,
+                key.ordinal,
+                key.attempt,
+            ));
             self.start(session, loads);
         }
     }
@@ -87,7 +113,9 @@ impl Grid {
     fn start(&mut self, session: u64, loads: &[Load]) {
         loop {
             let (waiting, free) = self.waiting.get_mut(&session).unwrap();
-            let Some(next) = waiting.front().copied() else { return };
+            let Some(next) = waiting.front().copied() else {
+                return;
+            };
             let (_, _, cpus, runs) = loads[next.0 as usize - 1];
             if cpus > *free {
                 return;
@@ -95,7 +123,8 @@ impl Grid {
             *free -= cpus;
             waiting.pop_front();
             let run_ms = self.between(runs);
-            self.ends.push((-((self.now_ms + run_ms) as i64), session, next, run_ms));
+            self.ends
+                .push((-((self.now_ms + run_ms) as i64), session, next, run_ms));
         }
     }
 
@@ -106,7 +135,8 @@ impl Grid {
         while let Some((end, session, (job_id, ordinal, attempt), run_ms)) = self.ends.pop() {
             let at_ms = end.unsigned_abs();
             if at_ms > until_ms {
-                self.ends.push((end, session, (job_id, ordinal, attempt), run_ms));
+                self.ends
+                    .push((end, session, (job_id, ordinal, attempt), run_ms));
                 break;
             }
             self.now_ms = at_ms;
@@ -116,13 +146,29 @@ impl Grid {
             self.start(session, loads);
             let sequence = self.sequences.entry(session).or_default();
             *sequence += 1;
-            let ended = Ended { cause: Cause::ExitCode as i32, run_ms, start_time_ms: 1, ..Ended::default() };
-            let end = report(session, *sequence, &[AttemptKey { job_id, ordinal, attempt }], &Item::Ended(ended));
+            let ended = Ended {
+                cause: Cause::ExitCode as i32,
+                run_ms,
+                start_time_ms: 1,
+                ..Ended::default()
+            };
+            let end = report(
+                session,
+                *sequence,
+                &[AttemptKey {
+                    job_id,
+                    ordinal,
+                    attempt,
+                }],
+                &Item::Ended(ended),
+            );
             self.apply(end);
             self.grant(loads);
         }
         let all: u64 = self.used.values().sum();
-        (1..=loads.len() as u64).map(|job| self.used[&job] as f64 / all as f64).collect()
+        (1..=loads.len() as u64)
+            .map(|job| self.used[&job] as f64 / all as f64)
+            .collect()
     }
 }
 
@@ -141,7 +187,15 @@ fn assert_fair(workers: u64, cpus: u64, loads: &[Load]) {
 
 #[test]
 fn saturated_queues_share_by_their_weights() {
-    assert_fair(4, 4, &[("a", 5, 1, (200, 1_500)), ("b", 2, 1, (500, 900)), ("c", 1, 1, (300, 400))]);
+    assert_fair(
+        4,
+        4,
+        &[
+            ("a", 5, 1, (200, 1_500)),
+            ("b", 2, 1, (500, 900)),
+            ("c", 1, 1, (300, 400)),
+        ],
+    );
 }
 
 #[test]
@@ -151,7 +205,11 @@ fn two_places_are_shared_by_weights_that_do_not_divide_them() {
 
 #[test]
 fn wide_tasks_get_no_less_than_narrow_ones() {
-    assert_fair(4, 4, &[("wide", 1, 4, (300, 500)), ("narrow", 1, 1, (300, 500))]);
+    assert_fair(
+        4,
+        4,
+        &[("wide", 1, 4, (300, 500)), ("narrow", 1, 1, (300, 500))],
+    );
 }
 
 #[test]

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use commands::{apply_at, array, join, submit};
 use proto::{
     internal::{
-        CutSegment, GrantRun, GrantTasks, OrdinalRange, RaiseRules, RetryTasks, SetHistory, SettleSegments,
-        WorkerReport, command::Command as C,
+        CutSegment, GrantRun, GrantTasks, OrdinalRange, RaiseRules, RetryTasks, SetHistory,
+        SettleSegments, WorkerReport, command::Command as C,
     },
     v1::{AttemptKey, Cause, Ended, Report, ReportItem, report_item::Item},
 };
@@ -31,9 +31,19 @@ struct Grid {
 
 impl Grid {
     fn new() -> Self {
-        let mut grid = Self { state: State::new(), archives: Vec::new(), sequence: 0 };
-        grid.apply(C::RaiseRules(RaiseRules { version: 2, keeps_job_syntax: false }));
-        grid.apply(C::SetHistory(SetHistory { keep_jobs: Some(0), ..SetHistory::default() }));
+        let mut grid = Self {
+            state: State::new(),
+            archives: Vec::new(),
+            sequence: 0,
+        };
+        grid.apply(C::RaiseRules(RaiseRules {
+            version: 2,
+            keeps_job_syntax: false,
+        }));
+        grid.apply(C::SetHistory(SetHistory {
+            keep_jobs: Some(0),
+            ..SetHistory::default()
+        }));
         grid.apply(join("w", "", 1_000));
         grid
     }
@@ -46,8 +56,12 @@ impl Grid {
                 let segment = self.state.segments()[number as usize - 1].clone();
                 assert_eq!(segment.checksum, *blake3::hash(&data).as_bytes());
                 assert!(data.len() < 600 << 10, "{} bytes", data.len());
-                assert!(Archive::read(number, &data.slice(..data.len() - 1)).is_err(), "a piece was cut short");
-                self.archives.push(Arc::new(Archive::read(number, &data).unwrap()));
+                assert!(
+                    Archive::read(number, &data.slice(..data.len() - 1)).is_err(),
+                    "a piece was cut short"
+                );
+                self.archives
+                    .push(Arc::new(Archive::read(number, &data).unwrap()));
             }
         }
         applied.outcomes.into_iter().next().unwrap().unwrap()
@@ -60,7 +74,12 @@ impl Grid {
     fn run(&mut self, job_id: u64, tasks: u32, attempt: u32) {
         for first in (0..tasks).step_by(1_000) {
             let range = OrdinalRange::run(first, 1_000.min(tasks - first));
-            let run = GrantRun { session: 1, job_id, tasks: Some(range), ..GrantRun::default() };
+            let run = GrantRun {
+                session: 1,
+                job_id,
+                tasks: Some(range),
+                ..GrantRun::default()
+            };
             self.apply(C::GrantTasks(GrantTasks { runs: vec![run] }));
             let ended = |ordinal: u32| {
                 let ended = Ended {
@@ -71,13 +90,23 @@ impl Grid {
                     stdout_bytes: u64::from(ordinal) << 20,
                     ..Ended::default()
                 };
-                let key = AttemptKey { job_id, ordinal, attempt };
-                ReportItem { attempt: Some(key), item: Some(Item::Ended(ended)) }
+                let key = AttemptKey {
+                    job_id,
+                    ordinal,
+                    attempt,
+                };
+                ReportItem {
+                    attempt: Some(key),
+                    item: Some(Item::Ended(ended)),
+                }
             };
             let items: Vec<_> = (first..first + range.count).map(ended).collect();
             let first_sequence = self.sequence + 1;
             self.sequence += items.len() as u64;
-            let report = Some(Report { first_sequence, items });
+            let report = Some(Report {
+                first_sequence,
+                items,
+            });
             self.apply(C::WorkerReport(WorkerReport { session: 1, report }));
         }
         assert!(self.state.job(job_id).unwrap().end_time.is_some());
@@ -96,7 +125,11 @@ fn a_job_that_is_larger_than_a_segment_is_read_back_whole() {
     grid.submit(1);
     grid.run(1, TASKS, 1);
     grid.run(2, 3, 1);
-    let tasks = |state: &State| state.tasks(1, &[], &[], true, 0, TASKS as usize).map(|(tasks, _)| tasks);
+    let tasks = |state: &State| {
+        state
+            .tasks(1, &[], &[], true, 0, TASKS as usize)
+            .map(|(tasks, _)| tasks)
+    };
     let (before, job) = (grid.state.clone(), grid.state.job(1));
     let all = tasks(&before);
     while grid.state.is_history_due(0, 0) {
@@ -108,21 +141,46 @@ fn a_job_that_is_larger_than_a_segment_is_read_back_whole() {
     }
     let through = grid.archives.len() as u32;
     assert!(through >= 4, "{through} segments");
-    assert_eq!(grid.apply(C::SettleSegments(SettleSegments { through: through - 1 })), Outcome::Count(0));
-    assert_eq!(grid.apply(C::SettleSegments(SettleSegments { through })), Outcome::Count(2));
+    assert_eq!(
+        grid.apply(C::SettleSegments(SettleSegments {
+            through: through - 1
+        })),
+        Outcome::Count(0)
+    );
+    assert_eq!(
+        grid.apply(C::SettleSegments(SettleSegments { through })),
+        Outcome::Count(2)
+    );
     grid.state.check().unwrap();
-    assert_eq!((grid.state.job(1), grid.state.gone(1).unwrap().segments), (None, through));
+    assert_eq!(
+        (grid.state.job(1), grid.state.gone(1).unwrap().segments),
+        (None, through)
+    );
     assert_eq!(grid.state.segments_of(1, Detail::Tasks), 1..through + 1);
     assert_eq!(grid.state.segments_of(1, Detail::Record), 1..2);
 
-    let whole = grid.state.with_archives(&grid.archives, Detail::Tasks).unwrap();
+    let whole = grid
+        .state
+        .with_archives(&grid.archives, Detail::Tasks)
+        .unwrap();
     assert_eq!(whole.job(1), job);
     assert_eq!(tasks(&whole), all);
     // Reading the tasks needs all of the job's segments; reading its record needs only the first.
-    let some: Vec<_> = grid.archives.iter().filter(|one| one.number() != 2).cloned().collect();
+    let some: Vec<_> = grid
+        .archives
+        .iter()
+        .filter(|one| one.number() != 2)
+        .cloned()
+        .collect();
     let without_one = grid.state.with_archives(&some, Detail::Tasks).unwrap();
-    assert_eq!((without_one.job(1), without_one.job(2).is_some()), (None, true));
-    let record = grid.state.with_archives(&grid.archives[..1], Detail::Record).unwrap();
+    assert_eq!(
+        (without_one.job(1), without_one.job(2).is_some()),
+        (None, true)
+    );
+    let record = grid
+        .state
+        .with_archives(&grid.archives[..1], Detail::Record)
+        .unwrap();
     assert_eq!(record.job(1), job);
 }
 
@@ -137,23 +195,51 @@ fn a_list_ends_at_what_is_not_at_hand() {
         grid.cut();
     }
     grid.apply(C::SettleSegments(SettleSegments { through: 2 }));
-    let filter = JobFilter { ended: true, ..JobFilter::default() };
+    let filter = JobFilter {
+        ended: true,
+        ..JobFilter::default()
+    };
     let list = |state: &State, before| {
         let page = state.jobs(&filter, before, 10);
-        (page.jobs.iter().map(|job| job.id).collect::<Vec<_>>(), page.next, page.missing)
+        (
+            page.jobs.iter().map(|job| job.id).collect::<Vec<_>>(),
+            page.next,
+            page.missing,
+        )
     };
     assert_eq!(list(&grid.state, None), (vec![5, 4], Some(4), Some(3)));
-    assert_eq!(grid.state.segments_below(3, 1).into_iter().collect::<Vec<_>>(), [2]);
-    assert_eq!(grid.state.segments_below(3, 9).into_iter().collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(
+        grid.state
+            .segments_below(3, 1)
+            .into_iter()
+            .collect::<Vec<_>>(),
+        [2]
+    );
+    assert_eq!(
+        grid.state
+            .segments_below(3, 9)
+            .into_iter()
+            .collect::<Vec<_>>(),
+        [1, 2]
+    );
     // A filter that can't match the jobs in the history needs none of their segments.
-    let failed = JobFilter { states: vec![proto::v1::JobState::Failed], ..filter.clone() };
+    let failed = JobFilter {
+        states: vec![proto::v1::JobState::Failed],
+        ..filter.clone()
+    };
     let page = grid.state.jobs(&failed, None, 10);
     assert_eq!((page.jobs.len(), page.next, page.missing), (0, None, None));
     let open = grid.state.jobs(&JobFilter::default(), None, 10);
     assert_eq!((open.jobs.len(), open.missing), (3, None));
-    let one = grid.state.with_archives(&grid.archives[1..], Detail::Record).unwrap();
+    let one = grid
+        .state
+        .with_archives(&grid.archives[1..], Detail::Record)
+        .unwrap();
     assert_eq!(list(&one, Some(4)), (vec![3], Some(3), Some(2)));
-    let all = grid.state.with_archives(&grid.archives, Detail::Record).unwrap();
+    let all = grid
+        .state
+        .with_archives(&grid.archives, Detail::Record)
+        .unwrap();
     assert_eq!(list(&all, Some(4)), (vec![3, 2, 1], None, None));
 }
 
@@ -165,7 +251,10 @@ fn a_retry_in_the_middle_of_writing_begins_it_anew() {
     grid.run(1, TASKS, 1);
     grid.cut();
     grid.cut();
-    grid.apply(C::RetryTasks(RetryTasks { job_id: 1, ..RetryTasks::default() }));
+    grid.apply(C::RetryTasks(RetryTasks {
+        job_id: 1,
+        ..RetryTasks::default()
+    }));
     grid.state.check().unwrap();
     assert!(!grid.state.is_history_due(0, 0));
     assert_eq!(grid.cut(), Outcome::Count(0));
@@ -175,8 +264,14 @@ fn a_retry_in_the_middle_of_writing_begins_it_anew() {
     }
     let through = grid.archives.len() as u32;
     let before = grid.state.task(1, 12_345, true);
-    assert_eq!(grid.apply(C::SettleSegments(SettleSegments { through })), Outcome::Count(1));
+    assert_eq!(
+        grid.apply(C::SettleSegments(SettleSegments { through })),
+        Outcome::Count(1)
+    );
     assert_eq!(grid.state.gone(1).unwrap().first_segment, 3);
-    let whole = grid.state.with_archives(&grid.archives, Detail::Tasks).unwrap();
+    let whole = grid
+        .state
+        .with_archives(&grid.archives, Detail::Tasks)
+        .unwrap();
     assert_eq!(whole.task(1, 12_345, true), before);
 }

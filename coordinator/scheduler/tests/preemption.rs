@@ -19,36 +19,62 @@ const QUEUES: usize = 3;
 
 fn queue() -> impl Strategy<Value = QueueSettings> {
     let guarantee = |most| prop::option::weighted(0.3, 1..=most);
-    (-1..=1, prop::bool::weighted(0.7), 0..3_i64, guarantee(3_u64), guarantee(6_u64), guarantee(2_u64)).prop_map(
-        |(tier, preemptible, min_run, guaranteed_running, cpus, guaranteed_gpus)| QueueSettings {
-            tier: Some(tier),
-            preemptible: Some(preemptible),
-            min_run: seconds(min_run * 10),
-            guaranteed_running,
-            guaranteed_cpu_milli: cpus.map(|cpus| cpus * 1_000),
-            guaranteed_gpus,
-            ..QueueSettings::default()
-        },
+    (
+        -1..=1,
+        prop::bool::weighted(0.7),
+        0..3_i64,
+        guarantee(3_u64),
+        guarantee(6_u64),
+        guarantee(2_u64),
     )
+        .prop_map(
+            |(tier, preemptible, min_run, guaranteed_running, cpus, guaranteed_gpus)| {
+                QueueSettings {
+                    tier: Some(tier),
+                    preemptible: Some(preemptible),
+                    min_run: seconds(min_run * 10),
+                    guaranteed_running,
+                    guaranteed_cpu_milli: cpus.map(|cpus| cpus * 1_000),
+                    guaranteed_gpus,
+                    ..QueueSettings::default()
+                }
+            },
+        )
 }
 
 fn worker() -> impl Strategy<Value = Capacity> {
-    (2..=6_u64, 0..=2_u32).prop_map(|(cpus, gpus)| Capacity { cpu_milli: cpus * 1_000, gpus, ..Capacity::default() })
+    (2..=6_u64, 0..=2_u32).prop_map(|(cpus, gpus)| Capacity {
+        cpu_milli: cpus * 1_000,
+        gpus,
+        ..Capacity::default()
+    })
 }
 
 /// An array, or a multi-node job.
 fn job() -> impl Strategy<Value = JobSubmission> {
-    (0..QUEUES, 1..=4_u64, 1..=3_u64, prop::bool::weighted(0.3), -1..=1, prop::bool::weighted(0.2)).prop_map(
-        |(queue, tasks, cpus, has_gpu, priority, is_multi_node)| JobSubmission {
-            queue: format!("q{queue}"),
-            resources: Some(Resources { cpu_milli: cpus * 1_000, gpus: has_gpu.into(), ..Resources::default() }),
-            priority,
-            is_array: !is_multi_node,
-            nodes: if is_multi_node { tasks as u32 } else { 0 },
-            ready_time_ms: if is_multi_node { 86_400_000 } else { 0 },
-            ..array(tasks, 0)
-        },
+    (
+        0..QUEUES,
+        1..=4_u64,
+        1..=3_u64,
+        prop::bool::weighted(0.3),
+        -1..=1,
+        prop::bool::weighted(0.2),
     )
+        .prop_map(
+            |(queue, tasks, cpus, has_gpu, priority, is_multi_node)| JobSubmission {
+                queue: format!("q{queue}"),
+                resources: Some(Resources {
+                    cpu_milli: cpus * 1_000,
+                    gpus: has_gpu.into(),
+                    ..Resources::default()
+                }),
+                priority,
+                is_array: !is_multi_node,
+                nodes: if is_multi_node { tasks as u32 } else { 0 },
+                ready_time_ms: if is_multi_node { 86_400_000 } else { 0 },
+                ..array(tasks, 0)
+            },
+        )
 }
 
 /// A grid whose jobs have arrived one by one, and have started where there was room.
@@ -60,7 +86,9 @@ fn busy_grid() -> impl Strategy<Value = Grid> {
     );
     parts.prop_map(|(queues, workers, jobs)| {
         let mut grid = Grid::new();
-        (0..).zip(queues).for_each(|(number, settings)| grid.create_queue(&format!("q{number}"), settings));
+        (0..)
+            .zip(queues)
+            .for_each(|(number, settings)| grid.create_queue(&format!("q{number}"), settings));
         workers.into_iter().for_each(|capacity| grid.join(capacity));
         for job in jobs {
             grid.submit(job);
@@ -82,7 +110,11 @@ fn claims_made(grid: &Grid, preempt: Preempt) -> u32 {
 fn holdings(state: &State, name: &str) -> [(u64, u64); 3] {
     let guarantee = state.queue(name).unwrap().guarantee.unwrap();
     let used = state.uses_of(name).next().unwrap_or_default();
-    [(used.running, guarantee.running), (used.cpu_milli, guarantee.cpu_milli), (used.gpus, guarantee.gpus)]
+    [
+        (used.running, guarantee.running),
+        (used.cpu_milli, guarantee.cpu_milli),
+        (used.gpus, guarantee.gpus),
+    ]
 }
 
 proptest! {
@@ -160,14 +192,32 @@ let (detail, preempts) = (said(&grid.state), !plan.preempt.claims.is_empty());
 /// A preemptible queue `night`, a queue `urgent` that may evict its tasks, and one worker.
 fn two_queues(cpus: u64) -> Grid {
     let mut grid = Grid::new();
-    grid.create_queue("night", QueueSettings { preemptible: Some(true), ..QueueSettings::default() });
-    grid.create_queue("urgent", QueueSettings { tier: Some(1), ..QueueSettings::default() });
-    grid.join(Capacity { cpu_milli: cpus * 1_000, ..Capacity::default() });
+    grid.create_queue(
+        "night",
+        QueueSettings {
+            preemptible: Some(true),
+            ..QueueSettings::default()
+        },
+    );
+    grid.create_queue(
+        "urgent",
+        QueueSettings {
+            tier: Some(1),
+            ..QueueSettings::default()
+        },
+    );
+    grid.join(Capacity {
+        cpu_milli: cpus * 1_000,
+        ..Capacity::default()
+    });
     grid
 }
 
 fn in_queue(queue: &str, job: JobSubmission) -> JobSubmission {
-    JobSubmission { queue: queue.to_owned(), ..job }
+    JobSubmission {
+        queue: queue.to_owned(),
+        ..job
+    }
 }
 
 #[test]
@@ -203,7 +253,14 @@ fn a_million_tiny_tasks_do_not_take_the_freed_room_even_under_a_new_leader() {
     let large = grid.submit(in_queue("urgent", array(1, 4_000))).unwrap();
     grid.plan();
     // Not even a queue that comes first by its fair share gets the room.
-    grid.create_queue("first", QueueSettings { tier: Some(1), preempt_after: seconds(3_600), ..Default::default() });
+    grid.create_queue(
+        "first",
+        QueueSettings {
+            tier: Some(1),
+            preempt_after: seconds(3_600),
+            ..Default::default()
+        },
+    );
     let tiny = grid.submit(in_queue("first", array(1_000_000, 1))).unwrap();
     let victims = grid.victims();
     assert_eq!(victims.len(), 4);
@@ -214,7 +271,10 @@ fn a_million_tiny_tasks_do_not_take_the_freed_room_even_under_a_new_leader() {
     }
     grid.plan();
     let state = |id| grid.state.job(id).unwrap().state();
-    assert_eq!((state(large), state(tiny)), (JobState::Running, JobState::Queued));
+    assert_eq!(
+        (state(large), state(tiny)),
+        (JobState::Running, JobState::Queued)
+    );
 }
 
 #[test]

@@ -28,7 +28,10 @@ use coordinator_core::{allows, answered_anywhere};
 use futures::{Stream, stream};
 use proto::{
     ErrorReason,
-    internal::{AuditRequest, CallRequest, CheckAdminRequest, MarkRequest, TaskCall, call_request, call_response},
+    internal::{
+        AuditRequest, CallRequest, CheckAdminRequest, MarkRequest, TaskCall, call_request,
+        call_response,
+    },
     v1::{AttemptKey, GetFairShareRequest, Role},
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -76,7 +79,12 @@ impl Frontend {
     pub fn new(member: Arc<Member>) -> Self {
         let stored = Arc::new(Stored::new(&member.config, &member.bucket));
         let broker = Broker::new(&member.config).map(Arc::new);
-        Self { member, stored, broker, result_usage: Arc::default() }
+        Self {
+            member,
+            stored,
+            broker,
+            result_usage: Arc::default(),
+        }
     }
 
     /// The member whose services these are.
@@ -93,7 +101,9 @@ impl Frontend {
         let deadline = Instant::now() + CALL_WAIT;
         let mut anywhere = answered_anywhere(&request);
         loop {
-            let mut call = self.open_until(extensions, request.clone(), anywhere, deadline).await?;
+            let mut call = self
+                .open_until(extensions, request.clone(), anywhere, deadline)
+                .await?;
             match call.next().await {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(refused)) if is_early(&refused.reason) && Instant::now() < deadline => {
@@ -108,10 +118,19 @@ impl Frontend {
     }
 
     /// Opens a call at the leader, as soon as there is one.
-    async fn open(&self, extensions: &Extensions, request: call_request::Request) -> Result<Call, Status> {
-        let wait = if matches!(request, call_request::Request::WorkerConnect(_)) { STREAM_WAIT } else { CALL_WAIT };
+    async fn open(
+        &self,
+        extensions: &Extensions,
+        request: call_request::Request,
+    ) -> Result<Call, Status> {
+        let wait = if matches!(request, call_request::Request::WorkerConnect(_)) {
+            STREAM_WAIT
+        } else {
+            CALL_WAIT
+        };
         let anywhere = answered_anywhere(&request);
-        self.open_until(extensions, request, anywhere, Instant::now() + wait).await
+        self.open_until(extensions, request, anywhere, Instant::now() + wait)
+            .await
     }
 
     async fn open_until(
@@ -132,14 +151,26 @@ impl Frontend {
         // A session gets an account of its own: its instructions are bounded by what its worker may be granted.
         let is_session = matches!(request, call_request::Request::WorkerConnect(_));
         let account = if is_session { Arc::default() } else { account };
-        route(&*self.member.running()?, &identity, &account, request, anywhere, deadline).await
+        route(
+            &*self.member.running()?,
+            &identity,
+            &account,
+            request,
+            anywhere,
+            deadline,
+        )
+        .await
     }
 
     /// Authorizes a call that bypasses the core. Only the core knows whether a worker holds the attempt that it names,
     /// and whether a client has any role.
     pub async fn check_caller(&self, extensions: &Extensions) -> Result<(), Status> {
         if extensions.get::<AttemptKey>().is_some() || has_grant(extensions)? {
-            self.unary(extensions, call_request::Request::GetFairShare(GetFairShareRequest {})).await?;
+            self.unary(
+                extensions,
+                call_request::Request::GetFairShare(GetFairShareRequest {}),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -147,33 +178,67 @@ impl Frontend {
     /// Authorizes an admin-only call that bypasses the core.
     pub async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
         if has_grant(extensions)? {
-            self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest { call: call.to_owned() }))
-                .await?;
+            self.unary(
+                extensions,
+                call_request::Request::CheckAdmin(CheckAdminRequest {
+                    call: call.to_owned(),
+                }),
+            )
+            .await?;
         }
         Ok(())
     }
 
     /// Puts an admin's call that doesn't pass the core into the audit log, as it came out. The process's own log has it also
     /// when there is no leader.
-    pub fn audit(&self, extensions: &Extensions, call: &str, target: &str, refused: Option<&Status>) {
-        let (Ok(running), Ok(caller)) = (self.member.running(), identity(extensions)) else { return };
+    pub fn audit(
+        &self,
+        extensions: &Extensions,
+        call: &str,
+        target: &str,
+        refused: Option<&Status>,
+    ) {
+        let (Ok(running), Ok(caller)) = (self.member.running(), identity(extensions)) else {
+            return;
+        };
         let reason = refused
             .map(|why| status::reason(why).unwrap_or_else(|| ErrorReason::Failed.to_string()))
             .unwrap_or_default();
         let (call, target) = (call.to_owned(), format!("{target:.128}"));
-        tracing::info!(caller = caller.name, from = caller.address, call, on = target, reason, "an admin's call");
-        let request =
-            call_request::Request::Audit(AuditRequest { caller: Some(caller.caller()), call, target, reason });
-        let (own, deadline) = (Identity::of_coordinator(running.name_of(running.id())), Instant::now() + STREAM_WAIT);
+        tracing::info!(
+            caller = caller.name,
+            from = caller.address,
+            call,
+            on = target,
+            reason,
+            "an admin's call"
+        );
+        let request = call_request::Request::Audit(AuditRequest {
+            caller: Some(caller.caller()),
+            call,
+            target,
+            reason,
+        });
+        let (own, deadline) = (
+            Identity::of_coordinator(running.name_of(running.id())),
+            Instant::now() + STREAM_WAIT,
+        );
         tokio::spawn(timeout_at(deadline, async move {
-            route(&running, &own, &Arc::default(), request, false, deadline).await.ok()?.next().await
+            route(&running, &own, &Arc::default(), request, false, deadline)
+                .await
+                .ok()?
+                .next()
+                .await
         }));
     }
 }
 
 /// Whether a refusal usually ends within moments of an election.
 fn is_early(reason: &str) -> bool {
-    matches!(ErrorReason::parse(reason), Some(ErrorReason::NotLeader | ErrorReason::ActiveUnconfirmed))
+    matches!(
+        ErrorReason::parse(reason),
+        Some(ErrorReason::NotLeader | ErrorReason::ActiveUnconfirmed)
+    )
 }
 
 /// Adds the leader's address to a response, so that the caller can connect there and save the relay.
@@ -185,7 +250,10 @@ fn name_leader<T>(running: &Running, response: &mut Response<T>) {
 
 /// The caller's identity, as set by `permissions::admit`.
 pub fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
-    extensions.get::<Arc<Identity>>().cloned().ok_or_else(|| Status::unauthenticated("unknown caller"))
+    extensions
+        .get::<Arc<Identity>>()
+        .cloned()
+        .ok_or_else(|| Status::unauthenticated("unknown caller"))
 }
 
 /// Whether the caller is a client with a grant. A hand-signed client certificate has none and is an admin's.
@@ -196,12 +264,17 @@ fn has_grant(extensions: &Extensions) -> Result<bool, Status> {
 
 /// The caller's byte account, as set by `permissions::admit`.
 fn account(extensions: &Extensions) -> Arc<Account> {
-    extensions.get::<Arc<Account>>().cloned().unwrap_or_default()
+    extensions
+        .get::<Arc<Account>>()
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Charges a large answer to its caller's account until it has been sent.
 fn weighed<T>(extensions: &Extensions, answer: T, bytes: usize) -> Result<Response<T>, Status> {
-    let held = (bytes >= LARGE_ANSWER).then(|| BudgetGuard::new(&account(extensions), bytes)).transpose()?;
+    let held = (bytes >= LARGE_ANSWER)
+        .then(|| BudgetGuard::new(&account(extensions), bytes))
+        .transpose()?;
     let mut response = Response::new(answer);
     if let Some(held) = held {
         response.extensions_mut().insert(Arc::new(held));
@@ -211,8 +284,13 @@ fn weighed<T>(extensions: &Extensions, answer: T, bytes: usize) -> Result<Respon
 
 /// Wraps a request that a worker forwards for one of its tasks.
 fn of_task(attempt: AttemptKey, request: call_request::Request) -> call_request::Request {
-    let request = Some(Box::new(CallRequest { request: Some(request) }));
-    call_request::Request::TaskCall(Box::new(TaskCall { attempt: Some(attempt), request }))
+    let request = Some(Box::new(CallRequest {
+        request: Some(request),
+    }));
+    call_request::Request::TaskCall(Box::new(TaskCall {
+        attempt: Some(attempt),
+        request,
+    }))
 }
 
 /// Hands a call to the core that leads, here or behind a relay, or with `anywhere` to the one here, whoever leads; waits
@@ -233,9 +311,17 @@ pub async fn route(
         let core = &running.core;
         if leads.leading || (anywhere && leads.leader.is_some() && !core.is_held_up()) {
             let (sender, answers) = Call::channel(account);
-            let (call, lane) =
-                core.open(caller, request, Sink::Caller(sender)).map_err(|refused| status::from_refusal(&refused))?;
-            return Ok(Call::new(answers, LeaderRoute::Own { core: core.clone(), call, lane }));
+            let (call, lane) = core
+                .open(caller, request, Sink::Caller(sender))
+                .map_err(|refused| status::from_refusal(&refused))?;
+            return Ok(Call::new(
+                answers,
+                LeaderRoute::Own {
+                    core: core.clone(),
+                    call,
+                    lane,
+                },
+            ));
         }
         if let Some(link) = link.filter(|link| link.term == leads.term) {
             match link.open(caller, request, account) {
@@ -258,7 +344,16 @@ pub async fn mark(running: &Running) -> Option<u64> {
     let deadline = Instant::now() + MARK_WAIT;
     let asked = async {
         let request = call_request::Request::Mark(MarkRequest {});
-        let mut call = route(running, &identity, &Arc::default(), request, false, deadline).await.ok()?;
+        let mut call = route(
+            running,
+            &identity,
+            &Arc::default(),
+            request,
+            false,
+            deadline,
+        )
+        .await
+        .ok()?;
         match call.next().await? {
             Ok(call_response::Response::Mark(mark)) => Some(mark.index),
             _ => None,
@@ -273,14 +368,20 @@ fn answers<T: Send + 'static>(
     pick: impl Fn(call_response::Response) -> Option<T> + Send + 'static,
 ) -> Answers<T> {
     use call_response::Response::{ReadLogs, StoredLog, WatchJobs};
-    Box::pin(stream::try_unfold((call, pick), |(mut call, pick)| async move {
-        let Some(response) = call.next().await else { return Ok::<_, Status>(None) };
-        let response = response.map_err(|refused| status::from_refusal(&refused))?;
-        // The core sends watches and logs no faster than they are taken.
-        if matches!(response, WatchJobs(_) | ReadLogs(_) | StoredLog(_)) {
-            call.taken();
-        }
-        let message = pick(response).ok_or_else(|| status::internal("an answer of another kind"))?;
-        Ok(Some((message, (call, pick))))
-    }))
+    Box::pin(stream::try_unfold(
+        (call, pick),
+        |(mut call, pick)| async move {
+            let Some(response) = call.next().await else {
+                return Ok::<_, Status>(None);
+            };
+            let response = response.map_err(|refused| status::from_refusal(&refused))?;
+            // The core sends watches and logs no faster than they are taken.
+            if matches!(response, WatchJobs(_) | ReadLogs(_) | StoredLog(_)) {
+                call.taken();
+            }
+            let message =
+                pick(response).ok_or_else(|| status::internal("an answer of another kind"))?;
+            Ok(Some((message, (call, pick))))
+        },
+    ))
 }

@@ -26,7 +26,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Sweeps at intervals while this coordinator leads.
 pub async fn expire(member: Arc<Member>) {
-    let Some(running) = member.wait_until_running().await.filter(|_| member.bucket.is_set()) else { return };
+    let Some(running) = member
+        .wait_until_running()
+        .await
+        .filter(|_| member.bucket.is_set())
+    else {
+        return;
+    };
     loop {
         sleep(CHECK_INTERVAL).await;
         if !running.leadership().borrow().leading {
@@ -48,7 +54,10 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
     let mut token = None;
     loop {
         let (objects, next) = bucket.page_below(PREFIX, token).await?;
-        let keys = objects.into_iter().map(|object| format!("{PREFIX}{}", object.name)).collect();
+        let keys = objects
+            .into_iter()
+            .map(|object| format!("{PREFIX}{}", object.name))
+            .collect();
         let mut unused = unpinned(running, keys).await;
         if !unused.is_empty() {
             // A new or deposed leader may lack pins. Once its own entry is committed, it has all earlier ones.
@@ -70,14 +79,21 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
             break;
         }
     }
-    for upload in bucket.uploads(PREFIX).await?.iter().filter(|upload| age(upload.started) > UPLOAD_LIFETIME) {
+    for upload in bucket
+        .uploads(PREFIX)
+        .await?
+        .iter()
+        .filter(|upload| age(upload.started) > UPLOAD_LIFETIME)
+    {
         bucket.abort_upload(&upload.key, &upload.id).await?;
     }
     Ok(())
 }
 
 async fn unpinned(running: &Running, mut keys: Vec<String>) -> Vec<String> {
-    let Ok(state) = running.core.inbox().ask_state().await else { return Vec::new() };
+    let Ok(state) = running.core.inbox().ask_state().await else {
+        return Vec::new();
+    };
     keys.retain(|key| !is_archive_pinned(&state, key));
     keys
 }

@@ -94,9 +94,15 @@ impl Manifest {
     /// The manifest's key in the bucket.
     pub fn key(&self) -> String {
         let time = UNIX_EPOCH + Duration::from_secs(self.time_s.max(0) as u64);
-        let digits = humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "");
+        let digits = humantime::format_rfc3339_seconds(time)
+            .to_string()
+            .replace(['-', ':'], "");
         // Two backups of one second differ by their index.
-        format!("{FOLDER}{digits}-{}-{}", self.index, self.cluster_id.get(..8).unwrap_or(&self.cluster_id))
+        format!(
+            "{FOLDER}{digits}-{}-{}",
+            self.index,
+            self.cluster_id.get(..8).unwrap_or(&self.cluster_id)
+        )
     }
 
     /// The size of the snapshot and the history together.
@@ -127,10 +133,19 @@ fn segment_key(cluster_id: &str, number: u32) -> String {
 pub async fn read(bucket: &Bucket, name: &str) -> Result<Manifest, BucketError> {
     let key = format!("{FOLDER}{name}");
     let object = bucket.get(&key).await?;
-    let unreadable =
-        |why: String| BucketError::Foreign(format!("{} is not a readable backup: {why}", bucket.url(&key)));
-    let manifest: Manifest = serde_json::from_slice(&object.bytes).map_err(|error| unreadable(error.to_string()))?;
-    if manifest.format == FORMAT { Ok(manifest) } else { Err(unreadable("a newer release made it".to_owned())) }
+    let unreadable = |why: String| {
+        BucketError::Foreign(format!(
+            "{} is not a readable backup: {why}",
+            bucket.url(&key)
+        ))
+    };
+    let manifest: Manifest =
+        serde_json::from_slice(&object.bytes).map_err(|error| unreadable(error.to_string()))?;
+    if manifest.format == FORMAT {
+        Ok(manifest)
+    } else {
+        Err(unreadable("a newer release made it".to_owned()))
+    }
 }
 
 /// All backups, the newest first.
@@ -171,15 +186,26 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, Backup
     });
     let stored = stored.await.ok().flatten().ok_or(BackupError::TooLate)?;
     let content = {
-        let files = running.snapshots.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let files = running
+            .snapshots
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         files.open_content(&stored.metadata)?
     };
     let cluster_id = running.cluster_id().to_owned();
     let state = copy_state(bucket, &cluster_id, content).await?;
     let before = newest_of(bucket, &cluster_id).await?;
     let history_bytes = copy_history(running, bucket, before.as_ref(), stored.segments).await?;
-    copy_audit(running, bucket, before.map_or(0, |before| before.index), stored.metadata.index).await?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    copy_audit(
+        running,
+        bucket,
+        before.map_or(0, |before| before.index),
+        stored.metadata.index,
+    )
+    .await?;
+    let now = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     let manifest = Manifest {
         format: FORMAT,
         release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -194,8 +220,14 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, Backup
         cluster_id,
     };
     let encoded = serde_json::to_vec_pretty(&manifest).expect("texts and numbers can be written");
-    bucket.put(&manifest.key(), encoded.into(), Precondition::Always).await?;
-    tracing::info!(url = bucket.url(&manifest.key()), index = manifest.index, "backup made");
+    bucket
+        .put(&manifest.key(), encoded.into(), Precondition::Always)
+        .await?;
+    tracing::info!(
+        url = bucket.url(&manifest.key()),
+        index = manifest.index,
+        "backup made"
+    );
     Ok(manifest)
 }
 
@@ -217,7 +249,9 @@ async fn copy_state(
         let key = format!("{folder}{hash}");
         match bucket.written(&key).await {
             Ok(time) if time.elapsed().is_ok_and(|age| age < MAX_REUSED_PIECE_AGE) => {}
-            Ok(_) | Err(BucketError::Absent) => bucket.put(&key, bytes.into(), Precondition::Always).await?,
+            Ok(_) | Err(BucketError::Absent) => {
+                bucket.put(&key, bytes.into(), Precondition::Always).await?
+            }
             Err(trouble) => return Err(trouble.into()),
         }
         hashes.push(hash);
@@ -225,14 +259,20 @@ async fn copy_state(
 }
 
 /// Stores the audit lines between the last backup and this one, as far as this member has it.
-async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through: u64) -> Result<(), BackupError> {
+async fn copy_audit(
+    running: &Running,
+    bucket: &Bucket,
+    mut behind: u64,
+    through: u64,
+) -> Result<(), BackupError> {
     loop {
         let files = running.audit();
         let read = spawn_blocking(move || {
             let (mut text, mut last) = (String::new(), behind);
             files.read(behind, &mut |line, read| {
                 // Lines of one entry stay together.
-                let wanted = read.index <= through && ((text.len() as u64) < PIECE || read.index == last);
+                let wanted =
+                    read.index <= through && ((text.len() as u64) < PIECE || read.index == last);
                 if wanted {
                     text.push_str(line);
                     last = read.index;
@@ -242,7 +282,8 @@ async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through
             Ok::<_, std::io::Error>((text, last))
         });
         let read = read.await.map_err(|_| BackupError::TooLate)?;
-        let (text, last) = read.map_err(|error| BucketError::Refused(format!("can't read the audit log: {error}")))?;
+        let (text, last) = read
+            .map_err(|error| BucketError::Refused(format!("can't read the audit log: {error}")))?;
         if text.is_empty() {
             return Ok(());
         }
@@ -262,19 +303,35 @@ async fn copy_history(
     let (there, bytes) = before.map_or((0, 0), |before| (before.segments, before.history_bytes));
     let copy = |number: u32| async move {
         let files = std::sync::Arc::clone(&running.segments);
-        let read = spawn_blocking(move || files.copy(number)).await.map_err(|_| BackupError::TooLate)?;
-        let file: Bytes = read.map_err(|unreadable| BucketError::Refused(unreadable.to_string()))?;
+        let read = spawn_blocking(move || files.copy(number))
+            .await
+            .map_err(|_| BackupError::TooLate)?;
+        let file: Bytes =
+            read.map_err(|unreadable| BucketError::Refused(unreadable.to_string()))?;
         let length = file.len() as u64;
-        bucket.put(&segment_key(running.cluster_id(), number), file, Precondition::Always).await?;
+        bucket
+            .put(
+                &segment_key(running.cluster_id(), number),
+                file,
+                Precondition::Always,
+            )
+            .await?;
         Ok::<_, BackupError>(length)
     };
-    let copied = stream::iter(there + 1..=segments).map(copy).buffered(MAX_CONCURRENT_REQUESTS);
-    copied.try_fold(bytes, |sum, length| async move { Ok(sum + length) }).await
+    let copied = stream::iter(there + 1..=segments)
+        .map(copy)
+        .buffered(MAX_CONCURRENT_REQUESTS);
+    copied
+        .try_fold(bytes, |sum, length| async move { Ok(sum + length) })
+        .await
 }
 
 /// The newest backup of a cluster.
 pub async fn newest_of(bucket: &Bucket, cluster_id: &str) -> Result<Option<Manifest>, BucketError> {
-    for (name, _) in in_order(bucket.list(FOLDER).await?, cluster_id).into_iter().rev() {
+    for (name, _) in in_order(bucket.list(FOLDER).await?, cluster_id)
+        .into_iter()
+        .rev()
+    {
         match read(bucket, &name).await {
             Ok(manifest) if manifest.cluster_id == cluster_id => return Ok(Some(manifest)),
             Ok(_) | Err(BucketError::Absent | BucketError::Foreign(_)) => {}
@@ -287,28 +344,45 @@ pub async fn newest_of(bucket: &Bucket, cluster_id: &str) -> Result<Option<Manif
 /// The backups of one cluster, oldest first. The log index in a name decides, since its date may be that of a wrong clock.
 fn in_order(mut listed: Vec<(String, SystemTime)>, cluster_id: &str) -> Vec<(String, SystemTime)> {
     listed.retain(|(name, _)| is_of(name, cluster_id));
-    listed.sort_by_key(|(name, _)| name.rsplit('-').nth(1).and_then(|index| index.parse::<u64>().ok()));
+    listed.sort_by_key(|(name, _)| {
+        name.rsplit('-')
+            .nth(1)
+            .and_then(|index| index.parse::<u64>().ok())
+    });
     listed
 }
 
 fn is_of(name: &str, cluster_id: &str) -> bool {
-    name.rsplit_once('-').is_some_and(|(_, cluster)| cluster_id.starts_with(cluster))
+    name.rsplit_once('-')
+        .is_some_and(|(_, cluster)| cluster_id.starts_with(cluster))
 }
 
 /// Removes old pieces that no backup of the cluster refers to. Removes nothing if a manifest can't be read.
-async fn remove_pieces(bucket: &Bucket, cluster_id: &str, written_before: SystemTime) -> Result<(), BucketError> {
+async fn remove_pieces(
+    bucket: &Bucket,
+    cluster_id: &str,
+    written_before: SystemTime,
+) -> Result<(), BucketError> {
     let is_old = |written: SystemTime| written < written_before;
     // Pieces are listed before manifests; a piece written in between is too young to be removed.
     let folder = pieces_of(cluster_id);
     let pieces = bucket.list(&folder).await?;
     let mut used = BTreeSet::new();
-    for (name, _) in bucket.list(FOLDER).await?.into_iter().filter(|(name, _)| is_of(name, cluster_id)) {
+    for (name, _) in bucket
+        .list(FOLDER)
+        .await?
+        .into_iter()
+        .filter(|(name, _)| is_of(name, cluster_id))
+    {
         match read(bucket, &name).await {
             Err(BucketError::Absent) => {}
             backup => used.extend(backup?.state),
         }
     }
-    for (hash, _) in pieces.into_iter().filter(|(hash, written)| !used.contains(hash) && is_old(*written)) {
+    for (hash, _) in pieces
+        .into_iter()
+        .filter(|(hash, written)| !used.contains(hash) && is_old(*written))
+    {
         let key = format!("{folder}{hash}");
         // The age is checked again: a backup in progress may have just rewritten the piece.
         if is_old(bucket.written(&key).await?) {

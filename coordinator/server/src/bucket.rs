@@ -119,7 +119,10 @@ impl Bucket {
 
     /// This bucket, with its errors counted as those of `other`.
     pub fn counted_with(self, other: &Self) -> Self {
-        Self { errors: Arc::clone(&other.errors), ..self }
+        Self {
+            errors: Arc::clone(&other.errors),
+            ..self
+        }
     }
 
     /// The number of requests that have failed after their retries, or timed out.
@@ -158,7 +161,13 @@ impl Bucket {
     }
 
     async fn read(&self, key: &str, range: Option<String>) -> Result<Object, BucketError> {
-        let request = self.client().await?.get_object().bucket(&self.name).key(self.key(key)).set_range(range);
+        let request = self
+            .client()
+            .await?
+            .get_object()
+            .bucket(&self.name)
+            .key(self.key(key))
+            .set_range(range);
         let object = self.unless_absent(key, || request.clone().send()).await?;
         let length = object.content_length().unwrap_or_default().max(0) as u64;
         if length > MAX_BYTES {
@@ -167,37 +176,78 @@ impl Bucket {
                 self.url(key)
             )));
         }
-        let total = object.content_range().and_then(|text| text.rsplit_once('/')?.1.parse().ok());
+        let total = object
+            .content_range()
+            .and_then(|text| text.rsplit_once('/')?.1.parse().ok());
         let tag = object.e_tag().unwrap_or_default().to_owned();
-        let read = object.body.collect().await.map_err(|error| self.failed(error.to_string()))?;
-        Ok(Object { bytes: read.into_bytes(), size: total.unwrap_or(length), tag })
+        let read = object
+            .body
+            .collect()
+            .await
+            .map_err(|error| self.failed(error.to_string()))?;
+        Ok(Object {
+            bytes: read.into_bytes(),
+            size: total.unwrap_or(length),
+            tag,
+        })
     }
 
     /// Writes an object of at most [`MAX_BYTES`], whole or not at all.
-    pub async fn put(&self, key: &str, bytes: Bytes, only: Precondition<'_>) -> Result<(), BucketError> {
-        let request = self.client().await?.put_object().bucket(&self.name).key(self.key(key));
+    pub async fn put(
+        &self,
+        key: &str,
+        bytes: Bytes,
+        only: Precondition<'_>,
+    ) -> Result<(), BucketError> {
+        let request = self
+            .client()
+            .await?
+            .put_object()
+            .bucket(&self.name)
+            .key(self.key(key));
         let request = match only {
             Precondition::Always => request,
             Precondition::IfAbsent => request.if_none_match("*"),
             Precondition::IfTagged(tag) => request.if_match(tag),
         };
-        request.body(ByteStream::from(bytes)).send().await.map(drop).map_err(|error| self.trouble(&error))
+        request
+            .body(ByteStream::from(bytes))
+            .send()
+            .await
+            .map(drop)
+            .map_err(|error| self.trouble(&error))
     }
 
     /// The time at which an object was last written.
     pub async fn written(&self, key: &str) -> Result<SystemTime, BucketError> {
-        let request = self.client().await?.head_object().bucket(&self.name).key(self.key(key));
-        Ok(time_of(self.unless_absent(key, || request.clone().send()).await?.last_modified()))
+        let request = self
+            .client()
+            .await?
+            .head_object()
+            .bucket(&self.name)
+            .key(self.key(key));
+        Ok(time_of(
+            self.unless_absent(key, || request.clone().send())
+                .await?
+                .last_modified(),
+        ))
     }
 
     /// Sends a request that reads an object. S3 may answer 403 for a missing key, so a listing decides what that means.
-    async fn unless_absent<T, E, F>(&self, key: &str, send: impl Fn() -> F) -> Result<T, BucketError>
+    async fn unless_absent<T, E, F>(
+        &self,
+        key: &str,
+        send: impl Fn() -> F,
+    ) -> Result<T, BucketError>
     where
         E: std::error::Error + ProvideErrorMetadata + 'static,
         F: Future<Output = Result<T, SdkError<E>>>,
     {
         match send().await {
-            Err(error) if error.raw_response().is_some_and(|raw| raw.status().as_u16() == 403) => {}
+            Err(error)
+                if error
+                    .raw_response()
+                    .is_some_and(|raw| raw.status().as_u16() == 403) => {}
             result => return result.map_err(|error| self.trouble(&error)),
         }
         if is_absent(self.client().await?, &self.name, &self.key(key)).await {
@@ -210,7 +260,13 @@ impl Bucket {
     /// The names of the objects in a folder, which ends with `/`, and when each was written; in order.
     pub async fn list(&self, folder: &str) -> Result<Vec<(String, SystemTime)>, BucketError> {
         let folder = self.key(folder);
-        let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder).delimiter("/");
+        let request = self
+            .client()
+            .await?
+            .list_objects_v2()
+            .bucket(&self.name)
+            .prefix(&folder)
+            .delimiter("/");
         let mut pages = request.into_paginator().send();
         let mut names = Vec::new();
         while let Some(page) = pages.next().await {
@@ -222,7 +278,9 @@ impl Bucket {
                 }
             }
             if names.len() > MAX_NAMES {
-                return Err(BucketError::Refused(format!("there are more than {MAX_NAMES} objects below {folder}")));
+                return Err(BucketError::Refused(format!(
+                    "there are more than {MAX_NAMES} objects below {folder}"
+                )));
             }
         }
         names.sort();
@@ -231,15 +289,27 @@ impl Bucket {
 
     /// Removes an object.
     pub async fn delete(&self, key: &str) -> Result<(), BucketError> {
-        let request = self.client().await?.delete_object().bucket(&self.name).key(self.key(key));
-        request.send().await.map(drop).map_err(|error| self.trouble(&error))
+        let request = self
+            .client()
+            .await?
+            .delete_object()
+            .bucket(&self.name)
+            .key(self.key(key));
+        request
+            .send()
+            .await
+            .map(drop)
+            .map_err(|error| self.trouble(&error))
     }
 
     async fn client(&self) -> Result<&Client, BucketError> {
         if !self.is_set() {
             return Err(BucketError::NoBucket);
         }
-        Ok(self.client.get_or_init(|| connect(self.access.clone())).await)
+        Ok(self
+            .client
+            .get_or_init(|| connect(self.access.clone()))
+            .await)
     }
 
     fn key(&self, key: &str) -> String {
@@ -258,8 +328,15 @@ impl Bucket {
             Some(404 | 416) => BucketError::Absent,
             Some(409 | 412) => BucketError::Changed,
             _ => {
-                let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-                self.failed(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+                let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| {
+                    error.source()
+                });
+                self.failed(
+                    chain
+                        .map(ToString::to_string)
+                        .collect::<Vec<_>>()
+                        .join(": "),
+                )
             }
         }
     }
@@ -271,5 +348,6 @@ impl Bucket {
 }
 
 fn time_of(time: Option<&aws_sdk_s3::primitives::DateTime>) -> SystemTime {
-    time.and_then(|time| SystemTime::try_from(*time).ok()).unwrap_or(SystemTime::UNIX_EPOCH)
+    time.and_then(|time| SystemTime::try_from(*time).ok())
+        .unwrap_or(SystemTime::UNIX_EPOCH)
 }

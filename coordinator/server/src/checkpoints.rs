@@ -24,7 +24,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Sweeps while this coordinator leads, whenever jobs have left the state.
 pub async fn collect(member: Arc<Member>) {
-    let Some(running) = member.wait_until_running().await.filter(|_| member.bucket.is_set()) else { return };
+    let Some(running) = member
+        .wait_until_running()
+        .await
+        .filter(|_| member.bucket.is_set())
+    else {
+        return;
+    };
     let (mut swept, mut since) = (0, Instant::now());
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -32,7 +38,9 @@ pub async fn collect(member: Arc<Member>) {
             continue;
         }
         let count = |state: scheduler::State| state.moved_jobs() + state.removed_jobs();
-        let Ok(left) = running.core.inbox().ask_state().await.map(count) else { return };
+        let Ok(left) = running.core.inbox().ask_state().await.map(count) else {
+            return;
+        };
         if left == swept && since.elapsed() < SWEEP_INTERVAL {
             continue;
         }
@@ -50,10 +58,13 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
     let (folder, mut token) = (format!("checkpoints/{}/", running.cluster_id()), None);
     loop {
         let (mut objects, next) = bucket.page_below(&folder, token).await?;
-        let Ok(state) = running.core.inbox().ask_state().await else { return Ok(()) };
+        let Ok(state) = running.core.inbox().ask_state().await else {
+            return Ok(());
+        };
         let job_of = |name: &str| name.split_once('/')?.0.parse().ok();
         objects.retain(|object| {
-            job_of(&object.name).is_some_and(|job| state.gone(job).is_some() || state.was_removed(job))
+            job_of(&object.name)
+                .is_some_and(|job| state.gone(job).is_some() || state.was_removed(job))
         });
         drop(state);
         bucket.delete_below(&folder, objects).await?;

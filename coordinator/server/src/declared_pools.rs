@@ -77,13 +77,31 @@ impl DeclaredPools {
     /// Loads the cached declarations; `None` without `declared_pools`.
     pub fn open(config: &Config) -> Option<Arc<Self>> {
         let path = config.declared_pools.clone()?;
-        let region = config.aws.as_ref().map(|aws| aws.region.clone()).unwrap_or_default();
+        let region = config
+            .aws
+            .as_ref()
+            .map(|aws| aws.region.clone())
+            .unwrap_or_default();
         let cache = config.data_dir.join(CACHE);
-        let cached = fs::read(&cache).ok().and_then(|bytes| serde_json::from_slice::<(String, Texts)>(&bytes).ok());
-        let cached = cached.filter(|(cached_path, _)| *cached_path == path).map(|(_, texts)| texts);
+        let cached = fs::read(&cache)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<(String, Texts)>(&bytes).ok());
+        let cached = cached
+            .filter(|(cached_path, _)| *cached_path == path)
+            .map(|(_, texts)| texts);
         let roles = watch::Sender::new(cached.as_ref().map(|texts| roles_of(texts, &region)));
-        let reader = Mutex::new(Reader { valid: cached.unwrap_or_default(), ..Reader::default() });
-        Some(Arc::new(Self { path, region, cache, client: OnceCell::new(), reader, roles }))
+        let reader = Mutex::new(Reader {
+            valid: cached.unwrap_or_default(),
+            ..Reader::default()
+        });
+        Some(Arc::new(Self {
+            path,
+            region,
+            cache,
+            client: OnceCell::new(),
+            reader,
+            roles,
+        }))
     }
 
     /// The roles of the pools' workers; `None` if the declarations could never be read.
@@ -93,7 +111,11 @@ impl DeclaredPools {
 
     /// Whether a declared role gives workers this grant's pool and all of its labels.
     pub fn gives(&self, grant: &Grant) -> bool {
-        Settings { roles: self.roles().unwrap_or_default(), ..Settings::default() }.gives(grant)
+        Settings {
+            roles: self.roles().unwrap_or_default(),
+            ..Settings::default()
+        }
+        .gives(grant)
     }
 
     /// Waits a moment for a reading that begins after now, because a pool may be newer than the last one.
@@ -110,20 +132,34 @@ impl DeclaredPools {
     }
 
     /// Reads the parameters and updates the roles. Returns the declarations, if the reading was complete.
-    async fn refresh(&self, reader: &mut Reader) -> Option<BTreeMap<String, Option<PoolDeclaration>>> {
+    async fn refresh(
+        &self,
+        reader: &mut Reader,
+    ) -> Option<BTreeMap<String, Option<PoolDeclaration>>> {
         if let Some(began) = reader.began {
             sleep_until(began + MIN_INTERVAL).await;
         }
         reader.began = Some(Instant::now());
         let (texts, hint) = match self.path.strip_prefix("file:") {
-            Some(path) => (directory::read(path.into(), MAX_PARAMETERS).await.map_err(|error| error.to_string()), ""),
-            None => (self.read().await, ", and the role needs ssm:GetParametersByPath"),
+            Some(path) => (
+                directory::read(path.into(), MAX_PARAMETERS)
+                    .await
+                    .map_err(|error| error.to_string()),
+                "",
+            ),
+            None => (
+                self.read().await,
+                ", and the role needs ssm:GetParametersByPath",
+            ),
         };
         let texts = match texts {
             Ok(texts) => texts,
             Err(reason) => {
                 let hint = format!("the pools stay as they are{hint}");
-                reader.report(BTreeSet::from([format!("can't read `{}`: {reason}; {hint}", self.path)]));
+                reader.report(BTreeSet::from([format!(
+                    "can't read `{}`: {reason}; {hint}",
+                    self.path
+                )]));
                 return None;
             }
         };
@@ -131,23 +167,40 @@ impl DeclaredPools {
         let pools = reader.accept(texts, &self.region);
         if reader.valid != before || self.roles.borrow().is_none() {
             info!(pools = ?reader.valid.keys().collect::<Vec<_>>(), "read the declared pools");
-            self.roles.send_replace(Some(roles_of(&reader.valid, &self.region)));
+            self.roles
+                .send_replace(Some(roles_of(&reader.valid, &self.region)));
             self.store(&reader.valid).await;
         }
         Some(pools)
     }
 
     async fn read(&self) -> Result<Texts, String> {
-        let access =
-            Access { region: Some(self.region.clone()), attempt_timeout: Some(CALL_TIMEOUT), ..Access::default() };
-        let client = self.client.get_or_init(|| async { Client::new(&millgrid_aws::load(access).await) }).await;
-        let mut pages = client.get_parameters_by_path().path(&self.path).into_paginator().send();
+        let access = Access {
+            region: Some(self.region.clone()),
+            attempt_timeout: Some(CALL_TIMEOUT),
+            ..Access::default()
+        };
+        let client = self
+            .client
+            .get_or_init(|| async { Client::new(&millgrid_aws::load(access).await) })
+            .await;
+        let mut pages = client
+            .get_parameters_by_path()
+            .path(&self.path)
+            .into_paginator()
+            .send();
         let mut texts = Texts::new();
         while let Some(page) = pages.next().await {
             let page = page.map_err(|error| CallError::from(error).to_string())?;
             for parameter in page.parameters() {
-                let pool = parameter.name().and_then(|name| name.rsplit('/').next()).unwrap_or_default();
-                texts.insert(pool.to_owned(), parameter.value().unwrap_or_default().to_owned());
+                let pool = parameter
+                    .name()
+                    .and_then(|name| name.rsplit('/').next())
+                    .unwrap_or_default();
+                texts.insert(
+                    pool.to_owned(),
+                    parameter.value().unwrap_or_default().to_owned(),
+                );
             }
             if texts.len() > MAX_PARAMETERS {
                 return Err(format!("it has more than {MAX_PARAMETERS} parameters"));
@@ -170,20 +223,36 @@ impl Reader {
     /// Takes in a complete reading, and returns its declarations.
     fn accept(&mut self, texts: Texts, region: &str) -> BTreeMap<String, Option<PoolDeclaration>> {
         // Parameter Store is eventually consistent, so a pool is withdrawn only when a second reading lacks it too.
-        let (known, missed_before) = (std::mem::take(&mut self.valid), std::mem::take(&mut self.missing));
-        self.missing =
-            known.keys().filter(|name| !texts.contains_key(*name) && !missed_before.contains(*name)).cloned().collect();
-        let mut pools: BTreeMap<_, _> = self.missing.iter().map(|name| (name.clone(), None)).collect();
+        let (known, missed_before) = (
+            std::mem::take(&mut self.valid),
+            std::mem::take(&mut self.missing),
+        );
+        self.missing = known
+            .keys()
+            .filter(|name| !texts.contains_key(*name) && !missed_before.contains(*name))
+            .cloned()
+            .collect();
+        let mut pools: BTreeMap<_, _> = self
+            .missing
+            .iter()
+            .map(|name| (name.clone(), None))
+            .collect();
         let (mut problems, mut roles) = (BTreeSet::new(), Vec::new());
         for (name, text) in texts {
             let declaration = format::parse(&name, &text, region, &mut roles);
             match &declaration {
                 Ok(_) => drop(self.valid.insert(name.clone(), text)),
-                Err(error) => drop(problems.insert(format!("ignoring the declaration of pool `{name}`: {error}"))),
+                Err(error) => drop(problems.insert(format!(
+                    "ignoring the declaration of pool `{name}`: {error}"
+                ))),
             }
             pools.insert(name, declaration.ok());
         }
-        self.valid.extend(known.into_iter().filter(|(name, _)| pools.get(name).is_some_and(Option::is_none)));
+        self.valid.extend(
+            known
+                .into_iter()
+                .filter(|(name, _)| pools.get(name).is_some_and(Option::is_none)),
+        );
         self.report(problems);
         pools
     }
@@ -207,15 +276,22 @@ fn roles_of(texts: &Texts, region: &str) -> Vec<AwsRole> {
 
 /// Reads the declarations for as long as the coordinator runs. Returns at once without `declared_pools`.
 pub async fn follow(member: Arc<Member>) {
-    let Some(declared) = &member.declared_pools else { return };
-    let Some(running) = member.wait_until_running().await else { return };
+    let Some(declared) = &member.declared_pools else {
+        return;
+    };
+    let Some(running) = member.wait_until_running().await else {
+        return;
+    };
     let mut leadership = running.leadership();
     let term_of = |now: &Leadership| now.leading.then_some(now.term);
     loop {
         let leads = term_of(&leadership.borrow());
         let pools = declared.refresh(&mut *declared.reader.lock().await).await;
         if let (Some(term), Some(pools)) = (leads, pools) {
-            running.core.inbox().push(Input::PoolsDeclared(PoolDeclarations { term, pools }));
+            running
+                .core
+                .inbox()
+                .push(Input::PoolsDeclared(PoolDeclarations { term, pools }));
         }
         let elected = leadership.wait_for(|now| now.leading && term_of(now) != leads);
         if let Ok(Err(_)) = timeout(POLL_INTERVAL, elected).await {
@@ -228,14 +304,23 @@ pub async fn follow(member: Arc<Member>) {
 mod tests {
     use super::*;
 
-    const CPU: &str = r#"{"groups": ["lab-cpu"], "max": 5, "role": "arn:aws:iam::123456789012:role/cpu"}"#;
+    const CPU: &str =
+        r#"{"groups": ["lab-cpu"], "max": 5, "role": "arn:aws:iam::123456789012:role/cpu"}"#;
 
     /// Returns whether the reading names the pool, whether with a declaration, and whether its role is admitted.
     fn accept(reader: &mut Reader, text: Option<&str>) -> (bool, bool, bool) {
-        let pools =
-            reader.accept(text.map(|text| ("cpu".to_owned(), text.to_owned())).into_iter().collect(), "eu-central-1");
+        let pools = reader.accept(
+            text.map(|text| ("cpu".to_owned(), text.to_owned()))
+                .into_iter()
+                .collect(),
+            "eu-central-1",
+        );
         let has_role = !roles_of(&reader.valid, "eu-central-1").is_empty();
-        (pools.contains_key("cpu"), pools.get("cpu").is_some_and(Option::is_some), has_role)
+        (
+            pools.contains_key("cpu"),
+            pools.get("cpu").is_some_and(Option::is_some),
+            has_role,
+        )
     }
 
     #[test]

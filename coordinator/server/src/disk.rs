@@ -69,10 +69,20 @@ impl Disk {
 }
 
 /// Looks after the disk until `leadership` ends.
-pub async fn watch(reserve: Reserve, disk: Arc<Disk>, core: Arc<Inbox>, mut leadership: watch::Receiver<Leadership>) {
+pub async fn watch(
+    reserve: Reserve,
+    disk: Arc<Disk>,
+    core: Arc<Inbox>,
+    mut leadership: watch::Receiver<Leadership>,
+) {
     let mut looks = interval(CHECK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut watcher = Watcher { reserve, disk, core, troubled: false };
+    let mut watcher = Watcher {
+        reserve,
+        disk,
+        core,
+        troubled: false,
+    };
     loop {
         tokio::select! {
             _ = looks.tick() => {}
@@ -112,7 +122,9 @@ impl Watcher {
             }
             Err(_) => {}
         }
-        self.disk.reserve_held.store(self.reserve.is_held(), Ordering::Relaxed);
+        self.disk
+            .reserve_held
+            .store(self.reserve.is_held(), Ordering::Relaxed);
     }
 
     fn try_look(&self) -> io::Result<()> {
@@ -124,7 +136,10 @@ impl Watcher {
             self.disk.low.store(low, Ordering::Relaxed);
             self.core.push(Input::DiskLow(low));
             match low {
-                true => warn!(free_bytes = free, "the disk is almost full: no new jobs while this coordinator leads"),
+                true => warn!(
+                    free_bytes = free,
+                    "the disk is almost full: no new jobs while this coordinator leads"
+                ),
                 false => info!(free_bytes = free, "there is room on the disk again"),
             }
         }
@@ -134,7 +149,11 @@ impl Watcher {
 
 /// Whether new jobs are to be refused. A reserve that has to be made takes its own size away first.
 fn is_low(was_low: bool, reserve_is_held: bool, free: u64, reserve: u64) -> bool {
-    let left = if reserve_is_held { free } else { free.saturating_sub(reserve) };
+    let left = if reserve_is_held {
+        free
+    } else {
+        free.saturating_sub(reserve)
+    };
     left < reserve.saturating_mul(if was_low { RESERVES_TO_RESUME } else { LOW })
 }
 

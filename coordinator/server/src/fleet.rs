@@ -73,11 +73,13 @@ struct CommandOutput {
 
 /// The most machines in one call. An operator's own command gets one at a time, unless `fleet_batch` is set.
 pub fn batch_size(config: &Config) -> usize {
-    config.fleet_batch.unwrap_or(if config.fleet_command.as_deref().is_some_and(is_built_in) {
-        BUILT_IN_BATCH
-    } else {
-        1
-    })
+    config.fleet_batch.unwrap_or(
+        if config.fleet_command.as_deref().is_some_and(is_built_in) {
+            BUILT_IN_BATCH
+        } else {
+            1
+        },
+    )
 }
 
 fn is_built_in(command: &str) -> bool {
@@ -91,8 +93,11 @@ pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<Vec<FleetOrder>>
     tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(MAX_CONCURRENT_COMMANDS));
         while let Some(orders) = calls.recv().await {
-            let (fleet, core, places) = (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
-            tokio::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, orders).await)) });
+            let (fleet, core, places) =
+                (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
+            tokio::spawn(async move {
+                core.push(Input::Fleet(carry_out(&fleet, &places, orders).await))
+            });
         }
     });
     sender
@@ -100,30 +105,56 @@ pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<Vec<FleetOrder>>
 
 /// Makes one call for orders that differ only in their machines.
 async fn carry_out(fleet: &Fleet, places: &Semaphore, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
-    let FleetOrder { task, pool, group, .. } = orders[0].clone();
+    let FleetOrder {
+        task, pool, group, ..
+    } = orders[0].clone();
     let place = match task {
         // Metrics are worthless when they are late, and an unreachable price list must not hold up launches.
         FleetTask::Publish(_) | FleetTask::Prices => None,
-        FleetTask::Start | FleetTask::Stop | FleetTask::List => Some(timeout(COMMAND_TIMEOUT, places.acquire()).await),
+        FleetTask::Start | FleetTask::Stop | FleetTask::List => {
+            Some(timeout(COMMAND_TIMEOUT, places.acquire()).await)
+        }
     };
     let answer = match &fleet.command {
-        _ if matches!(place, Some(Err(_))) => {
-            Err(format!("`fleet_command` was busy for {} s", COMMAND_TIMEOUT.as_secs()))
+        _ if matches!(place, Some(Err(_))) => Err(format!(
+            "`fleet_command` was busy for {} s",
+            COMMAND_TIMEOUT.as_secs()
+        )),
+        Some(command) => {
+            run(command_of(command, &orders).env("MILLGRID_CLUSTER_ID", &fleet.cluster_id)).await
         }
-        Some(command) => run(command_of(command, &orders).env("MILLGRID_CLUSTER_ID", &fleet.cluster_id)).await,
         None => Err("this coordinator's configuration has no `fleet_command`".to_owned()),
     };
-    let mut answer = answer.unwrap_or_else(|error| CommandOutput { error: Some(error), ..CommandOutput::default() });
+    let mut answer = answer.unwrap_or_else(|error| CommandOutput {
+        error: Some(error),
+        ..CommandOutput::default()
+    });
     if task == FleetTask::Prices && answer.error.is_none() {
         answer.error = answer.prices().err();
     }
     if let Some(error) = &answer.error {
-        warn!(?task, pool, group, machine = joined(&orders, |order| &order.machine), error, "`fleet_command` failed");
+        warn!(
+            ?task,
+            pool,
+            group,
+            machine = joined(&orders, |order| &order.machine),
+            error,
+            "`fleet_command` failed"
+        );
     }
     let results = answer.results(orders);
-    for FleetDone { order, result, .. } in results.iter().filter(|done| !done.order.machine.is_empty()) {
+    for FleetDone { order, result, .. } in
+        results.iter().filter(|done| !done.order.machine.is_empty())
+    {
         if let Ok(workers) = result {
-            info!(?task, pool, group, machine = order.machine, ?workers, "machine started or stopped");
+            info!(
+                ?task,
+                pool,
+                group,
+                machine = order.machine,
+                ?workers,
+                "machine started or stopped"
+            );
         }
     }
     results
@@ -132,7 +163,10 @@ async fn carry_out(fleet: &Fleet, places: &Semaphore, orders: Vec<FleetOrder>) -
 impl CommandOutput {
     /// The rest of each line that begins with this word.
     fn lines(&self, word: &'static str) -> impl Iterator<Item = &str> {
-        self.output.lines().filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' ')).map(str::trim)
+        self.output
+            .lines()
+            .filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' '))
+            .map(str::trim)
     }
 
     fn prices(&self) -> Result<Option<FleetHint>, String> {
@@ -140,30 +174,52 @@ impl CommandOutput {
             let (instance_type, amount) = line.rsplit_once(' ')?;
             hourly_price(instance_type.trim(), amount.parse().ok()?)
         };
-        let invalid = |line| shortened(&format!("`fleet_command` must print `price TYPE AMOUNT`, not `price {line}`"));
-        let prices: Vec<_> =
-            self.lines("price").map(|line| parse(line).ok_or_else(|| invalid(line))).collect::<Result<_, _>>()?;
+        let invalid = |line| {
+            shortened(&format!(
+                "`fleet_command` must print `price TYPE AMOUNT`, not `price {line}`"
+            ))
+        };
+        let prices: Vec<_> = self
+            .lines("price")
+            .map(|line| parse(line).ok_or_else(|| invalid(line)))
+            .collect::<Result<_, _>>()?;
         let currency = self.lines("currency").last().unwrap_or_default().to_owned();
         Ok((!prices.is_empty()).then_some(FleetHint::Prices { prices, currency }))
     }
 
     fn results(&self, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
         let hint = match self.error {
-            Some(_) => self.output.lines().any(|line| line == "retry").then_some(FleetHint::Retry),
+            Some(_) => self
+                .output
+                .lines()
+                .any(|line| line == "retry")
+                .then_some(FleetHint::Retry),
             None if orders[0].task == FleetTask::Prices => self.prices().ok().flatten(),
-            None => self.lines("trouble").last().map(|why| FleetHint::Trouble(shortened(why))),
+            None => self
+                .lines("trouble")
+                .last()
+                .map(|why| FleetHint::Trouble(shortened(why))),
         };
-        let zones: Vec<String> = self.lines("zone").filter(|name| is_zone(name)).map(str::to_owned).collect();
+        let zones: Vec<String> = self
+            .lines("zone")
+            .filter(|name| is_zone(name))
+            .map(str::to_owned)
+            .collect();
         let is_batch = orders.len() > 1;
         let result_of = |machine: &str| {
             let mut named = self.lines("machine").map(str::split_whitespace);
-            let own =
-                named.find_map(|mut words| (words.next() == Some(machine)).then(|| words.map(str::to_owned).collect()));
+            let own = named.find_map(|mut words| {
+                (words.next() == Some(machine)).then(|| words.map(str::to_owned).collect())
+            });
             match (own, &self.error) {
                 (Some(workers), _) if is_batch => Ok(workers),
                 (_, Some(error)) => Err(error.clone()),
                 (_, None) if is_batch => Ok(Vec::new()),
-                (_, None) => Ok(self.lines("worker").filter(|name| !name.is_empty()).map(str::to_owned).collect()),
+                (_, None) => Ok(self
+                    .lines("worker")
+                    .filter(|name| !name.is_empty())
+                    .map(str::to_owned)
+                    .collect()),
             }
         };
         orders
@@ -181,14 +237,21 @@ impl CommandOutput {
 /// A machine's price; `None` unless the amount is between 0 and [`MAX_PRICE`].
 pub fn hourly_price(instance_type: &str, amount: f64) -> Option<MachinePrice> {
     let micros_an_hour = (amount * 1e6).round() as u64;
-    (0.0..=MAX_PRICE)
-        .contains(&amount)
-        .then(|| MachinePrice { instance_type: instance_type.to_owned(), micros_an_hour })
+    (0.0..=MAX_PRICE).contains(&amount).then(|| MachinePrice {
+        instance_type: instance_type.to_owned(),
+        micros_an_hour,
+    })
 }
 
 /// One field of all orders, separated by spaces. In a batch, `-` stands for an empty one.
 fn joined(orders: &[FleetOrder], field: fn(&FleetOrder) -> &str) -> String {
-    let words = orders.iter().map(field).map(|word| if word.is_empty() && orders.len() > 1 { "-" } else { word });
+    let words = orders.iter().map(field).map(|word| {
+        if word.is_empty() && orders.len() > 1 {
+            "-"
+        } else {
+            word
+        }
+    });
     words.collect::<Vec<_>>().join(" ")
 }
 
@@ -215,11 +278,22 @@ fn command_of(command: &str, orders: &[FleetOrder]) -> Command {
     let mut process = Command::new("/bin/sh");
     process
         .args(["-c", &format!("{command} \"$@\""), "sh", verb, &order.pool])
-        .args(orders.iter().map(|order| &order.machine).filter(|machine| !machine.is_empty()))
+        .args(
+            orders
+                .iter()
+                .map(|order| &order.machine)
+                .filter(|machine| !machine.is_empty()),
+        )
         .env("MILLGRID_ZONE", &order.zone)
         .env("MILLGRID_MACHINE_GROUP", &order.group)
-        .env("MILLGRID_MACHINE_WORKER", joined(orders, |order| &order.worker))
-        .env("MILLGRID_MACHINE_CPUS", cpus.trim_end_matches('0').trim_end_matches('.'))
+        .env(
+            "MILLGRID_MACHINE_WORKER",
+            joined(orders, |order| &order.worker),
+        )
+        .env(
+            "MILLGRID_MACHINE_CPUS",
+            cpus.trim_end_matches('0').trim_end_matches('.'),
+        )
         .env("MILLGRID_MACHINE_MEMORY_MIB", has.memory_mib.to_string())
         .env("MILLGRID_MACHINE_GPUS", has.gpus.to_string())
         .env("MILLGRID_MACHINE_SCRATCH_GIB", has.scratch_gib.to_string())
@@ -241,23 +315,38 @@ async fn run(command: &mut Command) -> Result<CommandOutput, String> {
     let (mut guard, mut process) =
         spawn_guarded(command).map_err(|error| format!("`fleet_command` can't be run: {error}"))?;
     let Ok(ended) = timeout(COMMAND_TIMEOUT, collect_output(&mut process)).await else {
-        return Err(format!("`fleet_command` hasn't ended within {} s", COMMAND_TIMEOUT.as_secs()));
+        return Err(format!(
+            "`fleet_command` hasn't ended within {} s",
+            COMMAND_TIMEOUT.as_secs()
+        ));
     };
     // Processes that a finished command leaves running, such as a local worker, are meant to stay.
     let _ = guard.kill().await;
     let (status, output, complained) =
         ended.map_err(|error| format!("`fleet_command` can't be waited for: {error}"))?;
-    let last = complained.lines().rev().find(|line| !line.trim().is_empty());
+    let last = complained
+        .lines()
+        .rev()
+        .find(|line| !line.trim().is_empty());
     let reason = || last.map_or_else(|| format!("`fleet_command` ended with {status}"), shortened);
-    Ok(CommandOutput { output, error: (!status.success()).then(reason) })
+    Ok(CommandOutput {
+        output,
+        error: (!status.success()).then(reason),
+    })
 }
 
 /// Starts a guard, and the command in the guard's process group. The guard kills that group when its standard input closes:
 /// when its handle is dropped, or this process ends in any way. So no command acts after its deadline or its coordinator.
 fn spawn_guarded(command: &mut Command) -> std::io::Result<(Child, Child)> {
     let mut guard = Command::new("/bin/sh");
-    guard.args(["-c", "read -r _; kill -KILL 0"]).process_group(0);
-    let guard = guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    guard
+        .args(["-c", "read -r _; kill -KILL 0"])
+        .process_group(0);
+    let guard = guard
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
     let group = guard.id().expect("the guard has not been waited for");
     Ok((guard, command.process_group(group as i32).spawn()?))
 }
@@ -267,7 +356,8 @@ async fn collect_output(process: &mut Child) -> std::io::Result<(ExitStatus, Str
     let (mut said, mut complained) = (Vec::new(), Vec::new());
     let status = {
         let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
-        let mut reading = pin!(async { tokio::join!(read(stdout, &mut said), read(stderr, &mut complained)) });
+        let mut reading =
+            pin!(async { tokio::join!(read(stdout, &mut said), read(stderr, &mut complained)) });
         tokio::select! {
             _ = &mut reading => process.wait().await?,
             status = process.wait() => {
@@ -297,14 +387,23 @@ mod tests {
     }
 
     async fn call(command: &str, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
-        let fleet = Fleet { command: Some(command.to_owned()), cluster_id: String::new() };
+        let fleet = Fleet {
+            command: Some(command.to_owned()),
+            cluster_id: String::new(),
+        };
         carry_out(&fleet, &Semaphore::new(1), orders).await
     }
 
     #[test]
     fn only_the_built_in_command_gets_batches_unasked() {
-        assert!(is_built_in("millgrid-machine fleet") && is_built_in("/usr/local/bin/millgrid-machine  fleet"));
-        assert!(!is_built_in("my-millgrid-machine fleet") && !is_built_in("wrapper millgrid-machine fleet"));
+        assert!(
+            is_built_in("millgrid-machine fleet")
+                && is_built_in("/usr/local/bin/millgrid-machine  fleet")
+        );
+        assert!(
+            !is_built_in("my-millgrid-machine fleet")
+                && !is_built_in("wrapper millgrid-machine fleet")
+        );
     }
 
     #[tokio::test]
@@ -321,26 +420,47 @@ mod tests {
         let orders = [("cpu-1", ""), ("cpu-10", "i-9")].map(order).to_vec();
         let command = "f() { echo machine $4 i-1; echo retry; echo \"$* $MILLGRID_MACHINE_WORKER\" >&2; exit 1; }; f";
         let done = call(command, orders.clone()).await;
-        assert_eq!(done[0].result, Err("start cpu cpu-1 cpu-10 - i-9".to_owned()));
-        assert_eq!((&done[0].hint, &done[1].result), (&Some(FleetHint::Retry), &Ok(vec!["i-1".to_owned()])));
-        assert!(call("true", orders).await.iter().all(|done| done.result == Ok(Vec::new())));
+        assert_eq!(
+            done[0].result,
+            Err("start cpu cpu-1 cpu-10 - i-9".to_owned())
+        );
+        assert_eq!(
+            (&done[0].hint, &done[1].result),
+            (&Some(FleetHint::Retry), &Ok(vec!["i-1".to_owned()]))
+        );
+        assert!(
+            call("true", orders)
+                .await
+                .iter()
+                .all(|done| done.result == Ok(Vec::new()))
+        );
     }
 
     #[tokio::test]
     async fn the_children_of_a_command_end_with_whoever_started_it() {
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", "sleep 600 & echo; wait"]).stdout(Stdio::piped());
+        command
+            .args(["-c", "sleep 600 & echo; wait"])
+            .stdout(Stdio::piped());
         let (guard, mut process) = spawn_guarded(&mut command).expect("there is a shell");
         let mut output = process.stdout.take().expect("it is piped");
         output.read_u8().await.expect("the child has been started");
         drop(guard);
         // The pipe ends only with the last process that holds it.
-        assert!(timeout(COMMAND_TIMEOUT, output.read_to_end(&mut Vec::new())).await.is_ok());
+        assert!(
+            timeout(COMMAND_TIMEOUT, output.read_to_end(&mut Vec::new()))
+                .await
+                .is_ok()
+        );
     }
 
     #[tokio::test]
     async fn a_command_is_told_which_machine_and_says_why_not() {
-        let capacity = proto::v1::Capacity { cpu_milli: 2_500, memory_mib: 10, ..Default::default() };
+        let capacity = proto::v1::Capacity {
+            cpu_milli: 2_500,
+            memory_mib: 10,
+            ..Default::default()
+        };
         let text = str::to_owned;
         let order = FleetOrder {
             task: FleetTask::Start,
@@ -354,25 +474,84 @@ mod tests {
         let folder = tempfile::tempdir().expect("there is room");
         let file = folder.path().join("said");
         let said = r#"$* $MILLGRID_MACHINE_CPUS $MILLGRID_MACHINE_GROUP $MILLGRID_ZONE"#;
-        let command = format!("f() {{ echo \"{said}\" > {}; echo started; echo worker i-1; }}; f", file.display());
+        let command = format!(
+            "f() {{ echo \"{said}\" > {}; echo started; echo worker i-1; }}; f",
+            file.display()
+        );
         assert_eq!(run(&command, &order).await, Ok(vec![text("i-1")]));
-        assert_eq!(std::fs::read_to_string(file).ok().as_deref(), Some("start cpu cpu-1 2.5 asg 1 a\n"));
-        let stop = FleetOrder { task: FleetTask::Stop, worker: text("i-1"), ..order.clone() };
-        let refused = run("f() { echo \"no $1 of $MILLGRID_MACHINE_WORKER\" >&2; echo >&2; exit 3; }; f", &stop).await;
+        assert_eq!(
+            std::fs::read_to_string(file).ok().as_deref(),
+            Some("start cpu cpu-1 2.5 asg 1 a\n")
+        );
+        let stop = FleetOrder {
+            task: FleetTask::Stop,
+            worker: text("i-1"),
+            ..order.clone()
+        };
+        let refused = run(
+            "f() { echo \"no $1 of $MILLGRID_MACHINE_WORKER\" >&2; echo >&2; exit 3; }; f",
+            &stop,
+        )
+        .await;
         assert_eq!(refused, Err(text("no stop of i-1")));
-        assert!(run("exit 4; :", &stop).await.is_err_and(|why| why.contains('4')));
-        let list = FleetOrder { task: FleetTask::List, machine: String::new(), ..order };
+        assert!(
+            run("exit 4; :", &stop)
+                .await
+                .is_err_and(|why| why.contains('4'))
+        );
+        let list = FleetOrder {
+            task: FleetTask::List,
+            machine: String::new(),
+            ..order
+        };
         let listed = run("f() { echo worker $1; echo worker $#; }; f", &list).await;
         assert_eq!(listed, Ok(vec![text("list"), text("2")]));
-        assert_eq!(call("echo zone a; echo zone ' '; echo zone b; :", vec![list.clone()]).await[0].zones, ["a", "b"]);
-        let prices = FleetOrder { task: FleetTask::Prices, ..list.clone() };
-        let hint = call("f() { echo price $1 0.25; echo currency EUR; }; f", vec![prices.clone()]).await.remove(0).hint;
-        let price = MachinePrice { instance_type: text("prices"), micros_an_hour: 250_000 };
-        assert_eq!(hint, Some(FleetHint::Prices { prices: vec![price], currency: text("EUR") }));
-        assert!(run("echo price a NaN; :", &prices).await.is_err_and(|why| why.contains("not `price a NaN`")));
+        assert_eq!(
+            call(
+                "echo zone a; echo zone ' '; echo zone b; :",
+                vec![list.clone()]
+            )
+            .await[0]
+                .zones,
+            ["a", "b"]
+        );
+        let prices = FleetOrder {
+            task: FleetTask::Prices,
+            ..list.clone()
+        };
+        let hint = call(
+            "f() { echo price $1 0.25; echo currency EUR; }; f",
+            vec![prices.clone()],
+        )
+        .await
+        .remove(0)
+        .hint;
+        let price = MachinePrice {
+            instance_type: text("prices"),
+            micros_an_hour: 250_000,
+        };
+        assert_eq!(
+            hint,
+            Some(FleetHint::Prices {
+                prices: vec![price],
+                currency: text("EUR")
+            })
+        );
+        assert!(
+            run("echo price a NaN; :", &prices)
+                .await
+                .is_err_and(|why| why.contains("not `price a NaN`"))
+        );
         // Output beyond the limit is still drained.
         assert_eq!(run("yes | head -c 3000000; :", &list).await, Ok(vec![]));
         // A background child keeps the pipes open, for as long as this test program runs.
-        assert_eq!(run("echo worker a; tail --pid $PPID -s 0.1 -f /dev/null & :", &list).await, Ok(vec![text("a")]));
+        assert_eq!(
+            run(
+                "echo worker a; tail --pid $PPID -s 0.1 -f /dev/null & :",
+                &list
+            )
+            .await,
+            Ok(vec![text("a")])
+        );
     }
 }

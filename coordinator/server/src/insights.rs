@@ -74,22 +74,34 @@ impl Insights {
     /// A handle without a thread.
     #[cfg(test)]
     pub fn nowhere() -> Self {
-        Self { sender: sync_channel(1).0, core: Arc::default(), sampled: 0 }
+        Self {
+            sender: sync_channel(1).0,
+            core: Arc::default(),
+            sampled: 0,
+        }
     }
 
     /// Computes an answer, and hands it to the core.
     pub fn summarize(&self, call: CallId, summary: Box<Summary>) {
-        if let Err(TrySendError::Full(_)) = self.sender.try_send(Message::Summarize(call, summary)) {
-            self.core.push(Input::Summarized { call, result: Err(overloaded()) });
+        if let Err(TrySendError::Full(_)) = self.sender.try_send(Message::Summarize(call, summary))
+        {
+            self.core.push(Input::Summarized {
+                call,
+                result: Err(overloaded()),
+            });
         }
     }
 
     /// Samples the grid once in each interval, while this member leads.
     pub fn tick(&mut self, core: &Core, wall_ms: i64) {
-        let interval = wall_ms.saturating_sub(core.clock_off_ms()).div_euclid(i64::from(FINE_STEP_S) * 1_000);
+        let interval = wall_ms
+            .saturating_sub(core.clock_off_ms())
+            .div_euclid(i64::from(FINE_STEP_S) * 1_000);
         if core.leads() && std::mem::replace(&mut self.sampled, interval) != interval {
             // If the thread is too far behind, the series get a gap.
-            let _ = self.sender.try_send(Message::Read(Box::new(core.reading())));
+            let _ = self
+                .sender
+                .try_send(Message::Read(Box::new(core.reading())));
         }
     }
 }
@@ -97,8 +109,14 @@ impl Insights {
 /// Starts the thread. It ends when its handle is dropped.
 pub fn start(core: Arc<Inbox>, series: Series) -> std::io::Result<(Insights, JoinHandle<()>)> {
     let (sender, inbox) = sync_channel(MAX_WAITING);
-    let insights = Insights { sender, core: Arc::clone(&core), sampled: 0 };
-    let handle = Builder::new().name("insights".to_owned()).spawn(move || run(&inbox, &core, &series))?;
+    let insights = Insights {
+        sender,
+        core: Arc::clone(&core),
+        sampled: 0,
+    };
+    let handle = Builder::new()
+        .name("insights".to_owned())
+        .spawn(move || run(&inbox, &core, &series))?;
     Ok((insights, handle))
 }
 
@@ -116,19 +134,35 @@ fn run(inbox: &Receiver<Message>, core: &Inbox, series: &Series) {
                 Message::Read(reading) => series.add(&[reading.sample()]),
                 Message::Summarize(call, summary) => {
                     if !turns.push(summary.caller().to_owned(), (call, summary)) {
-                        core.push(Input::Summarized { call, result: Err(overloaded()) });
+                        core.push(Input::Summarized {
+                            call,
+                            result: Err(overloaded()),
+                        });
                     }
                 }
             }
         }
-        let Some((call, summary)) = turns.pop() else { continue };
-        let key = Key { question: summary.question().clone(), version: summary.version() };
-        let result = cache.get(&key, Instant::now()).map(|answer| Ok(summary.reuse(answer))).unwrap_or_else(|| {
-            let begun = clock::thread_time();
-            let answer = summary.compute(&series.read().0)?;
-            cache.keep(key, &answer, clock::thread_time().saturating_sub(begun), Instant::now());
-            Ok(answer)
-        });
+        let Some((call, summary)) = turns.pop() else {
+            continue;
+        };
+        let key = Key {
+            question: summary.question().clone(),
+            version: summary.version(),
+        };
+        let result = cache
+            .get(&key, Instant::now())
+            .map(|answer| Ok(summary.reuse(answer)))
+            .unwrap_or_else(|| {
+                let begun = clock::thread_time();
+                let answer = summary.compute(&series.read().0)?;
+                cache.keep(
+                    key,
+                    &answer,
+                    clock::thread_time().saturating_sub(begun),
+                    Instant::now(),
+                );
+                Ok(answer)
+            });
         core.push(Input::Summarized { call, result });
     }
 }
@@ -149,7 +183,13 @@ impl<T> Turns<T> {
 
     /// Returns false, and drops the work, if too much is waiting.
     fn push(&mut self, caller: String, work: T) -> bool {
-        if self.0.iter().map(|(_, waiting)| waiting.len()).sum::<usize>() >= MAX_WAITING {
+        if self
+            .0
+            .iter()
+            .map(|(_, waiting)| waiting.len())
+            .sum::<usize>()
+            >= MAX_WAITING
+        {
             return false;
         }
         match self.0.iter_mut().find(|(known, _)| *known == caller) {
@@ -177,9 +217,14 @@ mod tests {
     #[test]
     fn a_caller_with_many_calls_delays_another_by_one() {
         let mut turns = Turns::default();
-        let accepted = (0..1_000).filter(|number| turns.push("eve".to_owned(), *number)).count();
+        let accepted = (0..1_000)
+            .filter(|number| turns.push("eve".to_owned(), *number))
+            .count();
         assert_eq!(accepted, MAX_WAITING_OF_A_CALLER);
         assert!(turns.push("ann".to_owned(), 5_000));
-        assert_eq!([turns.pop(), turns.pop(), turns.pop()], [Some(0), Some(5_000), Some(1)]);
+        assert_eq!(
+            [turns.pop(), turns.pop(), turns.pop()],
+            [Some(0), Some(5_000), Some(1)]
+        );
     }
 }

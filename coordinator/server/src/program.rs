@@ -52,12 +52,17 @@ pub fn main() -> ! {
         let directory = config.data_dir.display();
         warn!(%error, %directory, "can't restrict access to the data directory; it should belong to this user, with mode 0700");
     }
-    let (network, peers) = (runtime("network", network_threads()), runtime("peers", network_threads().div_ceil(4)));
+    let (network, peers) = (
+        runtime("network", network_threads()),
+        runtime("peers", network_threads().div_ceil(4)),
+    );
     let exit = network.block_on(async {
         match task {
             Task::Serve => run(config, peers.handle().clone()).await,
             Task::Restore { from } => report(&restore::restore(&config, &from).await),
-            Task::Recover { ignore_newer_backup } => report(&restore::recover(&config, ignore_newer_backup).await),
+            Task::Recover {
+                ignore_newer_backup,
+            } => report(&restore::recover(&config, ignore_newer_backup).await),
         }
     });
     // Remaining tasks are not awaited: one of them may be stuck on the disk.
@@ -66,10 +71,15 @@ pub fn main() -> ! {
 
 /// Starts a runtime, or ends the process.
 fn runtime(name: &str, threads: usize) -> Runtime {
-    Builder::new_multi_thread().thread_name(name).worker_threads(threads).enable_all().build().unwrap_or_else(|error| {
-        error!(%error, "can't start");
-        std::process::exit(Exit::Failed.code())
-    })
+    Builder::new_multi_thread()
+        .thread_name(name)
+        .worker_threads(threads)
+        .enable_all()
+        .build()
+        .unwrap_or_else(|error| {
+            error!(%error, "can't start");
+            std::process::exit(Exit::Failed.code())
+        })
 }
 
 /// Prints the result of a restore or recovery, and returns the exit status.
@@ -89,12 +99,19 @@ fn report(begun: &Result<RestoreSummary, RestoreError>) -> Exit {
 /// Threads for the network: all cores but one, which is left to the threads of core, replica and log. On small machines
 /// threads that hand each other work cost more than they carry: half of a call's cpu with two instead of one.
 fn network_threads() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)
+    std::thread::available_parallelism()
+        .map_or(1, |cores| cores.get() - 1)
+        .max(1)
 }
 
 /// Serves until the process ends, and marks the data directory if it must never be used again.
 async fn run(config: Config, peers: Handle) -> Exit {
-    info!(version = env!("CARGO_PKG_VERSION"), commit = env!("BUILD_COMMIT"), ?config, "starting");
+    info!(
+        version = env!("CARGO_PKG_VERSION"),
+        commit = env!("BUILD_COMMIT"),
+        ?config,
+        "starting"
+    );
     let directory = config.data_dir.clone();
     let exit = serve(config, peers).await.unwrap_or_else(|exit| exit);
     if matches!(exit, Exit::Sync | Exit::Removed) {
@@ -105,8 +122,12 @@ async fn run(config: Config, peers: Handle) -> Exit {
         match timeout(MARK, marked).await {
             Ok(Ok(Ok(()))) => {}
             // A disk that failed one sync may fail this one too.
-            Ok(Ok(Err(failure))) => error!(%failure, "this disk was not marked for good; don't restart on it"),
-            Ok(Err(_)) | Err(_) => error!("this disk was not marked: it doesn't answer; don't restart on it"),
+            Ok(Ok(Err(failure))) => {
+                error!(%failure, "this disk was not marked for good; don't restart on it")
+            }
+            Ok(Err(_)) | Err(_) => {
+                error!("this disk was not marked: it doesn't answer; don't restart on it")
+            }
         }
     }
     info!(code = exit.code(), "ended");
@@ -123,18 +144,25 @@ fn failed(exit: Exit, what: &str, error: &dyn std::fmt::Display) -> Exit {
 async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     // SIGHUP is caught and ignored, so that a closing terminal doesn't end the process.
     let _hangup = signal(SignalKind::hangup());
-    let tls = tls::load(&config).and_then(|tls| Issuer::load(&config).map(|_| tls)).map_err(|invalid| {
-        error!(%invalid, "configuration");
-        Exit::Configuration
-    })?;
-    let listeners = Listeners::bind(&config).await.map_err(|error| failed(Exit::Failed, "can't listen", &error))?;
+    let tls = tls::load(&config)
+        .and_then(|tls| Issuer::load(&config).map(|_| tls))
+        .map_err(|invalid| {
+            error!(%invalid, "configuration");
+            Exit::Configuration
+        })?;
+    let listeners = Listeners::bind(&config)
+        .await
+        .map_err(|error| failed(Exit::Failed, "can't listen", &error))?;
     let ending = Ending::default();
     let member = Member::open(config, tls, ending.clone(), peers).await;
     let member = member.map_err(|error| failed(error.exit(), "can't start", &error))?;
-    services::serve(listeners, &member, &ending).map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
+    services::serve(listeners, &member, &ending)
+        .map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
     info!(address = member.config.address, "serving");
     let (tls, config) = (Arc::clone(&member.tls), member.config.clone());
-    let renewing = std::thread::Builder::new().name("certificates".to_owned()).spawn(move || tls.keep_fresh(config));
+    let renewing = std::thread::Builder::new()
+        .name("certificates".to_owned())
+        .spawn(move || tls.keep_fresh(config));
     renewing.map_err(|error| failed(Exit::Failed, "can't start", &error))?;
     tokio::spawn(Arc::clone(&member).keep_joining());
     tokio::spawn(Arc::clone(&member).keep_in_touch());
@@ -178,15 +206,21 @@ async fn notify_systemd() {
 async fn leave(member: &Member, running: &Running) {
     member.leave();
     // A single member doesn't pause: load balancers have nowhere else to turn.
-    if running.members().len() > 1 && timeout(member.config.stop_pause, told_to_stop()).await.is_ok() {
+    if running.members().len() > 1
+        && timeout(member.config.stop_pause, told_to_stop())
+            .await
+            .is_ok()
+    {
         return;
     }
     hand_over(running).await;
 }
 
 async fn told_to_stop() {
-    let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let (Ok(mut terminate), Ok(mut interrupt)) = (
+        signal(SignalKind::terminate()),
+        signal(SignalKind::interrupt()),
+    ) else {
         error!("can't handle signals");
         return std::future::pending().await;
     };

@@ -21,7 +21,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Sweeps at intervals while this coordinator leads.
 pub async fn expire(member: Arc<Member>) {
-    let Some(running) = member.wait_until_running().await.filter(|_| member.bucket.is_set()) else { return };
+    let Some(running) = member
+        .wait_until_running()
+        .await
+        .filter(|_| member.bucket.is_set())
+    else {
+        return;
+    };
     loop {
         sleep(CHECK_INTERVAL).await;
         if !running.leadership().borrow().leading {
@@ -36,10 +42,25 @@ pub async fn expire(member: Arc<Member>) {
     }
 }
 
-async fn sweep(running: &Running, bucket: &Bucket, area: &str, lifetime: Duration) -> Result<(), BucketError> {
+async fn sweep(
+    running: &Running,
+    bucket: &Bucket,
+    area: &str,
+    lifetime: Duration,
+) -> Result<(), BucketError> {
     let expired = |mut objects: Vec<ListedObject>| async move {
-        let Ok(state) = running.core.inbox().ask_state().await else { return Vec::new() };
-        objects.retain(|one| is_expired(&state, running.cluster_id(), area, &one.name, age(one.written) > lifetime));
+        let Ok(state) = running.core.inbox().ask_state().await else {
+            return Vec::new();
+        };
+        objects.retain(|one| {
+            is_expired(
+                &state,
+                running.cluster_id(),
+                area,
+                &one.name,
+                age(one.written) > lifetime,
+            )
+        });
         objects
     };
     let mut token = None;
@@ -62,8 +83,13 @@ async fn sweep(running: &Running, bucket: &Bucket, area: &str, lifetime: Duratio
 
 /// Whether the object `OWNER/CLUSTER/JOB/...` is to be deleted. An object with another name is not the grid's.
 fn is_expired(state: &State, cluster_id: &str, area: &str, name: &str, is_old: bool) -> bool {
-    let [owner, cluster, job, _] = name.splitn(4, '/').collect::<Vec<_>>()[..] else { return false };
-    let (Ok(job), Ok(())) = (job.parse(), hex::decode_to_slice(owner, &mut [0; 16])) else { return false };
+    let [owner, cluster, job, _] = name.splitn(4, '/').collect::<Vec<_>>()[..] else {
+        return false;
+    };
+    let (Ok(job), Ok(())) = (job.parse(), hex::decode_to_slice(owner, &mut [0; 16])) else {
+        return false;
+    };
     // Nobody can fetch or clean the results of a removed job, and they would fill its owner's quota.
-    (cluster == cluster_id && state.was_removed(job)) || (is_old && (area == FAILED || state.whose(job).is_none()))
+    (cluster == cluster_id && state.was_removed(job))
+        || (is_old && (area == FAILED || state.whose(job).is_none()))
 }

@@ -52,7 +52,11 @@ impl Secrets {
     /// Without `aws_region`, the region is that of the environment or the machine.
     pub fn new(config: &Config) -> Self {
         let region = config.aws.as_ref().map(|aws| aws.region.clone());
-        Self { directory: config.secrets_dir.clone(), region, client: OnceCell::new() }
+        Self {
+            directory: config.secrets_dir.clone(),
+            region,
+            client: OnceCell::new(),
+        }
     }
 
     /// A secret's value, without line breaks at its end.
@@ -61,32 +65,57 @@ impl Secrets {
             match source {
                 Source::File(name) => {
                     let path = self.directory.join(name);
-                    read_file(&path).await.map_err(|error| SecretError::File { path, error })
+                    read_file(&path)
+                        .await
+                        .map_err(|error| SecretError::File { path, error })
                 }
                 Source::Parameter(name) => {
                     let value = Box::pin(self.read_parameter(name)).await;
-                    value.map_err(|error| SecretError::Parameter { name: name.to_owned(), error })
+                    value.map_err(|error| SecretError::Parameter {
+                        name: name.to_owned(),
+                        error,
+                    })
                 }
             }
         };
-        let value = timeout(READ_TIMEOUT, read).await.unwrap_or(Err(SecretError::Timeout))?;
+        let value = timeout(READ_TIMEOUT, read)
+            .await
+            .unwrap_or(Err(SecretError::Timeout))?;
         Ok(value.trim_end_matches(['\r', '\n']).to_owned())
     }
 
     async fn read_parameter(&self, name: &str) -> Result<String, CallError> {
         let connect = || async {
-            let access = Access { region: self.region.clone(), attempts: 2, ..Access::default() };
+            let access = Access {
+                region: self.region.clone(),
+                attempts: 2,
+                ..Access::default()
+            };
             aws_sdk_ssm::Client::new(&millgrid_aws::load(access).await)
         };
-        let request = self.client.get_or_init(connect).await.get_parameter().name(name).with_decryption(true);
-        Ok(request.send().await?.parameter.and_then(|parameter| parameter.value).unwrap_or_default())
+        let request = self
+            .client
+            .get_or_init(connect)
+            .await
+            .get_parameter()
+            .name(name)
+            .with_decryption(true);
+        Ok(request
+            .send()
+            .await?
+            .parameter
+            .and_then(|parameter| parameter.value)
+            .unwrap_or_default())
     }
 }
 
 async fn read_file(path: &Path) -> io::Result<String> {
     let metadata = fs::metadata(path).await?;
     if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!("it isn't a regular file of at most {} KiB", MAX_FILE_BYTES >> 10)));
+        return Err(io::Error::other(format!(
+            "it isn't a regular file of at most {} KiB",
+            MAX_FILE_BYTES >> 10
+        )));
     }
     fs::read_to_string(path).await
 }

@@ -22,11 +22,16 @@ const BACKGROUND: i32 = 10;
 
 /// Starts a thread under a name that debuggers show.
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
-    Builder::new().name(name.to_owned()).spawn(Box::new(body) as Box<dyn FnOnce() + Send>)
+    Builder::new()
+        .name(name.to_owned())
+        .spawn(Box::new(body) as Box<dyn FnOnce() + Send>)
 }
 
 /// Starts a named thread with a lower scheduling priority.
-fn spawn_in_background(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
+fn spawn_in_background(
+    name: &str,
+    body: impl FnOnce() + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
     spawn(name, || {
         // On Linux `nice` affects only the calling thread. If it fails, the thread runs at normal priority.
         let _ = rustix::process::nice(BACKGROUND);

@@ -19,11 +19,17 @@ fn refused(file: &str, variable: Option<(&str, &str)>, flags: &[&str], expected:
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("c1.toml"), file).unwrap();
     let mut process = Command::new(env!("CARGO_BIN_EXE_millgrid-coordinator"));
-    process.current_dir(folder.path()).args(["--config", "c1.toml"]).args(flags);
+    process
+        .current_dir(folder.path())
+        .args(["--config", "c1.toml"])
+        .args(flags);
     process.envs(variable.map(|(key, value)| (format!("MILLGRID_COORDINATOR_{key}"), value)));
     let output = process.output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((output.status.code(), said.trim_end()), (Some(2), &*format!("millgrid-coordinator: {expected}")));
+    assert_eq!(
+        (output.status.code(), said.trim_end()),
+        (Some(2), &*format!("millgrid-coordinator: {expected}"))
+    );
 }
 
 #[test]
@@ -31,11 +37,26 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
     let file = format!("listen = 'file'\n{GOOD}");
     let variable = Some(("LISTEN", "variable"));
     let at = |origin, value| {
-        format!("{origin}: invalid `listen`: `{value}` is not an IP:PORT address; write it as 127.0.0.1:7070")
+        format!(
+            "{origin}: invalid `listen`: `{value}` is not an IP:PORT address; write it as 127.0.0.1:7070"
+        )
     };
     refused(&file, None, &[], &at("c1.toml:1", "file"));
-    refused(&file, variable, &[], &at("environment variable MILLGRID_COORDINATOR_LISTEN", "variable"));
-    refused(&file, variable, &["--listen", "flag"], &at("flag --listen", "flag"));
+    refused(
+        &file,
+        variable,
+        &[],
+        &at(
+            "environment variable MILLGRID_COORDINATOR_LISTEN",
+            "variable",
+        ),
+    );
+    refused(
+        &file,
+        variable,
+        &["--listen", "flag"],
+        &at("flag --listen", "flag"),
+    );
     // A flag takes precedence even if its value is the default.
     let flags = ["--listen", "127.0.0.1:7070", "--log-format", "xml"];
     refused(
@@ -48,23 +69,46 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
 
 #[test]
 fn several_values_are_a_list_or_a_text_with_commas() {
-    let expected = "c1.toml:8: invalid `join`: `http://b:2` can't be used; write it as https://HOST:PORT";
-    refused(&format!("{GOOD}join = 'https://a:1, http://b:2'"), None, &[], expected);
-    refused(&format!("{GOOD}join = ['https://a:1', 'http://b:2']"), None, &[], expected);
+    let expected =
+        "c1.toml:8: invalid `join`: `http://b:2` can't be used; write it as https://HOST:PORT";
+    refused(
+        &format!("{GOOD}join = 'https://a:1, http://b:2'"),
+        None,
+        &[],
+        expected,
+    );
+    refused(
+        &format!("{GOOD}join = ['https://a:1', 'http://b:2']"),
+        None,
+        &[],
+        expected,
+    );
 }
 
 #[test]
 fn folders_and_their_role_are_checked() {
     let around = ["--grid-prefix", "s3://b/grid/", "--data-read", "s3://b/"];
     let hint = "choose a folder that is neither inside nor around `grid_prefix`";
-    refused(GOOD, None, &around, &format!("flag --data-read: invalid `data_read`: `s3://b/` can't be used; {hint}"));
-    let both = ["--data-read", "s3://b/ref/", "--data-write", "s3://b/{owner}/"];
+    refused(
+        GOOD,
+        None,
+        &around,
+        &format!("flag --data-read: invalid `data_read`: `s3://b/` can't be used; {hint}"),
+    );
+    let both = [
+        "--data-read",
+        "s3://b/ref/",
+        "--data-write",
+        "s3://b/{owner}/",
+    ];
     let hint = "give each a separate prefix, as in home/{owner}/ and teams/{queue}/";
     refused(
         GOOD,
         None,
         &both,
-        &format!("flag --data-write: invalid `data_write`: `s3://b/{{owner}}/` can overlap `s3://b/ref/`; {hint}"),
+        &format!(
+            "flag --data-write: invalid `data_write`: `s3://b/{{owner}}/` can overlap `s3://b/ref/`; {hint}"
+        ),
     );
     let role = "arn:aws:iam::123456789012:role/data";
     let hint = "set `data_read` or `data_write`, too";
@@ -86,7 +130,8 @@ fn a_mistake_in_the_file_is_told_with_its_line() {
 
 #[test]
 fn a_mistake_elsewhere_is_told_with_its_key() {
-    let expected = "environment variable MILLGRID_COORDINATOR_NAM: unknown key `nam`; did you mean `name`?";
+    let expected =
+        "environment variable MILLGRID_COORDINATOR_NAM: unknown key `nam`; did you mean `name`?";
     refused(GOOD, Some(("NAM", "c1")), &[], expected);
     let expected = "environment variable MILLGRID_COORDINATOR_SNAPSHOT_MIB: invalid `snapshot_mib`: expected a whole \
                     number of 0 or more, found a string";
@@ -106,15 +151,36 @@ fn the_memory_is_the_least_of_the_machine_and_its_cgroups() {
         ("0::/a/b", "a/b/memory.max", "1000", 1_000),
         ("0::/a/b", "a/memory.high", "1000", 1_000),
         ("0::/a/b", "a/c/memory.max", "1000", 4_096_000),
-        ("4:memory:/a\n0::/", "memory/a/memory.limit_in_bytes", "9223372036854771712", 4_096_000),
-        ("4:memory:/docker/a\n0::/", "memory/memory.limit_in_bytes", "1000", 1_000),
+        (
+            "4:memory:/a\n0::/",
+            "memory/a/memory.limit_in_bytes",
+            "9223372036854771712",
+            4_096_000,
+        ),
+        (
+            "4:memory:/docker/a\n0::/",
+            "memory/memory.limit_in_bytes",
+            "1000",
+            1_000,
+        ),
     ] {
-        let (root, file) = (tempfile::tempdir().unwrap(), format!("sys/fs/cgroup/{file}"));
-        for (path, text) in [("proc/meminfo", "MemTotal:  4000 kB"), ("proc/self/cgroup", cgroup), (&*file, limit)] {
+        let (root, file) = (
+            tempfile::tempdir().unwrap(),
+            format!("sys/fs/cgroup/{file}"),
+        );
+        for (path, text) in [
+            ("proc/meminfo", "MemTotal:  4000 kB"),
+            ("proc/self/cgroup", cgroup),
+            (&*file, limit),
+        ] {
             let path = root.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, format!("{text}\n")).unwrap();
         }
-        assert_eq!(coordinator::memory::available_below(root.path()), Some(expected), "{file}");
+        assert_eq!(
+            coordinator::memory::available_below(root.path()),
+            Some(expected),
+            "{file}"
+        );
     }
 }

@@ -8,7 +8,13 @@ use aws_sdk_s3::Client;
 /// grant that is conditional on `s3:prefix` counts. Such a grant does allow this listing. Call it after a 403.
 pub async fn is_absent(client: &Client, bucket: &str, key: &str) -> bool {
     // A key sorts before all others that begin with it.
-    let listed = client.list_objects_v2().bucket(bucket).prefix(key).max_keys(1).send().await;
+    let listed = client
+        .list_objects_v2()
+        .bucket(bucket)
+        .prefix(key)
+        .max_keys(1)
+        .send()
+        .await;
     listed.is_ok_and(|page| match page.contents().first() {
         Some(first) => first.key() != Some(key),
         None => page.is_truncated() != Some(true),

@@ -21,8 +21,12 @@ use aws_smithy_runtime_api::client::auth::AuthSchemeId;
 const MAX_BUCKETS: usize = 1_024;
 const REGION_HEADER: &str = "x-amz-bucket-region";
 /// Error codes that mean a wrong region, but may come without [`REGION_HEADER`].
-const WRONG_REGION: [&str; 4] =
-    ["PermanentRedirect", "TemporaryRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"];
+const WRONG_REGION: [&str; 4] = [
+    "PermanentRedirect",
+    "TemporaryRedirect",
+    "AuthorizationHeaderMalformed",
+    "IllegalLocationConstraintException",
+];
 
 type Answer<T, E> = Result<T, SdkError<E, HttpResponse>>;
 
@@ -47,13 +51,23 @@ struct Route {
 impl Buckets {
     /// Starts every bucket at `home`. Requests to the buckets in `requester_pays` accept their charges.
     pub fn new(home: Client, requester_pays: BTreeSet<String>) -> Self {
-        Self { home, routes: Arc::default(), requester_pays: Arc::new(requester_pays), clients: Mutex::default() }
+        Self {
+            home,
+            routes: Arc::default(),
+            requester_pays: Arc::new(requester_pays),
+            clients: Mutex::default(),
+        }
     }
 
     /// The same routes for a client with other credentials.
     pub fn with_client(&self, home: Client) -> Self {
         let (routes, requester_pays) = (Arc::clone(&self.routes), Arc::clone(&self.requester_pays));
-        Self { home, routes, requester_pays, clients: Mutex::default() }
+        Self {
+            home,
+            routes,
+            requester_pays,
+            clients: Mutex::default(),
+        }
     }
 
     /// The client of the program's own region.
@@ -95,29 +109,44 @@ impl Buckets {
             }
             // The signed request's error says more about a private bucket.
             Err(second) if !unsigned && is_refused(&second, true) => Err(*first),
-            Err(second) if !unsigned && status(&second).is_none() && status(&first).is_none() => Err(*first),
+            Err(second) if !unsigned && status(&second).is_none() && status(&first).is_none() => {
+                Err(*first)
+            }
             Err(second) => Err(second),
         }
     }
 
     /// [`crate::is_absent`], in the bucket's region.
     pub async fn lacks(&self, bucket: &str, key: &str) -> bool {
-        let client = self.client(&Route { unsigned: false, ..self.route(bucket) });
+        let client = self.client(&Route {
+            unsigned: false,
+            ..self.route(bucket)
+        });
         Box::pin(crate::is_absent(&client, bucket, key)).await
     }
 
-    async fn send_as<T, E, F>(&self, bucket: &str, unsigned: bool, request: &impl Fn(Client) -> F) -> Answer<T, E>
+    async fn send_as<T, E, F>(
+        &self,
+        bucket: &str,
+        unsigned: bool,
+        request: &impl Fn(Client) -> F,
+    ) -> Answer<T, E>
     where
         E: ProvideErrorMetadata,
         F: Future<Output = Answer<T, E>>,
     {
-        let route = Route { unsigned, ..self.route(bucket) };
+        let route = Route {
+            unsigned,
+            ..self.route(bucket)
+        };
         // The SDK's futures are large.
         let error = match Box::pin(request(self.client(&route))).await {
             Ok(output) => return Ok(output),
             Err(error) => Box::new(error),
         };
-        let is_misdirected = error.code().is_some_and(|code| WRONG_REGION.contains(&code));
+        let is_misdirected = error
+            .code()
+            .is_some_and(|code| WRONG_REGION.contains(&code));
         let region = match named_region(&error) {
             None if is_misdirected => Box::pin(self.ask_region(bucket, &route)).await,
             named => named.filter(|_| matches!(status(&error), Some(301 | 307 | 400))),
@@ -141,7 +170,10 @@ impl Buckets {
 
     fn route(&self, bucket: &str) -> Route {
         let learned = lock(&self.routes).get(bucket).cloned().unwrap_or_default();
-        Route { pays: self.requester_pays.contains(bucket), ..learned }
+        Route {
+            pays: self.requester_pays.contains(bucket),
+            ..learned
+        }
     }
 
     fn learn(&self, bucket: &str, change: impl FnOnce(&mut Route)) {
@@ -169,17 +201,26 @@ impl Buckets {
             }
             Client::from_conf(config.build())
         };
-        lock(&self.clients).entry(route.clone()).or_insert_with(derive).clone()
+        lock(&self.clients)
+            .entry(route.clone())
+            .or_insert_with(derive)
+            .clone()
     }
 }
 
 /// The HTTP status of a failed request, if S3 has answered.
 pub fn status<E>(error: &SdkError<E, HttpResponse>) -> Option<u16> {
-    error.raw_response().map(|response| response.status().as_u16())
+    error
+        .raw_response()
+        .map(|response| response.status().as_u16())
 }
 
 fn named_region<E>(error: &SdkError<E, HttpResponse>) -> Option<String> {
-    error.raw_response()?.headers().get(REGION_HEADER).map(str::to_owned)
+    error
+        .raw_response()?
+        .headers()
+        .get(REGION_HEADER)
+        .map(str::to_owned)
 }
 
 /// Whether a request failed because of who sent it.
@@ -213,7 +254,10 @@ impl Intercept for AcceptCharges {
         _: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), BoxError> {
-        context.request_mut().headers_mut().insert("x-amz-request-payer", "requester");
+        context
+            .request_mut()
+            .headers_mut()
+            .insert("x-amz-request-payer", "requester");
         Ok(())
     }
 }

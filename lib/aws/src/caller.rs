@@ -49,7 +49,9 @@ pub enum StsEndpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum CallerProofError {
     /// The region's name can't be part of a host name.
-    #[error("`{region}` isn't an AWS region; correct it in the configuration of the grid's coordinators")]
+    #[error(
+        "`{region}` isn't an AWS region; correct it in the configuration of the grid's coordinators"
+    )]
     Region {
         /// The region as it was given.
         region: String,
@@ -70,7 +72,9 @@ pub enum CallerProofError {
 
 /// Whether a text has the form of a region's name, and so can be part of a host name.
 pub fn is_region(text: &str) -> bool {
-    let letters = text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+    let letters = text
+        .bytes()
+        .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
     letters && (1..=32).contains(&text.len()) && !text.starts_with('-') && !text.ends_with('-')
 }
 
@@ -81,11 +85,18 @@ pub fn sts_host(region: &str) -> Option<String> {
 
 /// The STS endpoint that the AWS SDK would use for a region; `None` if the region has none with the configured settings.
 pub async fn sts_endpoint(region: &str) -> Option<StsEndpoint> {
-    let shared = load(Access { region: Some(region.to_owned()), ..Access::default() }).await;
+    let shared = load(Access {
+        region: Some(region.to_owned()),
+        ..Access::default()
+    })
+    .await;
     if let Some(url) = configured_endpoint(&shared, "STS") {
         return Some(StsEndpoint::Configured(url));
     }
-    match (shared.use_fips().unwrap_or_default(), shared.use_dual_stack().unwrap_or_default()) {
+    match (
+        shared.use_fips().unwrap_or_default(),
+        shared.use_dual_stack().unwrap_or_default(),
+    ) {
         (false, false) => Some(StsEndpoint::Standard),
         (fips, dual_stack) => resolve_host(region, fips, dual_stack).map(StsEndpoint::Variant),
     }
@@ -93,35 +104,63 @@ pub async fn sts_endpoint(region: &str) -> Option<StsEndpoint> {
 
 fn resolve_host(region: &str, fips: bool, dual_stack: bool) -> Option<String> {
     let region = Some(region).filter(|region| is_region(region))?;
-    let params = Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build().ok()?;
+    let params = Params::builder()
+        .region(region)
+        .use_fips(fips)
+        .use_dual_stack(dual_stack)
+        .build()
+        .ok()?;
     let resolver = DefaultResolver::new();
     // The resolver evaluates rules that are built in, so its future is always ready.
-    let endpoint = ResolveEndpoint::resolve_endpoint(&resolver, &params).now_or_never()?.ok()?;
+    let endpoint = ResolveEndpoint::resolve_endpoint(&resolver, &params)
+        .now_or_never()?
+        .ok()?;
     endpoint.url().strip_prefix("https://").map(str::to_owned)
 }
 
 /// `SERVICE.REGION.DOMAIN`, with the domain of the region's partition; `None` if the region's name is malformed.
 pub fn host_of(service: &str, region: &str) -> Option<String> {
-    Some(format!("{service}.{}", sts_host(region)?.strip_prefix("sts.")?))
+    Some(format!(
+        "{service}.{}",
+        sts_host(region)?.strip_prefix("sts.")?
+    ))
 }
 
 /// Makes a proof of this program's AWS identity that is valid only for `binding`. The credentials come from the first
 /// of these that has any: the environment, the profile (`~/.aws/config`), the instance's metadata. `host` is the
 /// STS host that the verifier uses; empty for the standard one.
-pub async fn prove_caller(region: &str, host: &str, binding: &str) -> Result<CallerProof, CallerProofError> {
-    let shared = load(Access { region: Some(region.to_owned()), ..Access::default() }).await;
-    sign_caller(credentials_of(&shared).await?, region, host, binding, SystemTime::now())
+pub async fn prove_caller(
+    region: &str,
+    host: &str,
+    binding: &str,
+) -> Result<CallerProof, CallerProofError> {
+    let shared = load(Access {
+        region: Some(region.to_owned()),
+        ..Access::default()
+    })
+    .await;
+    sign_caller(
+        credentials_of(&shared).await?,
+        region,
+        host,
+        binding,
+        SystemTime::now(),
+    )
 }
 
 /// Resolves this program's AWS credentials.
 pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, CallerProofError> {
     let Some(provider) = shared.credentials_provider() else {
-        return Err(CallerProofError::Credentials { problem: "none are configured".to_owned() });
+        return Err(CallerProofError::Credentials {
+            problem: "none are configured".to_owned(),
+        });
     };
     provider
         .provide_credentials()
         .await
-        .map_err(|error| CallerProofError::Credentials { problem: crate::root_cause(&error) })
+        .map_err(|error| CallerProofError::Credentials {
+            problem: crate::root_cause(&error),
+        })
 }
 
 /// Like [`prove_caller`], with given credentials and time.
@@ -132,10 +171,20 @@ pub fn sign_caller(
     binding: &str,
     now: SystemTime,
 ) -> Result<CallerProof, CallerProofError> {
-    let standard = sts_host(region).ok_or_else(|| CallerProofError::Region { region: region.to_owned() })?;
-    let url = format!("https://{}/", if host.is_empty() { &standard } else { host });
+    let standard = sts_host(region).ok_or_else(|| CallerProofError::Region {
+        region: region.to_owned(),
+    })?;
+    let url = format!(
+        "https://{}/",
+        if host.is_empty() { &standard } else { host }
+    );
     let headers = [("content-type", CONTENT_TYPE), (BINDING, binding)];
-    let request = SignableRequest::new("POST", &url, headers.into_iter(), SignableBody::Bytes(BODY.as_bytes()))?;
+    let request = SignableRequest::new(
+        "POST",
+        &url,
+        headers.into_iter(),
+        SignableBody::Bytes(BODY.as_bytes()),
+    )?;
     let identity = credentials.into();
     let parameters = v4::SigningParams::builder()
         .identity(&identity)
@@ -147,7 +196,11 @@ pub fn sign_caller(
         .expect("every parameter is given");
     let (signed, _) = sign(request, &parameters.into())?.into_parts();
     let header = |name: &str| {
-        signed.headers().find(|(header, _)| *header == name).map(|(_, value)| value.to_owned()).unwrap_or_default()
+        signed
+            .headers()
+            .find(|(header, _)| *header == name)
+            .map(|(_, value)| value.to_owned())
+            .unwrap_or_default()
     };
     Ok(CallerProof {
         date: header("x-amz-date"),

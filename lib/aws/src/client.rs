@@ -4,7 +4,8 @@ use std::{env, time::Duration};
 
 use aws_config::{
     BehaviorVersion, Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
-    meta::region::RegionProviderChain, profile::ProfileFileRegionProvider, retry::RetryConfig, timeout::TimeoutConfig,
+    meta::region::RegionProviderChain, profile::ProfileFileRegionProvider, retry::RetryConfig,
+    timeout::TimeoutConfig,
 };
 use aws_sdk_s3::{Client, config::Credentials};
 use aws_types::service_config::ServiceConfigKey;
@@ -46,7 +47,10 @@ pub async fn connect(access: Access) -> Client {
     }
     if let Some(url) = endpoint {
         // The SDK refuses to combine an endpoint with these two settings, which are meant for the other services.
-        config = config.endpoint_url(url).use_fips(false).use_dual_stack(false);
+        config = config
+            .endpoint_url(url)
+            .use_fips(false)
+            .use_dual_stack(false);
     }
     Client::from_conf(config.build())
 }
@@ -57,8 +61,14 @@ fn named() -> Option<String> {
 
 /// The endpoint that the environment or the profile sets for a service, which is named by its SDK id, such as `STS`.
 pub fn configured_endpoint(shared: &SdkConfig, service_id: &str) -> Option<String> {
-    let key = ServiceConfigKey::builder().service_id(service_id).env("AWS_ENDPOINT_URL").profile("endpoint_url");
-    let own = shared.service_config().zip(key.build().ok()).and_then(|(services, key)| services.load_config(key));
+    let key = ServiceConfigKey::builder()
+        .service_id(service_id)
+        .env("AWS_ENDPOINT_URL")
+        .profile("endpoint_url");
+    let own = shared
+        .service_config()
+        .zip(key.build().ok())
+        .and_then(|(services, key)| services.load_config(key));
     own.or_else(|| shared.endpoint_url().map(str::to_owned))
 }
 
@@ -71,11 +81,19 @@ pub async fn load(access: Access) -> SdkConfig {
         loader = loader.retry_config(RetryConfig::standard().with_max_attempts(access.attempts));
     }
     if let Some(timeout) = access.attempt_timeout {
-        loader = loader.timeout_config(TimeoutConfig::builder().operation_attempt_timeout(timeout).build());
+        loader = loader.timeout_config(
+            TimeoutConfig::builder()
+                .operation_attempt_timeout(timeout)
+                .build(),
+        );
     }
     if let Some(region) = access.region {
         loader = loader.region(Region::new(region));
-    } else if access.endpoint.or_else(named).is_some_and(|url| !url.contains(".amazonaws.com")) {
+    } else if access
+        .endpoint
+        .or_else(named)
+        .is_some_and(|url| !url.contains(".amazonaws.com"))
+    {
         // Outside AWS the region hardly matters, so the metadata service, which may be absent, isn't asked.
         let written = RegionProviderChain::first_try(EnvironmentVariableRegionProvider::new())
             .or_else(ProfileFileRegionProvider::new());

@@ -83,17 +83,36 @@ struct Route {
 impl Direct {
     /// Speaks to the same service as `client`, which was connected with `access`.
     pub async fn new(access: Access, client: Client) -> Self {
-        let connector = connector(&HttpConnectorSettings::builder().connect_timeout(CONNECT_TIMEOUT).build());
+        let connector = connector(
+            &HttpConnectorSettings::builder()
+                .connect_timeout(CONNECT_TIMEOUT)
+                .build(),
+        );
         let region = client.config().region().map(ToString::to_string);
-        let shared = load(Access { region, ..access.clone() }).await;
-        Self { access, shared, client, connector, buckets: Mutex::default() }
+        let shared = load(Access {
+            region,
+            ..access.clone()
+        })
+        .await;
+        Self {
+            access,
+            shared,
+            client,
+            connector,
+            buckets: Mutex::default(),
+        }
     }
 
     /// Sends a request once, and returns the response if its status is one of success.
     pub async fn send(&self, request: Request<'_>) -> Option<HttpResponse> {
         let signed = self.route(request.bucket).await?.sign(&request)?;
         let tell = self.access.on_try.unwrap_or(drop);
-        match timeout(self.access.attempt_timeout.unwrap_or(Duration::MAX), self.connector.call(signed)).await {
+        match timeout(
+            self.access.attempt_timeout.unwrap_or(Duration::MAX),
+            self.connector.call(signed),
+        )
+        .await
+        {
             Ok(Ok(response)) if response.status().is_success() => {
                 tell(None);
                 return Some(response);
@@ -103,8 +122,14 @@ impl Direct {
             Ok(_) => {}
             Err(_) => tell(Some("S3 doesn't answer".to_owned())),
         }
-        let paused = CachedRoute { until: Instant::now() + FAILURE_BACKOFF, route: None };
-        self.buckets.lock().await.insert(request.bucket.to_owned(), paused);
+        let paused = CachedRoute {
+            until: Instant::now() + FAILURE_BACKOFF,
+            route: None,
+        };
+        self.buckets
+            .lock()
+            .await
+            .insert(request.bucket.to_owned(), paused);
         None
     }
 
@@ -118,12 +143,21 @@ impl Direct {
             return known.route.clone();
         }
         buckets.retain(|_, known| now < known.until);
-        let route = timeout(CONNECT_TIMEOUT, Route::find(&self.client, &self.shared, bucket))
-            .await
-            .ok()
-            .flatten()
-            .map(Arc::new);
-        buckets.insert(bucket.to_owned(), CachedRoute { until: now + ROUTE_TTL, route: route.clone() });
+        let route = timeout(
+            CONNECT_TIMEOUT,
+            Route::find(&self.client, &self.shared, bucket),
+        )
+        .await
+        .ok()
+        .flatten()
+        .map(Arc::new);
+        buckets.insert(
+            bucket.to_owned(),
+            CachedRoute {
+                until: now + ROUTE_TTL,
+                route: route.clone(),
+            },
+        );
         route
     }
 }
@@ -132,12 +166,20 @@ impl Route {
     /// Reads host, path and region from a URL that the SDK has presigned, so that all its rules for endpoints hold.
     async fn find(client: &Client, shared: &SdkConfig, bucket: &str) -> Option<Self> {
         let sample = client.get_object().bucket(bucket).key(SAMPLE_KEY);
-        let sample = sample.presigned(PresigningConfig::expires_in(ROUTE_TTL).ok()?).await.ok()?;
+        let sample = sample
+            .presigned(PresigningConfig::expires_in(ROUTE_TTL).ok()?)
+            .await
+            .ok()?;
         let (url, query) = sample.uri().split_once('?')?;
-        let (_, scope) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "X-Amz-Credential")?;
+        let (_, scope) = form_urlencoded::parse(query.as_bytes())
+            .find(|(name, _)| name == "X-Amz-Credential")?;
         let (_, region) = scope.strip_suffix("/s3/aws4_request")?.rsplit_once('/')?;
         let identity = credentials_of(shared).await.ok()?.into();
-        Some(Self { url: url.strip_suffix(SAMPLE_KEY)?.to_owned(), region: region.to_owned(), identity })
+        Some(Self {
+            url: url.strip_suffix(SAMPLE_KEY)?.to_owned(),
+            region: region.to_owned(),
+            identity,
+        })
     }
 
     fn sign(&self, request: &Request<'_>) -> Option<HttpRequest> {
@@ -145,7 +187,8 @@ impl Route {
         if request.key.is_empty() {
             return None;
         }
-        let mut url = self.url.clone() + &label::fmt_string(request.key, label::EncodingStrategy::Greedy);
+        let mut url =
+            self.url.clone() + &label::fmt_string(request.key, label::EncodingStrategy::Greedy);
         let mut pairs = query::Writer::new(&mut url);
         for (name, value) in request.query {
             match *value {
@@ -157,23 +200,37 @@ impl Route {
         settings.percent_encoding_mode = PercentEncodingMode::Single;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
         settings.payload_checksum_kind = PayloadChecksumKind::XAmzSha256;
-        let signer = v4::SigningParams::builder().identity(&self.identity).region(&self.region).name("s3");
-        let signer = signer.time(SystemTime::now()).settings(settings).build().ok()?;
+        let signer = v4::SigningParams::builder()
+            .identity(&self.identity)
+            .region(&self.region)
+            .name("s3");
+        let signer = signer
+            .time(SystemTime::now())
+            .settings(settings)
+            .build()
+            .ok()?;
         let body = match request.method {
             "PUT" => SignableBody::UnsignedPayload,
             _ => SignableBody::Bytes(&request.body),
         };
-        let signable = SignableRequest::new(request.method, &url, request.headers.iter().copied(), body).ok()?;
+        let signable =
+            SignableRequest::new(request.method, &url, request.headers.iter().copied(), body)
+                .ok()?;
         let (signature, _) = sign(signable, &signer.into()).ok()?.into_parts();
 
         let mut signed = HttpRequest::new(request.body.clone().into());
         signed.set_method(request.method).ok()?;
         signed.set_uri(url).ok()?;
         for (name, value) in request.headers.iter().copied().chain(signature.headers()) {
-            signed.headers_mut().try_insert(name.to_owned(), value.to_owned()).ok()?;
+            signed
+                .headers_mut()
+                .try_insert(name.to_owned(), value.to_owned())
+                .ok()?;
         }
         if matches!(request.method, "PUT" | "POST") {
-            signed.headers_mut().insert("content-length", request.body.len().to_string());
+            signed
+                .headers_mut()
+                .insert("content-length", request.body.len().to_string());
         }
         Some(signed)
     }
@@ -186,16 +243,36 @@ mod tests {
     #[tokio::test]
     async fn a_bucket_is_where_the_sdk_would_look_for_it() {
         let credentials = Some(("key".to_owned(), "secret".to_owned()));
-        let access = Access { region: Some("eu-west-1".to_owned()), credentials, ..Access::default() };
+        let access = Access {
+            region: Some("eu-west-1".to_owned()),
+            credentials,
+            ..Access::default()
+        };
         let direct = Direct::new(access.clone(), crate::connect(access).await).await;
         for (bucket, key, url) in [
-            ("lab", "a b/c+?", Some("https://lab.s3.eu-west-1.amazonaws.com/a%20b/c%2B%3F")),
-            ("with.dots", "k", Some("https://s3.eu-west-1.amazonaws.com/with.dots/k")),
+            (
+                "lab",
+                "a b/c+?",
+                Some("https://lab.s3.eu-west-1.amazonaws.com/a%20b/c%2B%3F"),
+            ),
+            (
+                "with.dots",
+                "k",
+                Some("https://s3.eu-west-1.amazonaws.com/with.dots/k"),
+            ),
             ("fast--euw1-az1--x-s3", "k", None),
             ("lab", "", None),
         ] {
-            let request = Request { method: "GET", bucket, key, ..Request::default() };
-            let signed = direct.route(bucket).await.and_then(|route| route.sign(&request));
+            let request = Request {
+                method: "GET",
+                bucket,
+                key,
+                ..Request::default()
+            };
+            let signed = direct
+                .route(bucket)
+                .await
+                .and_then(|route| route.sign(&request));
             assert_eq!(signed.as_ref().map(HttpRequest::uri), url);
         }
     }

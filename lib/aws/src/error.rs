@@ -31,7 +31,11 @@ pub struct CallError {
 
 impl CallError {
     pub(crate) fn transient(message: &str) -> Self {
-        Self { code: None, is_transient: true, message: message.to_owned() }
+        Self {
+            code: None,
+            is_transient: true,
+            message: message.to_owned(),
+        }
     }
 }
 
@@ -39,10 +43,17 @@ impl<E: Error + ProvideErrorMetadata + 'static> From<SdkError<E>> for CallError 
     fn from(error: SdkError<E>) -> Self {
         let Some(status) = error.raw_response().map(|response| response.status()) else {
             // Credentials may be late while the metadata service is slow, but an invalid region stays invalid.
-            let mut causes = std::iter::successors(Some(&error as &(dyn Error + 'static)), |error| (*error).source());
+            let mut causes =
+                std::iter::successors(Some(&error as &(dyn Error + 'static)), |error| {
+                    (*error).source()
+                });
             let is_invalid = matches!(error, SdkError::ConstructionFailure(_))
                 || causes.any(|cause| cause.is::<ResolveEndpointError>());
-            return Self { code: None, is_transient: !is_invalid, message: crate::root_cause(&error) };
+            return Self {
+                code: None,
+                is_transient: !is_invalid,
+                message: crate::root_cause(&error),
+            };
         };
         let message = match (error.code(), error.message()) {
             (Some(code), Some(message)) if !message.is_empty() => format!("{code}: {message}"),
@@ -51,8 +62,14 @@ impl<E: Error + ProvideErrorMetadata + 'static> From<SdkError<E>> for CallError 
         };
         let is_transient = !status.is_client_error()
             || matches!(status.as_u16(), 408 | 429)
-            || error.code().is_some_and(|code| code.contains("Throttl") || TRANSIENT.contains(&code));
+            || error
+                .code()
+                .is_some_and(|code| code.contains("Throttl") || TRANSIENT.contains(&code));
         let message = message.chars().take(MESSAGE_CHARS).collect();
-        Self { code: error.code().map(str::to_owned), is_transient, message }
+        Self {
+            code: error.code().map(str::to_owned),
+            is_transient,
+            message,
+        }
     }
 }

@@ -9,12 +9,17 @@ pub const EXECUTABLE: &str = "millgrid-executable";
 
 /// Whether an object's user metadata marks it as executable.
 pub fn is_executable(metadata: Option<&HashMap<String, String>>) -> bool {
-    metadata.and_then(|metadata| metadata.get(EXECUTABLE)).is_some_and(|value| value == "true")
+    metadata
+        .and_then(|metadata| metadata.get(EXECUTABLE))
+        .is_some_and(|value| value == "true")
 }
 
 /// The user metadata that records whether a file is executable.
 pub fn metadata(is_executable: bool) -> HashMap<String, String> {
-    is_executable.then(|| (EXECUTABLE.to_owned(), "true".to_owned())).into_iter().collect()
+    is_executable
+        .then(|| (EXECUTABLE.to_owned(), "true".to_owned()))
+        .into_iter()
+        .collect()
 }
 
 /// The reasons for which S3 answers with 403.
@@ -42,7 +47,9 @@ impl Denial {
     pub fn of(error: &impl ProvideErrorMetadata) -> Self {
         let message = error.message().unwrap_or_default();
         // The caller's long ARN stands in front of the action, the resource and the kind of policy.
-        let action = message.split_once(" is not authorized to perform: ").map(|(_, action)| action);
+        let action = message
+            .split_once(" is not authorized to perform: ")
+            .map(|(_, action)| action);
         match (error.code().unwrap_or("AccessDenied"), action) {
             ("InvalidObjectState", _) => Self::Archived,
             (code, _) if code.starts_with("KMS.") || message.contains("kms:") => {

@@ -15,20 +15,34 @@ pub const PLAIN_LINUX: [(&str, &str); 6] = [
 /// The lowest On-Demand price among the products, or among those that have `usage_type` after their region's prefix.
 /// A product with a price of zero isn't for sale.
 pub fn on_demand(products: &[String], usage_type: Option<&str>, currency: &str) -> Option<f64> {
-    let products = products.iter().filter_map(|product| serde_json::from_str::<Value>(product).ok());
-    let wanted = products.filter(|product| usage_type.is_none_or(|wanted| has_usage_type(product, wanted)));
-    wanted.filter_map(|product| price(&product, currency)).reduce(f64::min)
+    let products = products
+        .iter()
+        .filter_map(|product| serde_json::from_str::<Value>(product).ok());
+    let wanted =
+        products.filter(|product| usage_type.is_none_or(|wanted| has_usage_type(product, wanted)));
+    wanted
+        .filter_map(|product| price(&product, currency))
+        .reduce(f64::min)
 }
 
 fn has_usage_type(product: &Value, wanted: &str) -> bool {
-    let usage = product["product"]["attributes"]["usagetype"].as_str().unwrap_or_default();
-    usage == wanted || usage.split_once('-').is_some_and(|(_, rest)| rest == wanted)
+    let usage = product["product"]["attributes"]["usagetype"]
+        .as_str()
+        .unwrap_or_default();
+    usage == wanted
+        || usage
+            .split_once('-')
+            .is_some_and(|(_, rest)| rest == wanted)
 }
 
 fn price(product: &Value, currency: &str) -> Option<f64> {
     let terms = product["terms"]["OnDemand"].as_object()?.values();
-    let dimensions = terms.filter_map(|term| term["priceDimensions"].as_object()).flat_map(|all| all.values());
-    dimensions.filter_map(|one| one["pricePerUnit"][currency].as_str()?.parse().ok()).find(|price| *price > 0.0)
+    let dimensions = terms
+        .filter_map(|term| term["priceDimensions"].as_object())
+        .flat_map(|all| all.values());
+    dimensions
+        .filter_map(|one| one["pricePerUnit"][currency].as_str()?.parse().ok())
+        .find(|price| *price > 0.0)
 }
 
 #[cfg(test)]
@@ -46,6 +60,12 @@ mod tests {
                     .to_string()
             });
         assert_eq!(on_demand(&products, Some("Hours"), "USD"), Some(0.096));
-        assert_eq!((on_demand(&products, None, "USD"), on_demand(&products, None, "CNY")), (Some(0.05), None));
+        assert_eq!(
+            (
+                on_demand(&products, None, "USD"),
+                on_demand(&products, None, "CNY")
+            ),
+            (Some(0.05), None)
+        );
     }
 }

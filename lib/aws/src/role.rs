@@ -23,15 +23,31 @@ impl Role {
         let endpoint = access.endpoint.clone();
         let mut config = config::Builder::from(&load(access).await);
         if let Some(url) = endpoint {
-            config = config.endpoint_url(url).use_fips(false).use_dual_stack(false);
+            config = config
+                .endpoint_url(url)
+                .use_fips(false)
+                .use_dual_stack(false);
         }
-        Self { client: Client::from_conf(config.build()), arn }
+        Self {
+            client: Client::from_conf(config.build()),
+            arn,
+        }
     }
 
     /// Credentials for an hour, which allow what both the role and `policy` allow.
     pub async fn assume(&self, session: &str, policy: &str) -> Result<Credentials, CallError> {
-        let request = self.client.assume_role().role_arn(&self.arn).role_session_name(session);
-        let assumed = request.policy(policy).duration_seconds(LIFE_S).send().await?;
-        assumed.credentials.ok_or_else(|| CallError::transient("the response has no credentials"))
+        let request = self
+            .client
+            .assume_role()
+            .role_arn(&self.arn)
+            .role_session_name(session);
+        let assumed = request
+            .policy(policy)
+            .duration_seconds(LIFE_S)
+            .send()
+            .await?;
+        assumed
+            .credentials
+            .ok_or_else(|| CallError::transient("the response has no credentials"))
     }
 }

@@ -23,22 +23,35 @@ use crate::{
     is_absent, load,
 };
 
-const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "own"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+const KEYS: [(&str, &str); 2] = [
+    ("AWS_ACCESS_KEY_ID", "own"),
+    ("AWS_SECRET_ACCESS_KEY", "secret"),
+];
 
 /// A server's URL, and the heads of its requests. `answer` makes the status with any headers, and the body.
 fn serve(answer: fn(&str) -> (&'static str, &'static str)) -> (String, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (url, (sender, heads)) = (format!("http://{}", listener.local_addr().unwrap()), mpsc::channel());
+    let (url, (sender, heads)) = (
+        format!("http://{}", listener.local_addr().unwrap()),
+        mpsc::channel(),
+    );
     thread::spawn(move || {
         for stream in listener.incoming().map(Result::unwrap) {
             let (mut reader, mut head) = (BufReader::new(&stream), String::new());
             while reader.read_line(&mut head).unwrap() > 2 {}
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            reader.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            reader
+                .read_exact(&mut vec![0; length.unwrap_or(0)])
+                .unwrap();
             let (status, body) = answer(&head);
             let _ = sender.send(head);
             let length = body.len();
-            let _ = write!(&stream, "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
+            let _ = write!(
+                &stream,
+                "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+            );
         }
     });
     (url, heads)
@@ -46,12 +59,26 @@ fn serve(answer: fn(&str) -> (&'static str, &'static str)) -> (String, mpsc::Rec
 
 fn access(endpoint: &str) -> Access {
     let (endpoint, region) = (Some(endpoint.to_owned()), Some("eu-west-1".to_owned()));
-    Access { endpoint, region, credentials: Some(("own".to_owned(), "secret".to_owned())), ..Access::default() }
+    Access {
+        endpoint,
+        region,
+        credentials: Some(("own".to_owned(), "secret".to_owned())),
+        ..Access::default()
+    }
 }
 
 async fn get_directly(access: Access, client: &aws_sdk_s3::Client) -> bool {
-    let request = Request { method: "GET", bucket: "lab", key: "k", ..Request::default() };
-    Direct::new(access, client.clone()).await.send(request).await.is_some()
+    let request = Request {
+        method: "GET",
+        bucket: "lab",
+        key: "k",
+        ..Request::default()
+    };
+    Direct::new(access, client.clone())
+        .await
+        .send(request)
+        .await
+        .is_some()
 }
 
 /// The answer to a question, from a process that has only these variables.
@@ -60,31 +87,62 @@ fn ask(question: &str, home: &Path, variables: &[(&str, &str)]) -> String {
         .args(["--exact", "tests::child", "--ignored", "--nocapture"])
         .env_clear()
         .env("HOME", home)
-        .envs([("QUESTION", question), ("AWS_REGION", "us-east-2"), ("AWS_EC2_METADATA_DISABLED", "true")])
+        .envs([
+            ("QUESTION", question),
+            ("AWS_REGION", "us-east-2"),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+        ])
         .envs(variables.iter().copied())
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let answer = text.lines().find_map(|line| line.strip_prefix("answer: "));
-    answer.unwrap_or_else(|| panic!("{text}{}", String::from_utf8_lossy(&output.stderr))).to_owned()
+    answer
+        .unwrap_or_else(|| panic!("{text}{}", String::from_utf8_lossy(&output.stderr)))
+        .to_owned()
 }
 
 /// The child process of [`ask`]. Without a question it does nothing.
 #[tokio::test]
 #[ignore = "helper process"]
 async fn child() {
-    let Ok(question) = env::var("QUESTION") else { return };
-    let access = Access { attempts: 1, ..Access::default() };
+    let Ok(question) = env::var("QUESTION") else {
+        return;
+    };
+    let access = Access {
+        attempts: 1,
+        ..Access::default()
+    };
     let client = connect(access.clone()).await;
     let answer = match question.as_str() {
-        "key" => credentials_of(&load(access).await).await.unwrap().access_key_id().to_owned(),
+        "key" => credentials_of(&load(access).await)
+            .await
+            .unwrap()
+            .access_key_id()
+            .to_owned(),
         "endpoints" => {
             let life = PresigningConfig::expires_in(Duration::from_secs(60)).unwrap();
-            let object = client.get_object().bucket("lab").key("k").presigned(life).await.unwrap();
-            format!("{} {:?}", object.uri().split('?').next().unwrap(), sts_endpoint("us-east-2").await.unwrap())
+            let object = client
+                .get_object()
+                .bucket("lab")
+                .key("k")
+                .presigned(life)
+                .await
+                .unwrap();
+            format!(
+                "{} {:?}",
+                object.uri().split('?').next().unwrap(),
+                sts_endpoint("us-east-2").await.unwrap()
+            )
         }
         _ => {
-            let by_sdk = client.get_object().bucket("lab").key("k").send().await.is_ok();
+            let by_sdk = client
+                .get_object()
+                .bucket("lab")
+                .key("k")
+                .send()
+                .await
+                .is_ok();
             format!("{by_sdk} {}", get_directly(access, &client).await)
         }
     };
@@ -95,7 +153,9 @@ fn home_with(files: &[(&str, &str)]) -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     for (name, text) in files {
         let path = home.path().join(".aws").join(name);
-        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, text)).unwrap();
+        fs::create_dir_all(path.parent().unwrap())
+            .and_then(|()| fs::write(&path, text))
+            .unwrap();
     }
     home
 }
@@ -117,12 +177,18 @@ fn profiles_with_a_process_single_sign_on_or_a_login_have_credentials() {
     // The caches are named after the SHA-1 of the start URL and the SHA-256 of the session.
     let home = home_with(&[
         ("config", config),
-        ("process.json", r#"{"Version": 1, "AccessKeyId": "by-process", "SecretAccessKey": "s"}"#),
+        (
+            "process.json",
+            r#"{"Version": 1, "AccessKeyId": "by-process", "SecretAccessKey": "s"}"#,
+        ),
         (
             "sso/cache/24259bbb4f9566835fa614515705228e45bf6f67.json",
             r#"{"accessToken": "t", "expiresAt": "2099-01-01T00:00:00Z"}"#,
         ),
-        ("login/cache/49915e0d7d4b402e3017d010bc1c0e83cac6c797d6c16e66340fe3268693a6a1.json", login),
+        (
+            "login/cache/49915e0d7d4b402e3017d010bc1c0e83cac6c797d6c16e66340fe3268693a6a1.json",
+            login,
+        ),
     ]);
     for profile in ["process", "sso", "login"] {
         let variables = [
@@ -137,7 +203,8 @@ fn profiles_with_a_process_single_sign_on_or_a_login_have_credentials() {
 
 #[test]
 fn endpoints_follow_the_environment_and_the_profile() {
-    let config = "[profile lab]\nservices = own\n[services own]\ns3 =\n  endpoint_url = http://s3.invalid\n";
+    let config =
+        "[profile lab]\nservices = own\n[services own]\ns3 =\n  endpoint_url = http://s3.invalid\n";
     let home = home_with(&[("config", config)]);
     for (variable, expected) in [
         (
@@ -148,10 +215,16 @@ fn endpoints_follow_the_environment_and_the_profile() {
             ("AWS_USE_DUALSTACK_ENDPOINT", "true"),
             r#"https://lab.s3.dualstack.us-east-2.amazonaws.com/k Variant("sts.us-east-2.api.aws")"#,
         ),
-        (("AWS_ENDPOINT_URL", "https://all.invalid"), r#"https://all.invalid/lab/k Configured("https://all.invalid")"#),
+        (
+            ("AWS_ENDPOINT_URL", "https://all.invalid"),
+            r#"https://all.invalid/lab/k Configured("https://all.invalid")"#,
+        ),
         (("AWS_PROFILE", "lab"), "http://s3.invalid/lab/k Standard"),
     ] {
-        assert_eq!(ask("endpoints", home.path(), &[KEYS[0], KEYS[1], variable]), expected);
+        assert_eq!(
+            ask("endpoints", home.path(), &[KEYS[0], KEYS[1], variable]),
+            expected
+        );
     }
 }
 
@@ -159,7 +232,10 @@ fn endpoints_follow_the_environment_and_the_profile() {
 fn the_proxy_gets_requests_to_s3_but_none_to_loopback_or_the_metadata_service() {
     let ((proxy, proxied), home) = (serve(|_| ("200 OK", "")), home_with(&[]));
     let (local, _) = serve(|head| match head.split(' ').nth(1).unwrap() {
-        "/latest/api/token" => ("200 OK\r\nx-aws-ec2-metadata-token-ttl-seconds: 600", "token"),
+        "/latest/api/token" => (
+            "200 OK\r\nx-aws-ec2-metadata-token-ttl-seconds: 600",
+            "token",
+        ),
         "/latest/meta-data/iam/security-credentials/" => ("200 OK", "role"),
         _ => (
             "200 OK",
@@ -173,40 +249,67 @@ fn the_proxy_gets_requests_to_s3_but_none_to_loopback_or_the_metadata_service() 
             ("AWS_EC2_METADATA_DISABLED", "false"),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &local),
         ];
-        (ask("get", home.path(), &variables), proxied.try_iter().collect::<Vec<_>>())
+        (
+            ask("get", home.path(), &variables),
+            proxied.try_iter().collect::<Vec<_>>(),
+        )
     };
     assert_eq!(get_from(&local), ("true true".to_owned(), Vec::new()));
     let (answer, heads) = get_from("http://s3.invalid");
     assert_eq!((answer.as_str(), heads.len()), ("true true", 2));
-    assert!(heads.iter().all(|head| head.starts_with("GET http://s3.invalid/lab/k")), "{heads:?}");
+    assert!(
+        heads
+            .iter()
+            .all(|head| head.starts_with("GET http://s3.invalid/lab/k")),
+        "{heads:?}"
+    );
     let (_, heads) = get_from("https://s3.invalid");
-    assert!(heads.len() == 2 && heads.iter().all(|head| head.starts_with("CONNECT s3.invalid:443 ")), "{heads:?}");
+    assert!(
+        heads.len() == 2
+            && heads
+                .iter()
+                .all(|head| head.starts_with("CONNECT s3.invalid:443 ")),
+        "{heads:?}"
+    );
 }
 
 #[tokio::test]
 async fn with_a_skewed_clock_the_fast_path_steps_aside_and_the_sdk_corrects_it() {
     let (url, _) = serve(|head| match head.contains("x-amz-date: 209901") {
         true => ("200 OK", ""),
-        false => {
-            ("403 Forbidden\r\ndate: Thu, 15 Jan 2099 12:00:00 GMT", "<Error><Code>RequestTimeTooSkewed</Code></Error>")
-        }
+        false => (
+            "403 Forbidden\r\ndate: Thu, 15 Jan 2099 12:00:00 GMT",
+            "<Error><Code>RequestTimeTooSkewed</Code></Error>",
+        ),
     });
     let client = connect(access(&url)).await;
     assert!(!get_directly(access(&url), &client).await);
-    client.get_object().bucket("lab").key("k").send().await.unwrap();
+    client
+        .get_object()
+        .bucket("lab")
+        .key("k")
+        .send()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn only_a_listing_without_the_key_proves_that_an_object_is_absent() {
     let (url, _) = serve(|head| match head {
         _ if head.contains("prefix=denied") => ("403 Forbidden", ""),
-        _ if head.contains("prefix=lead") => {
-            ("200 OK", "<ListBucketResult><Contents><Key>leads</Key></Contents></ListBucketResult>")
-        }
+        _ if head.contains("prefix=lead") => (
+            "200 OK",
+            "<ListBucketResult><Contents><Key>leads</Key></Contents></ListBucketResult>",
+        ),
         _ => ("200 OK", "<ListBucketResult></ListBucketResult>"),
     });
     let client = connect(access(&url)).await;
-    for (key, expected) in [("cluster", true), ("lead", true), ("leads", false), ("denied", false)] {
+    for (key, expected) in [
+        ("cluster", true),
+        ("lead", true),
+        ("leads", false),
+        ("denied", false),
+    ] {
         assert_eq!(is_absent(&client, "lab", key).await, expected, "{key}");
     }
 }
@@ -214,15 +317,33 @@ async fn only_a_listing_without_the_key_proves_that_an_object_is_absent() {
 #[tokio::test]
 async fn throttling_and_outages_are_transient_and_denials_are_not() {
     let assume = async |answer: fn(&str) -> (&'static str, &'static str)| -> CallError {
-        let role = Role::new("arn".to_owned(), Access { attempts: 1, ..access(&serve(answer).0) }).await;
+        let role = Role::new(
+            "arn".to_owned(),
+            Access {
+                attempts: 1,
+                ..access(&serve(answer).0)
+            },
+        )
+        .await;
         role.assume("session", "{}").await.unwrap_err()
     };
     let denied = assume(|_| {
-        ("403 No", "<ErrorResponse><Error><Code>AccessDenied</Code><Message>not you</Message></Error></ErrorResponse>")
+        (
+            "403 No",
+            "<ErrorResponse><Error><Code>AccessDenied</Code><Message>not you</Message></Error></ErrorResponse>",
+        )
     });
     let denied = denied.await;
-    assert_eq!((denied.to_string().as_str(), denied.is_transient), ("AccessDenied: not you", false));
-    let throttled = assume(|_| ("400 No", "<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>"));
+    assert_eq!(
+        (denied.to_string().as_str(), denied.is_transient),
+        ("AccessDenied: not you", false)
+    );
+    let throttled = assume(|_| {
+        (
+            "400 No",
+            "<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>",
+        )
+    });
     assert!(throttled.await.is_transient);
     assert!(assume(|_| ("503 No", "")).await.is_transient);
     assert!(assume(|_| ("no status", "")).await.is_transient);

@@ -28,7 +28,10 @@ impl Pauses {
             .with_jitter_seed(u64::from_le_bytes(crate::random()))
             .without_max_times()
             .build();
-        Self { at_once: endpoints.saturating_sub(1), endless }
+        Self {
+            at_once: endpoints.saturating_sub(1),
+            endless,
+        }
     }
 
     /// Sleeps until the next try is due, or until the deadline.
@@ -58,6 +61,10 @@ mod tests {
         let first: Vec<Duration> = (0..30).map(|_| pauses.next_pause()).collect();
         assert_eq!(first[..2], [Duration::ZERO; 2]);
         assert!(first[2] >= MIN_PAUSE && first[2] <= 2 * MIN_PAUSE);
-        assert!(first[20..].iter().all(|pause| *pause >= MAX_PAUSE && *pause <= 2 * MAX_PAUSE));
+        assert!(
+            first[20..]
+                .iter()
+                .all(|pause| *pause >= MAX_PAUSE && *pause <= 2 * MAX_PAUSE)
+        );
     }
 }

@@ -9,7 +9,9 @@ use x509_parser::{extensions::GeneralName, parse_x509_certificate, pem::Pem, tim
 
 /// The validity of the first certificate in a PEM text; `None` if there is none that can be read.
 pub fn certificate_validity(pem: &[u8]) -> Option<Range<SystemTime>> {
-    let pem = Pem::iter_from_buffer(pem).filter_map(Result::ok).find(|block| block.label == "CERTIFICATE")?;
+    let pem = Pem::iter_from_buffer(pem)
+        .filter_map(Result::ok)
+        .find(|block| block.label == "CERTIFICATE")?;
     let (_, certificate) = parse_x509_certificate(&pem.contents).ok()?;
     let validity = certificate.validity();
     Some(time(validity.not_before)?..time(validity.not_after)?)
@@ -17,11 +19,21 @@ pub fn certificate_validity(pem: &[u8]) -> Option<Range<SystemTime>> {
 
 /// Whether a certificate was issued by a coordinator, which issues another before it ends.
 pub fn is_renewable(pem: &[u8]) -> bool {
-    let pem = Pem::iter_from_buffer(pem).filter_map(Result::ok).find(|block| block.label == "CERTIFICATE");
+    let pem = Pem::iter_from_buffer(pem)
+        .filter_map(Result::ok)
+        .find(|block| block.label == "CERTIFICATE");
     let Some(pem) = pem else { return false };
-    let Ok((_, certificate)) = parse_x509_certificate(&pem.contents) else { return false };
-    let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
-    names.value.general_names.iter().any(|name| matches!(name, GeneralName::URI(uri) if proto::grant::is_one(uri)))
+    let Ok((_, certificate)) = parse_x509_certificate(&pem.contents) else {
+        return false;
+    };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else {
+        return false;
+    };
+    names
+        .value
+        .general_names
+        .iter()
+        .any(|name| matches!(name, GeneralName::URI(uri) if proto::grant::is_one(uri)))
 }
 
 /// The last third of a certificate's life, in which its holder asks for the next one; none if it isn't renewable.

@@ -9,7 +9,9 @@ use std::{
 use proto::v1::{GetMemberRequest, cluster_service_client::ClusterServiceClient};
 use tokio::time::timeout;
 
-use crate::{connections::Channel, error::TryError, known_clusters::KnownClustersFile, settings::Settings};
+use crate::{
+    connections::Channel, error::TryError, known_clusters::KnownClustersFile, settings::Settings,
+};
 
 /// Timeout of the `GetMember` call on a new connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,8 +33,17 @@ struct Cluster {
 impl ClusterPin {
     pub(crate) fn new(settings: &Settings) -> Self {
         let known = KnownClustersFile::of(settings);
-        let (id, remembered) = known.as_ref().map_or((None, true), KnownClustersFile::cluster);
-        Self { cluster: Mutex::new(Cluster { id, remembered, on_other_release: settings.on_other_release }), known }
+        let (id, remembered) = known
+            .as_ref()
+            .map_or((None, true), KnownClustersFile::cluster);
+        Self {
+            cluster: Mutex::new(Cluster {
+                id,
+                remembered,
+                on_other_release: settings.on_other_release,
+            }),
+            known,
+        }
     }
 
     /// Checks a coordinator's cluster id. Returns false if it has no cluster yet and must be checked again.
@@ -52,17 +63,29 @@ impl ClusterPin {
         }
         let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(expected) = cluster.id.as_ref().filter(|id| **id != member.cluster_id) {
-            return Err(TryError::OtherCluster { found: member.cluster_id, expected: expected.clone() });
+            return Err(TryError::OtherCluster {
+                found: member.cluster_id,
+                expected: expected.clone(),
+            });
         }
         // One coordinator that was made a grid of its own by mistake must not stand for all endpoints from now on.
-        let whole = self.known.as_ref().is_some_and(|known| member.members.len() >= known.endpoints());
+        let whole = self
+            .known
+            .as_ref()
+            .is_some_and(|known| member.members.len() >= known.endpoints());
         if whole
             && !std::mem::replace(&mut cluster.remembered, true)
-            && let Some(Err(error)) = self.known.as_ref().map(|known| known.remember(&member.cluster_id))
+            && let Some(Err(error)) = self
+                .known
+                .as_ref()
+                .map(|known| known.remember(&member.cluster_id))
         {
             tracing::debug!(%error, "the cluster can't be remembered");
         }
-        if let Some(tell) = cluster.on_other_release.take_if(|_| member.version != env!("CARGO_PKG_VERSION")) {
+        if let Some(tell) = cluster
+            .on_other_release
+            .take_if(|_| member.version != env!("CARGO_PKG_VERSION"))
+        {
             tell(&member.version);
         }
         cluster.id = Some(member.cluster_id);

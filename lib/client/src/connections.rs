@@ -89,12 +89,18 @@ impl Connections {
     /// Checks the settings; connects to nothing yet.
     pub(crate) fn new(settings: &Settings) -> Result<Self, Error> {
         if settings.endpoints.is_empty() {
-            return Err(Error::Settings { field: "endpoints", problem: "none is given".to_owned() });
+            return Err(Error::Settings {
+                field: "endpoints",
+                problem: "none is given".to_owned(),
+            });
         }
         let credentials = Credentials::new(settings);
         let pems = credentials.current();
-        let slots =
-            settings.endpoints.iter().map(|url| Slot::new(url, settings, &pems)).collect::<Result<Vec<_>, _>>()?;
+        let slots = settings
+            .endpoints
+            .iter()
+            .map(|url| Slot::new(url, settings, &pems))
+            .collect::<Result<Vec<_>, _>>()?;
         // A random first endpoint spreads callers over the coordinators; each of them accepts every call.
         let good = AtomicUsize::new(u64::from_le_bytes(crate::random()) as usize % slots.len());
         Ok(Self {
@@ -143,20 +149,30 @@ impl Connections {
                 open
             }
         };
-        Ok(Connection { channel, endpoint: slot.url.clone(), slot: index, generation })
+        Ok(Connection {
+            channel,
+            endpoint: slot.url.clone(),
+            slot: index,
+            generation,
+        })
     }
 
     /// Sends the next caller to another endpoint, if this endpoint is still the one that is tried first.
     pub(crate) fn rotate(&self, slot: usize) {
         let next = (slot + 1) % self.slots.len();
         // Another caller may have moved on already; its choice holds.
-        let _ = self.good.compare_exchange(slot, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self
+            .good
+            .compare_exchange(slot, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Forgets a broken connection, and rotates.
     pub(crate) async fn discard(&self, connection: &Connection) {
         let mut channel = self.slots[connection.slot].channel.lock().await;
-        if channel.as_ref().is_some_and(|(generation, ..)| *generation == connection.generation) {
+        if channel
+            .as_ref()
+            .is_some_and(|(generation, ..)| *generation == connection.generation)
+        {
             *channel = None;
         }
         drop(channel);
@@ -166,12 +182,17 @@ impl Connections {
 
 impl Slot {
     fn new(url: &str, settings: &Settings, pems: &Pems) -> Result<Self, Error> {
-        let malformed = |problem: String| Error::Settings { field: "endpoints", problem };
+        let malformed = |problem: String| Error::Settings {
+            field: "endpoints",
+            problem,
+        };
         if let Some(path) = url.strip_prefix(SOCKET) {
             return Self::of_worker(url, Path::new(path), settings);
         }
         if !url.starts_with("https://") {
-            return Err(malformed(format!("`{url}` is not an https URL, e.g. `https://127.0.0.1:7070`")));
+            return Err(malformed(format!(
+                "`{url}` is not an https URL, e.g. `https://127.0.0.1:7070`"
+            )));
         }
         let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| malformed(format!("`{url}` is not a URL: {error}")))?
@@ -185,32 +206,59 @@ impl Slot {
             .user_agent(USER_AGENT)
             .and_then(|endpoint| endpoint.tls_config(pems.tls()))
             .map_err(|error| {
-                let problem = std::error::Error::source(&error).map_or(error.to_string(), ToString::to_string);
-                Error::Settings { field: "cert", problem: format!("the certificates can't be used: {problem}") }
+                let problem = std::error::Error::source(&error)
+                    .map_or(error.to_string(), ToString::to_string);
+                Error::Settings {
+                    field: "cert",
+                    problem: format!("the certificates can't be used: {problem}"),
+                }
             })?;
         Ok(Self::with(url, endpoint, Token(None), None))
     }
 
     fn with(url: &str, endpoint: Endpoint, token: Token, folder: Option<File>) -> Self {
         let (channel, generation) = (Mutex::new(None), AtomicU64::new(0));
-        Self { url: url.to_owned(), endpoint, token, _folder: folder, channel, generation }
+        Self {
+            url: url.to_owned(),
+            endpoint,
+            token,
+            _folder: folder,
+            channel,
+            generation,
+        }
     }
 
     /// An endpoint for the Unix socket of the calling task's worker.
     fn of_worker(url: &str, path: &Path, settings: &Settings) -> Result<Self, Error> {
-        let failed = |problem: String| Error::Settings { field: "endpoints", problem };
-        let (Some(folder), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
+        let failed = |problem: String| Error::Settings {
+            field: "endpoints",
+            problem,
+        };
+        let (Some(folder), Some(name)) = (
+            path.parent(),
+            path.file_name().and_then(|name| name.to_str()),
+        ) else {
             return Err(failed(format!("`{url}` names no socket")));
         };
         let folder = File::open(folder).map_err(|error| {
             failed(format!("`{url}` can't be reached: {error}; only tasks of that worker can, on its own machine"))
         })?;
-        let token = settings.task_token.parse().ok().filter(|_| !settings.task_token.is_empty());
-        let token = token
-            .ok_or_else(|| failed(format!("`{url}` is only for tasks, which authenticate with their task token")))?;
-        let endpoint = Endpoint::from_shared(format!("{SOCKET}/proc/self/fd/{}/{name}", folder.as_raw_fd()))
-            .and_then(|endpoint| endpoint.user_agent(USER_AGENT))
-            .map_err(|error| failed(format!("`{url}` can't be used: {error}")))?;
+        let token = settings
+            .task_token
+            .parse()
+            .ok()
+            .filter(|_| !settings.task_token.is_empty());
+        let token = token.ok_or_else(|| {
+            failed(format!(
+                "`{url}` is only for tasks, which authenticate with their task token"
+            ))
+        })?;
+        let endpoint = Endpoint::from_shared(format!(
+            "{SOCKET}/proc/self/fd/{}/{name}",
+            folder.as_raw_fd()
+        ))
+        .and_then(|endpoint| endpoint.user_agent(USER_AGENT))
+        .map_err(|error| failed(format!("`{url}` can't be used: {error}")))?;
         Ok(Self::with(url, endpoint, Token(Some(token)), Some(folder)))
     }
 
@@ -218,12 +266,16 @@ impl Slot {
         let mut endpoint = self.endpoint.clone();
         if !self.url.starts_with(SOCKET) {
             let tls = pems.tls().timeout(CONNECT_TIMEOUT);
-            endpoint = endpoint.tls_config(tls).map_err(|error| TryError::from_transport(&error))?;
+            endpoint = endpoint
+                .tls_config(tls)
+                .map_err(|error| TryError::from_transport(&error))?;
         }
         match tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(InterceptedService::new(channel, self.token.clone())),
             Ok(Err(error)) => Err(TryError::from_transport(&error)),
-            Err(_) => Err(TryError::Transport("the connection attempt timed out".to_owned())),
+            Err(_) => Err(TryError::Transport(
+                "the connection attempt timed out".to_owned(),
+            )),
         }
     }
 }

@@ -46,16 +46,29 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub fn new(settings: &Settings) -> Self {
-        let pems = Pems { ca: settings.ca_pem.clone(), cert: settings.cert_pem.clone(), key: settings.key_pem.clone() };
-        Self { files: settings.files.clone(), known: Mutex::new((Instant::now(), Arc::new(pems))) }
+        let pems = Pems {
+            ca: settings.ca_pem.clone(),
+            cert: settings.cert_pem.clone(),
+            key: settings.key_pem.clone(),
+        };
+        Self {
+            files: settings.files.clone(),
+            known: Mutex::new((Instant::now(), Arc::new(pems))),
+        }
     }
 
     /// The certificates for a new connection. Files that are gone or half written change nothing.
     pub fn current(&self) -> Arc<Pems> {
         let (looked, known) = &mut *self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(files) = self.files.as_ref().filter(|_| looked.elapsed() >= RELOAD_INTERVAL) {
+        if let Some(files) = self
+            .files
+            .as_ref()
+            .filter(|_| looked.elapsed() >= RELOAD_INTERVAL)
+        {
             *looked = Instant::now();
-            if let Some(pems) = Pems::read(files).filter(|pems| *pems != **known && pems.are_usable()) {
+            if let Some(pems) =
+                Pems::read(files).filter(|pems| *pems != **known && pems.are_usable())
+            {
                 *known = Arc::new(pems);
             }
         }
@@ -67,19 +80,29 @@ impl Pems {
     fn read(files: &CertificateFiles) -> Option<Self> {
         // A pipe can be read once; a second read could wait for ever.
         let read = |path: &Path| path.is_file().then(|| fs::read(path).ok())?;
-        Some(Self { ca: read(&files.ca)?, cert: read(&files.cert)?, key: read(&files.key)? })
+        Some(Self {
+            ca: read(&files.ca)?,
+            cert: read(&files.cert)?,
+            key: read(&files.key)?,
+        })
     }
 
     /// Whether there is an authority, and the key is the certificate's.
     fn are_usable(&self) -> bool {
         let chain = CertificateDer::pem_slice_iter(&self.cert).collect();
-        let (Ok(chain), Ok(key)) = (chain, PrivateKeyDer::from_pem_slice(&self.key)) else { return false };
+        let (Ok(chain), Ok(key)) = (chain, PrivateKeyDer::from_pem_slice(&self.key)) else {
+            return false;
+        };
         certificate_validity(&self.ca).is_some()
             && CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).is_ok()
     }
 
     pub fn tls(&self) -> ClientTlsConfig {
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.ca));
-        if self.cert.is_empty() { tls } else { tls.identity(Identity::from_pem(&self.cert, &self.key)) }
+        if self.cert.is_empty() {
+            tls
+        } else {
+            tls.identity(Identity::from_pem(&self.cert, &self.key))
+        }
     }
 }

@@ -48,7 +48,9 @@ pub enum Error {
         problem: String,
     },
     /// A coordinator is of another cluster than the one that this client talked to before.
-    #[error("{endpoint} belongs to another grid: found cluster {found}, expected cluster {expected}")]
+    #[error(
+        "{endpoint} belongs to another grid: found cluster {found}, expected cluster {expected}"
+    )]
     OtherCluster {
         /// The coordinator's URL.
         endpoint: String,
@@ -97,12 +99,23 @@ impl Answer {
         let given_id = metadata("request_id");
         Self {
             code: status.code(),
-            reason: details.error_info().map(|info| info.reason.clone()).unwrap_or_default(),
-            message: if status.message().is_empty() { status.code().description() } else { status.message() }
-                .to_owned(),
+            reason: details
+                .error_info()
+                .map(|info| info.reason.clone())
+                .unwrap_or_default(),
+            message: if status.message().is_empty() {
+                status.code().description()
+            } else {
+                status.message()
+            }
+            .to_owned(),
             hint: metadata("hint"),
             field: metadata("field"),
-            request_id: if given_id.is_empty() { request_id.to_owned() } else { given_id },
+            request_id: if given_id.is_empty() {
+                request_id.to_owned()
+            } else {
+                given_id
+            },
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
         }
     }
@@ -143,7 +156,9 @@ impl Error {
         match self {
             Self::Refused(answer) | Self::Unavailable { answer, .. } => &answer.hint,
             Self::Unreachable { .. } => "check the endpoint, and that a coordinator runs there",
-            Self::TimedOut { .. } => "raise `--timeout`; a write is safe to repeat with the same request id",
+            Self::TimedOut { .. } => {
+                "raise `--timeout`; a write is safe to repeat with the same request id"
+            }
             Self::Identity { .. } => "use an unexpired certificate issued by this grid's CA",
             Self::OtherCluster { .. } => {
                 "ask the grid's operator: this coordinator may have lost its disk. If the grid was recreated or restored on purpose, \
@@ -175,7 +190,11 @@ impl Error {
 /// Formats a duration for messages.
 fn seconds(duration: &Duration) -> String {
     let seconds = duration.as_secs_f64();
-    if seconds < 10.0 && duration.subsec_millis() != 0 { format!("{seconds:.1} s") } else { format!("{seconds:.0} s") }
+    if seconds < 10.0 && duration.subsec_millis() != 0 {
+        format!("{seconds:.1} s")
+    } else {
+        format!("{seconds:.0} s")
+    }
 }
 
 /// The failure of one try of a call.
@@ -203,7 +222,8 @@ impl TryError {
     pub(crate) fn from_status(status: &Status, request_id: &str) -> Self {
         // A status of a coordinator came as a trailer and has no source. The generated code makes one without a
         // source, too, when its channel can't be used.
-        let not_ready = status.code() == Code::Unknown && status.message().starts_with("Service was not ready");
+        let not_ready =
+            status.code() == Code::Unknown && status.message().starts_with("Service was not ready");
         if let Some(source) = std::error::Error::source(status) {
             return Self::from_transport(source);
         }
@@ -211,7 +231,9 @@ impl TryError {
             return Self::Transport("the connection was lost".to_owned());
         }
         let answer = Box::new(Answer::from_status(status, request_id));
-        let briefly_full = answer.retry_after.is_some_and(|after| after <= MAX_EXHAUSTED_RETRY_DELAY);
+        let briefly_full = answer
+            .retry_after
+            .is_some_and(|after| after <= MAX_EXHAUSTED_RETRY_DELAY);
         match status.code() {
             Code::Unavailable | Code::Aborted | Code::DeadlineExceeded => Self::Passing(answer),
             Code::ResourceExhausted if briefly_full => Self::Passing(answer),
@@ -224,11 +246,20 @@ impl TryError {
         let mut deepest = error;
         let mut next = Some(error);
         while let Some(current) = next {
-            let inner = current.downcast_ref::<std::io::Error>().and_then(|io| io.get_ref());
-            let tls = inner.and_then(|inner| inner.downcast_ref::<Tls>()).or(current.downcast_ref::<Tls>());
+            let inner = current
+                .downcast_ref::<std::io::Error>()
+                .and_then(|io| io.get_ref());
+            let tls = inner
+                .and_then(|inner| inner.downcast_ref::<Tls>())
+                .or(current.downcast_ref::<Tls>());
             // The HTTP/2 library keeps an alert as text alone.
             let told = || alert_in(&current.to_string()).map(Tls::AlertReceived);
-            if let Some(problem) = tls.cloned().or_else(told).as_ref().and_then(identity_problem) {
+            if let Some(problem) = tls
+                .cloned()
+                .or_else(told)
+                .as_ref()
+                .and_then(identity_problem)
+            {
                 return Self::Identity(problem);
             }
             deepest = current;

@@ -85,11 +85,17 @@ impl BestFailure {
     fn into_error(self, waited: Duration, request_id: &str) -> Error {
         let request_id = request_id.to_owned();
         match self {
-            Self::Nobody(last) => Error::Unreachable { waited, last, request_id },
+            Self::Nobody(last) => Error::Unreachable {
+                waited,
+                last,
+                request_id,
+            },
             Self::Stranger { endpoint, problem } => Error::Identity { endpoint, problem },
             Self::Elsewhere(error) => error,
             Self::Silence => Error::TimedOut { waited, request_id },
-            Self::Said(answer) if answer.code == Code::DeadlineExceeded => Error::TimedOut { waited, request_id },
+            Self::Said(answer) if answer.code == Code::DeadlineExceeded => {
+                Error::TimedOut { waited, request_id }
+            }
             Self::Said(answer) if answer.code == Code::Aborted => Error::Refused(answer),
             Self::Said(answer) => Error::Unavailable { waited, answer },
         }
@@ -114,7 +120,10 @@ impl Grid {
 
     /// The same grid, with everything over at `deadline`: calls, streams and their retries.
     pub fn until(&self, deadline: Instant) -> Self {
-        Self { deadline: Some(deadline), ..self.clone() }
+        Self {
+            deadline: Some(deadline),
+            ..self.clone()
+        }
     }
 
     /// The deadline of all calls and streams, if [`Grid::until`] set one.
@@ -139,14 +148,18 @@ impl Grid {
         A: Future<Output = Result<Response<T>, Status>>,
     {
         let over = Instant::now() + self.timeout;
-        self.call_until(Some(self.deadline.unwrap_or(over)), request_id, attempt).await.map(|(_, value)| value)
+        self.call_until(Some(self.deadline.unwrap_or(over)), request_id, attempt)
+            .await
+            .map(|(_, value)| value)
     }
 
     /// A live connection to the coordinator that was good last, or to the next that can be reached, tried
     /// until the timeout. For streams that a caller looks after by itself; see [`Grid::discard`].
     pub async fn connection(&self) -> Result<Connection, Error> {
         let over = self.deadline.unwrap_or(Instant::now() + self.timeout);
-        let connected = self.call_until(Some(over), "", |_| async { Ok(Response::new(())) }).await;
+        let connected = self
+            .call_until(Some(over), "", |_| async { Ok(Response::new(())) })
+            .await;
         connected.map(|(connection, ())| connection)
     }
 
@@ -157,7 +170,10 @@ impl Grid {
 
     /// Logs why a call is still waiting, unless another call has just done so.
     pub(crate) fn notice(&self, text: &str) {
-        let mut last = self.last_notice.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self
+            .last_notice
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| last.elapsed() >= MIN_NOTICE_INTERVAL) {
             *last = Some(Instant::now());
             tracing::warn!("{text}");
@@ -165,7 +181,10 @@ impl Grid {
     }
 
     /// The next message of a stream; `None` if the deadline comes first.
-    pub(crate) async fn message<T>(&self, stream: &mut Streaming<T>) -> Option<Result<Option<T>, Status>> {
+    pub(crate) async fn message<T>(
+        &self,
+        stream: &mut Streaming<T>,
+    ) -> Option<Result<Option<T>, Status>> {
         match self.deadline {
             None => Some(stream.message().await),
             Some(deadline) => timeout_at(deadline, stream.message()).await.ok(),
@@ -192,13 +211,18 @@ impl Grid {
         // Endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
         let mut strangers = BTreeSet::new();
         let (mut told, mut left_out) = (false, false);
-        let mut best = BestFailure::Nobody(format!("{}: not tried yet", self.connections.url(self.connections.good())));
+        let mut best = BestFailure::Nobody(format!(
+            "{}: not tried yet",
+            self.connections.url(self.connections.good())
+        ));
         loop {
             let now = Instant::now();
             if deadline.is_some_and(|deadline| now >= deadline) {
                 return Err(best.into_error(started.elapsed(), request_id));
             }
-            let try_until = deadline.map_or(now + TRY_TIMEOUT, |deadline| deadline.min(now + TRY_TIMEOUT));
+            let try_until = deadline.map_or(now + TRY_TIMEOUT, |deadline| {
+                deadline.min(now + TRY_TIMEOUT)
+            });
             let (slot, trouble) = match self.try_once(try_until, request_id, &attempt).await {
                 Ok(done) => return Ok(done),
                 Err(failed) => failed,
@@ -212,17 +236,26 @@ impl Grid {
                     best.learn(BestFailure::Said(answer));
                 }
                 TryError::Silence => best.learn(BestFailure::Silence),
-                TryError::Transport(why) => best.learn(BestFailure::Nobody(format!("{url}: {why}"))),
+                TryError::Transport(why) => {
+                    best.learn(BestFailure::Nobody(format!("{url}: {why}")))
+                }
                 TryError::Identity(problem) => {
                     strangers.insert(slot);
-                    best.learn(BestFailure::Stranger { endpoint: url.to_owned(), problem });
+                    best.learn(BestFailure::Stranger {
+                        endpoint: url.to_owned(),
+                        problem,
+                    });
                     if strangers.len() >= self.connections.len() {
                         return Err(best.into_error(started.elapsed(), request_id));
                     }
                 }
                 TryError::OtherCluster { found, expected } => {
                     strangers.insert(slot);
-                    let error = Error::OtherCluster { endpoint: url.to_owned(), found, expected };
+                    let error = Error::OtherCluster {
+                        endpoint: url.to_owned(),
+                        found,
+                        expected,
+                    };
                     if strangers.len() >= self.connections.len() {
                         return Err(error);
                     }
@@ -260,7 +293,10 @@ impl Grid {
             failed => {
                 self.connections.rotate(slot);
                 let too_late = || TryError::Transport("no connection in time".to_owned());
-                return Err((slot, failed.map_or_else(|_| too_late(), |made| made.err().unwrap_or_else(too_late))));
+                return Err((
+                    slot,
+                    failed.map_or_else(|_| too_late(), |made| made.err().unwrap_or_else(too_late)),
+                ));
             }
         };
         let trouble = match timeout_at(until, attempt(connection.channel.clone())).await {

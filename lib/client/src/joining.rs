@@ -31,10 +31,16 @@ pub struct NoToken;
 impl JoinToken {
     /// A token with a new secret, for a grid with these endpoints and authorities (PEM). None when there is no authority.
     pub fn draw(endpoints: Vec<String>, ca_pem: &[u8]) -> Option<Self> {
-        let authorities: Vec<Bytes> =
-            CertificateDer::pem_slice_iter(ca_pem).map_while(Result::ok).map(|one| one.to_vec().into()).collect();
+        let authorities: Vec<Bytes> = CertificateDer::pem_slice_iter(ca_pem)
+            .map_while(Result::ok)
+            .map(|one| one.to_vec().into())
+            .collect();
         let secret: [u8; 32] = crate::random();
-        let token = v1::JoinToken { endpoints, authorities, secret: Bytes::copy_from_slice(&secret) };
+        let token = v1::JoinToken {
+            endpoints,
+            authorities,
+            secret: Bytes::copy_from_slice(&secret),
+        };
         (!token.authorities.is_empty()).then_some(Self(token))
     }
 
@@ -44,9 +50,15 @@ impl JoinToken {
     /// The text is not a complete token.
     pub fn read(text: &str) -> Result<Self, NoToken> {
         let text = text.trim();
-        let coded = text.strip_prefix(PREFIX).filter(|_| text.len() <= TOKEN_BYTES).ok_or(NoToken)?;
-        let token = v1::JoinToken::decode(&BASE64.decode(coded).map_err(|_| NoToken)?[..]).map_err(|_| NoToken)?;
-        let whole = token.secret.len() == 32 && !token.endpoints.is_empty() && !token.authorities.is_empty();
+        let coded = text
+            .strip_prefix(PREFIX)
+            .filter(|_| text.len() <= TOKEN_BYTES)
+            .ok_or(NoToken)?;
+        let token = v1::JoinToken::decode(&BASE64.decode(coded).map_err(|_| NoToken)?[..])
+            .map_err(|_| NoToken)?;
+        let whole = token.secret.len() == 32
+            && !token.endpoints.is_empty()
+            && !token.authorities.is_empty();
         whole.then_some(Self(token)).ok_or(NoToken)
     }
 
@@ -73,14 +85,19 @@ impl JoinToken {
 
     /// The proof for a certificate request. `name` is the name that a worker asks for.
     pub fn proof(&self, name: &str) -> Proof {
-        Proof::Token(v1::issue_certificate_request::TokenProof { secret: self.0.secret.clone(), name: name.to_owned() })
+        Proof::Token(v1::issue_certificate_request::TokenProof {
+            secret: self.0.secret.clone(),
+            name: name.to_owned(),
+        })
     }
 }
 
 /// The secret stays out of every log.
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken").field("endpoints", &self.0.endpoints).finish_non_exhaustive()
+        f.debug_struct("JoinToken")
+            .field("endpoints", &self.0.endpoints)
+            .finish_non_exhaustive()
     }
 }
 
@@ -89,7 +106,9 @@ impl fmt::Debug for JoinToken {
 /// # Panics
 /// When the operating system has no randomness.
 pub fn new_key() -> String {
-    KeyPair::generate().expect("the operating system has randomness once it has booted").serialize_pem()
+    KeyPair::generate()
+        .expect("the operating system has randomness once it has booted")
+        .serialize_pem()
 }
 
 /// Asks a coordinator for the parameters that a proof other than a token must name.
@@ -97,7 +116,10 @@ pub fn new_key() -> String {
 /// # Errors
 /// The errors of any call.
 pub async fn door(settings: Settings) -> Result<v1::Door, Error> {
-    let issued = Grid::connect(settings)?.identities().issue(IssueCertificateRequest::default()).await?;
+    let issued = Grid::connect(settings)?
+        .identities()
+        .issue(IssueCertificateRequest::default())
+        .await?;
     Ok(issued.door.unwrap_or_default())
 }
 
@@ -111,8 +133,13 @@ pub fn binding(door: &v1::Door, key_pem: &str) -> Result<String, Error> {
 }
 
 fn public_key(key_pem: &str) -> Result<Vec<u8>, Error> {
-    let unreadable = |error: rcgen::Error| Error::Settings { field: "key", problem: error.to_string() };
-    Ok(KeyPair::from_pem(key_pem).map_err(unreadable)?.subject_public_key_info())
+    let unreadable = |error: rcgen::Error| Error::Settings {
+        field: "key",
+        problem: error.to_string(),
+    };
+    Ok(KeyPair::from_pem(key_pem)
+        .map_err(unreadable)?
+        .subject_public_key_info())
 }
 
 /// Requests a certificate. A caller without one is identified by `proof`; for a renewal the current certificate is the
@@ -120,8 +147,15 @@ fn public_key(key_pem: &str) -> Result<Vec<u8>, Error> {
 ///
 /// # Errors
 /// The errors of any call; [`Error::Settings`] when the key can't be read.
-pub async fn obtain(settings: Settings, key_pem: &str, proof: Option<Proof>) -> Result<v1::IssuedCertificate, Error> {
-    let request = IssueCertificateRequest { public_key: public_key(key_pem)?.into(), proof };
+pub async fn obtain(
+    settings: Settings,
+    key_pem: &str,
+    proof: Option<Proof>,
+) -> Result<v1::IssuedCertificate, Error> {
+    let request = IssueCertificateRequest {
+        public_key: public_key(key_pem)?.into(),
+        proof,
+    };
     Grid::connect(settings)?.identities().issue(request).await
 }
 
@@ -135,14 +169,24 @@ mod tests {
     fn a_token_is_read_back_and_half_of_one_is_none() {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let ca_pem = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+        let ca_pem = params
+            .self_signed(&KeyPair::generate().unwrap())
+            .unwrap()
+            .pem();
         let token = JoinToken::draw(vec!["https://a:1".to_owned()], ca_pem.as_bytes()).unwrap();
         let text = token.text();
         let read = JoinToken::read(&format!(" {text}\n")).unwrap();
         assert!(read == token && read.endpoints() == ["https://a:1"]);
         assert_eq!(read.ca_pem().replace('\r', ""), ca_pem.replace('\r', ""));
         assert!(!format!("{token:?}").contains("secret"));
-        for other in ["", "mg1.", "hello", &text[1..], &text[..text.len() - 8], &text.replace("mg1", "mg2")] {
+        for other in [
+            "",
+            "mg1.",
+            "hello",
+            &text[1..],
+            &text[..text.len() - 8],
+            &text.replace("mg1", "mg2"),
+        ] {
             assert_eq!(JoinToken::read(other).err(), Some(NoToken), "{other}");
         }
         assert!(JoinToken::draw(Vec::new(), b"nothing").is_none());

@@ -40,11 +40,18 @@ impl KnownClustersFile {
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let digest = Sha256::digest(&settings.ca_pem);
         let authority = hex::encode(&digest[..16]);
-        let mut endpoints: Vec<String> =
-            settings.endpoints.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
+        let mut endpoints: Vec<String> = settings
+            .endpoints
+            .iter()
+            .map(|url| url.trim_end_matches('/').to_owned())
+            .collect();
         endpoints.sort_unstable();
         endpoints.dedup();
-        Some(Self { path: settings.known_clusters.clone()?, authority, endpoints })
+        Some(Self {
+            path: settings.known_clusters.clone()?,
+            authority,
+            endpoints,
+        })
     }
 
     /// The number of distinct endpoints.
@@ -55,18 +62,30 @@ impl KnownClustersFile {
     /// The cluster that was behind one of the endpoints, and whether it was behind all of them.
     pub(crate) fn cluster(&self) -> (Option<String>, bool) {
         let text = read(&self.path).unwrap_or_default();
-        let clusters: Vec<&str> =
-            text.lines().filter(|line| self.is_of_ours(line)).filter_map(|line| line.split('\t').next()).collect();
+        let clusters: Vec<&str> = text
+            .lines()
+            .filter(|line| self.is_of_ours(line))
+            .filter_map(|line| line.split('\t').next())
+            .collect();
         let newest = clusters.last().copied();
-        let all = clusters.len() == self.endpoints.len() && clusters.iter().all(|id| Some(*id) == newest);
+        let all =
+            clusters.len() == self.endpoints.len() && clusters.iter().all(|id| Some(*id) == newest);
         (newest.map(str::to_owned), all)
     }
 
     /// Remembers the cluster for all endpoints, in place of any other.
     pub(crate) fn remember(&self, cluster_id: &str) -> io::Result<()> {
         let old = read(&self.path)?;
-        let mut lines: Vec<String> = old.lines().filter(|line| !self.is_of_ours(line)).map(str::to_owned).collect();
-        lines.extend(self.endpoints.iter().map(|url| format!("{cluster_id}\t{}\t{url}", self.authority)));
+        let mut lines: Vec<String> = old
+            .lines()
+            .filter(|line| !self.is_of_ours(line))
+            .map(str::to_owned)
+            .collect();
+        lines.extend(
+            self.endpoints
+                .iter()
+                .map(|url| format!("{cluster_id}\t{}\t{url}", self.authority)),
+        );
         let from = lines.len().saturating_sub(LINES);
         replace(&self.path, &(lines[from..].join("\n") + "\n"))
     }
@@ -74,7 +93,9 @@ impl KnownClustersFile {
     fn is_of_ours(&self, line: &str) -> bool {
         let mut fields = line.split('\t').skip(1);
         fields.next() == Some(&self.authority)
-            && fields.next().is_some_and(|url| self.endpoints.iter().any(|endpoint| endpoint == url))
+            && fields
+                .next()
+                .is_some_and(|url| self.endpoints.iter().any(|endpoint| endpoint == url))
     }
 }
 
@@ -116,25 +137,45 @@ mod tests {
         assert_eq!(all.cluster(), (None, false));
         all.remember("x").unwrap();
         let found = |endpoints: &[&str], ca: &str| known(folder.path(), endpoints, ca).cluster();
-        assert_eq!(found(&["https://b:1", "https://c:1"], "ca"), (Some("x".to_owned()), false));
+        assert_eq!(
+            found(&["https://b:1", "https://c:1"], "ca"),
+            (Some("x".to_owned()), false)
+        );
         assert_eq!(found(&["https://c:1"], "ca"), (None, false));
         assert_eq!(found(&["https://a:1"], "another"), (None, false));
         all.remember("y").unwrap();
         assert_eq!(all.cluster(), (Some("y".to_owned()), true));
         // The Python client uses the same format.
         let text = fs::read_to_string(folder.path().join("state/clusters")).unwrap();
-        assert!(text.starts_with("y\t6959097001d10501ac7d54c0bdb8db61\thttps://a:1\n"), "{text}");
-        assert_eq!(fs::read_to_string(folder.path().join("state/clusters")).unwrap().lines().count(), 2);
+        assert!(
+            text.starts_with("y\t6959097001d10501ac7d54c0bdb8db61\thttps://a:1\n"),
+            "{text}"
+        );
+        assert_eq!(
+            fs::read_to_string(folder.path().join("state/clusters"))
+                .unwrap()
+                .lines()
+                .count(),
+            2
+        );
     }
 
     #[test]
     fn the_file_does_not_grow_for_ever() {
         let folder = tempfile::tempdir().unwrap();
-        let lines: String = (0..LINES).map(|n| format!("id\tca\thttps://{n}\n")).collect();
+        let lines: String = (0..LINES)
+            .map(|n| format!("id\tca\thttps://{n}\n"))
+            .collect();
         fs::create_dir(folder.path().join("state")).unwrap();
         fs::write(folder.path().join("state/clusters"), lines).unwrap();
-        known(folder.path(), &["https://a:1"], "ca").remember("x").unwrap();
+        known(folder.path(), &["https://a:1"], "ca")
+            .remember("x")
+            .unwrap();
         let text = fs::read_to_string(folder.path().join("state/clusters")).unwrap();
-        assert!(text.lines().count() == LINES && !text.contains("https://0\n") && text.contains("https://a:1"));
+        assert!(
+            text.lines().count() == LINES
+                && !text.contains("https://0\n")
+                && text.contains("https://a:1")
+        );
     }
 }

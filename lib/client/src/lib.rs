@@ -45,7 +45,9 @@ pub use joining::{JoinToken, NoToken, binding, door, new_key, obtain};
 pub use known_clusters::accept_cluster;
 pub use logs::{Logs, Piece};
 pub use request_id::request_id;
-pub use services::{Budgets, Cluster, Definitions, Identities, Insights, Jobs, Queues, Schedules, Workers};
+pub use services::{
+    Budgets, Cluster, Definitions, Identities, Insights, Jobs, Queues, Schedules, Workers,
+};
 pub use settings::{DEFAULT_TIMEOUT, Settings};
 pub use stream::{Decided, JobStream};
 pub use watch::Watch;

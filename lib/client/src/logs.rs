@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::v1::{LogStream, ReadLogsRequest, ReadLogsResponse, job_service_client::JobServiceClient};
+use proto::v1::{
+    LogStream, ReadLogsRequest, ReadLogsResponse, job_service_client::JobServiceClient,
+};
 use tokio::time::{Duration, Instant};
 use tonic::Streaming;
 
@@ -59,7 +61,18 @@ impl Logs {
         let pauses = grid.pauses();
         let (stdout, stderr) = (Position::default(), Position::default());
         let times = BTreeMap::new();
-        Self { grid, request, open: None, pauses, narrowed: false, later: false, attempt: 0, stdout, stderr, times }
+        Self {
+            grid,
+            request,
+            open: None,
+            pauses,
+            narrowed: false,
+            later: false,
+            attempt: 0,
+            stdout,
+            stderr,
+            times,
+        }
     }
 
     /// The [times](ReadLogsResponse::times) of the latest piece, if the request asked for them.
@@ -80,11 +93,21 @@ impl Logs {
                 Some(open) => open,
                 closed => {
                     self.narrowed = request.attempt != self.request.attempt;
-                    closed.insert(open(&self.grid, request).await.map_err(|error| late(error, passing.take()))?)
+                    closed.insert(
+                        open(&self.grid, request)
+                            .await
+                            .map_err(|error| late(error, passing.take()))?,
+                    )
                 }
             };
             let Some(message) = self.grid.message(stream).await else {
-                return Err(late(Error::TimedOut { waited: started.elapsed(), request_id: String::new() }, passing));
+                return Err(late(
+                    Error::TimedOut {
+                        waited: started.elapsed(),
+                        request_id: String::new(),
+                    },
+                    passing,
+                ));
             };
             match message {
                 Ok(Some(message)) => {
@@ -101,7 +124,10 @@ impl Logs {
                     // the coordinator sends nothing of this one again.
                     (self.stdout.ended, self.stderr.ended) = (true, true);
                     self.narrowed = false;
-                    let request = ReadLogsRequest { attempt: self.request.attempt, ..self.resumed() };
+                    let request = ReadLogsRequest {
+                        attempt: self.request.attempt,
+                        ..self.resumed()
+                    };
                     self.open = Some(open(&self.grid, request).await?);
                     continue;
                 }
@@ -115,9 +141,15 @@ impl Logs {
                     | TryError::Silence => {}
                 },
             }
-            if let Some(answer) = passing.as_ref().filter(|_| !told && started.elapsed() >= STALL_WARNING_DELAY) {
+            if let Some(answer) = passing
+                .as_ref()
+                .filter(|_| !told && started.elapsed() >= STALL_WARNING_DELAY)
+            {
                 told = true;
-                self.grid.notice(&format!("the log can't be read yet; still trying ({})", answer.message));
+                self.grid.notice(&format!(
+                    "the log can't be read yet; still trying ({})",
+                    answer.message
+                ));
             }
             self.grid.discard(connection).await;
             self.open = None;
@@ -180,7 +212,14 @@ impl Logs {
         }
         let (attempt, lost_bytes, end) = (message.attempt, message.lost_bytes, message.end);
         self.times = message.times;
-        MessageOutcome::Piece(Piece { stream, attempt, offset, data, lost_bytes, end })
+        MessageOutcome::Piece(Piece {
+            stream,
+            attempt,
+            offset,
+            data,
+            lost_bytes,
+            end,
+        })
     }
 }
 
@@ -201,7 +240,10 @@ fn late(error: Error, passing: Option<Box<Answer>>) -> Error {
     }
 }
 
-async fn open(grid: &Grid, request: ReadLogsRequest) -> Result<(Connection, Streaming<ReadLogsResponse>), Error> {
+async fn open(
+    grid: &Grid,
+    request: ReadLogsRequest,
+) -> Result<(Connection, Streaming<ReadLogsResponse>), Error> {
     let attempt = |channel| async move { JobServiceClient::new(channel).read_logs(request).await };
     grid.call_until(grid.deadline(), "", attempt).await
 }

@@ -20,21 +20,37 @@ impl Row {
         }
         let value: &RawValue = serde_json::from_str(json)?;
         Ok(match value.get().as_bytes().first() {
-            Some(b'"') => Self { columns: vec![("line".to_owned(), text(value)?)], is_line: true },
-            Some(b'{') => Self { columns: value.deserialize_map(Columns)?, is_line: false },
+            Some(b'"') => Self {
+                columns: vec![("line".to_owned(), text(value)?)],
+                is_line: true,
+            },
+            Some(b'{') => Self {
+                columns: value.deserialize_map(Columns)?,
+                is_line: false,
+            },
             _ => Self::default(),
         })
     }
 
     /// The value of a placeholder: `NAME` or `row.NAME` for a column, `line` for a line.
     pub fn get(&self, placeholder: &str) -> Option<&str> {
-        let column = |name: &str| self.columns().rfind(|(known, _)| *known == name).map(|(_, value)| value);
-        placeholder.strip_prefix("row.").filter(|_| !self.is_line).and_then(column).or_else(|| column(placeholder))
+        let column = |name: &str| {
+            self.columns()
+                .rfind(|(known, _)| *known == name)
+                .map(|(_, value)| value)
+        };
+        placeholder
+            .strip_prefix("row.")
+            .filter(|_| !self.is_line)
+            .and_then(column)
+            .or_else(|| column(placeholder))
     }
 
     /// The names and values, in the row's order.
     pub fn columns(&self) -> impl DoubleEndedIterator<Item = (&str, &str)> {
-        self.columns.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        self.columns
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }
 
@@ -86,8 +102,21 @@ mod tests {
         let json = r#"{"z": 3.10, "id": 123456789012345678901234, "lr": 1e-4, "s": "a\tb", "n": null, "l": [1.0, "\" \\", 2]}"#;
         let row = Row::parse(json).expect("it is JSON");
         let values: Vec<&str> = row.columns().map(|(_, value)| value).collect();
-        assert_eq!(values, ["3.10", "123456789012345678901234", "1e-4", "a\tb", "", r#"[1.0,"\" \\",2]"#]);
-        assert_eq!((row.get("z"), row.get("row.z"), row.get("line")), (Some("3.10"), Some("3.10"), None));
+        assert_eq!(
+            values,
+            [
+                "3.10",
+                "123456789012345678901234",
+                "1e-4",
+                "a\tb",
+                "",
+                r#"[1.0,"\" \\",2]"#
+            ]
+        );
+        assert_eq!(
+            (row.get("z"), row.get("row.z"), row.get("line")),
+            (Some("3.10"), Some("3.10"), None)
+        );
     }
 
     #[test]

@@ -35,7 +35,12 @@ pub struct Settings {
 
 impl Settings {
     /// Settings with the default timeout.
-    pub fn new(endpoints: Vec<String>, ca_pem: Vec<u8>, cert_pem: Vec<u8>, key_pem: Vec<u8>) -> Self {
+    pub fn new(
+        endpoints: Vec<String>,
+        ca_pem: Vec<u8>,
+        cert_pem: Vec<u8>,
+        key_pem: Vec<u8>,
+    ) -> Self {
         Self {
             endpoints,
             ca_pem,
@@ -56,13 +61,19 @@ impl Settings {
 
     /// Settings of a task, as it finds them in its environment: its worker's socket, and its secret.
     pub fn of_task(endpoint: String, task_token: String) -> Self {
-        Self { task_token, ..Self::new(vec![endpoint], Vec::new(), Vec::new(), Vec::new()) }
+        Self {
+            task_token,
+            ..Self::new(vec![endpoint], Vec::new(), Vec::new(), Vec::new())
+        }
     }
 }
 
 impl std::fmt::Debug for Settings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The key stays out of every log.
-        f.debug_struct("Settings").field("endpoints", &self.endpoints).field("timeout", &self.timeout).finish()
+        f.debug_struct("Settings")
+            .field("endpoints", &self.endpoints)
+            .field("timeout", &self.timeout)
+            .finish()
     }
 }

@@ -24,7 +24,9 @@ impl Jobs<'_> {
         }
         let followed = self.history(GetHistoryRequest {}).await?.rules_version;
         self.grid.rules.fetch_max(followed, Ordering::Relaxed);
-        let Some(message) = field.problem(followed) else { return Ok(()) };
+        let Some(message) = field.problem(followed) else {
+            return Ok(());
+        };
         Err(Error::Refused(Box::new(Answer {
             code: Code::FailedPrecondition,
             reason: NewField::REASON.to_owned(),
@@ -38,5 +40,8 @@ impl Jobs<'_> {
 }
 
 fn newest_field(specs: &[impl Borrow<JobSpec>]) -> Option<NewField> {
-    specs.iter().filter_map(|spec| NewField::of(spec.borrow())).max_by_key(|field| field.rules)
+    specs
+        .iter()
+        .filter_map(|spec| NewField::of(spec.borrow()))
+        .max_by_key(|field| field.rules)
 }

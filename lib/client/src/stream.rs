@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use proto::v1::{
-    JobSpec, StreamJobsRequest, StreamJobsResponse, job_service_client::JobServiceClient, stream_jobs_response::Refused,
+    JobSpec, StreamJobsRequest, StreamJobsResponse, job_service_client::JobServiceClient,
+    stream_jobs_response::Refused,
 };
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -83,7 +84,10 @@ impl JobStream {
     /// The grid's deadline ([`Grid::until`]) has passed, or the whole stream was refused. A refused job is an answer,
     /// see [`Self::next`]; but a job with a field that the grid doesn't know is an error, and gets no number.
     pub async fn submit(&mut self, spec: JobSpec) -> Result<u64, Error> {
-        self.grid.jobs().check_fields(std::slice::from_ref(&spec)).await?;
+        self.grid
+            .jobs()
+            .check_fields(std::slice::from_ref(&spec))
+            .await?;
         while self.unanswered.len() >= MAX_UNANSWERED_JOBS {
             self.exchange().await?;
         }
@@ -154,12 +158,19 @@ impl JobStream {
                 let (messages, outgoing) = mpsc::unbounded_channel();
                 async move {
                     let mut client = JobServiceClient::new(channel);
-                    let answers = client.stream_jobs(UnboundedReceiverStream::new(outgoing)).await;
+                    let answers = client
+                        .stream_jobs(UnboundedReceiverStream::new(outgoing))
+                        .await;
                     answers.map(|answers| tonic::Response::new((messages, answers.into_inner())))
                 }
             };
-            let (connection, (messages, answers)) = self.grid.call_until(self.grid.deadline(), "", call).await?;
-            self.open = Some(OpenStream { connection, messages, answers });
+            let (connection, (messages, answers)) =
+                self.grid.call_until(self.grid.deadline(), "", call).await?;
+            self.open = Some(OpenStream {
+                connection,
+                messages,
+                answers,
+            });
         }
         Ok(self.open.as_mut().expect("it was opened"))
     }
@@ -168,7 +179,12 @@ impl JobStream {
     fn send(&mut self) {
         let Some(open) = &self.open else { return };
         while self.sent < self.unanswered.len() {
-            let specs: Vec<JobSpec> = self.unanswered.range(self.sent..).take(BATCH).cloned().collect();
+            let specs: Vec<JobSpec> = self
+                .unanswered
+                .range(self.sent..)
+                .take(BATCH)
+                .cloned()
+                .collect();
             let first_sequence = self.answered + self.sent as u64 + 1;
             self.sent += specs.len();
             let message = StreamJobsRequest {
@@ -185,10 +201,15 @@ impl JobStream {
 
     /// The next message; `None` when the connection is over, for good or to be made anew.
     async fn receive(&mut self) -> Result<Option<StreamJobsResponse>, Error> {
-        let Some(open) = &mut self.open else { return Ok(None) };
+        let Some(open) = &mut self.open else {
+            return Ok(None);
+        };
         let started = Instant::now();
         let Some(message) = self.grid.message(&mut open.answers).await else {
-            return Err(Error::TimedOut { waited: started.elapsed(), request_id: self.id.clone() });
+            return Err(Error::TimedOut {
+                waited: started.elapsed(),
+                request_id: self.id.clone(),
+            });
         };
         match message {
             Ok(Some(message)) => {
@@ -212,7 +233,9 @@ impl JobStream {
     fn take_in(&mut self, message: StreamJobsResponse) {
         let mut refused = message.refused.into_iter().peekable();
         for run in message.accepted {
-            while let Some(before) = refused.next_if(|refused| refused.sequence < run.first_sequence) {
+            while let Some(before) =
+                refused.next_if(|refused| refused.sequence < run.first_sequence)
+            {
                 self.decide(before.sequence, Err(Box::new(answer(before, &self.id))));
             }
             for offset in 0..u64::from(run.count) {

@@ -18,7 +18,12 @@ pub struct Watch {
 impl Watch {
     pub(crate) fn new(grid: Grid, request: WatchJobsRequest) -> Self {
         let pauses = grid.pauses();
-        Self { grid, request, open: None, pauses }
+        Self {
+            grid,
+            request,
+            open: None,
+            pauses,
+        }
     }
 
     /// The last token that a message had; empty before the first.
@@ -41,13 +46,19 @@ impl Watch {
                     Err(Error::Unreachable { .. } | Error::Unavailable { .. })
                         if !self.request.resume_token.is_empty() =>
                     {
-                        return Err(Error::TimedOut { waited: started.elapsed(), request_id: String::new() });
+                        return Err(Error::TimedOut {
+                            waited: started.elapsed(),
+                            request_id: String::new(),
+                        });
                     }
                     Err(error) => return Err(error),
                 },
             };
             let Some(message) = self.grid.message(stream).await else {
-                return Err(Error::TimedOut { waited: started.elapsed(), request_id: String::new() });
+                return Err(Error::TimedOut {
+                    waited: started.elapsed(),
+                    request_id: String::new(),
+                });
             };
             match message {
                 Ok(Some(message)) => {
@@ -71,7 +82,10 @@ impl Watch {
     }
 }
 
-async fn open(grid: &Grid, request: &WatchJobsRequest) -> Result<(Connection, Streaming<WatchJobsResponse>), Error> {
+async fn open(
+    grid: &Grid,
+    request: &WatchJobsRequest,
+) -> Result<(Connection, Streaming<WatchJobsResponse>), Error> {
     let attempt = |channel| {
         let request = request.clone();
         async move { JobServiceClient::new(channel).watch_jobs(request).await }

@@ -52,7 +52,12 @@ impl fmt::Display for Origin {
 /// `has_flags` tells whether the top-level keys are also flags, which `--help` lists.
 pub(crate) fn describe(error: &figment::Error, has_flags: bool) -> String {
     // The line tells the items of an array apart, so their indexes are left out.
-    let keys: Vec<&str> = error.path.iter().map(String::as_str).filter(|step| step.parse::<usize>().is_err()).collect();
+    let keys: Vec<&str> = error
+        .path
+        .iter()
+        .map(String::as_str)
+        .filter(|step| step.parse::<usize>().is_err())
+        .collect();
     let key = keys.join(".");
     let problem = match &error.kind {
         Kind::UnknownField(name, known) => {
@@ -61,7 +66,10 @@ pub(crate) fn describe(error: &figment::Error, has_flags: bool) -> String {
                 None if keys.len() > 1 || !has_flags => format!("expected {}", one_of(known)),
                 None => "--help lists the keys".to_owned(),
             };
-            return format!("unknown key `{}`; {hint}", if key.is_empty() { name } else { &key });
+            return format!(
+                "unknown key `{}`; {hint}",
+                if key.is_empty() { name } else { &key }
+            );
         }
         Kind::MissingField(name) if key.is_empty() => return format!("missing key `{name}`"),
         Kind::MissingField(name) => return format!("missing key `{key}.{name}`"),
@@ -73,9 +81,18 @@ pub(crate) fn describe(error: &figment::Error, has_flags: bool) -> String {
             format!("expected a string, found {}", found(actual))
         }
         Kind::InvalidType(actual, wanted) | Kind::InvalidValue(actual, wanted) => {
-            let needs_quotes = expected(wanted) == "a string" && !matches!(actual, Actual::Seq | Actual::Map);
-            let hint = if needs_quotes { "; put the value in double quotes" } else { "" };
-            format!("expected {}, found {}{hint}", expected(wanted), found(actual))
+            let needs_quotes =
+                expected(wanted) == "a string" && !matches!(actual, Actual::Seq | Actual::Map);
+            let hint = if needs_quotes {
+                "; put the value in double quotes"
+            } else {
+                ""
+            };
+            format!(
+                "expected {}, found {}{hint}",
+                expected(wanted),
+                found(actual)
+            )
         }
         other => other.to_string(),
     };
@@ -113,8 +130,13 @@ fn found(actual: &Actual) -> String {
 
 fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let word = word.to_lowercase().replace('-', "_");
-    let scored = known.iter().map(|known| (strsim::jaro_winkler(&word, known), *known));
-    scored.filter(|(score, _)| *score > SIMILAR).max_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, known)| known)
+    let scored = known
+        .iter()
+        .map(|known| (strsim::jaro_winkler(&word, known), *known));
+    scored
+        .filter(|(score, _)| *score > SIMILAR)
+        .max_by(|one, other| one.0.total_cmp(&other.0))
+        .map(|(_, known)| known)
 }
 
 fn one_of(words: &[&str]) -> String {

@@ -30,18 +30,36 @@ struct File {
 impl Sources {
     /// The environment variables that start with `prefix`, such as `MILLGRID_WORKER_`.
     pub fn new(prefix: &'static str) -> Self {
-        Self { prefix, variables: Env::prefixed(prefix), defaults: Dict::new(), file: None, flags: Dict::new() }
+        Self {
+            prefix,
+            variables: Env::prefixed(prefix),
+            defaults: Dict::new(),
+            file: None,
+            flags: Dict::new(),
+        }
     }
 
     /// Skips the variables of these keys, which the caller reads itself.
     pub fn ignoring_variables(self, keys: &[&str]) -> Self {
-        Self { variables: self.variables.ignore(keys), ..self }
+        Self {
+            variables: self.variables.ignore(keys),
+            ..self
+        }
     }
 
     /// Adds the parsed command line. A value for whose key `is_given` is false counts as a default.
-    pub fn with_flags(mut self, flags: &impl Serialize, is_given: impl Fn(&str) -> bool) -> Result<Self, ConfigError> {
-        let values = Value::serialize(flags).map_err(|error| ConfigError::new(None, describe(&error, true)))?;
-        let values = values.into_dict().unwrap_or_default().into_iter().filter(|(_, value)| value.to_empty().is_none());
+    pub fn with_flags(
+        mut self,
+        flags: &impl Serialize,
+        is_given: impl Fn(&str) -> bool,
+    ) -> Result<Self, ConfigError> {
+        let values = Value::serialize(flags)
+            .map_err(|error| ConfigError::new(None, describe(&error, true)))?;
+        let values = values
+            .into_dict()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|(_, value)| value.to_empty().is_none());
         (self.flags, self.defaults) = values.partition(|(key, _)| is_given(key));
         Ok(self)
     }
@@ -49,7 +67,11 @@ impl Sources {
     /// Adds the file at `path`, whose content is `text`. Fails if that is not TOML.
     pub fn with_file(mut self, path: &Path, text: String) -> Result<Self, ConfigError> {
         let table = table_of(path, &text)?;
-        self.file = Some(File { path: path.to_owned(), text, table });
+        self.file = Some(File {
+            path: path.to_owned(),
+            text,
+            table,
+        });
         Ok(self)
     }
 
@@ -72,8 +94,12 @@ impl Sources {
         if let Some(file) = &self.file {
             merged = merged.merge(Serialized::defaults(&file.table));
         }
-        let merged = merged.merge(self.variables.clone()).merge(Serialized::defaults(&self.flags));
-        merged.extract().map_err(|error| ConfigError::new(self.origin_of(&error.path), describe(&error, true)))
+        let merged = merged
+            .merge(self.variables.clone())
+            .merge(Serialized::defaults(&self.flags));
+        merged
+            .extract()
+            .map_err(|error| ConfigError::new(self.origin_of(&error.path), describe(&error, true)))
     }
 
     /// The place that sets a top-level key; `None` if the key has its default.
@@ -92,28 +118,52 @@ impl Sources {
         if self.flags.contains_key(key) {
             return Some(Origin::Flag(format!("--{}", key.replace('_', "-"))));
         }
-        let mut names = self.variables.iter().map(|(name, _)| name.as_str().to_owned());
+        let mut names = self
+            .variables
+            .iter()
+            .map(|(name, _)| name.as_str().to_owned());
         if let Some(name) = names.find(|name| name.split('.').next() == Some(key.as_str())) {
-            return Some(Origin::Variable(format!("{}{}", self.prefix, name.to_uppercase())));
+            return Some(Origin::Variable(format!(
+                "{}{}",
+                self.prefix,
+                name.to_uppercase()
+            )));
         }
         let file = self.file.as_ref()?;
-        Some(Origin::File { path: file.path.clone(), line: line_at(&file.text, offset_of(&file.text, path)?) })
+        Some(Origin::File {
+            path: file.path.clone(),
+            line: line_at(&file.text, offset_of(&file.text, path)?),
+        })
     }
 }
 
 /// Parses a TOML file whose keys have no variables or flags. `path` names the file in errors.
 pub fn from_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
-    Figment::from(Serialized::defaults(table_of(path, text)?)).extract().map_err(|error| {
-        let line = offset_of(text, &error.path).map_or(1, |offset| line_at(text, offset));
-        ConfigError::new(Some(Origin::File { path: path.to_owned(), line }), describe(&error, false))
-    })
+    Figment::from(Serialized::defaults(table_of(path, text)?))
+        .extract()
+        .map_err(|error| {
+            let line = offset_of(text, &error.path).map_or(1, |offset| line_at(text, offset));
+            ConfigError::new(
+                Some(Origin::File {
+                    path: path.to_owned(),
+                    line,
+                }),
+                describe(&error, false),
+            )
+        })
 }
 
 fn table_of(path: &Path, text: &str) -> Result<toml::Table, ConfigError> {
     toml::from_str(text).map_err(|error: toml::de::Error| {
         let line = line_at(text, error.span().map_or(0, |span| span.start));
-        let origin = Origin::File { path: path.to_owned(), line };
-        ConfigError::new(Some(origin), format!("invalid TOML: {}", error.message().trim_end()))
+        let origin = Origin::File {
+            path: path.to_owned(),
+            line,
+        };
+        ConfigError::new(
+            Some(origin),
+            format!("invalid TOML: {}", error.message().trim_end()),
+        )
     })
 }
 
@@ -123,12 +173,15 @@ fn offset_of(text: &str, path: &[String]) -> Option<usize> {
     let (mut value, mut offset) = (&root, None);
     for step in path {
         let found = match value {
-            DeValue::Table(table) => {
-                table.iter().find(|(key, _)| key.get_ref() == step.as_str()).map(|(key, value)| (key.span(), value))
-            }
-            DeValue::Array(items) => {
-                step.parse::<usize>().ok().and_then(|index| items.get(index)).map(|item| (item.span(), item))
-            }
+            DeValue::Table(table) => table
+                .iter()
+                .find(|(key, _)| key.get_ref() == step.as_str())
+                .map(|(key, value)| (key.span(), value)),
+            DeValue::Array(items) => step
+                .parse::<usize>()
+                .ok()
+                .and_then(|index| items.get(index))
+                .map(|item| (item.span(), item)),
             _ => None,
         };
         let Some((span, inner)) = found else { break };
@@ -138,5 +191,9 @@ fn offset_of(text: &str, path: &[String]) -> Option<usize> {
 }
 
 fn line_at(text: &str, offset: usize) -> usize {
-    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
+    1 + text
+        .bytes()
+        .take(offset)
+        .filter(|byte| *byte == b'\n')
+        .count()
 }

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use reqwest::{
     Method, Response, StatusCode,
     header::{
-        ACCEPT, AUTHORIZATION, CONTENT_RANGE, ETAG, HeaderMap, HeaderValue, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
-        WWW_AUTHENTICATE,
+        ACCEPT, AUTHORIZATION, CONTENT_RANGE, ETAG, HeaderMap, HeaderValue, IF_RANGE,
+        LAST_MODIFIED, LOCATION, RANGE, WWW_AUTHENTICATE,
     },
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -84,8 +84,13 @@ impl From<reqwest::Error> for DownloadError {
         if error.is_builder() {
             return Self::Address;
         }
-        let is_tls = error.is_connect() && transport::causes(&error).any(|cause| cause.is::<rustls::Error>());
-        let kind = if is_tls { io::ErrorKind::InvalidData } else { io::ErrorKind::Other };
+        let is_tls = error.is_connect()
+            && transport::causes(&error).any(|cause| cause.is::<rustls::Error>());
+        let kind = if is_tls {
+            io::ErrorKind::InvalidData
+        } else {
+            io::ErrorKind::Other
+        };
         Self::Network(io::Error::new(kind, transport::root_cause(error)))
     }
 }
@@ -94,8 +99,14 @@ impl DownloadError {
     /// Whether another try may fare better.
     pub fn may_pass(&self) -> bool {
         match self {
-            Self::Address | Self::NotPublic(_) | Self::Redirects | Self::Long(_) | Self::Unauthorized { .. } => false,
-            Self::Status(status) => status.is_server_error() || matches!(status.as_u16(), 408 | 429),
+            Self::Address
+            | Self::NotPublic(_)
+            | Self::Redirects
+            | Self::Long(_)
+            | Self::Unauthorized { .. } => false,
+            Self::Status(status) => {
+                status.is_server_error() || matches!(status.as_u16(), 408 | 429)
+            }
             // TLS reports a certificate that it doesn't trust as invalid data.
             Self::Network(error) => error.kind() != io::ErrorKind::InvalidData,
             Self::Slow => true,
@@ -104,7 +115,11 @@ impl DownloadError {
 
     /// Whether the server is away for now, so that waiting may help. A host name that DNS denies is usually a typo.
     pub fn is_outage(&self) -> bool {
-        let is_unknown = |error: &io::Error| UNKNOWN_HOST.iter().any(|text| error.to_string().contains(text));
+        let is_unknown = |error: &io::Error| {
+            UNKNOWN_HOST
+                .iter()
+                .any(|text| error.to_string().contains(text))
+        };
         self.may_pass() && !matches!(self, Self::Network(error) if is_unknown(error))
     }
 }
@@ -147,7 +162,9 @@ struct DownloadTarget {
 impl Downloader {
     /// `private` are the servers that may have private addresses, or do without TLS.
     pub fn new(private: Vec<Origin>, proxy: Option<Proxy>) -> Self {
-        Self { routes: Arc::new(Routes::new(private, proxy)) }
+        Self {
+            routes: Arc::new(Routes::new(private, proxy)),
+        }
     }
 
     /// Whether the server of this URL may have a private address or do without TLS.
@@ -156,22 +173,46 @@ impl Downloader {
     }
 
     /// Asks for a file of at most `most_bytes`.
-    pub async fn get(&self, url: &str, most_bytes: u64, options: Options) -> Result<Download, DownloadError> {
+    pub async fn get(
+        &self,
+        url: &str,
+        most_bytes: u64,
+        options: Options,
+    ) -> Result<Download, DownloadError> {
         let way = self.way(url, options)?;
         let response = way.open(Method::GET, 0, None).await?;
         // A weak tag allows no condition, not even one by date (RFC 9110, 13.1.5).
-        let version = response.headers().get(ETAG).or(response.headers().get(LAST_MODIFIED));
-        let version = version.filter(|version| !version.as_bytes().starts_with(b"W/")).cloned();
+        let version = response
+            .headers()
+            .get(ETAG)
+            .or(response.headers().get(LAST_MODIFIED));
+        let version = version
+            .filter(|version| !version.as_bytes().starts_with(b"W/"))
+            .cloned();
         let length = response.content_length();
         if length.is_some_and(|length| length > most_bytes) {
             return Err(DownloadError::Long(most_bytes));
         }
-        Ok(Download { way, response, version, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
+        Ok(Download {
+            way,
+            response,
+            version,
+            length,
+            received: 0,
+            most_bytes,
+            resumes: 0,
+            began: Instant::now(),
+        })
     }
 
     /// Asks for a file's headers alone.
     pub async fn head(&self, url: &str, options: Options) -> Result<HeaderMap, DownloadError> {
-        Ok(self.way(url, options)?.open(Method::HEAD, 0, None).await?.headers().clone())
+        Ok(self
+            .way(url, options)?
+            .open(Method::HEAD, 0, None)
+            .await?
+            .headers()
+            .clone())
     }
 
     fn way(&self, url: &str, options: Options) -> Result<DownloadTarget, DownloadError> {
@@ -192,7 +233,11 @@ impl Download {
     /// The next bytes; `None` at the end.
     pub async fn more(&mut self) -> Result<Option<Bytes>, DownloadError> {
         loop {
-            let broken = match timeout_at(self.earned().min(Instant::now()) + READ_TIMEOUT, self.response.chunk()).await
+            let broken = match timeout_at(
+                self.earned().min(Instant::now()) + READ_TIMEOUT,
+                self.response.chunk(),
+            )
+            .await
             {
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Ok(Some(bytes))) => {
@@ -221,7 +266,11 @@ impl Download {
         while self.resumes < RESUMES && Instant::now() < self.earned() + READ_TIMEOUT {
             sleep(FIRST_PAUSE * 4_u32.pow(self.resumes)).await;
             self.resumes += 1;
-            match self.way.open(Method::GET, self.received, self.version.as_ref()).await {
+            match self
+                .way
+                .open(Method::GET, self.received, self.version.as_ref())
+                .await
+            {
                 Ok(response) => return Some(response),
                 Err(failure) if failure.may_pass() => {}
                 Err(_) => break,
@@ -234,19 +283,34 @@ impl Download {
 impl DownloadTarget {
     /// Requests this version of the file from byte `from` on. Redirects are followed here, so that each is checked as the
     /// first URL is.
-    async fn open(&self, method: Method, from: u64, version: Option<&HeaderValue>) -> Result<Response, DownloadError> {
+    async fn open(
+        &self,
+        method: Method,
+        from: u64,
+        version: Option<&HeaderValue>,
+    ) -> Result<Response, DownloadError> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS {
             let response = timeout(READ_TIMEOUT, self.send(method.clone(), &url, from, version))
                 .await
                 .map_err(|_| DownloadError::Slow)??;
-            let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
-            let resumed = header(CONTENT_RANGE).is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
+            let header = |name| {
+                response
+                    .headers()
+                    .get(name)
+                    .and_then(|value| value.to_str().ok())
+            };
+            let resumed = header(CONTENT_RANGE)
+                .is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
             match (response.status(), header(LOCATION)) {
                 (StatusCode::OK, _) if from == 0 => return Ok(response),
                 (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response),
                 (status, Some(location)) if status.is_redirection() => {
-                    url = url.join(location).ok().filter(crate::is_usable).ok_or(DownloadError::Address)?;
+                    url = url
+                        .join(location)
+                        .ok()
+                        .filter(crate::is_usable)
+                        .ok_or(DownloadError::Address)?;
                 }
                 (StatusCode::UNAUTHORIZED, _) if self.is_first_server(&url) => {
                     return Err(DownloadError::Unauthorized {
@@ -275,7 +339,12 @@ impl DownloadTarget {
         if let Some(accept) = self.options.accept {
             request = request.header(ACCEPT, accept);
         }
-        if let Some(authorization) = self.options.authorization.as_ref().filter(|_| self.is_first_server(url)) {
+        if let Some(authorization) = self
+            .options
+            .authorization
+            .as_ref()
+            .filter(|_| self.is_first_server(url))
+        {
             request = request.header(AUTHORIZATION, authorization);
         }
         if from > 0 {

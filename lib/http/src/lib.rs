@@ -62,7 +62,9 @@ pub enum Failure {
     #[error("`{0}` is not a valid URL: it must begin with https://")]
     Address(String),
     /// A distant service names an address of this machine or its link.
-    #[error("`{0}` is an address of this machine or its link, and the service that names it is elsewhere")]
+    #[error(
+        "`{0}` is an address of this machine or its link, and the service that names it is elsewhere"
+    )]
     Inward(String),
     /// The system's root certificates can't be loaded.
     #[error("this machine has no CA certificates ({0}): install `ca-certificates`")]
@@ -122,13 +124,25 @@ impl Service {
     pub fn admits(&self, text: &str) -> Result<Url, Failure> {
         let url = parse(text).filter(|url| has_tls(url) || (self.local && is_local(url)));
         let url = url.ok_or_else(|| Failure::Address(text.to_owned()))?;
-        if is_near(&url) && !self.near { Err(Failure::Inward(text.to_owned())) } else { Ok(url) }
+        if is_near(&url) && !self.near {
+            Err(Failure::Inward(text.to_owned()))
+        } else {
+            Ok(url)
+        }
     }
 
     /// Sends a `GET` that accepts JSON.
     pub async fn get(&self, url: &str) -> Result<Answer, Failure> {
-        let request = self.direct.get(self.admits(url)?).header(ACCEPT, JSON).build();
-        self.ask(request.map_err(|_| Failure::Address(url.to_owned()))?, DEADLINE).await
+        let request = self
+            .direct
+            .get(self.admits(url)?)
+            .header(ACCEPT, JSON)
+            .build();
+        self.ask(
+            request.map_err(|_| Failure::Address(url.to_owned()))?,
+            DEADLINE,
+        )
+        .await
     }
 
     /// Sends a `POST` with these headers, which may be signed, and waits so long for the answer.
@@ -140,15 +154,31 @@ impl Service {
         patience: Duration,
     ) -> Result<Answer, Failure> {
         let request = self.direct.post(self.admits(url)?).body(body);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        self.ask(request.build().map_err(|_| Failure::Address(url.to_owned()))?, patience).await
+        let request = headers.iter().fold(request, |request, (name, value)| {
+            request.header(*name, *value)
+        });
+        self.ask(
+            request
+                .build()
+                .map_err(|_| Failure::Address(url.to_owned()))?,
+            patience,
+        )
+        .await
     }
 
     /// Sends a request that a library has built.
-    pub async fn call(&self, request: http::Request<Vec<u8>>) -> Result<http::Response<Vec<u8>>, Failure> {
+    pub async fn call(
+        &self,
+        request: http::Request<Vec<u8>>,
+    ) -> Result<http::Response<Vec<u8>>, Failure> {
         let url = request.uri().to_string();
         self.admits(&url)?;
-        let answer = self.ask(request.try_into().map_err(|_| Failure::Address(url))?, DEADLINE).await?;
+        let answer = self
+            .ask(
+                request.try_into().map_err(|_| Failure::Address(url))?,
+                DEADLINE,
+            )
+            .await?;
         let mut response = http::Response::new(answer.body.to_vec());
         (*response.status_mut(), *response.headers_mut()) = (answer.status, answer.headers);
         Ok(response)
@@ -156,10 +186,19 @@ impl Service {
 
     async fn ask(&self, request: Request, patience: Duration) -> Result<Answer, Failure> {
         let host = request.url().host_str().unwrap_or_default().to_owned();
-        let client = if is_near(request.url()) { &self.direct } else { &self.proxied };
+        let client = if is_near(request.url()) {
+            &self.direct
+        } else {
+            &self.proxied
+        };
         let answer = async {
-            let unreachable = |error| Failure::Unreachable { host: host.clone(), why: transport::root_cause(error) };
-            let mut response = transport::execute(client, request).await.map_err(unreachable)?;
+            let unreachable = |error| Failure::Unreachable {
+                host: host.clone(),
+                why: transport::root_cause(error),
+            };
+            let mut response = transport::execute(client, request)
+                .await
+                .map_err(unreachable)?;
             let mut body = Vec::new();
             while let Some(bytes) = response.chunk().await.map_err(unreachable)? {
                 if body.len() + bytes.len() > MAX_BYTES {
@@ -168,10 +207,20 @@ impl Service {
                 body.extend_from_slice(&bytes);
             }
             let headers = std::mem::take(response.headers_mut());
-            Ok(Answer { status: response.status(), body: body.into(), headers, host: host.clone() })
+            Ok(Answer {
+                status: response.status(),
+                body: body.into(),
+                headers,
+                host: host.clone(),
+            })
         };
-        let slow = Failure::Slow { host: host.clone(), patience };
-        tokio::time::timeout(patience, answer).await.unwrap_or(Err(slow))
+        let slow = Failure::Slow {
+            host: host.clone(),
+            patience,
+        };
+        tokio::time::timeout(patience, answer)
+            .await
+            .unwrap_or(Err(slow))
     }
 }
 
@@ -180,7 +229,11 @@ impl Service {
 pub fn client_for(url: &str, timeout: Duration) -> Result<Client, Failure> {
     let (url, tls) = checked(url)?;
     let builder = transport::builder(&tls).timeout(timeout);
-    Ok(transport::build(if is_near(&url) { builder.no_proxy() } else { builder }))
+    Ok(transport::build(if is_near(&url) {
+        builder.no_proxy()
+    } else {
+        builder
+    }))
 }
 
 /// A service's URL, and the TLS settings for it. A service without TLS needs no certificate authorities.
@@ -195,7 +248,10 @@ fn checked(text: &str) -> Result<(Url, ClientConfig), Failure> {
 impl Answer {
     /// Parses the body as JSON, whatever the status.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body).map_err(|why| Failure::Content { host: self.host.clone(), why })
+        serde_json::from_slice(&self.body).map_err(|why| Failure::Content {
+            host: self.host.clone(),
+            why,
+        })
     }
 
     /// The answer itself if its status is 200.
@@ -203,7 +259,10 @@ impl Answer {
         if self.status == StatusCode::OK {
             Ok(self)
         } else {
-            Err(Failure::Status { host: self.host, status: self.status })
+            Err(Failure::Status {
+                host: self.host,
+                status: self.status,
+            })
         }
     }
 }
@@ -214,7 +273,9 @@ fn parse(text: &str) -> Option<Url> {
 
 /// User info is refused: the part before an `@` can be made to look like the host.
 fn is_usable(url: &Url) -> bool {
-    matches!(url.scheme(), "https" | "http") && url.username().is_empty() && url.password().is_none()
+    matches!(url.scheme(), "https" | "http")
+        && url.username().is_empty()
+        && url.password().is_none()
 }
 
 fn has_tls(url: &Url) -> bool {
@@ -231,16 +292,21 @@ fn address_of(url: &Url) -> Option<IpAddr> {
 }
 
 fn is_local(url: &Url) -> bool {
-    url.domain() == Some("localhost") || address_of(url).is_some_and(|address| address.is_loopback())
+    url.domain() == Some("localhost")
+        || address_of(url).is_some_and(|address| address.is_loopback())
 }
 
 fn is_near(url: &Url) -> bool {
     match address_of(url).map(|address| address.to_canonical()) {
-        Some(IpAddr::V4(address)) => address.is_loopback() || address.is_unspecified() || address.is_link_local(),
+        Some(IpAddr::V4(address)) => {
+            address.is_loopback() || address.is_unspecified() || address.is_link_local()
+        }
         Some(IpAddr::V6(address)) => {
             address.is_loopback() || address.is_unspecified() || address.is_unicast_link_local()
         }
-        None => url.domain().is_some_and(|name| name.trim_end_matches('.').rsplit('.').next() == Some("localhost")),
+        None => url
+            .domain()
+            .is_some_and(|name| name.trim_end_matches('.').rsplit('.').next() == Some("localhost")),
     }
 }
 

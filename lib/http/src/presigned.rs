@@ -31,8 +31,15 @@ impl PresignedClient {
             _ => transport::native_tls().map_err(Failure::Authorities)?,
         };
         let builder = transport::builder(&tls).connect_timeout(CONNECT_TIMEOUT);
-        let client = transport::build(if is_near(&url) { builder.no_proxy() } else { builder });
-        Ok(Self { client, host: url.authority().to_owned() })
+        let client = transport::build(if is_near(&url) {
+            builder.no_proxy()
+        } else {
+            builder
+        });
+        Ok(Self {
+            client,
+            host: url.authority().to_owned(),
+        })
     }
 
     /// The server's host and port.
@@ -43,22 +50,44 @@ impl PresignedClient {
     /// Sends a body once, and returns the status and the start of the response.
     pub async fn put(&self, url: &str, body: Bytes) -> Result<(StatusCode, Bytes), Failure> {
         let timeout = BASE_TIMEOUT + Duration::from_secs(body.len() as u64 / MIN_BYTES_PER_SECOND);
-        let unreachable = |error| Failure::Unreachable { host: self.host.clone(), why: transport::root_cause(error) };
-        let mut response = self.client.put(url).body(body).timeout(timeout).send().await.map_err(unreachable)?;
+        let unreachable = |error| Failure::Unreachable {
+            host: self.host.clone(),
+            why: transport::root_cause(error),
+        };
+        let mut response = self
+            .client
+            .put(url)
+            .body(body)
+            .timeout(timeout)
+            .send()
+            .await
+            .map_err(unreachable)?;
         let start = response.chunk().await.ok().flatten().unwrap_or_default();
         Ok((response.status(), start))
     }
 
     /// Sends a `GET` once, and returns the response of any status before its body is read.
     pub async fn get(&self, url: &str) -> Result<Download<'_>, Failure> {
-        Ok(Download { response: self.in_time(self.client.get(url).send()).await?, server: self })
+        Ok(Download {
+            response: self.in_time(self.client.get(url).send()).await?,
+            server: self,
+        })
     }
 
-    async fn in_time<T>(&self, step: impl Future<Output = reqwest::Result<T>>) -> Result<T, Failure> {
+    async fn in_time<T>(
+        &self,
+        step: impl Future<Output = reqwest::Result<T>>,
+    ) -> Result<T, Failure> {
         match tokio::time::timeout(BASE_TIMEOUT, step).await {
             Ok(Ok(done)) => Ok(done),
-            Ok(Err(error)) => Err(Failure::Unreachable { host: self.host.clone(), why: transport::root_cause(error) }),
-            Err(_) => Err(Failure::Slow { host: self.host.clone(), patience: BASE_TIMEOUT }),
+            Ok(Err(error)) => Err(Failure::Unreachable {
+                host: self.host.clone(),
+                why: transport::root_cause(error),
+            }),
+            Err(_) => Err(Failure::Slow {
+                host: self.host.clone(),
+                patience: BASE_TIMEOUT,
+            }),
         }
     }
 }

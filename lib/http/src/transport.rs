@@ -17,7 +17,9 @@ pub fn native_tls() -> io::Result<ClientConfig> {
 
 /// TLS that trusts only these certificate authorities.
 pub fn tls_with(roots: RootCertStore) -> ClientConfig {
-    tls_builder().with_root_certificates(roots).with_no_client_auth()
+    tls_builder()
+        .with_root_certificates(roots)
+        .with_no_client_auth()
 }
 
 fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
@@ -38,7 +40,9 @@ pub fn builder(tls: &ClientConfig) -> ClientBuilder {
 
 /// Builds a client that began with [`builder`].
 pub fn build(builder: ClientBuilder) -> Client {
-    builder.build().expect("TLS is configured already, and no other setting can be invalid")
+    builder
+        .build()
+        .expect("TLS is configured already, and no other setting can be invalid")
 }
 
 /// Sends a request. If the connection breaks before a response, the request is repeated once: a server may close an idle
@@ -46,7 +50,9 @@ pub fn build(builder: ClientBuilder) -> Client {
 pub async fn execute(client: &Client, request: Request) -> reqwest::Result<Response> {
     let again = request.try_clone();
     match (client.execute(request).await, again) {
-        (Err(error), Some(again)) if error.is_request() && !error.is_connect() && !error.is_timeout() => {
+        (Err(error), Some(again))
+            if error.is_request() && !error.is_connect() && !error.is_timeout() =>
+        {
             client.execute(again).await
         }
         (result, _) => result,
@@ -54,15 +60,25 @@ pub async fn execute(client: &Client, request: Request) -> reqwest::Result<Respo
 }
 
 /// An error and its causes, including those that an [`io::Error`] wraps.
-pub fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-        Some(wrapped) => Some(wrapped as &(dyn Error + 'static)),
-        None => error.source(),
+pub fn causes<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| {
+        match error
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref)
+        {
+            Some(wrapped) => Some(wrapped as &(dyn Error + 'static)),
+            None => error.source(),
+        }
     })
 }
 
 /// The root cause's message. It never contains the URL, whose query may be a signature.
 pub fn root_cause(error: reqwest::Error) -> String {
     let error = error.without_url();
-    causes(&error).last().map(ToString::to_string).unwrap_or_default()
+    causes(&error)
+        .last()
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }

@@ -11,7 +11,14 @@ use crate::FOLDER;
 pub const CHUNK: u64 = 256 << 10;
 
 /// The folder of an attempt's chunks, below the grid's prefix.
-pub fn folder(session: u64, AttemptKey { job_id, ordinal, attempt }: &AttemptKey) -> String {
+pub fn folder(
+    session: u64,
+    AttemptKey {
+        job_id,
+        ordinal,
+        attempt,
+    }: &AttemptKey,
+) -> String {
     format!("{FOLDER}/running/{session}/{job_id}.{ordinal}.{attempt}/")
 }
 

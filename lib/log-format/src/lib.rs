@@ -33,7 +33,14 @@ pub fn hashes_key(session: u64, attempt: &AttemptKey) -> String {
     format!("{}.hashes", attempt_key(session, attempt))
 }
 
-fn attempt_key(session: u64, AttemptKey { job_id, ordinal, attempt }: &AttemptKey) -> String {
+fn attempt_key(
+    session: u64,
+    AttemptKey {
+        job_id,
+        ordinal,
+        attempt,
+    }: &AttemptKey,
+) -> String {
     format!("{FOLDER}/{session}/{job_id}.{ordinal}.{attempt}")
 }
 

@@ -53,7 +53,8 @@ impl Chunks {
     }
 
     fn close(&mut self) {
-        self.hashes.extend_from_slice(self.open.finalize().as_bytes());
+        self.hashes
+            .extend_from_slice(self.open.finalize().as_bytes());
         self.open.reset();
     }
 }
@@ -64,9 +65,20 @@ pub fn hashes_len(stream: u64) -> u64 {
 }
 
 /// The proof of a log: it holds for this attempt alone. `hashes` are those of standard output, then of standard error.
-pub fn proof(attempt: &AttemptKey, stdout_bytes: u64, stderr_bytes: u64, hashes: &[u8]) -> [u8; PROOF] {
+pub fn proof(
+    attempt: &AttemptKey,
+    stdout_bytes: u64,
+    stderr_bytes: u64,
+    hashes: &[u8],
+) -> [u8; PROOF] {
     let mut hasher = blake3::Hasher::new();
-    for number in [attempt.job_id, attempt.ordinal.into(), attempt.attempt.into(), stdout_bytes, stderr_bytes] {
+    for number in [
+        attempt.job_id,
+        attempt.ordinal.into(),
+        attempt.attempt.into(),
+        stdout_bytes,
+        stderr_bytes,
+    ] {
         hasher.update(&number.to_le_bytes());
     }
     let mut proof = [0; PROOF];
@@ -83,7 +95,10 @@ mod tests {
         let stream: Vec<u8> = (0..2 * CHUNK + 5).map(|at| (at / 7) as u8).collect();
         let whole = Chunks::of(&stream);
         assert_eq!(whole.len() as u64, hashes_len(stream.len() as u64));
-        assert_eq!(whole[HASH..2 * HASH], *blake3::hash(&stream[CHUNK as usize..2 * CHUNK as usize]).as_bytes());
+        assert_eq!(
+            whole[HASH..2 * HASH],
+            *blake3::hash(&stream[CHUNK as usize..2 * CHUNK as usize]).as_bytes()
+        );
         for length in [1_000_003, 1 << 20, 3 << 20] {
             let mut chunks = Chunks::default();
             stream.chunks(length).for_each(|bytes| chunks.add(bytes));
@@ -95,7 +110,11 @@ mod tests {
 
     #[test]
     fn a_proof_is_of_one_attempt_and_both_streams() {
-        let key = AttemptKey { job_id: 1, ordinal: 2, attempt: 3 };
+        let key = AttemptKey {
+            job_id: 1,
+            ordinal: 2,
+            attempt: 3,
+        };
         let hashes = Chunks::of(b"abc");
         let first = proof(&key, 3, 0, &hashes);
         assert_eq!(first, proof(&key, 3, 0, &hashes));

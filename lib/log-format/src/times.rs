@@ -18,20 +18,32 @@ pub const STORED_BYTES: u64 = STORED as u64 * 42;
 /// Reads the text form. Lines that are damaged or unfinished are skipped.
 pub fn parse(text: &[u8]) -> Vec<Mark> {
     let mark = |line: &[u8]| {
-        let (time_ms, offset) = str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(' ')?;
+        let (time_ms, offset) = str::from_utf8(line)
+            .ok()?
+            .strip_suffix('\n')?
+            .split_once(' ')?;
         Some((time_ms.parse().ok()?, offset.parse().ok()?))
     };
-    text.split_inclusive(|byte| *byte == b'\n').filter_map(mark).collect()
+    text.split_inclusive(|byte| *byte == b'\n')
+        .filter_map(mark)
+        .collect()
 }
 
 /// Writes the text form.
 pub fn text(marks: &[Mark]) -> String {
-    marks.iter().map(|(time_ms, offset)| format!("{time_ms} {offset}\n")).collect()
+    marks
+        .iter()
+        .map(|(time_ms, offset)| format!("{time_ms} {offset}\n"))
+        .collect()
 }
 
 /// The offset before which everything is known to be older than `since_ms`.
 pub fn offset_at(marks: &[Mark], since_ms: u64) -> u64 {
-    marks.iter().take_while(|(time_ms, _)| *time_ms < since_ms).last().map_or(0, |(_, offset)| *offset)
+    marks
+        .iter()
+        .take_while(|(time_ms, _)| *time_ms < since_ms)
+        .last()
+        .map_or(0, |(_, offset)| *offset)
 }
 
 /// The times, by offset, that date the `length` bytes from `offset`: those among the bytes, and the next. Too many are
@@ -40,13 +52,22 @@ pub fn covering(marks: &[Mark], offset: u64, length: usize) -> BTreeMap<u64, u64
     let later = &marks[marks.partition_point(|(_, at)| *at <= offset)..];
     let within = later.partition_point(|(_, at)| *at < offset + length as u64);
     let marks = &later[..later.len().min(within + 1)];
-    marks.iter().rev().step_by(marks.len().div_ceil(LOG_TIMES).max(1)).map(|(time_ms, at)| (*at, *time_ms)).collect()
+    marks
+        .iter()
+        .rev()
+        .step_by(marks.len().div_ceil(LOG_TIMES).max(1))
+        .map(|(time_ms, at)| (*at, *time_ms))
+        .collect()
 }
 
 /// The marks to store: all of the newest, and an even sample of the others.
 pub fn thinned(marks: &[Mark]) -> Vec<Mark> {
     let (old, new) = marks.split_at(marks.len().saturating_sub(STORED / 2));
-    old.iter().step_by(old.len().div_ceil(STORED / 2).max(1)).chain(new).copied().collect()
+    old.iter()
+        .step_by(old.len().div_ceil(STORED / 2).max(1))
+        .chain(new)
+        .copied()
+        .collect()
 }
 
 #[cfg(test)]
@@ -56,13 +77,22 @@ mod tests {
     #[test]
     fn a_read_begins_behind_what_is_known_to_be_older() {
         let marks = parse(b"1000 4\njunk\n3000 9\n5000 12\n7000 2");
-        assert_eq!([0, 1000, 1001, 4000, 9000].map(|since_ms| offset_at(&marks, since_ms)), [0, 0, 4, 9, 12]);
-        assert_eq!(offset_at(&[(5000, 4), (1000, 9)], 2000), 0, "a clock that was set back hides nothing");
+        assert_eq!(
+            [0, 1000, 1001, 4000, 9000].map(|since_ms| offset_at(&marks, since_ms)),
+            [0, 0, 4, 9, 12]
+        );
+        assert_eq!(
+            offset_at(&[(5000, 4), (1000, 9)], 2000),
+            0,
+            "a clock that was set back hides nothing"
+        );
     }
 
     #[test]
     fn a_piece_is_dated_by_its_own_marks_and_the_next() {
-        let marks: Vec<Mark> = (1..100_000).map(|number| (number * 1000, number * 4)).collect();
+        let marks: Vec<Mark> = (1..100_000)
+            .map(|number| (number * 1000, number * 4))
+            .collect();
         assert_eq!(covering(&marks, 4, 6), [(8, 2000), (12, 3000)].into());
         assert_eq!(covering(&marks, 400_000, 6), [].into());
         let many = covering(&marks, 0, 65_536);
@@ -71,7 +101,9 @@ mod tests {
 
     #[test]
     fn stored_marks_are_bounded_and_keep_the_newest() {
-        let marks: Vec<Mark> = (u64::MAX - 100_000..u64::MAX).map(|number| (number, number)).collect();
+        let marks: Vec<Mark> = (u64::MAX - 100_000..u64::MAX)
+            .map(|number| (number, number))
+            .collect();
         let stored = text(&thinned(&marks));
         assert!(stored.len() as u64 <= STORED_BYTES);
         assert!(parse(stored.as_bytes()).ends_with(&marks[98_000..]));

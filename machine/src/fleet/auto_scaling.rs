@@ -17,9 +17,16 @@ impl Backend for Group {
         let (instances, shortfall) =
             launch::launch(self, &request, order.machines.len(), order.zone.as_deref()).await?;
         let shortfall = shortfall.map(|shortfall| {
-            if shortfall.is_throttled() { TransientError(shortfall.into()).into() } else { shortfall.into() }
+            if shortfall.is_throttled() {
+                TransientError(shortfall.into()).into()
+            } else {
+                shortfall.into()
+            }
         });
-        Ok(Started { workers: order.machines.iter().cloned().zip(instances).collect(), shortfall })
+        Ok(Started {
+            workers: order.machines.iter().cloned().zip(instances).collect(),
+            shortfall,
+        })
     }
 
     async fn stop(&self, order: &Order) -> anyhow::Result<()> {
@@ -32,7 +39,10 @@ impl Backend for Group {
         Ok(Listing {
             workers: group::staying(&described).map(str::to_owned).collect(),
             zones: described.availability_zones().to_vec(),
-            trouble: self.failed_launch(&described).await.map(|reason| format!("group `{}`: {reason}", self.name)),
+            trouble: self
+                .failed_launch(&described)
+                .await
+                .map(|reason| format!("group `{}`: {reason}", self.name)),
         })
     }
 

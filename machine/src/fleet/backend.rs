@@ -91,7 +91,9 @@ mod tests {
     #[test]
     fn zones_take_turns() {
         let zones = || vec!["c", "a", "b"];
-        let firsts: BTreeSet<&str> = (0..20).map(|number| in_turn(zones(), &format!("cpu-{number}"))[0]).collect();
+        let firsts: BTreeSet<&str> = (0..20)
+            .map(|number| in_turn(zones(), &format!("cpu-{number}"))[0])
+            .collect();
         assert_eq!(firsts.len(), 3);
         assert_eq!(in_turn(zones(), "cpu-1").len(), 3);
         assert!(in_turn(Vec::<&str>::new(), "cpu-1").is_empty());

@@ -34,33 +34,67 @@ impl Tasks {
     /// `name` is `CLUSTER/FAMILY`.
     pub fn new(config: SdkConfig, name: &str) -> anyhow::Result<Self> {
         let is_name = |part: &str| {
-            !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            !part.is_empty()
+                && part
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         };
-        let parts = name.split_once('/').filter(|(cluster, family)| is_name(cluster) && is_name(family));
+        let parts = name
+            .split_once('/')
+            .filter(|(cluster, family)| is_name(cluster) && is_name(family));
         let (cluster, family) = parts.with_context(|| {
             format!("invalid group `ecs:{name}`; write `ecs:CLUSTER/FAMILY`, without an ARN or a revision")
         })?;
-        Ok(Self { client: Client::new(&config), config, cluster: cluster.to_owned(), family: family.to_owned() })
+        Ok(Self {
+            client: Client::new(&config),
+            config,
+            cluster: cluster.to_owned(),
+            family: family.to_owned(),
+        })
     }
 
     /// The family's newest active revision.
     async fn definition(&self) -> anyhow::Result<Definition> {
-        let answer = self.client.describe_task_definition().task_definition(&self.family).send().await;
-        let found = answer.map_err(|error| AwsError::new("ecs:DescribeTaskDefinition", &error).into());
-        let read = found.and_then(|found| Definition::read(found.task_definition().context("ECS returned none")?));
+        let answer = self
+            .client
+            .describe_task_definition()
+            .task_definition(&self.family)
+            .send()
+            .await;
+        let found =
+            answer.map_err(|error| AwsError::new("ecs:DescribeTaskDefinition", &error).into());
+        let read = found.and_then(|found| {
+            Definition::read(found.task_definition().context("ECS returned none")?)
+        });
         read.with_context(|| format!("task definition `{}`", self.family))
     }
 
     /// The IDs of the tasks that are starting or running. The list may lag behind starts and stops.
     async fn running(&self) -> Result<Vec<String>, AwsError> {
-        let call = self.client.list_tasks().cluster(&self.cluster).family(&self.family);
+        let call = self
+            .client
+            .list_tasks()
+            .cluster(&self.cluster)
+            .family(&self.family);
         let arns = call.into_paginator().items().send().try_collect().await;
-        Ok(arns.map_err(|error| AwsError::new("ecs:ListTasks", &error))?.iter().map(|arn| task_id(arn)).collect())
+        Ok(arns
+            .map_err(|error| AwsError::new("ecs:ListTasks", &error))?
+            .iter()
+            .map(|arn| task_id(arn))
+            .collect())
     }
 
     async fn stop_task<'a>(&self, id: &'a String) -> Result<(), (&'a String, AwsError)> {
-        let call = self.client.stop_task().cluster(&self.cluster).task(id).reason("Millgrid retired this worker");
-        call.send().await.map(drop).map_err(|error| (id, AwsError::new("ecs:StopTask", &error)))
+        let call = self
+            .client
+            .stop_task()
+            .cluster(&self.cluster)
+            .task(id)
+            .reason("Millgrid retired this worker");
+        call.send()
+            .await
+            .map(drop)
+            .map_err(|error| (id, AwsError::new("ecs:StopTask", &error)))
     }
 }
 
@@ -86,25 +120,42 @@ impl Backend for Tasks {
     }
 
     async fn list(&self, _: &Order) -> anyhow::Result<Listing> {
-        let (workers, definition, trouble) = tokio::join!(self.running(), self.definition(), trouble::latest(self));
+        let (workers, definition, trouble) =
+            tokio::join!(self.running(), self.definition(), trouble::latest(self));
         // Tasks outlive their definition, and must still be listed. `start` reports what is wrong with it.
-        let zones = definition.map(|definition| definition.subnets.into_keys().collect()).unwrap_or_default();
-        Ok(Listing { workers: workers?, zones, trouble })
+        let zones = definition
+            .map(|definition| definition.subnets.into_keys().collect())
+            .unwrap_or_default();
+        Ok(Listing {
+            workers: workers?,
+            zones,
+            trouble,
+        })
     }
 
     /// No API has the price of Fargate Spot, so it counts at the On-Demand price, which it never exceeds.
     async fn prices(&self) -> anyhow::Result<Prices> {
         let definition = self.definition().await?;
         let instance_type = definition.instance_type();
-        let unknown = format!("AWS has no price for {instance_type}; set one with `pool set --price`");
+        let unknown =
+            format!("AWS has no price for {instance_type}; set one with `pool set --price`");
         ensure!(definition.is_fargate(), unknown);
         let currency = price_list::currency(price_list::region(&self.config)?);
         let products = price_list::products(&self.config, "AmazonECS", &[]).await?;
-        let family = if definition.is_arm { "Fargate-ARM" } else { "Fargate" };
+        let family = if definition.is_arm {
+            "Fargate-ARM"
+        } else {
+            "Fargate"
+        };
         let rate = |unit| on_demand(&products, Some(&format!("{family}-{unit}")), currency);
-        let (cpu, memory) = rate("vCPU-Hours:perCPU").zip(rate("GB-Hours")).context(unknown)?;
+        let (cpu, memory) = rate("vCPU-Hours:perCPU")
+            .zip(rate("GB-Hours"))
+            .context(unknown)?;
         let price = definition.vcpus * cpu + definition.memory_gib * memory;
-        Ok(Prices { hourly: [(instance_type, price)].into(), currency })
+        Ok(Prices {
+            hourly: [(instance_type, price)].into(),
+            currency,
+        })
     }
 }
 

@@ -7,22 +7,39 @@ use aws_sdk_pricing::types::{Filter, FilterType};
 use crate::aws::AwsError;
 
 /// A service's products in the configured region that have these attributes.
-pub async fn products(config: &SdkConfig, service: &str, attributes: &[(&str, &str)]) -> anyhow::Result<Vec<String>> {
+pub async fn products(
+    config: &SdkConfig,
+    service: &str,
+    attributes: &[(&str, &str)],
+) -> anyhow::Result<Vec<String>> {
     let region = region(config)?;
     let Some(endpoint) = price_list_region(region) else {
         bail!("on-demand prices can't be fetched in {region}; set them with `pool set --price`");
     };
-    let config = aws_sdk_pricing::config::Builder::from(config).region(Region::from_static(endpoint)).build();
-    let mut call = aws_sdk_pricing::Client::from_conf(config).get_products().service_code(service);
+    let config = aws_sdk_pricing::config::Builder::from(config)
+        .region(Region::from_static(endpoint))
+        .build();
+    let mut call = aws_sdk_pricing::Client::from_conf(config)
+        .get_products()
+        .service_code(service);
     for (field, value) in attributes.iter().copied().chain([("regionCode", region)]) {
-        call = call.filters(Filter::builder().r#type(FilterType::TermMatch).field(field).value(value).build()?);
+        call = call.filters(
+            Filter::builder()
+                .r#type(FilterType::TermMatch)
+                .field(field)
+                .value(value)
+                .build()?,
+        );
     }
     let products = call.into_paginator().items().send().try_collect().await;
     Ok(products.map_err(|error| AwsError::new("pricing:GetProducts", &error))?)
 }
 
 pub fn region(config: &SdkConfig) -> anyhow::Result<&str> {
-    Ok(config.region().context("no AWS region is configured; set AWS_REGION")?.as_ref())
+    Ok(config
+        .region()
+        .context("no AWS region is configured; set AWS_REGION")?
+        .as_ref())
 }
 
 /// The nearest of the few regions that serve a partition's price list. GovCloud has none.

@@ -42,8 +42,26 @@ async fn coordinators(client: &Client, config: &Config, ca: &str) -> anyhow::Res
     }
     for (name, hosts) in &config.coordinators {
         let hosts = format!("--hosts={}", hosts.join(","));
-        generate(config, &mut secret, &["issue-cert", "--ca", CA, "--role=renewer", "--name", name, &hosts]).await?;
-        generate(config, &mut secret, &["issue-cert", "--ca", CA, "--role=issuer", "--name", name]).await?;
+        generate(
+            config,
+            &mut secret,
+            &[
+                "issue-cert",
+                "--ca",
+                CA,
+                "--role=renewer",
+                "--name",
+                name,
+                &hosts,
+            ],
+        )
+        .await?;
+        generate(
+            config,
+            &mut secret,
+            &["issue-cert", "--ca", CA, "--role=issuer", "--name", name],
+        )
+        .await?;
     }
     save(&mut secret, ca, &inputs).await?;
     info!("issued the coordinators' certificates");
@@ -54,7 +72,12 @@ async fn admin(client: &Client, config: &Config, ca: &str) -> anyhow::Result<()>
     let mut secret = GridSecret::load(client, config, "admin-tls").await?;
     let inputs = fingerprint(&json!([ca, renewal_period()]));
     if secret.get(INPUTS) != Some(inputs.as_str()) {
-        generate(config, &mut secret, &["issue-cert", "--ca", CA, "--role=client", "--name=admin"]).await?;
+        generate(
+            config,
+            &mut secret,
+            &["issue-cert", "--ca", CA, "--role=client", "--name=admin"],
+        )
+        .await?;
         save(&mut secret, ca, &inputs).await?;
         info!("issued the admin's certificate");
     }
@@ -62,12 +85,20 @@ async fn admin(client: &Client, config: &Config, ca: &str) -> anyhow::Result<()>
 }
 
 /// Runs a command of `millgrid cluster`, and adds the files that it writes to a Secret.
-async fn generate(config: &Config, secret: &mut GridSecret, command: &[&str]) -> anyhow::Result<()> {
+async fn generate(
+    config: &Config,
+    secret: &mut GridSecret,
+    command: &[&str],
+) -> anyhow::Result<()> {
     let issued = config.directory.join(ISSUED);
     if issued.exists() {
         fs::remove_dir_all(&issued)?;
     }
-    millgrid(config, &[&["cluster"], command, &["--out", ISSUED]].concat()).await?;
+    millgrid(
+        config,
+        &[&["cluster"], command, &["--out", ISSUED]].concat(),
+    )
+    .await?;
     secret.import(&issued)
 }
 

@@ -23,8 +23,15 @@ pub struct GridSecret {
 impl GridSecret {
     /// Reads the Secret `NAME-suffix`. One that doesn't exist is empty.
     pub async fn load(client: &Client, config: &Config, suffix: &str) -> anyhow::Result<Self> {
-        let (api, name) = (Api::<Secret>::default_namespaced(client.clone()), format!("{}-{suffix}", config.name));
-        let mut secret = api.get_opt(&name).await.map_err(failure)?.unwrap_or_default();
+        let (api, name) = (
+            Api::<Secret>::default_namespaced(client.clone()),
+            format!("{}-{suffix}", config.name),
+        );
+        let mut secret = api
+            .get_opt(&name)
+            .await
+            .map_err(failure)?
+            .unwrap_or_default();
         secret.metadata.name = Some(name);
         secret.labels_mut().extend(config.labels.clone());
         Ok(Self { api, secret })
@@ -39,14 +46,20 @@ impl GridSecret {
     }
 
     pub fn set(&mut self, key: &str, text: &str) {
-        self.secret.data.get_or_insert_default().insert(key.to_owned(), ByteString(text.into()));
+        self.secret
+            .data
+            .get_or_insert_default()
+            .insert(key.to_owned(), ByteString(text.into()));
     }
 
     /// Sets a key for each file of a directory.
     pub fn import(&mut self, directory: &Path) -> anyhow::Result<()> {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            self.set(&entry.file_name().to_string_lossy(), &fs::read_to_string(entry.path())?);
+            self.set(
+                &entry.file_name().to_string_lossy(),
+                &fs::read_to_string(entry.path())?,
+            );
         }
         Ok(())
     }
@@ -55,7 +68,12 @@ impl GridSecret {
     pub fn export(&self, keys: &[&str], directory: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(directory)?;
         for key in keys {
-            let lacks = || format!("Secret `{}` has no `{key}`; add it, or delete the Secret", self.secret.name_any());
+            let lacks = || {
+                format!(
+                    "Secret `{}` has no `{key}`; add it, or delete the Secret",
+                    self.secret.name_any()
+                )
+            };
             let (text, new) = (self.get(key).with_context(lacks)?, directory.join(".new"));
             File::options()
                 .write(true)
@@ -72,7 +90,13 @@ impl GridSecret {
     /// Stores the changes. It fails if the Secret was changed meanwhile, so two pods can't create two CAs.
     pub async fn save(&mut self) -> anyhow::Result<()> {
         let saved = if self.exists() {
-            self.api.replace(&self.secret.name_any(), &PostParams::default(), &self.secret).await
+            self.api
+                .replace(
+                    &self.secret.name_any(),
+                    &PostParams::default(),
+                    &self.secret,
+                )
+                .await
         } else {
             self.api.create(&PostParams::default(), &self.secret).await
         };

@@ -44,9 +44,24 @@ pub async fn update(client: &Client, config: &Config, ca: &str) -> anyhow::Resul
     result
 }
 
-async fn create(config: &Config, pool: &str, labels: &BTreeMap<String, String>) -> anyhow::Result<CreatedToken> {
-    let labels: Vec<String> = labels.iter().map(|(name, value)| format!("--label={name}={value}")).collect();
-    let mut command = vec!["token", "create", "--role=worker", "--pool", pool, "--expires=365d", "--output=json"];
+async fn create(
+    config: &Config,
+    pool: &str,
+    labels: &BTreeMap<String, String>,
+) -> anyhow::Result<CreatedToken> {
+    let labels: Vec<String> = labels
+        .iter()
+        .map(|(name, value)| format!("--label={name}={value}"))
+        .collect();
+    let mut command = vec![
+        "token",
+        "create",
+        "--role=worker",
+        "--pool",
+        pool,
+        "--expires=365d",
+        "--output=json",
+    ];
     command.push("--description=Kubernetes pods");
     command.extend(labels.iter().map(String::as_str));
     Ok(serde_json::from_str(&millgrid(config, &command).await?)?)

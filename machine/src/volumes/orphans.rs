@@ -21,17 +21,24 @@ pub async fn delete_orphans(ec2: &Ec2, zone: &str) {
 
 pub(super) async fn sweep(ec2: &Ec2, zone: &str) -> Result<(), AwsError> {
     let volumes = ec2.unattached_volumes(zone, SCRATCH).await?;
-    let scratch = volumes.iter().filter(|volume| !volume.tags.contains_key(SLOT));
+    let scratch = volumes
+        .iter()
+        .filter(|volume| !volume.tags.contains_key(SLOT));
     let made = scratch.filter_map(|volume| Some((&*volume.id, &**volume.tags.get(SCRATCH)?)));
-    let (ids, makers): (Vec<&str>, Vec<&str>) =
-        made.filter(|(_, maker)| maker.starts_with("i-")).take(MAX_CHECKED_VOLUMES).unzip();
+    let (ids, makers): (Vec<&str>, Vec<&str>) = made
+        .filter(|(_, maker)| maker.starts_with("i-"))
+        .take(MAX_CHECKED_VOLUMES)
+        .unzip();
     if ids.is_empty() {
         return Ok(());
     }
     let instances = ec2.instances(&makers).await?;
     for (id, maker) in ids.into_iter().zip(makers) {
         // EC2 forgets an instance about an hour after its end.
-        if instances.get(maker).is_none_or(|instance| instance.state == "terminated") {
+        if instances
+            .get(maker)
+            .is_none_or(|instance| instance.state == "terminated")
+        {
             ec2.delete_volume(id).await?;
             tracing::info!("deleted {id}, the scratch volume of {maker}, which is gone");
         }

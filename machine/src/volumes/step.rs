@@ -39,7 +39,12 @@ pub enum Step {
 }
 
 /// The next step for the volumes of one purpose. A volume is taken from no machine that could still write to it.
-pub fn next(volumes: &[Volume], instances: &BTreeMap<String, Instance>, me: &str, ends_with_machine: bool) -> Step {
+pub fn next(
+    volumes: &[Volume],
+    instances: &BTreeMap<String, Instance>,
+    me: &str,
+    ends_with_machine: bool,
+) -> Step {
     let volume = match choose(volumes, me) {
         Ok(Some(volume)) => volume,
         Ok(None) => return Step::Create,
@@ -50,36 +55,63 @@ pub fn next(volumes: &[Volume], instances: &BTreeMap<String, Instance>, me: &str
         return match volume.state {
             VolumeState::Creating => Step::Wait(format!("{id} is being created")),
             VolumeState::InUse => Step::Wait(format!("{id} is being detached")),
-            VolumeState::Available | VolumeState::Gone if volume.tags.contains_key(USED) => Step::Attach(id),
+            VolumeState::Available | VolumeState::Gone if volume.tags.contains_key(USED) => {
+                Step::Attach(id)
+            }
             VolumeState::Available | VolumeState::Gone => Step::Mark(id),
         };
     };
     let holder = &attachment.instance;
     if !attachment.settled {
-        return Step::Wait(format!("{id} is being attached to or detached from {holder}"));
+        return Step::Wait(format!(
+            "{id} is being attached to or detached from {holder}"
+        ));
     }
     if holder == me {
         return match ends_with_machine && !attachment.ends_with_it {
-            true => Step::EndWithMachine { volume: id, device: attachment.device.clone() },
+            true => Step::EndWithMachine {
+                volume: id,
+                device: attachment.device.clone(),
+            },
             false => Step::Use(id),
         };
     }
-    match instances.get(holder).map(|instance| instance.state.as_str()) {
-        Some("stopped") => Step::Detach { volume: id, instance: holder.clone() },
+    match instances
+        .get(holder)
+        .map(|instance| instance.state.as_str())
+    {
+        Some("stopped") => Step::Detach {
+            volume: id,
+            instance: holder.clone(),
+        },
         // EC2 detaches the volume once the instance is terminated.
-        Some(state) => Step::Wait(format!("{id} belongs to {holder}, which is {state}; stop or terminate that one")),
+        Some(state) => Step::Wait(format!(
+            "{id} belongs to {holder}, which is {state}; stop or terminate that one"
+        )),
         None => Step::Wait(format!("{id} belongs to {holder}, which EC2 doesn't list")),
     }
 }
 
 /// Chooses the volume that is attached here, else the one that was used before; fails if several were used.
 fn choose<'a>(volumes: &'a [Volume], me: &str) -> Result<Option<&'a Volume>, Vec<String>> {
-    let alive: Vec<&Volume> = volumes.iter().filter(|volume| volume.state != VolumeState::Gone).collect();
-    let is_here = |volume: &&&Volume| volume.attachment.as_ref().is_some_and(|attachment| attachment.instance == me);
+    let alive: Vec<&Volume> = volumes
+        .iter()
+        .filter(|volume| volume.state != VolumeState::Gone)
+        .collect();
+    let is_here = |volume: &&&Volume| {
+        volume
+            .attachment
+            .as_ref()
+            .is_some_and(|attachment| attachment.instance == me)
+    };
     if let Some(here) = alive.iter().find(is_here) {
         return Ok(Some(here));
     }
-    let used: Vec<&Volume> = alive.iter().copied().filter(|volume| volume.tags.contains_key(USED)).collect();
+    let used: Vec<&Volume> = alive
+        .iter()
+        .copied()
+        .filter(|volume| volume.tags.contains_key(USED))
+        .collect();
     match used.as_slice() {
         // All volumes are blank. Taking the lowest id makes concurrent machines agree.
         [] => Ok(alive.into_iter().min_by(|one, other| one.id.cmp(&other.id))),
@@ -97,7 +129,10 @@ mod tests {
     /// `vol-1 used in-use i-old attached`: a volume in words.
     fn volume(text: &str) -> Volume {
         let mut words = text.split(' ');
-        let mut volume = Volume { id: words.next().unwrap().to_owned(), ..Volume::default() };
+        let mut volume = Volume {
+            id: words.next().unwrap().to_owned(),
+            ..Volume::default()
+        };
         for word in words {
             match word {
                 "used" => drop(volume.tags.insert(USED.to_owned(), "true".to_owned())),
@@ -108,7 +143,12 @@ mod tests {
                 instance => {
                     let (instance, device) = (instance.to_owned(), "/dev/sdf".to_owned());
                     volume.state = VolumeState::InUse;
-                    volume.attachment = Some(Attachment { instance, device, settled: true, ends_with_it: false });
+                    volume.attachment = Some(Attachment {
+                        instance,
+                        device,
+                        settled: true,
+                        ends_with_it: false,
+                    });
                 }
             }
         }
@@ -117,9 +157,20 @@ mod tests {
 
     fn check(volumes: &[&str], expected: &str) {
         let volumes: Vec<Volume> = volumes.iter().map(|text| volume(text)).collect();
-        let states = ["running", "stopping", "stopped", "shutting-down", "terminated"];
-        let instance = |state: &str| Instance { state: state.to_owned(), devices: Vec::new() };
-        let instances = states.map(|state| (format!("i-{state}"), instance(state))).into();
+        let states = [
+            "running",
+            "stopping",
+            "stopped",
+            "shutting-down",
+            "terminated",
+        ];
+        let instance = |state: &str| Instance {
+            state: state.to_owned(),
+            devices: Vec::new(),
+        };
+        let instances = states
+            .map(|state| (format!("i-{state}"), instance(state)))
+            .into();
         let step = match next(&volumes, &instances, "me", false) {
             Step::Use(id) => format!("use {id}"),
             Step::Wait(_) => "wait".to_owned(),
@@ -145,7 +196,13 @@ mod tests {
 
     #[test]
     fn it_is_taken_from_no_machine_that_could_write_to_it() {
-        for state in ["running", "stopping", "shutting-down", "terminated", "unknown"] {
+        for state in [
+            "running",
+            "stopping",
+            "shutting-down",
+            "terminated",
+            "unknown",
+        ] {
             check(&[&format!("v1 used i-{state}")], "wait");
         }
         check(&["v1 used i-stopped"], "detach v1 from i-stopped");
@@ -171,8 +228,17 @@ mod tests {
 
     #[test]
     fn a_workers_own_volume_is_gone_with_it() {
-        let end = Step::EndWithMachine { volume: "v1".to_owned(), device: "/dev/sdf".to_owned() };
-        assert_eq!(next(&[volume("v1 used me")], &BTreeMap::new(), "me", true), end);
-        assert_eq!(next(&[volume("v1 used me ends")], &BTreeMap::new(), "me", true), Step::Use("v1".to_owned()));
+        let end = Step::EndWithMachine {
+            volume: "v1".to_owned(),
+            device: "/dev/sdf".to_owned(),
+        };
+        assert_eq!(
+            next(&[volume("v1 used me")], &BTreeMap::new(), "me", true),
+            end
+        );
+        assert_eq!(
+            next(&[volume("v1 used me ends")], &BTreeMap::new(), "me", true),
+            Step::Use("v1".to_owned())
+        );
     }
 }

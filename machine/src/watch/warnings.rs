@@ -26,8 +26,13 @@ struct ScheduledEvent {
 pub async fn read(metadata: &Metadata, heeds_rebalance: bool) -> anyhow::Result<Option<i64>> {
     let now = DateTime::from(SystemTime::now()).secs();
     let events = metadata.find("events/maintenance/scheduled").await?;
-    let stop = planned_stop(events.as_deref().unwrap_or("[]"), now).context("the scheduled events can't be read")?;
-    let is_at_risk = heeds_rebalance && metadata.find("events/recommendations/rebalance").await?.is_some();
+    let stop = planned_stop(events.as_deref().unwrap_or("[]"), now)
+        .context("the scheduled events can't be read")?;
+    let is_at_risk = heeds_rebalance
+        && metadata
+            .find("events/recommendations/rebalance")
+            .await?
+            .is_some();
     Ok(stop.or(is_at_risk.then_some(now + OPEN_END_SECONDS)))
 }
 
@@ -36,10 +41,19 @@ pub async fn read(metadata: &Metadata, heeds_rebalance: bool) -> anyhow::Result<
 fn planned_stop(events: &str, now: i64) -> anyhow::Result<Option<i64>> {
     let events: Vec<ScheduledEvent> = serde_json::from_str(events)?;
     // EC2 writes an HTTP date without the weekday, which the parser skips, and without the day's leading zero.
-    let begin =
-        |event: &ScheduledEvent| DateTime::from_str(&format!("Mon, {:0>24}", event.not_before), Format::HttpDate);
-    let times = events.iter().filter(|event| event.state == "active").map(begin).collect::<Result<Vec<_>, _>>()?;
-    Ok(times.iter().map(DateTime::secs).filter(|at| (now..=now + LEAD_SECONDS).contains(at)).min())
+    let begin = |event: &ScheduledEvent| {
+        DateTime::from_str(&format!("Mon, {:0>24}", event.not_before), Format::HttpDate)
+    };
+    let times = events
+        .iter()
+        .filter(|event| event.state == "active")
+        .map(begin)
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(times
+        .iter()
+        .map(DateTime::secs)
+        .filter(|at| (now..=now + LEAD_SECONDS).contains(at))
+        .min())
 }
 
 #[cfg(test)]
@@ -52,7 +66,8 @@ mod tests {
         let at = 1_793_731_200;
         let events = r#"[{"NotBefore": "3 Nov 2026 18:40:00 GMT", "Code": "instance-stop", "State": "active"},
             {"NotBefore": "03 Nov 2026 18:39:30 GMT", "Code": "system-reboot", "State": "canceled"}]"#;
-        let stops = [at - 2 * LEAD_SECONDS, at - 60, at + 60].map(|now| planned_stop(events, now).unwrap());
+        let stops =
+            [at - 2 * LEAD_SECONDS, at - 60, at + 60].map(|now| planned_stop(events, now).unwrap());
         assert_eq!(stops, [None, Some(at), None]);
         planned_stop(r#"[{"NotBefore": "soon", "State": "active"}]"#, at).unwrap_err();
     }

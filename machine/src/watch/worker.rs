@@ -54,8 +54,11 @@ pub enum NotifyError {
 impl Worker {
     /// The worker configured on this machine. `drain`: how long its tasks may go on when its group ends the machine.
     pub fn open(host: &Host, drain: Duration) -> Result<Self, NotifyError> {
-        let config = files::read(host, Role::Worker.config_file()).and_then(|text| text.parse::<Table>().ok());
-        let state_dir = config.as_ref().and_then(|config| config.get("state_dir")?.as_str());
+        let config = files::read(host, Role::Worker.config_file())
+            .and_then(|text| text.parse::<Table>().ok());
+        let state_dir = config
+            .as_ref()
+            .and_then(|config| config.get("state_dir")?.as_str());
         Ok(Self {
             state_dir: host.at(state_dir.ok_or(NotifyError::NoStateDir)?),
             drain,
@@ -66,7 +69,9 @@ impl Worker {
 
     /// How long the worker has had no session. Only changes of the file's time count, so a step of the clock is harmless.
     pub fn time_without_session(&mut self) -> Duration {
-        let modified = fs::symlink_metadata(self.state_dir.join(AGENT_LOCK)).and_then(|lock| lock.modified()).ok();
+        let modified = fs::symlink_metadata(self.state_dir.join(AGENT_LOCK))
+            .and_then(|lock| lock.modified())
+            .ok();
         if modified != self.heartbeat.0 {
             self.heartbeat = (modified, Instant::now());
         }
@@ -86,15 +91,18 @@ impl Worker {
             self.told = Some(at);
             return Ok(false);
         }
-        Ok(self.state_dir.join(EMPTY).exists() || LOCKS.iter().all(|lock| is_free(&self.state_dir.join(lock))))
+        Ok(self.state_dir.join(EMPTY).exists()
+            || LOCKS.iter().all(|lock| is_free(&self.state_dir.join(lock))))
     }
 
     fn tell(&self, at: i64) -> Result<(), NotifyError> {
         let path = self.state_dir.join(NOTICE);
-        let time = DateTime::from_secs(at).fmt(Format::DateTime).unwrap_or_default();
+        let time = DateTime::from_secs(at)
+            .fmt(Format::DateTime)
+            .unwrap_or_default();
         let text = format!("{{\"action\": \"terminate\", \"time\": \"{time}\"}}\n");
-        let written =
-            write(&self.state_dir.join(NEW), &text).and_then(|()| fs::rename(self.state_dir.join(NEW), &path));
+        let written = write(&self.state_dir.join(NEW), &text)
+            .and_then(|()| fs::rename(self.state_dir.join(NEW), &path));
         written.map_err(|error| NotifyError::NotWritten { path, error })?;
         tracing::warn!("this machine terminates at {time}; its worker starts no more tasks");
         Ok(())
@@ -104,7 +112,12 @@ impl Worker {
 /// Writes a new file: tasks of former releases may have put a link there.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     files::unlink(path)?;
-    OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?.write_all(text.as_bytes())
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o644)
+        .open(path)?
+        .write_all(text.as_bytes())
 }
 
 /// Whether a lock is free. The probe holds it for a moment, which is harmless since agent and keeper retry.
@@ -135,9 +148,16 @@ mod tests {
         assert!(!worker.is_gone(End::Wanted).unwrap());
         let first = notice();
         worker.is_gone(End::Wanted).unwrap();
-        assert_eq!(notice(), first, "its tasks have the time that they were given");
+        assert_eq!(
+            notice(),
+            first,
+            "its tasks have the time that they were given"
+        );
         worker.is_gone(End::At(1_795_372_800)).unwrap();
-        assert_eq!(notice(), "{\"action\": \"terminate\", \"time\": \"2026-11-22T18:40:00Z\"}\n");
+        assert_eq!(
+            notice(),
+            "{\"action\": \"terminate\", \"time\": \"2026-11-22T18:40:00Z\"}\n"
+        );
         worker.is_gone(End::At(1_795_372_900)).unwrap();
         assert!(notice().contains("18:40:00Z"));
     }

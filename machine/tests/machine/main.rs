@@ -49,8 +49,17 @@ struct Machine {
 
 impl Machine {
     fn new(user_data: &str) -> Self {
-        let machine = Self { aws: Aws::start(), folder: tempfile::tempdir().unwrap(), running: None, device: None };
-        machine.aws.state().metadata.insert("user-data".to_owned(), user_data.to_owned());
+        let machine = Self {
+            aws: Aws::start(),
+            folder: tempfile::tempdir().unwrap(),
+            running: None,
+            device: None,
+        };
+        machine
+            .aws
+            .state()
+            .metadata
+            .insert("user-data".to_owned(), user_data.to_owned());
         for folder in ["root", "bin"] {
             fs::create_dir(machine.folder.path().join(folder)).unwrap();
         }
@@ -68,16 +77,27 @@ impl Machine {
 
     fn command(&self, verb: &str) -> Command {
         let mut command = bare("millgrid-machine");
-        command.arg(verb).arg("--root").arg(self.at("")).envs(self.aws.variables());
-        let path = format!("{}:{}", self.folder.path().join("bin").display(), std::env::var("PATH").unwrap());
+        command
+            .arg(verb)
+            .arg("--root")
+            .arg(self.at(""))
+            .envs(self.aws.variables());
+        let path = format!(
+            "{}:{}",
+            self.folder.path().join("bin").display(),
+            std::env::var("PATH").unwrap()
+        );
         command.env("PATH", path).env("HOME", self.folder.path());
         command
     }
 
     /// Runs `prepare`; returns whether it succeeded, and its messages.
     fn prepare(&self) -> (bool, String) {
-        let Output { status, stderr, .. } =
-            self.command("prepare").args(["--patience", "20", "--period", "20", "--retry-for", "0"]).output().unwrap();
+        let Output { status, stderr, .. } = self
+            .command("prepare")
+            .args(["--patience", "20", "--period", "20", "--retry-for", "0"])
+            .output()
+            .unwrap();
         (status.success(), String::from_utf8(stderr).unwrap())
     }
 
@@ -98,13 +118,22 @@ impl Machine {
     fn plug_in(&mut self, volume: &str) -> bool {
         let image = self.folder.path().join("image");
         fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
-        let made = Command::new("/sbin/losetup").args(["--find", "--show"]).arg(image).output();
-        let Some(made) = made.ok().filter(|made| made.status.success()) else { return false };
+        let made = Command::new("/sbin/losetup")
+            .args(["--find", "--show"])
+            .arg(image)
+            .output();
+        let Some(made) = made.ok().filter(|made| made.status.success()) else {
+            return false;
+        };
         let device = String::from_utf8(made.stdout).unwrap().trim().to_owned();
         for folder in ["sys/block/nvme1n1/device", "dev", "etc"] {
             fs::create_dir_all(self.at(folder)).unwrap();
         }
-        fs::write(self.at("sys/block/nvme1n1/device/serial"), volume.replace('-', "")).unwrap();
+        fs::write(
+            self.at("sys/block/nvme1n1/device/serial"),
+            volume.replace('-', ""),
+        )
+        .unwrap();
         symlink(&device, self.at("dev/nvme1n1")).unwrap();
         self.device = Some(device);
         true
@@ -125,7 +154,9 @@ impl Drop for Machine {
         }
         if let Some(device) = &self.device {
             self.unmount();
-            let _ = Command::new("/sbin/losetup").args(["--detach", device]).output();
+            let _ = Command::new("/sbin/losetup")
+                .args(["--detach", device])
+                .output();
         }
     }
 }
@@ -135,7 +166,13 @@ impl Drop for Machine {
 fn reads(program: &str, config: &Path, directory: [&str; 2]) {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join(directory[1]);
-    let output = bare(program).arg("--config").arg(config).arg(directory[0]).arg(own).output().unwrap();
+    let output = bare(program)
+        .arg("--config")
+        .arg(config)
+        .arg(directory[0])
+        .arg(own)
+        .output()
+        .unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("/nowhere/cert.pem"), "{said}");
@@ -147,14 +184,25 @@ fn a_worker_starts_with_what_its_machine_wrote() {
     machine.prepared();
     let config = machine.at("etc/millgrid/worker.toml");
     let text = machine.read("etc/millgrid/worker.toml");
-    for line in ["state_dir = \"/var/lib/millgrid-worker\"", "lifecycle = \"spot\"", "zone = \"eu-central-1a\""] {
+    for line in [
+        "state_dir = \"/var/lib/millgrid-worker\"",
+        "lifecycle = \"spot\"",
+        "zone = \"eu-central-1a\"",
+    ] {
         assert!(text.contains(line), "{text}");
     }
-    assert_eq!(machine.read("etc/millgrid/ca.pem"), "-----BEGIN CERTIFICATE-----");
+    assert_eq!(
+        machine.read("etc/millgrid/ca.pem"),
+        "-----BEGIN CERTIFICATE-----"
+    );
     reads("millgrid-worker", &config, ["--state-dir", "state"]);
     let written = fs::metadata(&config).unwrap().modified().unwrap();
     machine.prepared();
-    assert_eq!(fs::metadata(&config).unwrap().modified().unwrap(), written, "it was right already");
+    assert_eq!(
+        fs::metadata(&config).unwrap().modified().unwrap(),
+        written,
+        "it was right already"
+    );
 }
 
 #[test]
@@ -163,15 +211,31 @@ fn a_file_of_user_data_overrides_the_instances_script() {
     fs::create_dir_all(machine.at("etc/millgrid")).unwrap();
     fs::write(machine.at("etc/millgrid/user-data.toml"), WORKER).unwrap();
     machine.prepared();
-    assert!(machine.read("etc/millgrid/worker.toml").contains("127.0.0.1:9"));
+    assert!(
+        machine
+            .read("etc/millgrid/worker.toml")
+            .contains("127.0.0.1:9")
+    );
 }
 
 #[test]
 fn wrong_user_data_is_no_reason_to_try_again() {
     let machine = Machine::new("role = \"king\"");
-    assert_eq!(machine.command("prepare").output().unwrap().status.code(), Some(2));
+    assert_eq!(
+        machine.command("prepare").output().unwrap().status.code(),
+        Some(2)
+    );
     machine.aws.state().metadata.remove("meta-data/instance-id");
-    assert_eq!(machine.command("prepare").args(["--retry-for", "0"]).output().unwrap().status.code(), Some(1));
+    assert_eq!(
+        machine
+            .command("prepare")
+            .args(["--retry-for", "0"])
+            .output()
+            .unwrap()
+            .status
+            .code(),
+        Some(1)
+    );
 }
 
 #[test]
@@ -190,18 +254,42 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
         log.display()
     );
     machine.program("mount", &script);
-    fs::write(machine.at("etc/passwd"), "millgrid:x:998:998::/:/bin/false\n").unwrap();
+    fs::write(
+        machine.at("etc/passwd"),
+        "millgrid:x:998:998::/:/bin/false\n",
+    )
+    .unwrap();
     let (success, said) = machine.prepare();
-    assert!(!success && said.contains("/lab/c1/key") && said.contains("ParameterNotFound"), "{said}");
-    assert!(!machine.at("etc/millgrid/coordinator.toml").exists(), "it would be started without its key");
-    machine.aws.state().parameters.insert("/lab/c1/key".to_owned(), "secret".to_owned());
+    assert!(
+        !success && said.contains("/lab/c1/key") && said.contains("ParameterNotFound"),
+        "{said}"
+    );
+    assert!(
+        !machine.at("etc/millgrid/coordinator.toml").exists(),
+        "it would be started without its key"
+    );
+    machine
+        .aws
+        .state()
+        .parameters
+        .insert("/lab/c1/key".to_owned(), "secret".to_owned());
     machine.prepared();
-    assert_eq!(machine.aws.state().calls, ["CreateVolume", "CreateTags", "AttachVolume"]);
+    assert_eq!(
+        machine.aws.state().calls,
+        ["CreateVolume", "CreateTags", "AttachVolume"]
+    );
     assert_eq!(machine.read("etc/millgrid/c1.key"), "secret");
     let mounts = fs::read_to_string(&log).unwrap();
-    assert!(mounts.contains(" fs-0a1b.efs.eu-central-1.amazonaws.com:/ "), "{mounts}");
+    assert!(
+        mounts.contains(" fs-0a1b.efs.eu-central-1.amazonaws.com:/ "),
+        "{mounts}"
+    );
     assert_eq!(mounts.lines().count(), 2, "{mounts}");
-    reads("millgrid-coordinator", &machine.at("etc/millgrid/coordinator.toml"), ["--data-dir", "data"]);
+    reads(
+        "millgrid-coordinator",
+        &machine.at("etc/millgrid/coordinator.toml"),
+        ["--data-dir", "data"],
+    );
 
     fs::write(machine.at("var/lib/millgrid/log"), "entries").unwrap();
     machine.unmount();
@@ -229,23 +317,54 @@ fn each_warning_of_ec2_shortens_the_workers_notice() {
     fs::create_dir_all(&state).unwrap();
     let lock = fs::File::create(state.join("agent.lock")).unwrap();
     lock.lock().unwrap();
-    machine.running =
-        Some(machine.command("watch").args(["--period", "20", "--rebalance-after", "0"]).spawn().unwrap());
+    machine.running = Some(
+        machine
+            .command("watch")
+            .args(["--period", "20", "--rebalance-after", "0"])
+            .spawn()
+            .unwrap(),
+    );
     let now = DateTime::from(std::time::SystemTime::now()).secs();
     let later = |seconds: i64, format| DateTime::from_secs(now + seconds).fmt(format).unwrap();
     let notice_seconds = || {
-        let notice: serde_json::Value = serde_json::from_slice(&fs::read(state.join("spot-notice.json")).ok()?).ok()?;
-        Some(DateTime::from_str(notice["time"].as_str()?, Format::DateTime).ok()?.secs() - now)
+        let notice: serde_json::Value =
+            serde_json::from_slice(&fs::read(state.join("spot-notice.json")).ok()?).ok()?;
+        Some(
+            DateTime::from_str(notice["time"].as_str()?, Format::DateTime)
+                .ok()?
+                .secs()
+                - now,
+        )
     };
-    let event = format!(r#"[{{"NotBefore": "{}", "State": "active"}}]"#, &later(7_200, Format::HttpDate)[5..]);
-    let action = format!(r#"{{"action": "terminate", "time": "{}"}}"#, later(120, Format::DateTime));
+    let event = format!(
+        r#"[{{"NotBefore": "{}", "State": "active"}}]"#,
+        &later(7_200, Format::HttpDate)[5..]
+    );
+    let action = format!(
+        r#"{{"action": "terminate", "time": "{}"}}"#,
+        later(120, Format::DateTime)
+    );
     for (path, text, expected) in [
-        ("events/recommendations/rebalance", r#"{"noticeTime": "2026-11-22T18:40:00Z"}"#, 30_000_000..i64::MAX),
+        (
+            "events/recommendations/rebalance",
+            r#"{"noticeTime": "2026-11-22T18:40:00Z"}"#,
+            30_000_000..i64::MAX,
+        ),
         ("events/maintenance/scheduled", &event, 7_200..7_201),
-        ("autoscaling/target-lifecycle-state", "Terminated", 3_600..3_900),
+        (
+            "autoscaling/target-lifecycle-state",
+            "Terminated",
+            3_600..3_900,
+        ),
         ("spot/instance-action", &action, 120..121),
     ] {
-        machine.aws.state().metadata.insert(format!("meta-data/{path}"), text.to_owned());
-        until(path, TIMEOUT, || notice_seconds().is_some_and(|seconds| expected.contains(&seconds)));
+        machine
+            .aws
+            .state()
+            .metadata
+            .insert(format!("meta-data/{path}"), text.to_owned());
+        until(path, TIMEOUT, || {
+            notice_seconds().is_some_and(|seconds| expected.contains(&seconds))
+        });
     }
 }

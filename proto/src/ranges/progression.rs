@@ -26,10 +26,24 @@ impl Progression {
 
     /// A progression whose `last` is rounded down to an element.
     pub fn new(first: u64, last: u64, step: u64) -> Self {
-        let last = if step == 1 { last } else { last - (last - first) % step };
+        let last = if step == 1 {
+            last
+        } else {
+            last - (last - first) % step
+        };
         match last == first {
-            true => Self { first, last, step: 1, rest: 0 },
-            false => Self { first, last, step, rest: if step == 1 { 0 } else { first % step } },
+            true => Self {
+                first,
+                last,
+                step: 1,
+                rest: 0,
+            },
+            false => Self {
+                first,
+                last,
+                step,
+                rest: if step == 1 { 0 } else { first % step },
+            },
         }
     }
 
@@ -42,7 +56,8 @@ impl Progression {
     }
 
     fn has(&self, number: u64) -> bool {
-        (self.first..=self.last).contains(&number) && (self.step == 1 || number % self.step == self.rest)
+        (self.first..=self.last).contains(&number)
+            && (self.step == 1 || number % self.step == self.rest)
     }
 
     /// Whether intersecting the two progressions takes more than a division.
@@ -120,13 +135,21 @@ mod tests {
     fn what_two_rows_share_is_what_counting_says() {
         let rows: Vec<Progression> = (0..7)
             .flat_map(|first| {
-                (1..9).flat_map(move |step| [0, 5, 23, 60].map(|length| row(first, first + length, step)))
+                (1..9).flat_map(move |step| {
+                    [0, 5, 23, 60].map(|length| row(first, first + length, step))
+                })
             })
             .collect();
         for one in &rows {
             for other in &rows {
-                let counted: Vec<u64> = numbers(one).into_iter().filter(|number| other.has(*number)).collect();
-                let common = one.common(other).map(|row| numbers(&row)).unwrap_or_default();
+                let counted: Vec<u64> = numbers(one)
+                    .into_iter()
+                    .filter(|number| other.has(*number))
+                    .collect();
+                let common = one
+                    .common(other)
+                    .map(|row| numbers(&row))
+                    .unwrap_or_default();
                 assert_eq!(common, counted, "{one:?} and {other:?}");
             }
         }
@@ -135,9 +158,18 @@ mod tests {
     #[test]
     fn the_highest_numbers_and_steps_are_no_different() {
         let (odd, prime) = ((1 << 52) - 1, 4_503_599_627_370_449);
-        assert_eq!(row(0, MAX_INDEX, odd).common(&row(0, MAX_INDEX, prime)), Some(row(0, 0, 1)));
-        assert_eq!(row(0, MAX_INDEX, MAX_INDEX).common(&row(0, u64::MAX, 2)), Some(row(0, 0, 1)));
-        assert_eq!(row(1, MAX_INDEX, 2).common(&row(0, u64::MAX, 3)), Some(row(3, MAX_INDEX, 6)));
+        assert_eq!(
+            row(0, MAX_INDEX, odd).common(&row(0, MAX_INDEX, prime)),
+            Some(row(0, 0, 1))
+        );
+        assert_eq!(
+            row(0, MAX_INDEX, MAX_INDEX).common(&row(0, u64::MAX, 2)),
+            Some(row(0, 0, 1))
+        );
+        assert_eq!(
+            row(1, MAX_INDEX, 2).common(&row(0, u64::MAX, 3)),
+            Some(row(3, MAX_INDEX, 6))
+        );
         assert_eq!(row(5, MAX_INDEX, u64::MAX), row(5, 5, 1));
     }
 }

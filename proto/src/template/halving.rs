@@ -12,7 +12,8 @@ enum Part<'a> {
 
 /// Whether `text` means the same in both syntaxes.
 pub fn is_unambiguous(text: &str) -> bool {
-    !(text.contains("{{") || text.contains("}}")) || parts(pieces(text)) == parts(halved_pieces(text))
+    !(text.contains("{{") || text.contains("}}"))
+        || parts(pieces(text)) == parts(halved_pieces(text))
 }
 
 /// The template in the syntax of rules 2 that means what `text` means today.
@@ -20,7 +21,9 @@ pub fn to_halving(text: &str) -> String {
     if is_unambiguous(text) {
         return text.to_owned();
     }
-    write(&parts(pieces(text)), |text| text.replace('{', "{{").replace('}', "}}"))
+    write(&parts(pieces(text)), |text| {
+        text.replace('{', "{{").replace('}', "}}")
+    })
 }
 
 /// The template that means today what `text` meant under rules 2. `None` if there is none: today's syntax can't put
@@ -78,11 +81,20 @@ mod tests {
         let value = |_: &str| Some("7".to_owned());
         let mut texts = vec![String::new()];
         for _ in 0..7 {
-            texts = texts.iter().flat_map(|text| ['{', '}', 'a', '$'].map(|next| format!("{text}{next}"))).collect();
+            texts = texts
+                .iter()
+                .flat_map(|text| ['{', '}', 'a', '$'].map(|next| format!("{text}{next}")))
+                .collect();
             for text in &texts {
-                assert_eq!(expand_halving(&to_halving(text), value), expand(text, value), "{text}");
+                assert_eq!(
+                    expand_halving(&to_halving(text), value),
+                    expand(text, value),
+                    "{text}"
+                );
                 match from_halving(text) {
-                    Some(new) => assert_eq!(expand(&new, value), expand_halving(text, value), "{text}"),
+                    Some(new) => {
+                        assert_eq!(expand(&new, value), expand_halving(text, value), "{text}")
+                    }
                     None => assert!(text.contains("{{{a"), "{text}"),
                 }
             }

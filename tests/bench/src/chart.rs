@@ -25,12 +25,33 @@ pub fn draw(figures: &[Figure]) -> String {
     let (mut body, mut y) = (String::new(), 0.0);
     for (prefix, title) in PANELS {
         let rows = rows(figures, prefix);
-        let Some(highest) = rows.iter().map(|row| row.spread.high).reduce(f64::max) else { continue };
+        let Some(highest) = rows.iter().map(|row| row.spread.high).reduce(f64::max) else {
+            continue;
+        };
         y += 1.5 * ROW;
-        body += &format!("<text x='8' y='{:.0}' font-weight='bold'>{title}</text>\n", y - 8.0);
-        for (position, Row { system, value, spread }) in rows.into_iter().enumerate() {
-            let [length, low, high] = [value, spread.low, spread.high].map(|value| value / highest * MAX_BAR_WIDTH);
-            let (colour, value) = (if position == 0 { MILLGRID_COLOUR } else { THEIRS }, number(value));
+        body += &format!(
+            "<text x='8' y='{:.0}' font-weight='bold'>{title}</text>\n",
+            y - 8.0
+        );
+        for (
+            position,
+            Row {
+                system,
+                value,
+                spread,
+            },
+        ) in rows.into_iter().enumerate()
+        {
+            let [length, low, high] =
+                [value, spread.low, spread.high].map(|value| value / highest * MAX_BAR_WIDTH);
+            let (colour, value) = (
+                if position == 0 {
+                    MILLGRID_COLOUR
+                } else {
+                    THEIRS
+                },
+                number(value),
+            );
             body += &format!(
                 "<g transform='translate({LEFT} {y})'><text x='-8' y='13' text-anchor='end'>{system}</text>\
                  <rect width='{length:.1}' height='17' fill='{colour}'/><path d='M{low:.1} 8.5H{high:.1}' stroke='#000'/>\
@@ -50,8 +71,19 @@ pub fn draw(figures: &[Figure]) -> String {
 fn rows(figures: &[Figure], prefix: &str) -> Vec<Row> {
     let mut rows = Vec::new();
     for (suffix, system) in PEERS {
-        let Some(figure) = figures.iter().find(|figure| figure.name == format!("{prefix}_{suffix}")) else { continue };
-        let row = |system, result: Option<_>| result.map(|(value, spread)| Row { system, value, spread });
+        let Some(figure) = figures
+            .iter()
+            .find(|figure| figure.name == format!("{prefix}_{suffix}"))
+        else {
+            continue;
+        };
+        let row = |system, result: Option<_>| {
+            result.map(|(value, spread)| Row {
+                system,
+                value,
+                spread,
+            })
+        };
         if rows.is_empty() {
             rows.extend(row("Millgrid", figure.value.zip(figure.spread)));
         }
@@ -68,10 +100,14 @@ mod tests {
     #[test]
     fn bars_share_a_scale_and_figures_without_a_value_have_none() {
         let bar = |name| Bar::at_least(name, "tasks/s", 1.0, 1.0);
-        let figures = [bar("peers_tasks_slurm").beside(&[400.0], &[200.0]), bar("peers_reads_etcd").measured(&[])];
+        let figures = [
+            bar("peers_tasks_slurm").beside(&[400.0], &[200.0]),
+            bar("peers_reads_etcd").measured(&[]),
+        ];
         let svg = draw(&figures);
         assert!(
-            svg.contains(">Millgrid</text><rect width='530.0'") && svg.contains(">Slurm</text><rect width='265.0'")
+            svg.contains(">Millgrid</text><rect width='530.0'")
+                && svg.contains(">Slurm</text><rect width='265.0'")
         );
         assert!(!svg.contains("etcd"), "{svg}");
     }

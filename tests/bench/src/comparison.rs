@@ -10,7 +10,11 @@ use crate::{
 /// Measures both builds `rounds` times. A figure that the other build lacks is left out.
 pub fn compare(measurement: &Measurement, other: &Path, rounds: u32) -> Vec<Figure> {
     // This one runs in this process, so it would compare this build with itself.
-    if measurement.bars.iter().any(|bar| bar.name == pool_decision::DECISION.name) {
+    if measurement
+        .bars
+        .iter()
+        .any(|bar| bar.name == pool_decision::DECISION.name)
+    {
         return Vec::new();
     }
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
@@ -25,14 +29,25 @@ pub fn compare(measurement: &Measurement, other: &Path, rounds: u32) -> Vec<Figu
     }
     let compared = measurement.bars.iter().filter_map(|bar| {
         let values = |figures: &[Figure]| -> Vec<f64> {
-            figures.iter().filter(|figure| figure.name == bar.name).filter_map(|figure| figure.value).collect()
+            figures
+                .iter()
+                .filter(|figure| figure.name == bar.name)
+                .filter_map(|figure| figure.value)
+                .collect()
         };
         let (ours, theirs) = (values(&ours), values(&theirs));
         if theirs.is_empty() {
-            eprintln!("note: `{}` is not compared, because the other build gave no value", bar.name);
+            eprintln!(
+                "note: `{}` is not compared, because the other build gave no value",
+                bar.name
+            );
             return None;
         }
-        Some(bar.no_worse().beside(&ours, &theirs).only_if(ours.len() >= theirs.len()))
+        Some(
+            bar.no_worse()
+                .beside(&ours, &theirs)
+                .only_if(ours.len() >= theirs.len()),
+        )
     });
     compared.collect()
 }

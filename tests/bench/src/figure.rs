@@ -66,7 +66,12 @@ impl Spread {
         sorted.sort_by(f64::total_cmp);
         let (low, high) = (*sorted.first()?, *sorted.last()?);
         let p99 = sorted[(sorted.len() * 99).div_ceil(100) - 1];
-        Some(Self { low, high, p99, samples: sorted.len() })
+        Some(Self {
+            low,
+            high,
+            p99,
+            samples: sorted.len(),
+        })
     }
 }
 
@@ -86,22 +91,47 @@ pub struct Bar {
 impl Bar {
     /// A bar with a lower bound.
     pub const fn at_least(name: &'static str, unit: &'static str, must: f64, aim: f64) -> Self {
-        Self { name, unit, bound: Bound::AtLeast, must, aim, is_optional: false }
+        Self {
+            name,
+            unit,
+            bound: Bound::AtLeast,
+            must,
+            aim,
+            is_optional: false,
+        }
     }
 
     /// A bar with an upper bound.
     pub const fn at_most(name: &'static str, unit: &'static str, must: f64, aim: f64) -> Self {
-        Self { name, unit, bound: Bound::AtMost, must, aim, is_optional: false }
+        Self {
+            name,
+            unit,
+            bound: Bound::AtMost,
+            must,
+            aim,
+            is_optional: false,
+        }
     }
 
     /// The same bar, for a figure that needs a program which may be missing.
     pub const fn optional(self) -> Self {
-        Self { is_optional: true, ..self }
+        Self {
+            is_optional: true,
+            ..self
+        }
     }
 
     /// The bar for the ratio to another build, with a tenth allowed for noise.
     pub fn no_worse(self) -> Self {
-        Self { must: if self.bound == Bound::AtLeast { 0.9 } else { 1.1 }, aim: 1.0, ..self }
+        Self {
+            must: if self.bound == Bound::AtLeast {
+                0.9
+            } else {
+                1.1
+            },
+            aim: 1.0,
+            ..self
+        }
     }
 
     /// The figure for the median of these samples; without samples it has no value.
@@ -116,20 +146,44 @@ impl Bar {
 
     /// Like `against`, with the median of `references`.
     pub fn beside(self, samples: &[f64], references: &[f64]) -> Figure {
-        Figure { reference_spread: Spread::of(references), ..self.against(samples, median(references.to_vec())) }
+        Figure {
+            reference_spread: Spread::of(references),
+            ..self.against(samples, median(references.to_vec()))
+        }
     }
 
     fn figure(self, samples: &[f64], reference: Option<f64>) -> Figure {
         let value = (!samples.is_empty()).then(|| median(samples.to_vec()));
-        let ratio = value.zip(reference).map(|(value, reference)| value / reference);
+        let ratio = value
+            .zip(reference)
+            .map(|(value, reference)| value / reference);
         let judged = if reference.is_some() { ratio } else { value };
         let ok = judged.is_some_and(|judged| match self.bound {
             Bound::AtLeast => judged >= self.must,
             Bound::AtMost => judged <= self.must,
         });
-        let Self { name, unit, bound, must, aim, .. } = self;
+        let Self {
+            name,
+            unit,
+            bound,
+            must,
+            aim,
+            ..
+        } = self;
         let (spread, reference_spread) = (Spread::of(samples), None);
-        Figure { name, value, unit, spread, reference, reference_spread, ratio, bound, must, aim, ok }
+        Figure {
+            name,
+            value,
+            unit,
+            spread,
+            reference,
+            reference_spread,
+            ratio,
+            bound,
+            must,
+            aim,
+            ok,
+        }
     }
 }
 
@@ -145,14 +199,30 @@ impl Report {
     /// The figures as an aligned table with a header.
     pub fn table(&self) -> String {
         let optional = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), number);
-        let header = ["figure", "value", "unit", "spread", "reference", "ratio", "must", "aim", ""].map(str::to_owned);
+        let header = [
+            "figure",
+            "value",
+            "unit",
+            "spread",
+            "reference",
+            "ratio",
+            "must",
+            "aim",
+            "",
+        ]
+        .map(str::to_owned);
         let rows = self.figures.iter().map(|figure| {
             let sign = match figure.bound {
                 Bound::AtLeast => ">=",
                 Bound::AtMost => "<=",
             };
             let spread = figure.spread.map(|spread| match spread.samples {
-                100.. => format!("{}..{} p99 {}", number(spread.low), number(spread.high), number(spread.p99)),
+                100.. => format!(
+                    "{}..{} p99 {}",
+                    number(spread.low),
+                    number(spread.high),
+                    number(spread.p99)
+                ),
                 _ => format!("{}..{}", number(spread.low), number(spread.high)),
             });
             [
@@ -162,7 +232,12 @@ impl Report {
                 spread.unwrap_or_else(|| "-".to_owned()),
                 match figure.reference_spread {
                     Some(Spread { low, high, .. }) => {
-                        format!("{} ({}..{})", optional(figure.reference), number(low), number(high))
+                        format!(
+                            "{} ({}..{})",
+                            optional(figure.reference),
+                            number(low),
+                            number(high)
+                        )
                     }
                     None => optional(figure.reference),
                 },
@@ -176,8 +251,16 @@ impl Report {
         let mut table = String::new();
         for row in &rows {
             let cells = row.iter().enumerate().map(|(column, cell)| {
-                let width = rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
-                if column == 0 { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
+                let width = rows
+                    .iter()
+                    .map(|row| row[column].len())
+                    .max()
+                    .unwrap_or_default();
+                if column == 0 {
+                    format!("{cell:<width$}")
+                } else {
+                    format!("{cell:>width$}")
+                }
             });
             table += cells.collect::<Vec<_>>().join("  ").trim_end();
             table.push('\n');
@@ -212,23 +295,39 @@ mod tests {
         let part = Bar::at_least("a", "tasks/s", 0.5, 0.8);
         assert!(part.against(&[60.0], 100.0).ok);
         assert!(!part.against(&[40.0], 100.0).ok);
-        assert!(Bar::at_most("a", "ms", 2.0, 1.2).against(&[150.0], 100.0).ok);
+        assert!(
+            Bar::at_most("a", "ms", 2.0, 1.2)
+                .against(&[150.0], 100.0)
+                .ok
+        );
         assert!(MOST.measured(&[200.0]).ok);
         assert!(!MOST.measured(&[201.0]).ok);
-        assert!(Bar::at_least("c", "1/s", 200.0, 1000.0).measured(&[201.0]).ok);
+        assert!(
+            Bar::at_least("c", "1/s", 200.0, 1000.0)
+                .measured(&[201.0])
+                .ok
+        );
     }
 
     #[test]
     fn a_comparison_ignores_the_figures_own_target() {
         let rate = Bar::at_least("a", "1/s", 200.0, 1000.0);
-        let verdicts = |bar: Bar| [80.0, 100.0, 120.0].map(|value| bar.no_worse().beside(&[value], &[100.0]).ok);
-        assert_eq!((verdicts(rate), verdicts(MOST)), ([false, true, true], [true, true, false]));
+        let verdicts = |bar: Bar| {
+            [80.0, 100.0, 120.0].map(|value| bar.no_worse().beside(&[value], &[100.0]).ok)
+        };
+        assert_eq!(
+            (verdicts(rate), verdicts(MOST)),
+            ([false, true, true], [true, true, false])
+        );
     }
 
     #[test]
     fn what_was_not_measured_has_no_value_and_is_missed() {
         let figure = MOST.measured(&[]);
-        assert_eq!((figure.value, figure.spread, figure.ok), (None, None, false));
+        assert_eq!(
+            (figure.value, figure.spread, figure.ok),
+            (None, None, false)
+        );
         let json = serde_json::to_value(&figure).expect("it has no odd keys");
         assert!(json["value"].is_null() && json["must"] == 200.0);
     }
@@ -248,13 +347,27 @@ mod tests {
     #[test]
     fn the_spread_is_of_all_samples() {
         let samples: Vec<f64> = (1..=200).map(f64::from).collect();
-        assert_eq!(Spread::of(&samples), Some(Spread { low: 1.0, high: 200.0, p99: 198.0, samples: 200 }));
+        assert_eq!(
+            Spread::of(&samples),
+            Some(Spread {
+                low: 1.0,
+                high: 200.0,
+                p99: 198.0,
+                samples: 200
+            })
+        );
     }
 
     #[test]
     fn the_table_says_what_was_missed() {
         let figures = vec![MOST.measured(&[1800.0])];
         let table = Report { figures }.table();
-        assert!(table.lines().last().is_some_and(|line| line.ends_with("MISSED")), "{table}");
+        assert!(
+            table
+                .lines()
+                .last()
+                .is_some_and(|line| line.ends_with("MISSED")),
+            "{table}"
+        );
     }
 }

@@ -64,38 +64,116 @@ impl Measurement {
         };
         let found = |name: &str| measured.iter().find(|figure| figure.name == name).cloned();
         let missed = |bar: &Bar| (!bar.is_optional).then(|| bar.measured(&[]));
-        self.bars.iter().filter_map(|bar| found(bar.name).or_else(|| missed(bar))).collect()
+        self.bars
+            .iter()
+            .filter_map(|bar| found(bar.name).or_else(|| missed(bar)))
+            .collect()
     }
 }
 
 /// Measurements that run only on request, since they are long or need other programs, by the start of their figures' names.
 pub const ON_REQUEST: [(&str, &[Measurement]); 5] = [
-    ("capped", &[Measurement { bars: &[memory::PEAK], measure: memory::capped }]),
+    (
+        "capped",
+        &[Measurement {
+            bars: &[memory::PEAK],
+            measure: memory::capped,
+        }],
+    ),
     ("peers", &peers::MEASUREMENTS),
-    ("scaling", &[Measurement { bars: &scaling::BARS, measure: scaling::measure }]),
-    ("staging", &[Measurement { bars: &staging::BARS, measure: staging::measure }]),
-    ("dashboard", &[Measurement { bars: &dashboard::BARS, measure: || without_workers(dashboard::measure) }]),
+    (
+        "scaling",
+        &[Measurement {
+            bars: &scaling::BARS,
+            measure: scaling::measure,
+        }],
+    ),
+    (
+        "staging",
+        &[Measurement {
+            bars: &staging::BARS,
+            measure: staging::measure,
+        }],
+    ),
+    (
+        "dashboard",
+        &[Measurement {
+            bars: &dashboard::BARS,
+            measure: || without_workers(dashboard::measure),
+        }],
+    ),
 ];
 
 /// The measurements that run by default.
 pub const MEASUREMENTS: [Measurement; 17] = [
-    Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
-    Measurement { bars: &dispatch::BARS, measure: || without_workers(dispatch::measure) },
-    Measurement { bars: &[waiting::RATIO], measure: || without_workers(waiting::measure) },
-    Measurement { bars: &submits::BARS, measure: || without_workers(submits::measure) },
-    Measurement { bars: &latency::BARS, measure: latency::measure },
-    Measurement { bars: &batch::RATES, measure: || without_workers(batch::rates) },
-    Measurement { bars: &[batch::END], measure: batch::latency },
-    Measurement { bars: &array::BARS, measure: || without_workers(array::measure) },
-    Measurement { bars: &million::BARS, measure: || without_workers(million::measure) },
-    Measurement { bars: &[memory::FINISHED], measure: || without_workers(memory::finished) },
-    Measurement { bars: &sessions::BARS, measure: || without_workers(sessions::measure) },
-    Measurement { bars: &reads::BARS, measure: || without_workers(reads::measure) },
-    Measurement { bars: &command_line::BARS, measure: command_line::measure },
-    Measurement { bars: &[pool_start::START], measure: pool_start::measure },
-    Measurement { bars: &[pool_decision::DECISION], measure: pool_decision::measure },
-    Measurement { bars: &failover::BARS, measure: || without_workers(failover::measure) },
-    Measurement { bars: &[grid_start::START], measure: grid_start::measure },
+    Measurement {
+        bars: &[spawn::RATIO, spawn::SANDBOXED],
+        measure: spawn::measure,
+    },
+    Measurement {
+        bars: &dispatch::BARS,
+        measure: || without_workers(dispatch::measure),
+    },
+    Measurement {
+        bars: &[waiting::RATIO],
+        measure: || without_workers(waiting::measure),
+    },
+    Measurement {
+        bars: &submits::BARS,
+        measure: || without_workers(submits::measure),
+    },
+    Measurement {
+        bars: &latency::BARS,
+        measure: latency::measure,
+    },
+    Measurement {
+        bars: &batch::RATES,
+        measure: || without_workers(batch::rates),
+    },
+    Measurement {
+        bars: &[batch::END],
+        measure: batch::latency,
+    },
+    Measurement {
+        bars: &array::BARS,
+        measure: || without_workers(array::measure),
+    },
+    Measurement {
+        bars: &million::BARS,
+        measure: || without_workers(million::measure),
+    },
+    Measurement {
+        bars: &[memory::FINISHED],
+        measure: || without_workers(memory::finished),
+    },
+    Measurement {
+        bars: &sessions::BARS,
+        measure: || without_workers(sessions::measure),
+    },
+    Measurement {
+        bars: &reads::BARS,
+        measure: || without_workers(reads::measure),
+    },
+    Measurement {
+        bars: &command_line::BARS,
+        measure: command_line::measure,
+    },
+    Measurement {
+        bars: &[pool_start::START],
+        measure: pool_start::measure,
+    },
+    Measurement {
+        bars: &[pool_decision::DECISION],
+        measure: pool_decision::measure,
+    },
+    Measurement {
+        bars: &failover::BARS,
+        measure: || without_workers(failover::measure),
+    },
+    Measurement {
+        bars: &[grid_start::START],
+        measure: grid_start::measure,
+    },
 ];
 
 /// A generous timeout against hangs; the figures have the real bounds.
@@ -103,7 +181,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A size divided by `BENCH_SHRINK`, for trying a change of a measurement quickly. The figures then mean nothing.
 fn shrunk(size: u64) -> u64 {
-    let divisor = std::env::var("BENCH_SHRINK").ok().and_then(|divisor| divisor.parse().ok());
+    let divisor = std::env::var("BENCH_SHRINK")
+        .ok()
+        .and_then(|divisor| divisor.parse().ok());
     size.div_ceil(divisor.map_or(1, std::num::NonZeroU64::get))
 }
 
@@ -112,7 +192,9 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// Measures on a new grid that has no workers of its own.
-fn without_workers(measure: impl AsyncFnOnce(&Loaded) -> anyhow::Result<Vec<Figure>>) -> anyhow::Result<Vec<Figure>> {
+fn without_workers(
+    measure: impl AsyncFnOnce(&Loaded) -> anyhow::Result<Vec<Figure>>,
+) -> anyhow::Result<Vec<Figure>> {
     let grid = Loaded::start(0)?;
     carry(measure(&grid))
 }
@@ -121,7 +203,11 @@ fn without_workers(measure: impl AsyncFnOnce(&Loaded) -> anyhow::Result<Vec<Figu
 fn compile(program: &Path, source: &str, option: &str) -> anyhow::Result<()> {
     let file = program.with_extension("c");
     fs::write(&file, source)?;
-    let compiled = Command::new("cc").args(["-O2", option, "-o"]).arg(program).arg(&file).status();
+    let compiled = Command::new("cc")
+        .args(["-O2", option, "-o"])
+        .arg(program)
+        .arg(&file)
+        .status();
     ensure!(compiled.context("can't run cc")?.success(), "cc failed");
     Ok(())
 }

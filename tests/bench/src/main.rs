@@ -48,16 +48,45 @@ enum Format {
 
 fn main() -> anyhow::Result<ExitCode> {
     let mut options = Options::parse();
-    let is_requested = |group: &str| options.name.as_ref().is_some_and(|name| name.starts_with(group));
-    let requested = figures::ON_REQUEST.into_iter().find(|(group, _)| is_requested(group));
-    let measurements = requested.map_or(&figures::MEASUREMENTS[..], |(_, measurements)| measurements);
-    options.name.take_if(|name| requested.as_ref().is_some_and(|(group, _)| name == group));
-    let is_meant =
-        |wanted: &str, name: &str| wanted.strip_suffix('*').map_or(wanted == name, |start| name.starts_with(start));
-    let chosen = |name: &str| options.name.as_ref().is_none_or(|wanted| is_meant(wanted, name));
-    let known: Vec<&str> = measurements.iter().flat_map(|one| one.bars).map(|bar| bar.name).collect();
-    if let Some(name) = options.name.as_deref().filter(|_| !known.iter().any(|name| chosen(name))) {
-        eprintln!("error: there is no figure `{name}`; there are: {}", known.join(", "));
+    let is_requested = |group: &str| {
+        options
+            .name
+            .as_ref()
+            .is_some_and(|name| name.starts_with(group))
+    };
+    let requested = figures::ON_REQUEST
+        .into_iter()
+        .find(|(group, _)| is_requested(group));
+    let measurements =
+        requested.map_or(&figures::MEASUREMENTS[..], |(_, measurements)| measurements);
+    options
+        .name
+        .take_if(|name| requested.as_ref().is_some_and(|(group, _)| name == group));
+    let is_meant = |wanted: &str, name: &str| {
+        wanted
+            .strip_suffix('*')
+            .map_or(wanted == name, |start| name.starts_with(start))
+    };
+    let chosen = |name: &str| {
+        options
+            .name
+            .as_ref()
+            .is_none_or(|wanted| is_meant(wanted, name))
+    };
+    let known: Vec<&str> = measurements
+        .iter()
+        .flat_map(|one| one.bars)
+        .map(|bar| bar.name)
+        .collect();
+    if let Some(name) = options
+        .name
+        .as_deref()
+        .filter(|_| !known.iter().any(|name| chosen(name)))
+    {
+        eprintln!(
+            "error: there is no figure `{name}`; there are: {}",
+            known.join(", ")
+        );
         return Ok(ExitCode::from(2));
     }
     let mut figures: Vec<Figure> = Vec::new();
@@ -70,7 +99,10 @@ fn main() -> anyhow::Result<ExitCode> {
             figures.extend(measured.into_iter().filter(|figure| chosen(figure.name)));
         }
     }
-    ensure!(!figures.is_empty(), "none of these figures could be measured");
+    ensure!(
+        !figures.is_empty(),
+        "none of these figures could be measured"
+    );
     let report = Report { figures };
     match options.output {
         Format::Table => print!("{}", report.table()),
@@ -80,5 +112,9 @@ fn main() -> anyhow::Result<ExitCode> {
         std::fs::write(path, chart::draw(&report.figures))
             .with_context(|| format!("can't write {}", path.display()))?;
     }
-    Ok(if report.figures.iter().all(|figure| figure.ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.figures.iter().all(|figure| figure.ok) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

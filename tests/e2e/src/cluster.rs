@@ -59,7 +59,10 @@ impl Cluster {
     /// Creates certificates and configuration files; nothing runs yet.
     #[track_caller]
     pub fn prepare(place: NetworkMode) -> Self {
-        let folder = tempfile::Builder::new().prefix("cluster-").tempdir().unwrap();
+        let folder = tempfile::Builder::new()
+            .prefix("cluster-")
+            .tempdir()
+            .unwrap();
         let addresses = COORDINATORS.iter().map(|name| {
             let address = match &place {
                 NetworkMode::Loopback => next_loopback(),
@@ -81,7 +84,9 @@ impl Cluster {
             fs::create_dir(cluster.folder().join(name)).unwrap();
         }
         cluster.issue_certificates();
-        COORDINATORS.iter().for_each(|name| cluster.configure_coordinator(name));
+        COORDINATORS
+            .iter()
+            .for_each(|name| cluster.configure_coordinator(name));
         cluster.prepare_worker(WORKER);
         cluster
     }
@@ -103,7 +108,15 @@ impl Cluster {
         if matches!(role, "coordinator" | "renewer") {
             command.arg("--hosts").arg(self.addresses[name].to_string());
         }
-        Running::start(command.arg("--ca").arg(authority).arg("--out").arg(out.path())).output().ok();
+        Running::start(
+            command
+                .arg("--ca")
+                .arg(authority)
+                .arg("--out")
+                .arg(out.path()),
+        )
+        .output()
+        .ok();
         let suffix = if role == "issuer" { "-issuer" } else { "" };
         for file in ["key", "pem"].map(|ending| format!("{name}{suffix}.{ending}")) {
             fs::rename(out.path().join(&file), self.certificates().join(&file)).unwrap();
@@ -112,17 +125,25 @@ impl Cluster {
 
     /// Sets a variable of one program's environment, from its next start on.
     pub fn set(&mut self, name: &str, variable: &str, value: impl Into<String>) {
-        self.environments.entry(name.to_owned()).or_default().push((variable.to_owned(), value.into()));
+        self.environments
+            .entry(name.to_owned())
+            .or_default()
+            .push((variable.to_owned(), value.into()));
     }
 
     /// Sets a key of the three coordinators, named without `MILLGRID_COORDINATOR_`.
     pub fn set_all(&mut self, key: &str, value: &str) {
-        COORDINATORS.iter().for_each(|name| self.set(name, &format!("MILLGRID_COORDINATOR_{key}"), value));
+        COORDINATORS
+            .iter()
+            .for_each(|name| self.set(name, &format!("MILLGRID_COORDINATOR_{key}"), value));
     }
 
     /// Takes such a variable away again.
     pub fn unset(&mut self, name: &str, variable: &str) {
-        self.environments.entry(name.to_owned()).or_default().retain(|(known, _)| known != variable);
+        self.environments
+            .entry(name.to_owned())
+            .or_default()
+            .retain(|(known, _)| known != variable);
     }
 
     /// Switches a coordinator to other ports from its next start on, as if it had moved. A second call switches back.
@@ -149,7 +170,9 @@ impl Cluster {
     /// is said and under `CI=true` is a failure.
     #[track_caller]
     pub fn limit_disk(&mut self, name: &str, mib: u64) -> bool {
-        let Some(disk) = Disk::mount(self.data(name), mib) else { return false };
+        let Some(disk) = Disk::mount(self.data(name), mib) else {
+            return false;
+        };
         self.disks.push(disk);
         true
     }
@@ -159,7 +182,9 @@ impl Cluster {
     pub fn start(&mut self) {
         COORDINATORS.iter().for_each(|name| self.start_one(name));
         // The bootstrap is safely repeated until all three coordinators listen.
-        until("the cluster is bootstrapped", ELECTED, || self.millgrid(["cluster", "bootstrap"]).code == 0);
+        until("the cluster is bootstrapped", ELECTED, || {
+            self.millgrid(["cluster", "bootstrap"]).code == 0
+        });
         self.leader();
     }
 
@@ -168,14 +193,24 @@ impl Cluster {
     pub fn start_with_worker(&mut self) {
         self.start();
         self.start_one(WORKER);
-        until("the worker has joined", ELECTED, || self.millgrid(["worker", "show", WORKER]).code == 0);
+        until("the worker has joined", ELECTED, || {
+            self.millgrid(["worker", "show", WORKER]).code == 0
+        });
     }
 
     /// Starts a coordinator or a worker.
     #[track_caller]
     pub fn start_one(&mut self, name: &str) {
-        let program = if self.addresses.contains_key(name) { "millgrid-coordinator" } else { "millgrid-worker" };
-        let log = OpenOptions::new().create(true).append(true).open(self.log_file(name)).unwrap();
+        let program = if self.addresses.contains_key(name) {
+            "millgrid-coordinator"
+        } else {
+            "millgrid-worker"
+        };
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log_file(name))
+            .unwrap();
         let mut command = self.program(program, name, &[]);
         command.stdout(log.try_clone().unwrap()).stderr(log);
         let child = self.place.on(name, || command.spawn().unwrap());
@@ -188,7 +223,9 @@ impl Cluster {
     pub fn coordinator(&self, name: &str, arguments: &[&str]) -> Finished {
         let mut command = self.program("millgrid-coordinator", name, arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        self.place.on(name, || Running::start(&mut command)).output()
+        self.place
+            .on(name, || Running::start(&mut command))
+            .output()
     }
 
     fn program(&self, program: &str, name: &str, arguments: &[&str]) -> Command {
@@ -198,7 +235,10 @@ impl Cluster {
             .arg("--config")
             .arg(self.folder().join(format!("{name}.toml")))
             .current_dir(self.folder());
-        command.env("HOME", self.folder().join("home")).env("AWS_EC2_METADATA_DISABLED", "true").stdin(Stdio::null());
+        command
+            .env("HOME", self.folder().join("home"))
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .stdin(Stdio::null());
         command.envs(self.environments.get(name).into_iter().flatten().cloned());
         command
     }
@@ -212,26 +252,45 @@ impl Cluster {
     /// Sends a signal to a process.
     #[track_caller]
     pub fn signal(&self, name: &str, signal: Signal) {
-        let child = self.processes.get(name).unwrap_or_else(|| panic!("`{name}` was not started"));
+        let child = self
+            .processes
+            .get(name)
+            .unwrap_or_else(|| panic!("`{name}` was not started"));
         kill_process(Pid::from_child(child), signal).unwrap();
     }
 
     /// The status and text of a coordinator's answer to a health check of `path`; `None` without an answer.
     pub fn health(&self, name: &str, path: &str) -> Option<(u16, String)> {
-        let mut stream =
-            self.place.on(name, || TcpStream::connect((self.addresses[name], self.ports(name)[3]))).ok()?;
-        stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").ok()?;
+        let mut stream = self
+            .place
+            .on(name, || {
+                TcpStream::connect((self.addresses[name], self.ports(name)[3]))
+            })
+            .ok()?;
+        stream
+            .set_read_timeout(Some(Duration::from_secs(5)))
+            .unwrap();
+        write!(
+            stream,
+            "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
+        )
+        .ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;
         let (head, body) = answer.split_once("\r\n\r\n")?;
-        Some((head.split(' ').nth(1)?.parse().ok()?, body.trim().to_owned()))
+        Some((
+            head.split(' ').nth(1)?.parse().ok()?,
+            body.trim().to_owned(),
+        ))
     }
 
     /// Kills a process without a word, as a power loss does.
     #[track_caller]
     pub fn kill(&mut self, name: &str) {
-        let mut child = self.processes.remove(name).unwrap_or_else(|| panic!("`{name}` was not started"));
+        let mut child = self
+            .processes
+            .remove(name)
+            .unwrap_or_else(|| panic!("`{name}` was not started"));
         child.kill().unwrap();
         child.wait().unwrap();
     }
@@ -246,16 +305,27 @@ impl Cluster {
     /// The names of the processes that were started and have ended by themselves.
     pub fn exited(&mut self) -> Vec<String> {
         let has_exited = |_: &String, child: &mut Child| child.try_wait().unwrap().is_some();
-        self.processes.extract_if(.., has_exited).map(|(name, _)| name).collect()
+        self.processes
+            .extract_if(.., has_exited)
+            .map(|(name, _)| name)
+            .collect()
     }
 
     /// Waits until a process ends by itself: its exit code, as a shell says it.
     #[track_caller]
     pub fn exit_code(&mut self, name: &str, limit: Duration) -> i32 {
-        let child = self.processes.get_mut(name).unwrap_or_else(|| panic!("`{name}` was not started"));
-        let status = eventually(&format!("the end of {name}"), limit, || child.try_wait().unwrap());
+        let child = self
+            .processes
+            .get_mut(name)
+            .unwrap_or_else(|| panic!("`{name}` was not started"));
+        let status = eventually(&format!("the end of {name}"), limit, || {
+            child.try_wait().unwrap()
+        });
         self.processes.remove(name);
-        status.code().or(status.signal().map(|signal| 128 + signal)).unwrap()
+        status
+            .code()
+            .or(status.signal().map(|signal| 128 + signal))
+            .unwrap()
     }
 
     /// A process's stdout and stderr since the cluster began.
@@ -284,34 +354,61 @@ impl Cluster {
     }
 
     fn ports(&self, name: &str) -> [u16; 4] {
-        if self.moved.contains(name) { PORTS.map(|port| port + 1_000) } else { PORTS }
+        if self.moved.contains(name) {
+            PORTS.map(|port| port + 1_000)
+        } else {
+            PORTS
+        }
     }
 
     /// Starts `millgrid` on a host, with all coordinators as endpoints.
-    pub fn start_millgrid_on<S: AsRef<OsStr>>(&self, host: &str, arguments: impl IntoIterator<Item = S>) -> Running {
+    pub fn start_millgrid_on<S: AsRef<OsStr>>(
+        &self,
+        host: &str,
+        arguments: impl IntoIterator<Item = S>,
+    ) -> Running {
         self.start_client_on(host, self.bare_command().args(arguments))
     }
 
     /// Starts a client program on a host, with the variables that name the grid.
     pub fn start_client_on(&self, host: &str, command: &mut Command) -> Running {
-        let endpoints: Vec<String> = COORDINATORS.iter().map(|name| self.endpoint(name)).collect();
+        let endpoints: Vec<String> = COORDINATORS
+            .iter()
+            .map(|name| self.endpoint(name))
+            .collect();
         command.env("MILLGRID_ENDPOINT", endpoints.join(","));
         for (variable, file) in [("CA", "ca.pem"), ("CERT", "ada.pem"), ("KEY", "ada.key")] {
-            command.env(format!("MILLGRID_{variable}"), self.certificates().join(file));
+            command.env(
+                format!("MILLGRID_{variable}"),
+                self.certificates().join(file),
+            );
         }
         self.place.on(host, || Running::start(command))
     }
 
     /// The coordinators but this one.
     pub fn others(&self, name: &str) -> [&'static str; 2] {
-        let others: Vec<&str> = COORDINATORS.into_iter().filter(|other| *other != name).collect();
-        others.try_into().unwrap_or_else(|_| panic!("no coordinator is named `{name}`"))
+        let others: Vec<&str> = COORDINATORS
+            .into_iter()
+            .filter(|other| *other != name)
+            .collect();
+        others
+            .try_into()
+            .unwrap_or_else(|_| panic!("no coordinator is named `{name}`"))
     }
 
     fn issue_certificates(&self) {
         let ca = self.certificates();
-        Running::start(self.bare_command().args(["cluster", "init-ca", "--out"]).arg(&ca)).output().ok();
-        COORDINATORS.iter().for_each(|name| self.issue(&ca, "coordinator", name));
+        Running::start(
+            self.bare_command()
+                .args(["cluster", "init-ca", "--out"])
+                .arg(&ca),
+        )
+        .output()
+        .ok();
+        COORDINATORS
+            .iter()
+            .for_each(|name| self.issue(&ca, "coordinator", name));
         self.issue(&ca, "client", "ada");
     }
 
@@ -339,18 +436,24 @@ cpu_milli = 2000
     #[track_caller]
     pub fn prepare_worker(&self, name: &str) {
         self.issue(&self.certificates(), "worker", name);
-        let endpoints: Vec<String> = COORDINATORS.iter().map(|name| self.endpoint(name)).collect();
+        let endpoints: Vec<String> = COORDINATORS
+            .iter()
+            .map(|name| self.endpoint(name))
+            .collect();
         let state = self.data(name);
         fs::create_dir(&state).unwrap();
         self.configure(
             name,
-            &format!("endpoints = {endpoints:?}\nstate_dir = {state:?}\ncpus = 2\ntask_users = 'none'\n"),
+            &format!(
+                "endpoints = {endpoints:?}\nstate_dir = {state:?}\ncpus = 2\ntask_users = 'none'\n"
+            ),
         );
     }
 
     fn configure(&self, name: &str, more: &str) {
-        let head =
-            format!("name = \"{name}\"\nca = \"ca/ca.pem\"\ncert = \"ca/{name}.pem\"\nkey = \"ca/{name}.key\"\n");
+        let head = format!(
+            "name = \"{name}\"\nca = \"ca/ca.pem\"\ncert = \"ca/{name}.pem\"\nkey = \"ca/{name}.key\"\n"
+        );
         fs::write(self.folder().join(format!("{name}.toml")), head + more).unwrap();
     }
 
@@ -405,7 +508,10 @@ impl Drop for Cluster {
         }
         kill_processes_of(self.folder());
         let left = processes_of(self.folder());
-        assert!(left.is_empty() || thread::panicking(), "processes were left behind: {left:#?}");
+        assert!(
+            left.is_empty() || thread::panicking(),
+            "processes were left behind: {left:#?}"
+        );
     }
 }
 
@@ -413,5 +519,7 @@ impl Drop for Cluster {
 fn next_loopback() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let own = NEXT.fetch_add(1, Ordering::Relaxed) % 128;
-    Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 32, 0, 0)) + ((process::id() % (1 << 14)) << 7 | own))
+    Ipv4Addr::from(
+        u32::from(Ipv4Addr::new(127, 32, 0, 0)) + ((process::id() % (1 << 14)) << 7 | own),
+    )
 }

@@ -52,19 +52,27 @@ pub trait CommandLine {
 
     /// The lines of a file in the `work` folder; none if it doesn't exist.
     fn lines(&self, name: &str) -> Vec<String> {
-        fs::read_to_string(self.file(name)).unwrap_or_default().lines().map(str::to_owned).collect()
+        fs::read_to_string(self.file(name))
+            .unwrap_or_default()
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Waits until a file of the `work` folder has at least so many lines.
     #[track_caller]
     fn wait_for_lines(&self, name: &str, count: usize, limit: Duration) {
-        until(&format!("{count} lines in {name}"), limit, || self.lines(name).len() >= count);
+        until(&format!("{count} lines in {name}"), limit, || {
+            self.lines(name).len() >= count
+        });
     }
 
     /// The answer of a command that must succeed, with `-o json`.
     #[track_caller]
     fn json(&self, arguments: &[&str]) -> Value {
-        self.millgrid([arguments, &["-o", "json"]].concat()).ok().json()
+        self.millgrid([arguments, &["-o", "json"]].concat())
+            .ok()
+            .json()
     }
 
     /// `submit` with these arguments: the job's number.
@@ -84,7 +92,10 @@ pub trait CommandLine {
     fn wait_for_state(&self, id: u64, states: &str, limit: Duration) -> Value {
         eventually(&format!("job {id} is {states}"), limit, || {
             let job = self.job(id);
-            states.split('|').any(|wanted| job["state"] == wanted).then_some(job)
+            states
+                .split('|')
+                .any(|wanted| job["state"] == wanted)
+                .then_some(job)
         })
     }
 
@@ -95,8 +106,9 @@ pub trait CommandLine {
         let timeout = format!("{}ms", limit.min(Duration::from_secs(60)).as_millis());
         eventually(&format!("job {id} has ended"), limit, || {
             self.millgrid(["wait", &id.to_string(), "--timeout", &timeout]);
-            Some(self.job(id))
-                .filter(|job| ["succeeded", "failed", "cancelled", "skipped"].contains(&text(job, "state")))
+            Some(self.job(id)).filter(|job| {
+                ["succeeded", "failed", "cancelled", "skipped"].contains(&text(job, "state"))
+            })
         })
     }
 
@@ -104,7 +116,12 @@ pub trait CommandLine {
     #[track_caller]
     fn succeeds(&self, id: u64, limit: Duration) -> Value {
         let job = self.wait_for_end(id, limit);
-        assert_eq!(job["state"], "succeeded", "{job}\n{}", self.millgrid(["explain", &id.to_string()]).stdout);
+        assert_eq!(
+            job["state"],
+            "succeeded",
+            "{job}\n{}",
+            self.millgrid(["explain", &id.to_string()]).stdout
+        );
         job
     }
 
@@ -112,7 +129,11 @@ pub trait CommandLine {
     #[track_caller]
     fn fails(&self, id: u64, cause: &str, limit: Duration) -> Value {
         let job = self.wait_for_end(id, limit);
-        assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", cause), "{job}");
+        assert_eq!(
+            (text(&job, "state"), text(&job, "cause")),
+            ("failed", cause),
+            "{job}"
+        );
         job
     }
 
@@ -126,7 +147,12 @@ pub trait CommandLine {
     #[track_caller]
     fn reasons(&self, id: u64) -> Vec<String> {
         let explanation = self.json(&["explain", &id.to_string()]);
-        explanation["reasons"].as_array().unwrap().iter().map(|reason| text(reason, "reason").to_owned()).collect()
+        explanation["reasons"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|reason| text(reason, "reason").to_owned())
+            .collect()
     }
 
     /// `worker show NAME -o json`.
@@ -138,7 +164,11 @@ pub trait CommandLine {
     /// The members in `cluster status`; empty while no coordinator answers.
     fn members(&self) -> Vec<Value> {
         let status = self.millgrid(["cluster", "status", "-o", "json", "--timeout", "10s"]);
-        if status.code == 0 { status.json()["members"].as_array().unwrap().clone() } else { Vec::new() }
+        if status.code == 0 {
+            status.json()["members"].as_array().unwrap().clone()
+        } else {
+            Vec::new()
+        }
     }
 
     /// The leader's name, once there is one.
@@ -146,7 +176,8 @@ pub trait CommandLine {
     fn leader(&self) -> String {
         eventually("there is a leader", ELECTED, || {
             let status = self.millgrid(["cluster", "status", "-o", "json", "--timeout", "2s"]);
-            let leader = (status.code == 0).then(|| status.json()["leader"].as_str().map(str::to_owned));
+            let leader =
+                (status.code == 0).then(|| status.json()["leader"].as_str().map(str::to_owned));
             leader.flatten()
         })
     }
@@ -154,7 +185,9 @@ pub trait CommandLine {
     /// Moves leadership, which is refused until the member has caught up.
     #[track_caller]
     fn transfer_leader(&self, name: &str) {
-        until("leadership moves", 2 * ELECTED, || self.millgrid(["cluster", "transfer-leader", name]).code == 0);
+        until("leadership moves", 2 * ELECTED, || {
+            self.millgrid(["cluster", "transfer-leader", name]).code == 0
+        });
     }
 
     /// Waits until all three replicas are reachable and have the same digest at one index.
@@ -166,10 +199,18 @@ pub trait CommandLine {
             if output.code == 0 {
                 let status = output.json();
                 let members = status["members"].as_array().cloned().unwrap_or_default();
-                let digest = |member: &Value| (member["digest_index"].clone(), member["digest"].clone());
-                let all: Vec<_> = members.iter().filter(|member| member["digest"].is_string()).map(digest).collect();
+                let digest =
+                    |member: &Value| (member["digest_index"].clone(), member["digest"].clone());
+                let all: Vec<_> = members
+                    .iter()
+                    .filter(|member| member["digest"].is_string())
+                    .map(digest)
+                    .collect();
                 // Digests of one index that differ never become equal: no second look.
-                assert!(all.iter().all(|one| *one == all[0]), "replicas differ: {status}");
+                assert!(
+                    all.iter().all(|one| *one == all[0]),
+                    "replicas differ: {status}"
+                );
                 if members.len() == 3 && all.len() == 3 {
                     return;
                 }

@@ -12,9 +12,16 @@ impl Disk {
     #[track_caller]
     pub fn mount(folder: PathBuf, mib: u64) -> Option<Self> {
         let size = format!("size={mib}m");
-        let output = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&folder).output().unwrap();
+        let output = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
+            .arg(&folder)
+            .output()
+            .unwrap();
         if !output.status.success() {
-            skip("a disk of its own (root)", String::from_utf8_lossy(&output.stderr).trim());
+            skip(
+                "a disk of its own (root)",
+                String::from_utf8_lossy(&output.stderr).trim(),
+            );
             return None;
         }
         Some(Self(folder))
@@ -23,7 +30,14 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        let done = Command::new("umount").arg(&self.0).status().is_ok_and(|status| status.success());
-        assert!(done || thread::panicking(), "{} is still mounted", self.0.display());
+        let done = Command::new("umount")
+            .arg(&self.0)
+            .status()
+            .is_ok_and(|status| status.success());
+        assert!(
+            done || thread::panicking(),
+            "{} is still mounted",
+            self.0.display()
+        );
     }
 }

@@ -56,11 +56,18 @@ impl EventBridge {
 impl Received {
     fn answer(&mut self, head: &str, body: &Value) -> (u16, Value) {
         if head.starts_with("POST /v1/traces ") {
-            self.spans.extend_from_slice(body["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap());
+            self.spans.extend_from_slice(
+                body["resourceSpans"][0]["scopeSpans"][0]["spans"]
+                    .as_array()
+                    .unwrap(),
+            );
             return (200, json!({}));
         }
         let entries = body["Entries"].as_array().unwrap();
-        assert!(head.contains("/eu-west-3/events/aws4_request") && head.contains("AWSEvents.PutEvents"), "{head}");
+        assert!(
+            head.contains("/eu-west-3/events/aws4_request") && head.contains("AWSEvents.PutEvents"),
+            "{head}"
+        );
         assert!((1..=10).contains(&entries.len()), "{body}");
         if self.down {
             self.refused += 1;
@@ -76,7 +83,8 @@ impl Received {
         if self.entries.is_multiple_of(3) {
             return json!({"ErrorCode": "ThrottlingException", "ErrorMessage": "Rate exceeded"});
         }
-        self.events.push(serde_json::from_str(entry["Detail"].as_str().unwrap()).unwrap());
+        self.events
+            .push(serde_json::from_str(entry["Detail"].as_str().unwrap()).unwrap());
         json!({"EventId": self.entries.to_string()})
     }
 }

@@ -77,7 +77,9 @@ impl Grid {
     #[track_caller]
     pub fn shared() -> Test {
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        let grid = shared.upgrade().unwrap_or_else(|| Arc::new(Self::new(Options::default())));
+        let grid = shared
+            .upgrade()
+            .unwrap_or_else(|| Arc::new(Self::new(Options::default())));
         *shared = Arc::downgrade(&grid);
         Test { grid }
     }
@@ -85,7 +87,9 @@ impl Grid {
     /// A grid of the test's own.
     #[track_caller]
     pub fn start(options: Options) -> Test {
-        Test { grid: Arc::new(Self::new(options)) }
+        Test {
+            grid: Arc::new(Self::new(options)),
+        }
     }
 
     /// A grid of the test's own whose tasks have users of their own; `None` where that isn't permitted, which is said and
@@ -96,7 +100,10 @@ impl Grid {
             skip("root", "no other can give tasks other users");
             return None;
         }
-        Some(Self::start(Options { sandbox: true, ..options }))
+        Some(Self::start(Options {
+            sandbox: true,
+            ..options
+        }))
     }
 
     #[track_caller]
@@ -109,10 +116,30 @@ impl Grid {
             true => folder.path().join("home/.local/state/millgrid/dev"),
             false => folder.path().join("state"),
         };
-        let grid = Self { folder: Some(folder), state, options, environment: Mutex::default() };
-        let (workers, cpus) = (grid.options.workers.to_string(), grid.options.cpus.to_string());
-        let port = grid.options.port_base.unwrap_or_else(ports::next).to_string();
-        let mut start = vec!["--detach", "--workers", &workers, "--worker-cpus", &cpus, "--port-base", &port];
+        let grid = Self {
+            folder: Some(folder),
+            state,
+            options,
+            environment: Mutex::default(),
+        };
+        let (workers, cpus) = (
+            grid.options.workers.to_string(),
+            grid.options.cpus.to_string(),
+        );
+        let port = grid
+            .options
+            .port_base
+            .unwrap_or_else(ports::next)
+            .to_string();
+        let mut start = vec![
+            "--detach",
+            "--workers",
+            &workers,
+            "--worker-cpus",
+            &cpus,
+            "--port-base",
+            &port,
+        ];
         if grid.options.sandbox {
             // Tasks run as other users, and must be able to reach their directories.
             fs::set_permissions(grid.folder(), fs::Permissions::from_mode(0o711)).unwrap();
@@ -132,8 +159,14 @@ impl Grid {
     /// `millgrid dev VERB` on this grid's folder.
     pub fn dev(&self, verb: &str, arguments: &[&str]) -> Finished {
         let mut command = self.bare_command();
-        command.arg("dev").args((!verb.is_empty()).then_some(verb)).args(arguments);
-        command.env("MILLGRID_COORDINATOR_MEMORY_MIB", self.options.coordinator_memory_mib.to_string());
+        command
+            .arg("dev")
+            .args((!verb.is_empty()).then_some(verb))
+            .args(arguments);
+        command.env(
+            "MILLGRID_COORDINATOR_MEMORY_MIB",
+            self.options.coordinator_memory_mib.to_string(),
+        );
         if !self.options.default_state {
             command.arg("--state").arg(&self.state);
         }
@@ -143,7 +176,9 @@ impl Grid {
     /// `millgrid` with the environment of `dev env`, in the test's `work` folder, its output piped.
     pub fn command<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Command {
         let mut command = self.bare_command();
-        command.envs(self.environment.lock().unwrap().variables()).args(arguments);
+        command
+            .envs(self.environment.lock().unwrap().variables())
+            .args(arguments);
         command
     }
 
@@ -157,18 +192,36 @@ impl Grid {
             };
         }
         let programs = Path::new(millgrid.get_program()).parent().unwrap();
-        shell.args(["-c", &format!("PATH=$1:~/bin:$PATH\n{script}"), "bash"]).arg(programs).current_dir(self.work());
-        Running::start(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())).output()
+        shell
+            .args(["-c", &format!("PATH=$1:~/bin:$PATH\n{script}"), "bash"])
+            .arg(programs)
+            .current_dir(self.work());
+        Running::start(
+            shell
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped()),
+        )
+        .output()
     }
 
     /// Starts `millgrid`.
-    pub fn start_millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Running {
+    pub fn start_millgrid<S: AsRef<OsStr>>(
+        &self,
+        arguments: impl IntoIterator<Item = S>,
+    ) -> Running {
         Running::start(&mut self.command(arguments))
     }
 
     /// Runs `millgrid` with this on its stdin.
-    pub fn millgrid_with_stdin<S: AsRef<OsStr>>(&self, text: &str, arguments: impl IntoIterator<Item = S>) -> Finished {
-        let file = self.folder().join(format!("stdin-{:?}", thread::current().id()));
+    pub fn millgrid_with_stdin<S: AsRef<OsStr>>(
+        &self,
+        text: &str,
+        arguments: impl IntoIterator<Item = S>,
+    ) -> Finished {
+        let file = self
+            .folder()
+            .join(format!("stdin-{:?}", thread::current().id()));
         fs::write(&file, text).unwrap();
         let mut command = self.command(arguments);
         command.stdin(fs::File::open(&file).unwrap());
@@ -179,7 +232,10 @@ impl Grid {
     #[track_caller]
     pub fn tasks(&self, id: u64) -> Vec<Value> {
         let job = self.json(&["show", &id.to_string(), "--tasks", "--attempts"]);
-        job["task_list"].as_array().unwrap_or_else(|| panic!("no `task_list` in {job}")).clone()
+        job["task_list"]
+            .as_array()
+            .unwrap_or_else(|| panic!("no `task_list` in {job}"))
+            .clone()
     }
 
     /// The one task of a job.
@@ -221,7 +277,11 @@ impl Grid {
     pub fn point_worker_at(&self, name: &str, url: &str) {
         let config = self.state.join(format!("config/{name}.toml"));
         let text = fs::read_to_string(&config).unwrap();
-        fs::write(config, text.replace(&self.variable("AWS_ENDPOINT_URL_S3"), url)).unwrap();
+        fs::write(
+            config,
+            text.replace(&self.variable("AWS_ENDPOINT_URL_S3"), url),
+        )
+        .unwrap();
         self.dev("kill", &[name, "--agent-only"]).ok();
         self.dev("restart", &[name]).ok();
     }
@@ -238,8 +298,13 @@ impl Grid {
 
     /// The objects below a folder of the grid's own that contain this text.
     pub fn stored(&self, folder: &str, text: &str) -> Vec<PathBuf> {
-        let holds = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text));
-        files_below(&self.object(".millgrid").join(folder)).into_iter().filter(holds).collect()
+        let holds = |path: &PathBuf| {
+            fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+        };
+        files_below(&self.object(".millgrid").join(folder))
+            .into_iter()
+            .filter(holds)
+            .collect()
     }
 
     /// The file behind `s3://dev/KEY`.
@@ -263,7 +328,11 @@ impl Grid {
         for path in files_below(&self.state) {
             let name = path.strip_prefix(&self.state).unwrap().to_string_lossy();
             // Segments of the write-ahead log are binary.
-            if name.ends_with(".log") && !["s3/", "tasks/", "segment-"].iter().any(|part| name.contains(part)) {
+            if name.ends_with(".log")
+                && !["s3/", "tasks/", "segment-"]
+                    .iter()
+                    .any(|part| name.contains(part))
+            {
                 show_end(&path, 15);
             }
         }
@@ -281,7 +350,10 @@ impl CommandLine for Grid {
     }
 
     fn folder(&self) -> &Path {
-        self.folder.as_ref().expect("it goes only with the grid").path()
+        self.folder
+            .as_ref()
+            .expect("it goes only with the grid")
+            .path()
     }
 }
 
@@ -293,11 +365,22 @@ impl Drop for Grid {
         if thread::panicking() || !fine {
             self.show_logs();
             if std::env::var_os("E2E_KEEP").is_some() {
-                eprintln!("kept: {}", self.folder.take().expect("it goes only here").keep().display());
+                eprintln!(
+                    "kept: {}",
+                    self.folder
+                        .take()
+                        .expect("it goes only here")
+                        .keep()
+                        .display()
+                );
             }
         }
         if !thread::panicking() {
-            assert!(left.is_empty(), "`dev down` left processes: {left:#?}\n{}", output.stderr);
+            assert!(
+                left.is_empty(),
+                "`dev down` left processes: {left:#?}\n{}",
+                output.stderr
+            );
             let elapsed = output.elapsed;
             output.ok();
             assert!(elapsed < DOWN, "`dev down` took {elapsed:?}");
@@ -324,5 +407,13 @@ impl Drop for Test {
 fn files_below(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let is_folder = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
-    entries.flat_map(|entry| if is_folder(&entry) { files_below(&entry.path()) } else { vec![entry.path()] }).collect()
+    entries
+        .flat_map(|entry| {
+            if is_folder(&entry) {
+                files_below(&entry.path())
+            } else {
+                vec![entry.path()]
+            }
+        })
+        .collect()
 }

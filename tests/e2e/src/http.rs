@@ -17,12 +17,19 @@ pub struct Reply {
 impl Reply {
     /// A response without further headers.
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
-        Self { status, headers: String::new(), body: body.into() }
+        Self {
+            status,
+            headers: String::new(),
+            body: body.into(),
+        }
     }
 
     /// Adds a header.
     pub fn header(self, name: &str, value: &str) -> Self {
-        Self { headers: format!("{}{name}: {value}\r\n", self.headers), ..self }
+        Self {
+            headers: format!("{}{name}: {value}\r\n", self.headers),
+            ..self
+        }
     }
 }
 
@@ -43,11 +50,23 @@ pub fn serve_bytes(answer: impl Fn(&str, &[u8]) -> Reply + Clone + Send + 'stati
         for mut stream in listener.incoming().flatten() {
             let answer = answer.clone();
             thread::spawn(move || {
-                let Some((asked, body)) = read(&stream) else { return };
-                let Reply { status, headers, body } = answer(&asked, &body);
-                let head =
-                    format!("HTTP/1.1 {status} \r\n{headers}content-length: {}\r\nconnection: close", body.len());
-                let body = if asked.starts_with("HEAD ") { &[][..] } else { &body };
+                let Some((asked, body)) = read(&stream) else {
+                    return;
+                };
+                let Reply {
+                    status,
+                    headers,
+                    body,
+                } = answer(&asked, &body);
+                let head = format!(
+                    "HTTP/1.1 {status} \r\n{headers}content-length: {}\r\nconnection: close",
+                    body.len()
+                );
+                let body = if asked.starts_with("HEAD ") {
+                    &[][..]
+                } else {
+                    &body
+                };
                 let _ = stream.write_all(&[head.as_bytes(), b"\r\n\r\n", body].concat());
             });
         }
@@ -59,7 +78,10 @@ pub fn serve_bytes(answer: impl Fn(&str, &[u8]) -> Reply + Clone + Send + 'stati
 fn read(stream: &TcpStream) -> Option<(String, Vec<u8>)> {
     let (mut reader, mut head) = (BufReader::new(stream), String::new());
     while reader.read_line(&mut head).ok()? > 2 {}
-    let length = head.to_lowercase().lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let length = head
+        .to_lowercase()
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body).ok()?;
     head.ends_with("\r\n\r\n").then_some((head, body))

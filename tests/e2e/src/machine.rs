@@ -50,7 +50,12 @@ impl Machine {
     /// Starts a machine that requires the sandbox, beside a [`Grid::start_sandboxed`], and waits until it has joined.
     /// It has the label `machine=NAME` and perhaps a small disk, as above.
     #[track_caller]
-    pub fn start_sandboxed(grid: &Grid, name: &str, extra: &str, disk_mib: Option<u64>) -> Option<Self> {
+    pub fn start_sandboxed(
+        grid: &Grid,
+        name: &str,
+        extra: &str,
+        disk_mib: Option<u64>,
+    ) -> Option<Self> {
         Self::start_sandboxed_after("", grid, name, extra, disk_mib)
     }
 
@@ -63,27 +68,43 @@ impl Machine {
         extra: &str,
         disk_mib: Option<u64>,
     ) -> Option<Self> {
-        let mut machine =
-            Self::prepare(grid, name, &format!("sandbox = 'required'\nlabels.machine = '{name}'\n{extra}"));
+        let mut machine = Self::prepare(
+            grid,
+            name,
+            &format!("sandbox = 'required'\nlabels.machine = '{name}'\n{extra}"),
+        );
         fs::set_permissions(&machine.folder, fs::Permissions::from_mode(0o711)).unwrap();
         machine.prelude = prelude.to_owned();
         if let Some(mib) = disk_mib {
             machine._disk = Some(Disk::mount(machine.state(), mib)?);
         }
         machine.start_agent();
-        until("the worker joins", JOINED, || grid.millgrid(["worker", "show", name]).code == 0);
+        until("the worker joins", JOINED, || {
+            grid.millgrid(["worker", "show", name]).code == 0
+        });
         Some(machine)
     }
 
     /// Starts a machine that has only a join token and the lines `extra`, in a folder of its own below `parent`.
     #[track_caller]
     pub fn start_with_token(parent: &Path, token: &str, extra: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("machine-").tempdir_in(parent).unwrap().keep();
+        let folder = tempfile::Builder::new()
+            .prefix("machine-")
+            .tempdir_in(parent)
+            .unwrap()
+            .keep();
         let state = folder.join("state");
-        let config =
-            format!("token = '{token}'\nstate_dir = {state:?}\ncpus = 1\nmemory = '1G'\ntask_users = 'none'\n");
+        let config = format!(
+            "token = '{token}'\nstate_dir = {state:?}\ncpus = 1\nmemory = '1G'\ntask_users = 'none'\n"
+        );
         fs::write(folder.join("worker.toml"), config + extra).unwrap();
-        let mut machine = Self { folder, environment: Vec::new(), agent: None, _disk: None, prelude: String::new() };
+        let mut machine = Self {
+            folder,
+            environment: Vec::new(),
+            agent: None,
+            _disk: None,
+            prelude: String::new(),
+        };
         machine.start_agent();
         machine
     }
@@ -103,7 +124,12 @@ impl Machine {
         let copy = self.folder.join("millgrid-worker");
         // A file that this process writes may stay open in the child of another test, and can't be executed then.
         assert!(
-            Command::new("install").arg(bare("millgrid-worker").get_program()).arg(&copy).status().unwrap().success()
+            Command::new("install")
+                .arg(bare("millgrid-worker").get_program())
+                .arg(&copy)
+                .status()
+                .unwrap()
+                .success()
         );
         self.restart();
         copy
@@ -113,17 +139,36 @@ impl Machine {
     #[track_caller]
     pub fn ends_within(&mut self, limit: Duration) {
         let agent = self.agent.as_mut().unwrap();
-        until("the worker ends", limit, || agent.try_wait().unwrap().is_some());
+        until("the worker ends", limit, || {
+            agent.try_wait().unwrap().is_some()
+        });
     }
 
     #[track_caller]
     fn prepare(grid: &Grid, name: &str, extra: &str) -> Self {
-        let folder = tempfile::Builder::new().prefix("machine-").tempdir_in(grid.folder()).unwrap().keep();
+        let folder = tempfile::Builder::new()
+            .prefix("machine-")
+            .tempdir_in(grid.folder())
+            .unwrap()
+            .keep();
         let authority = grid.state().join("ca");
         if !authority.join(format!("{name}.pem")).exists() {
             let ca = authority.display().to_string();
-            let issue = ["cluster", "issue-cert", "--ca", &ca, "--role", "worker", "--name", name, "--out", &ca];
-            Running::start(grid.bare_command().args(issue)).output().ok();
+            let issue = [
+                "cluster",
+                "issue-cert",
+                "--ca",
+                &ca,
+                "--role",
+                "worker",
+                "--name",
+                name,
+                "--out",
+                &ca,
+            ];
+            Running::start(grid.bare_command().args(issue))
+                .output()
+                .ok();
         }
         let endpoint = grid.variable("MILLGRID_ENDPOINT");
         let endpoints: Vec<&str> = endpoint.split(',').collect();
@@ -134,23 +179,55 @@ impl Machine {
         );
         fs::write(folder.join("worker.toml"), config).unwrap();
         fs::create_dir(state).unwrap();
-        let names = ["AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+        let names = [
+            "AWS_ENDPOINT_URL_S3",
+            "AWS_REGION",
+            "AWS_ACCESS_KEY_ID",
+            "AWS_SECRET_ACCESS_KEY",
+        ];
         let environment = names.map(|name| (name, grid.variable(name))).to_vec();
-        Self { folder, environment, agent: None, _disk: None, prelude: String::new() }
+        Self {
+            folder,
+            environment,
+            agent: None,
+            _disk: None,
+            prelude: String::new(),
+        }
     }
 
     fn start_agent(&mut self) {
-        let log = File::options().create(true).append(true).open(self.folder.join("worker.log")).unwrap();
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.join("worker.log"))
+            .unwrap();
         let copy = self.folder.join("millgrid-worker");
-        let mut command = bare(copy.to_str().filter(|_| copy.exists()).unwrap_or("millgrid-worker"));
+        let mut command = bare(
+            copy.to_str()
+                .filter(|_| copy.exists())
+                .unwrap_or("millgrid-worker"),
+        );
         if !self.prelude.is_empty() {
-            let (worker, script) = (command.get_program().to_owned(), format!("{}\nexec \"$@\"", self.prelude));
+            let (worker, script) = (
+                command.get_program().to_owned(),
+                format!("{}\nexec \"$@\"", self.prelude),
+            );
             command = bare("/usr/bin/env");
-            command.args(["unshare", "--mount", "sh", "-ec", &script, "sh"]).arg(worker);
+            command
+                .args(["unshare", "--mount", "sh", "-ec", &script, "sh"])
+                .arg(worker);
         }
-        command.arg("--config").arg(self.folder.join("worker.toml")).current_dir(&self.folder);
-        command.envs(self.environment.iter().cloned()).env("AWS_EC2_METADATA_DISABLED", "true");
-        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        command
+            .arg("--config")
+            .arg(self.folder.join("worker.toml"))
+            .current_dir(&self.folder);
+        command
+            .envs(self.environment.iter().cloned())
+            .env("AWS_EC2_METADATA_DISABLED", "true");
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
         self.agent = Some(command.spawn().unwrap());
     }
 
@@ -166,7 +243,11 @@ impl Machine {
 
     /// The process of its keeper.
     pub fn keeper_pid(&self) -> u32 {
-        fs::read_to_string(self.state().join("keeper.pid")).unwrap().trim().parse().unwrap()
+        fs::read_to_string(self.state().join("keeper.pid"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap()
     }
 
     /// The worker's stderr.

@@ -31,7 +31,10 @@ pub fn follow_pages(grid: &Grid, pages: &[&str], tools: Option<&Path>) {
     }
     let mut script = "cp -r \"$1\" . && shift\n".to_owned();
     for step in examples.iter().flat_map(|(_, block)| &block.steps) {
-        script += &format!("{{ {}\n}} 2>&1\nprintf '\\n{MARK} %s\\n' $?\n", step.command);
+        script += &format!(
+            "{{ {}\n}} 2>&1\nprintf '\\n{MARK} %s\\n' $?\n",
+            step.command
+        );
     }
     let mut shell = start_shell(grid, &script, tools);
     shell.ends_within(TIMEOUT);
@@ -41,13 +44,19 @@ pub fn follow_pages(grid: &Grid, pages: &[&str], tools: Option<&Path>) {
         for step in &block.steps {
             let what = format!("{page}, block at line {}: {}", block.line, step.command);
             let Some((found, after)) = rest.split_once(&format!("\n{MARK} ")) else {
-                panic!("{what}: the shell ended before it\n{rest}\n{}", output.stderr);
+                panic!(
+                    "{what}: the shell ended before it\n{rest}\n{}",
+                    output.stderr
+                );
             };
             let (code, after) = after.split_once('\n').unwrap();
             rest = after;
             assert_eq!(code, "0", "{what}\n{found}");
             let expected = step.expected.join("\n");
-            assert!(block.accepts(step, found), "{what}\n--- expected\n{expected}\n--- found\n{found}");
+            assert!(
+                block.accepts(step, found),
+                "{what}\n--- expected\n{expected}\n--- found\n{found}"
+            );
         }
     }
 }
@@ -55,9 +64,23 @@ pub fn follow_pages(grid: &Grid, pages: &[&str], tools: Option<&Path>) {
 fn start_shell(grid: &Grid, script: &str, tools: Option<&Path>) -> Running {
     let millgrid = PathBuf::from(grid.bare_command().get_program());
     let inherited = env::var_os("PATH").unwrap();
-    let path = tools.into_iter().chain(millgrid.parent()).map(Path::to_path_buf).chain(env::split_paths(&inherited));
+    let path = tools
+        .into_iter()
+        .chain(millgrid.parent())
+        .map(Path::to_path_buf)
+        .chain(env::split_paths(&inherited));
     let mut shell = bare("/bin/bash");
-    shell.args(["-c", script, "bash"]).arg(repository().join("examples")).current_dir(grid.work());
-    shell.env("PATH", env::join_paths(path).unwrap()).env("HOME", grid.folder().join("home"));
-    Running::start(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))
+    shell
+        .args(["-c", script, "bash"])
+        .arg(repository().join("examples"))
+        .current_dir(grid.work());
+    shell
+        .env("PATH", env::join_paths(path).unwrap())
+        .env("HOME", grid.folder().join("home"));
+    Running::start(
+        shell
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped()),
+    )
 }

@@ -61,9 +61,16 @@ impl Network {
         sweep();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         // From here on whatever was made is removed, also when the rest fails.
-        let mut network = Self { name: format!("{PREFIX}{}-{number}", process::id()), hosts: Vec::new() };
+        let mut network = Self {
+            name: format!("{PREFIX}{}-{number}", process::id()),
+            hosts: Vec::new(),
+        };
         let mut make = vec![format!("netns add {}", network.namespace("switch"))];
-        make.extend(names.iter().map(|name| format!("netns add {}", network.namespace(name))));
+        make.extend(
+            names
+                .iter()
+                .map(|name| format!("netns add {}", network.namespace(name))),
+        );
         if let Err(reason) = ip(None, &make) {
             skip("network namespaces (root, and `ip` of iproute2)", &reason);
             return None;
@@ -74,9 +81,15 @@ impl Network {
 
     fn wire(&mut self, names: &[&str]) {
         let switch = self.namespace("switch");
-        let mut commands = vec!["link add name switch type bridge".to_owned(), "link set dev switch up".to_owned()];
+        let mut commands = vec![
+            "link add name switch type bridge".to_owned(),
+            "link set dev switch up".to_owned(),
+        ];
         for name in names {
-            commands.push(format!("link add name {name} type veth peer name eth0 netns {}", self.namespace(name)));
+            commands.push(format!(
+                "link add name {name} type veth peer name eth0 netns {}",
+                self.namespace(name)
+            ));
             commands.push(format!("link set dev {name} master switch up"));
         }
         must(Some(&switch), &commands);
@@ -89,9 +102,15 @@ impl Network {
             ];
             must(Some(&self.namespace(name)), &up);
             // A socket stays in the namespace where it was made.
-            let probe = inside(&self.namespace(name), || UdpSocket::bind((address, PROBE_PORT)).unwrap());
+            let probe = inside(&self.namespace(name), || {
+                UdpSocket::bind((address, PROBE_PORT)).unwrap()
+            });
             probe.set_nonblocking(true).unwrap();
-            self.hosts.push(Host { name: (*name).to_owned(), address, probe });
+            self.hosts.push(Host {
+                name: (*name).to_owned(),
+                address,
+                probe,
+            });
         }
         self.check_whole();
     }
@@ -118,9 +137,21 @@ impl Network {
     pub fn cut(&self, from: &[&str], to: &[&str]) {
         let mut pairs = Vec::new();
         for from in from {
-            let lost: Vec<&Host> = to.iter().filter(|to| *to != from).map(|to| self.host(to)).collect();
-            let neighbour = |to: &&Host| format!("neigh replace {} lladdr {NOBODY} dev eth0 nud permanent", to.address);
-            must(Some(&self.namespace(from)), &lost.iter().map(neighbour).collect::<Vec<_>>());
+            let lost: Vec<&Host> = to
+                .iter()
+                .filter(|to| *to != from)
+                .map(|to| self.host(to))
+                .collect();
+            let neighbour = |to: &&Host| {
+                format!(
+                    "neigh replace {} lladdr {NOBODY} dev eth0 nud permanent",
+                    to.address
+                )
+            };
+            must(
+                Some(&self.namespace(from)),
+                &lost.iter().map(neighbour).collect::<Vec<_>>(),
+            );
             pairs.extend(lost.into_iter().map(|to| (self.host(from), to)));
         }
         self.send_probes(&pairs);
@@ -130,7 +161,12 @@ impl Network {
         }
         let arrived = self.arrived();
         for (from, to) in pairs {
-            assert!(!arrived.contains(&(from.address, to.address)), "{} still reaches {}", from.name, to.name);
+            assert!(
+                !arrived.contains(&(from.address, to.address)),
+                "{} still reaches {}",
+                from.name,
+                to.name
+            );
         }
     }
 
@@ -145,7 +181,10 @@ impl Network {
     #[track_caller]
     pub fn heal(&self) {
         for host in &self.hosts {
-            must(Some(&self.namespace(&host.name)), &["neigh flush dev eth0 nud permanent".to_owned()]);
+            must(
+                Some(&self.namespace(&host.name)),
+                &["neigh flush dev eth0 nud permanent".to_owned()],
+            );
         }
         self.check_whole();
     }
@@ -153,7 +192,10 @@ impl Network {
     /// Checks that every host reaches every other.
     #[track_caller]
     fn check_whole(&self) {
-        let all = self.hosts.iter().flat_map(|from| self.hosts.iter().map(move |to| (from, to)));
+        let all = self
+            .hosts
+            .iter()
+            .flat_map(|from| self.hosts.iter().map(move |to| (from, to)));
         let mut missing: Vec<_> = all.filter(|(from, to)| from.name != to.name).collect();
         let start = Instant::now();
         while !missing.is_empty() {
@@ -162,7 +204,10 @@ impl Network {
             let arrived = self.arrived();
             missing.retain(|(from, to)| !arrived.contains(&(from.address, to.address)));
             if start.elapsed() > ALL_PROBES_TIMEOUT {
-                let names: Vec<_> = missing.iter().map(|(from, to)| format!("{} to {}", from.name, to.name)).collect();
+                let names: Vec<_> = missing
+                    .iter()
+                    .map(|(from, to)| format!("{} to {}", from.name, to.name))
+                    .collect();
                 panic!("nothing arrives from {}", names.join(", "));
             }
         }
@@ -176,7 +221,12 @@ impl Network {
         for (from, to) in pairs {
             // The kernel refuses for a moment while a link comes up or its neighbours are still asked for.
             while let Err(error) = from.probe.send_to(b"probe", (to.address, PROBE_PORT)) {
-                assert!(start.elapsed() < ALL_PROBES_TIMEOUT, "{} can't send to {}: {error}", from.name, to.name);
+                assert!(
+                    start.elapsed() < ALL_PROBES_TIMEOUT,
+                    "{} can't send to {}: {error}",
+                    from.name,
+                    to.name
+                );
                 thread::sleep(Duration::from_millis(2));
             }
         }
@@ -188,7 +238,9 @@ impl Network {
         for to in &self.hosts {
             let mut bytes = [0; 16];
             while let Ok((_, from)) = to.probe.recv_from(&mut bytes) {
-                let std::net::IpAddr::V4(from) = from.ip() else { continue };
+                let std::net::IpAddr::V4(from) = from.ip() else {
+                    continue;
+                };
                 pairs.insert((from, to.address));
             }
         }
@@ -197,7 +249,10 @@ impl Network {
 
     #[track_caller]
     fn host(&self, name: &str) -> &Host {
-        self.hosts.iter().find(|host| host.name == name).unwrap_or_else(|| panic!("no host `{name}`"))
+        self.hosts
+            .iter()
+            .find(|host| host.name == name)
+            .unwrap_or_else(|| panic!("no host `{name}`"))
     }
 
     fn namespace(&self, host: &str) -> String {
@@ -207,8 +262,14 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        let failed: Vec<String> = named(&format!("{}-", self.name)).iter().filter_map(|name| remove(name)).collect();
-        assert!(failed.is_empty() || thread::panicking(), "namespaces were left behind: {failed:?}");
+        let failed: Vec<String> = named(&format!("{}-", self.name))
+            .iter()
+            .filter_map(|name| remove(name))
+            .collect();
+        assert!(
+            failed.is_empty() || thread::panicking(),
+            "namespaces were left behind: {failed:?}"
+        );
     }
 }
 
@@ -219,7 +280,9 @@ fn inside<T: Send>(namespace: &str, act: impl FnOnce() -> T + Send) -> T {
             enter(namespace);
             act()
         });
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -231,7 +294,9 @@ fn enter(namespace: &str) {
 /// Removes what a test process that was killed left behind.
 fn sweep() {
     for name in named(PREFIX) {
-        let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
+        let owner = name
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.split('-').next());
         if owner.is_some_and(|pid| !PathBuf::from("/proc").join(pid).exists()) {
             // Another test process may sweep too.
             let _ = remove(&name);
@@ -242,7 +307,10 @@ fn sweep() {
 /// All namespaces whose names begin so.
 fn named(prefix: &str) -> Vec<String> {
     let entries = fs::read_dir(NAMES).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| name.starts_with(prefix)).collect()
+    entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| name.starts_with(prefix))
+        .collect()
 }
 
 /// Removes a namespace; returns the error, if any.
@@ -258,17 +326,31 @@ fn must(namespace: Option<&str>, commands: &[String]) {
 /// `ip` with these commands, one a line, in a namespace.
 fn ip(namespace: Option<&str>, commands: &[String]) -> Result<(), String> {
     let mut ip = Command::new("ip");
-    ip.args(namespace.iter().flat_map(|namespace| ["-n", namespace])).args(["-batch", "-"]);
-    ip.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = ip.spawn().map_err(|error| format!("can't run `ip`: {error}"))?;
+    ip.args(namespace.iter().flat_map(|namespace| ["-n", namespace]))
+        .args(["-batch", "-"]);
+    ip.stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = ip
+        .spawn()
+        .map_err(|error| format!("can't run `ip`: {error}"))?;
     let mut stdin = child.stdin.take().expect("it is piped");
-    let lines = commands.iter().map(|command| format!("{command}\n")).collect::<String>();
+    let lines = commands
+        .iter()
+        .map(|command| format!("{command}\n"))
+        .collect::<String>();
     // If `ip` exits before it has read everything, its stderr says why.
     let _ = stdin.write_all(lines.as_bytes());
     drop(stdin);
-    let output = child.wait_with_output().map_err(|error| error.to_string())?;
+    let output = child
+        .wait_with_output()
+        .map_err(|error| error.to_string())?;
     let told = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    if output.status.success() { Ok(()) } else { Err(format!("{told} ({})", output.status)) }
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{told} ({})", output.status))
+    }
 }
 
 #[cfg(test)]
@@ -279,7 +361,9 @@ mod tests {
 
     #[test]
     fn a_cut_has_a_direction_and_an_end() {
-        let Some(network) = Network::of(&["a", "b", "c"]) else { return };
+        let Some(network) = Network::of(&["a", "b", "c"]) else {
+            return;
+        };
         let reaches = |from: &str, to: &str| {
             network.send_probes(&[(network.host(from), network.host(to))]);
             thread::sleep(PROBE_TIMEOUT);
@@ -295,7 +379,9 @@ mod tests {
 
     #[test]
     fn nothing_is_left_after_a_panic() {
-        let Some(network) = Network::of(&["a", "b"]) else { return };
+        let Some(network) = Network::of(&["a", "b"]) else {
+            return;
+        };
         let prefix = format!("{}-", network.name);
         assert_eq!(named(&prefix).len(), 3);
         catch_unwind(AssertUnwindSafe(move || {

@@ -13,7 +13,8 @@ use crate::Grid;
 /// The relay has an address of its own, so that no outgoing connection takes its port while it doesn't listen.
 const HOST: &str = "127.0.0.77";
 const POLL: Duration = Duration::from_millis(5);
-const UNAVAILABLE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+const UNAVAILABLE: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// The ways in which S3 is away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,17 +44,28 @@ impl S3Relay {
         let s3 = grid.variable("AWS_ENDPOINT_URL_S3").replace("http://", "");
         let listener = listen(format!("{HOST}:0").parse().unwrap());
         let address = listener.local_addr().unwrap();
-        let state = Arc::new(Mutex::new(State { listener: Some(listener), outage: None }));
+        let state = Arc::new(Mutex::new(State {
+            listener: Some(listener),
+            outage: None,
+        }));
         let shared = Arc::downgrade(&state);
         thread::spawn(move || {
             while let Some(state) = shared.upgrade() {
-                let accepted = state.lock().unwrap().listener.as_ref().and_then(|listener| listener.accept().ok());
+                let accepted = state
+                    .lock()
+                    .unwrap()
+                    .listener
+                    .as_ref()
+                    .and_then(|listener| listener.accept().ok());
                 let Some((client, _)) = accepted else {
                     thread::sleep(POLL);
                     continue;
                 };
-                let Ok(server) = TcpStream::connect(&s3) else { continue };
-                let (answers, to_client) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+                let Ok(server) = TcpStream::connect(&s3) else {
+                    continue;
+                };
+                let (answers, to_client) =
+                    (server.try_clone().unwrap(), client.try_clone().unwrap());
                 let (up, down) = (shared.clone(), shared.clone());
                 thread::spawn(move || carry(client, server, &up, true));
                 thread::spawn(move || carry(answers, to_client, &down, false));
@@ -72,7 +84,8 @@ impl S3Relay {
         let mut state = self.state.lock().unwrap();
         state.outage = outage;
         let listener = state.listener.take();
-        state.listener = (outage != Some(Outage::Refused)).then(|| listener.unwrap_or_else(|| listen(self.address)));
+        state.listener = (outage != Some(Outage::Refused))
+            .then(|| listener.unwrap_or_else(|| listen(self.address)));
     }
 }
 
@@ -83,7 +96,12 @@ fn listen(address: SocketAddr) -> TcpListener {
 }
 
 /// Copies one direction of a connection.
-fn carry(mut from: TcpStream, mut to: TcpStream, state: &Weak<Mutex<State>>, carries_requests: bool) {
+fn carry(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    state: &Weak<Mutex<State>>,
+    carries_requests: bool,
+) {
     let _ = to.set_nodelay(true);
     let (mut buffer, mut hangs) = (vec![0; 64 << 10], false);
     loop {
@@ -92,7 +110,9 @@ fn carry(mut from: TcpStream, mut to: TcpStream, state: &Weak<Mutex<State>>, car
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             _ => break,
         };
-        let outage = state.upgrade().and_then(|state| state.lock().unwrap().outage);
+        let outage = state
+            .upgrade()
+            .and_then(|state| state.lock().unwrap().outage);
         hangs |= outage == Some(Outage::Hanging);
         match outage {
             _ if hangs => {}

@@ -56,7 +56,12 @@ impl Finished {
     #[track_caller]
     pub fn complains(self, words: &[&str]) -> Self {
         for word in words {
-            assert!(self.stderr.contains(word), "no `{word}` on stderr: {}\n--- stderr\n{}", self.command, self.stderr);
+            assert!(
+                self.stderr.contains(word),
+                "no `{word}` on stderr: {}\n--- stderr\n{}",
+                self.command,
+                self.stderr
+            );
         }
         self
     }
@@ -66,7 +71,10 @@ impl Finished {
     pub fn json(&self) -> Value {
         match serde_json::from_str(&self.stdout) {
             Ok(value) => value,
-            Err(error) => panic!("no JSON ({error}): {}\n--- stdout\n{}\n{}", self.command, self.stdout, self.stderr),
+            Err(error) => panic!(
+                "no JSON ({error}): {}\n--- stdout\n{}\n{}",
+                self.command, self.stdout, self.stderr
+            ),
         }
     }
 
@@ -76,13 +84,22 @@ impl Finished {
         let line = self.stderr.lines().rfind(|line| line.starts_with('{'));
         let document: Option<Value> = line.and_then(|line| serde_json::from_str(line).ok());
         let error = document.and_then(|document| document.get("error").cloned());
-        error.unwrap_or_else(|| panic!("no error document: {}\n--- stderr\n{}", self.command, self.stderr))
+        error.unwrap_or_else(|| {
+            panic!(
+                "no error document: {}\n--- stderr\n{}",
+                self.command, self.stderr
+            )
+        })
     }
 
     /// Stdout as a number in each line, in ascending order.
     #[track_caller]
     pub fn ids(&self) -> Vec<u64> {
-        let mut ids: Vec<u64> = self.stdout.lines().map(|line| line.parse().unwrap()).collect();
+        let mut ids: Vec<u64> = self
+            .stdout
+            .lines()
+            .map(|line| line.parse().unwrap())
+            .collect();
         ids.sort_unstable();
         ids
     }
@@ -91,7 +108,8 @@ impl Finished {
     #[track_caller]
     pub fn id(&self) -> u64 {
         let text = self.stdout.trim();
-        text.parse().unwrap_or_else(|_| panic!("no job id but `{text}`: {}\n{}", self.command, self.stderr))
+        text.parse()
+            .unwrap_or_else(|_| panic!("no job id but `{text}`: {}\n{}", self.command, self.stderr))
     }
 }
 
@@ -107,13 +125,24 @@ pub struct Running {
 impl Running {
     /// Starts the command, and collects its piped output.
     pub fn start(command: &mut Command) -> Self {
-        let arguments: Vec<_> = command.get_args().map(|argument| argument.to_string_lossy()).collect();
+        let arguments: Vec<_> = command
+            .get_args()
+            .map(|argument| argument.to_string_lossy())
+            .collect();
         let text = format!("millgrid {}", arguments.join(" "));
         let start = Instant::now();
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("can't start {text}: {error}"));
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("can't start {text}: {error}"));
         let stdout = child.stdout.take().map(collect);
         let stderr = child.stderr.take().map(collect);
-        Self { child, command: text, start, stdout, stderr }
+        Self {
+            child,
+            command: text,
+            start,
+            stdout,
+            stderr,
+        }
     }
 
     /// Whether the command has not ended.
@@ -130,7 +159,9 @@ impl Running {
     #[track_caller]
     pub fn ends_within(&mut self, limit: Duration) {
         let command = self.command.clone();
-        wait::until(&format!("the end of {command}"), limit, || !self.is_running());
+        wait::until(&format!("the end of {command}"), limit, || {
+            !self.is_running()
+        });
     }
 
     /// Waits for its end.
@@ -150,14 +181,24 @@ impl Running {
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        let text =
-            |thread: Option<JoinHandle<String>>| thread.map_or_else(String::new, |thread| thread.join().unwrap());
+        let text = |thread: Option<JoinHandle<String>>| {
+            thread.map_or_else(String::new, |thread| thread.join().unwrap())
+        };
         let (stdout, stderr) = (text(self.stdout.take()), text(self.stderr.take()));
         let Some(status) = status else {
             panic!("it runs longer than {COMMAND_TIMEOUT:?}: {command}\n{stdout}\n{stderr}")
         };
-        let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap();
-        Finished { code, stdout, stderr, elapsed, command: self.command.clone() }
+        let code = status
+            .code()
+            .or(status.signal().map(|signal| 128 + signal))
+            .unwrap();
+        Finished {
+            code,
+            stdout,
+            stderr,
+            elapsed,
+            command: self.command.clone(),
+        }
     }
 }
 
@@ -182,5 +223,9 @@ fn collect(mut pipe: impl Read + Send + 'static) -> JoinHandle<String> {
 pub fn show_end(log: &Path, count: usize) {
     let text = String::from_utf8_lossy(&std::fs::read(log).unwrap_or_default()).into_owned();
     let lines: Vec<&str> = text.lines().collect();
-    eprintln!("--- {}\n{}", log.display(), lines[lines.len().saturating_sub(count)..].join("\n"));
+    eprintln!(
+        "--- {}\n{}",
+        log.display(),
+        lines[lines.len().saturating_sub(count)..].join("\n")
+    );
 }

@@ -25,7 +25,13 @@ impl Environment {
             Some((name.to_owned(), value.replace("'\\''", "'")))
         };
         let lines = text.lines().filter(|line| !line.trim().is_empty());
-        Self(lines.map(|line| parse(line).unwrap_or_else(|| panic!("no `export NAME='value'`: {line}"))).collect())
+        Self(
+            lines
+                .map(|line| {
+                    parse(line).unwrap_or_else(|| panic!("no `export NAME='value'`: {line}"))
+                })
+                .collect(),
+        )
     }
 
     /// All variables.
@@ -36,7 +42,10 @@ impl Environment {
     /// The value of a variable; panics if it is missing.
     #[track_caller]
     pub fn get(&self, name: &str) -> String {
-        self.0.get(name).unwrap_or_else(|| panic!("no `{name}` in `dev env`: {self:?}")).clone()
+        self.0
+            .get(name)
+            .unwrap_or_else(|| panic!("no `{name}` in `dev env`: {self:?}"))
+            .clone()
     }
 }
 
@@ -45,7 +54,10 @@ impl Environment {
 pub fn bare_millgrid(home: &Path) -> Command {
     let mut command = bare("millgrid");
     command.env("HOME", home).current_dir(home);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command
 }
 
@@ -53,7 +65,10 @@ pub fn bare_millgrid(home: &Path) -> Command {
 pub fn bare(name: &str) -> Command {
     let mut command = Command::new(program(name));
     for (name, _) in env::vars_os() {
-        if ["MILLGRID_", "XDG_", "AWS_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+        if ["MILLGRID_", "XDG_", "AWS_"]
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
             command.env_remove(name);
         }
     }
@@ -70,8 +85,21 @@ fn program(name: &str) -> PathBuf {
     let own = env::current_exe().unwrap();
     // A test program is one folder deeper, in `deps`.
     let folder = own.parent().unwrap();
-    let folder = if folder.ends_with("deps") { folder.parent().unwrap() } else { folder };
-    let program = OTHER_PROGRAMS.lock().unwrap().as_deref().unwrap_or(folder).join(name);
-    assert!(program.exists(), "{} is not built: cargo build --locked --bins", program.display());
+    let folder = if folder.ends_with("deps") {
+        folder.parent().unwrap()
+    } else {
+        folder
+    };
+    let program = OTHER_PROGRAMS
+        .lock()
+        .unwrap()
+        .as_deref()
+        .unwrap_or(folder)
+        .join(name);
+    assert!(
+        program.exists(),
+        "{} is not built: cargo build --locked --bins",
+        program.display()
+    );
     program
 }

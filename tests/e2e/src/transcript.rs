@@ -19,7 +19,11 @@ impl Block {
     pub fn accepts(&self, step: &Step, output: &str) -> bool {
         let expected: Vec<&str> = step.expected.iter().map(String::as_str).collect();
         let found: Vec<&str> = output.lines().collect();
-        if self.is_sample { resembles(&expected, &found) } else { matches(&expected, &found) }
+        if self.is_sample {
+            resembles(&expected, &found)
+        } else {
+            matches(&expected, &found)
+        }
     }
 }
 
@@ -40,15 +44,27 @@ pub fn blocks(text: &str) -> Vec<Block> {
     for (index, line) in text.lines().enumerate() {
         let is_sample = std::mem::replace(&mut previous, line) == SAMPLE;
         match &mut open {
-            None if line == "```console" => open = Some(Block { line: index + 1, steps: Vec::new(), is_sample }),
+            None if line == "```console" => {
+                open = Some(Block {
+                    line: index + 1,
+                    steps: Vec::new(),
+                    is_sample,
+                })
+            }
             None => {}
             Some(_) if line == "```" => blocks.extend(open.take()),
             Some(block) => match line.strip_prefix("$ ") {
                 Some(command) => {
-                    block.steps.push(Step { command: command.to_owned(), expected: Vec::new() });
+                    block.steps.push(Step {
+                        command: command.to_owned(),
+                        expected: Vec::new(),
+                    });
                 }
                 None => {
-                    let step = block.steps.last_mut().expect("a block begins with a command");
+                    let step = block
+                        .steps
+                        .last_mut()
+                        .expect("a block begins with a command");
                     step.expected.push(line.to_owned());
                 }
             },
@@ -62,26 +78,48 @@ pub fn blocks(text: &str) -> Vec<Block> {
 pub fn matches(expected: &[&str], found: &[&str]) -> bool {
     match (expected.split_first(), found.split_first()) {
         (None, None) => true,
-        (Some((&"...", rest)), _) => (0..=found.len()).any(|skipped| matches(rest, &found[skipped..])),
-        (Some((first, rest)), Some((line, others))) => line_matches(first, line) && matches(rest, others),
+        (Some((&"...", rest)), _) => {
+            (0..=found.len()).any(|skipped| matches(rest, &found[skipped..]))
+        }
+        (Some((first, rest)), Some((line, others))) => {
+            line_matches(first, line) && matches(rest, others)
+        }
         (None, Some(_)) | (Some(_), None) => false,
     }
 }
 
 /// Whether each expected line is among those found, apart from spacing and words with digits.
 fn resembles(expected: &[&str], found: &[&str]) -> bool {
-    let found: Vec<String> = found.iter().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-    expected.iter().filter(|line| line.trim() != "...").all(|line| {
-        let words = line.split_whitespace().map(|word| if word.contains(char::is_numeric) { "..." } else { word });
-        let pattern = words.collect::<Vec<_>>().join(" ");
-        found.iter().any(|line| line_matches(&pattern, line))
-    })
+    let found: Vec<String> = found
+        .iter()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
+    expected
+        .iter()
+        .filter(|line| line.trim() != "...")
+        .all(|line| {
+            let words = line.split_whitespace().map(|word| {
+                if word.contains(char::is_numeric) {
+                    "..."
+                } else {
+                    word
+                }
+            });
+            let pattern = words.collect::<Vec<_>>().join(" ");
+            found.iter().any(|line| line_matches(&pattern, line))
+        })
 }
 
 fn line_matches(expected: &str, found: &str) -> bool {
-    let Some((before, after)) = expected.split_once("...") else { return expected.trim_end() == found.trim_end() };
-    let Some(rest) = found.strip_prefix(before) else { return false };
-    (0..=rest.len()).filter(|at| rest.is_char_boundary(*at)).any(|at| line_matches(after, &rest[at..]))
+    let Some((before, after)) = expected.split_once("...") else {
+        return expected.trim_end() == found.trim_end();
+    };
+    let Some(rest) = found.strip_prefix(before) else {
+        return false;
+    };
+    (0..=rest.len())
+        .filter(|at| rest.is_char_boundary(*at))
+        .any(|at| line_matches(after, &rest[at..]))
 }
 
 #[cfg(test)]
@@ -97,13 +135,19 @@ mod tests {
         };
         assert_eq!(
             blocks(text),
-            [Block { line: 2, steps: vec![step("one", &["x", "..."]), step("two", &[])], is_sample: false }]
+            [Block {
+                line: 2,
+                steps: vec![step("one", &["x", "..."]), step("two", &[])],
+                is_sample: false
+            }]
         );
     }
 
     #[test]
     fn a_sample_may_differ_in_numbers_spacing_and_order_but_not_in_words() {
-        let block = blocks("<!-- sample -->\n```console\n$ status\nc1  leader\nc2  follower\n```\n").remove(0);
+        let block =
+            blocks("<!-- sample -->\n```console\n$ status\nc1  leader\nc2  follower\n```\n")
+                .remove(0);
         assert!(block.accepts(&block.steps[0], "c1 follower\nc22 leader\n"));
         assert!(!block.accepts(&block.steps[0], "c1  leader\nc2  learner\n"));
     }

@@ -26,7 +26,9 @@ pub fn eventually<T>(what: &str, limit: Duration, mut condition: impl FnMut() ->
         }
         assert!(start.elapsed() < limit, "not within {limit:?}: {what}");
         // Most conditions start `millgrid`, so a long wait backs off. A cheap one, such as reading a file, stays prompt.
-        let pause = (start.elapsed() / 4).min(polled.elapsed() * 50).clamp(MIN_PAUSE, MAX_PAUSE);
+        let pause = (start.elapsed() / 4)
+            .min(polled.elapsed() * 50)
+            .clamp(MIN_PAUSE, MAX_PAUSE);
         thread::sleep(pause.min(limit.saturating_sub(start.elapsed())));
     }
 }

@@ -6,16 +6,29 @@ use worker_core::outputs::{self, Glob};
 
 /// A glob, a zero byte, and a path.
 pub(crate) fn run(data: &[u8]) {
-    let Some((glob, path)) = std::str::from_utf8(data).ok().and_then(|text| text.split_once('\0')) else { return };
-    let Some(parts) = outputs::parts(path) else { return };
+    let Some((glob, path)) = std::str::from_utf8(data)
+        .ok()
+        .and_then(|text| text.split_once('\0'))
+    else {
+        return;
+    };
+    let Some(parts) = outputs::parts(path) else {
+        return;
+    };
     let path = parts.join("/");
     if let Ok(own) = Glob::parse(&outputs::escaped(&path)) {
         assert!(own.names(Path::new(&path)), "an escaped path names itself");
     }
     let Ok(glob) = Glob::parse(glob) else { return };
     if glob.names(Path::new(&path)) {
-        assert!(path.starts_with(glob.folder()), "an output is below the folder where the walk for it begins");
-        let folders = Path::new(&path).ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty());
+        assert!(
+            path.starts_with(glob.folder()),
+            "an output is below the folder where the walk for it begins"
+        );
+        let folders = Path::new(&path)
+            .ancestors()
+            .skip(1)
+            .filter(|folder| !folder.as_os_str().is_empty());
         let missed = folders.into_iter().find(|folder| !glob.reaches(folder));
         assert_eq!(missed, None, "an output is in folders that the walk enters");
     }

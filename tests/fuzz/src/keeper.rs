@@ -27,18 +27,39 @@ fn drain<M: Message + Default>(data: &[u8]) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let key = Some(Key { job_id: 7, ordinal: 1, attempt: 1 });
-    let spawn = Spawn { key, argv: vec!["true".into()], directory: "/".into(), ..Spawn::default() };
+    let key = Some(Key {
+        job_id: 7,
+        ordinal: 1,
+        attempt: 1,
+    });
+    let spawn = Spawn {
+        key,
+        argv: vec!["true".into()],
+        directory: "/".into(),
+        ..Spawn::default()
+    };
     let messages = [
-        from_agent::Message::SetSession(SetSession { session: 3, connection: 1, deadline_ms: 9 }),
+        from_agent::Message::SetSession(SetSession {
+            session: 3,
+            connection: 1,
+            deadline_ms: 9,
+        }),
         from_agent::Message::Spawn(spawn),
-        from_agent::Message::Forget(Forget { keys: key.into_iter().collect() }),
+        from_agent::Message::Forget(Forget {
+            keys: key.into_iter().collect(),
+        }),
     ];
     let mut together = Vec::new();
     let mut seeds = Vec::new();
     for message in messages {
         let mut bytes = Vec::new();
-        frames::encode(&FromAgent { message: Some(message) }, &mut bytes).expect("it is short");
+        frames::encode(
+            &FromAgent {
+                message: Some(message),
+            },
+            &mut bytes,
+        )
+        .expect("it is short");
         together.extend_from_slice(&bytes);
         seeds.push(bytes);
     }

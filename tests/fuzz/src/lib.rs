@@ -24,12 +24,44 @@ pub struct Target {
 
 /// All fuzz targets.
 pub const TARGETS: [Target; 8] = [
-    Target { name: "calls", run: calls::client, seeds: calls::client_seeds },
-    Target { name: "workers", run: calls::worker, seeds: calls::worker_seeds },
-    Target { name: "door", run: unauthenticated::run, seeds: unauthenticated::seeds },
-    Target { name: "ranges", run: ranges::run, seeds: ranges::seeds },
-    Target { name: "placeholders", run: texts::run, seeds: texts::seeds },
-    Target { name: "globs", run: globs::run, seeds: globs::seeds },
-    Target { name: "logs", run: logs::run, seeds: logs::seeds },
-    Target { name: "keeper", run: keeper::run, seeds: keeper::seeds },
+    Target {
+        name: "calls",
+        run: calls::client,
+        seeds: calls::client_seeds,
+    },
+    Target {
+        name: "workers",
+        run: calls::worker,
+        seeds: calls::worker_seeds,
+    },
+    Target {
+        name: "door",
+        run: unauthenticated::run,
+        seeds: unauthenticated::seeds,
+    },
+    Target {
+        name: "ranges",
+        run: ranges::run,
+        seeds: ranges::seeds,
+    },
+    Target {
+        name: "placeholders",
+        run: texts::run,
+        seeds: texts::seeds,
+    },
+    Target {
+        name: "globs",
+        run: globs::run,
+        seeds: globs::seeds,
+    },
+    Target {
+        name: "logs",
+        run: logs::run,
+        seeds: logs::seeds,
+    },
+    Target {
+        name: "keeper",
+        run: keeper::run,
+        seeds: keeper::seeds,
+    },
 ];

@@ -3,21 +3,31 @@
 use log_format::bundle::{self, Bundle, Index};
 use proto::v1::{AttemptKey, LogStream};
 
-const KEY: AttemptKey = AttemptKey { job_id: 1, ordinal: 0, attempt: 1 };
+const KEY: AttemptKey = AttemptKey {
+    job_id: 1,
+    ordinal: 0,
+    attempt: 1,
+};
 
 pub(crate) fn run(data: &[u8]) {
     let size = data.len() as u64;
     let index = match bundle::index(data, size) {
         Some(Index::Here(index)) => Some(index),
         Some(Index::At { offset, length }) => {
-            assert!(offset.checked_add(length).is_some_and(|end| end <= size), "an index is in its bundle");
+            assert!(
+                offset.checked_add(length).is_some_and(|end| end <= size),
+                "an index is in its bundle"
+            );
             None
         }
         None => bundle::parse(data),
     };
     if let Some(index) = index {
         bundle::find(&index, &KEY, LogStream::Stdout);
-        assert!(bundle::hashes(&index, &KEY).len() <= 64, "a small log has two hashes at most");
+        assert!(
+            bundle::hashes(&index, &KEY).len() <= 64,
+            "a small log has two hashes at most"
+        );
     }
 }
 

@@ -13,7 +13,10 @@ const CORPUS: &str = "FUZZ_CORPUS";
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let name = std::env::var(VARIABLE).unwrap_or_default();
-    *TARGETS.iter().find(|target| target.name == name).expect("`cargo xtask fuzz` names one that there is")
+    *TARGETS
+        .iter()
+        .find(|target| target.name == name)
+        .expect("`cargo xtask fuzz` names one that there is")
 });
 
 libfuzzer_sys::fuzz_target!(init: prepare(), |data: &[u8]| (TARGET.run)(data));
@@ -21,12 +24,15 @@ libfuzzer_sys::fuzz_target!(init: prepare(), |data: &[u8]| (TARGET.run)(data));
 /// Prints the names of all targets and ends, or writes the first inputs of one.
 fn prepare() {
     if std::env::var(VARIABLE).is_ok_and(|name| name == "list") {
-        TARGETS.iter().for_each(|target| println!("{}", target.name));
+        TARGETS
+            .iter()
+            .for_each(|target| println!("{}", target.name));
         std::process::exit(0);
     }
     if let Some(corpus) = std::env::var_os(CORPUS) {
         for (number, seed) in (TARGET.seeds)().iter().enumerate() {
-            std::fs::write(Path::new(&corpus).join(format!("seed-{number}")), seed).expect("the corpus is a folder");
+            std::fs::write(Path::new(&corpus).join(format!("seed-{number}")), seed)
+                .expect("the corpus is a folder");
         }
     }
 }

@@ -23,7 +23,9 @@ use proto::{
         issue_certificate_request::{AwsProof, OidcProof, Proof, TokenProof},
     },
 };
-use rcgen::{CertificateParams, DnType, KeyPair, PublicKeyData, SanType, SigningKey, SubjectPublicKeyInfo};
+use rcgen::{
+    CertificateParams, DnType, KeyPair, PublicKeyData, SanType, SigningKey, SubjectPublicKeyInfo,
+};
 
 /// The key of the provider of identities.
 static PROVIDER: LazyLock<KeyPair> = LazyLock::new(new_key);
@@ -53,7 +55,10 @@ fn header(data: &[u8]) -> Option<()> {
 
 fn certificate(der: &[u8]) -> Option<()> {
     let identity = identify(Some(der)).ok()?;
-    assert!(identity.role != Role::Coordinator || identity.grant.is_none(), "an issuer makes no coordinator");
+    assert!(
+        identity.role != Role::Coordinator || identity.grant.is_none(),
+        "an issuer makes no coordinator"
+    );
     check_name(&identity.name);
     Some(())
 }
@@ -68,13 +73,30 @@ fn chain(data: &[u8]) -> Option<()> {
         rest = more;
     }
     let (by_root, signer) = (*signer == 0, *shown.get(usize::from(*signer))?);
-    let identity = identify_chain(shown.as_slice(), |authorities| by_root || authorities.contains(&signer)).ok()?;
+    let identity = identify_chain(shown.as_slice(), |authorities| {
+        by_root || authorities.contains(&signer)
+    })
+    .ok()?;
     check_name(&identity.name);
-    assert_eq!(identity.serials.len(), shown.len(), "each certificate of a chain can be revoked");
-    assert!(identity.role != Role::Coordinator || identity.grant.is_none(), "an issuer makes no coordinator");
+    assert_eq!(
+        identity.serials.len(),
+        shown.len(),
+        "each certificate of a chain can be revoked"
+    );
+    assert!(
+        identity.role != Role::Coordinator || identity.grant.is_none(),
+        "an issuer makes no coordinator"
+    );
     if !by_root && identity.grant.is_none() {
-        let says = |text: &str| signer.windows(text.len()).any(|bytes| bytes == text.as_bytes());
-        assert!(identity.role == Role::Coordinator && says(grant::RENEWER) && says(&identity.name), "{identity:?}");
+        let says = |text: &str| {
+            signer
+                .windows(text.len())
+                .any(|bytes| bytes == text.as_bytes())
+        };
+        assert!(
+            identity.role == Role::Coordinator && says(grant::RENEWER) && says(&identity.name),
+            "{identity:?}"
+        );
     }
     Some(())
 }
@@ -82,21 +104,39 @@ fn chain(data: &[u8]) -> Option<()> {
 /// The provider signs these claims, so that they get past the signature.
 fn claims(json: &[u8]) -> Option<()> {
     let proven = verify(&id_token(&PROVIDER, json))?;
-    assert!(proven.role == Role::Client && proven.name.starts_with("oidc:corp/"), "{proven:?}");
-    proven.groups.iter().chain([&proven.name]).for_each(|name| check_name(name));
+    assert!(
+        proven.role == Role::Client && proven.name.starts_with("oidc:corp/"),
+        "{proven:?}"
+    );
+    proven
+        .groups
+        .iter()
+        .chain([&proven.name])
+        .for_each(|name| check_name(name));
     Some(())
 }
 
 fn request(data: &[u8]) -> Option<()> {
-    let IssueCertificateRequest { public_key, proof } = IssueCertificateRequest::decode(data).ok()?;
+    let IssueCertificateRequest { public_key, proof } =
+        IssueCertificateRequest::decode(data).ok()?;
     SubjectPublicKeyInfo::from_der(&public_key).ok()?;
     match proof? {
-        Proof::Token(token) => crate::calls::guess_token(token.secret, public_key.slice(..public_key.len().min(32))),
-        Proof::Oidc(proof) => assert_eq!(verify(&proof.id_token), None, "the provider has not signed it"),
+        Proof::Token(token) => {
+            crate::calls::guess_token(token.secret, public_key.slice(..public_key.len().min(32)))
+        }
+        Proof::Oidc(proof) => assert_eq!(
+            verify(&proof.id_token),
+            None,
+            "the provider has not signed it"
+        ),
         Proof::Aws(proof) => {
-            let signed = Signed::read(&proof, "eu-central-1", UNIX_EPOCH + Duration::from_secs(60)).ok()?;
+            let signed =
+                Signed::read(&proof, "eu-central-1", UNIX_EPOCH + Duration::from_secs(60)).ok()?;
             let headers = [signed.date, signed.token, signed.authorization].concat();
-            assert!(headers.bytes().all(|byte| matches!(byte, b' '..=b'~')), "it could end a header: {headers:?}");
+            assert!(
+                headers.bytes().all(|byte| matches!(byte, b' '..=b'~')),
+                "it could end a header: {headers:?}"
+            );
         }
         Proof::Renewal(_) => {}
     }
@@ -104,7 +144,10 @@ fn request(data: &[u8]) -> Option<()> {
 }
 
 fn check_name(name: &str) {
-    assert!((1..=128).contains(&name.len()) && !name.contains(char::is_control), "{name:?}");
+    assert!(
+        (1..=128).contains(&name.len()) && !name.contains(char::is_control),
+        "{name:?}"
+    );
 }
 
 fn verify(id_token: &str) -> Option<Proven> {
@@ -116,12 +159,28 @@ fn verify(id_token: &str) -> Option<Proven> {
         groups_claim: Settings::GROUPS_CLAIM.to_owned(),
         algorithms: vec![Algorithm::EdDSA, Algorithm::RS256],
     };
-    settings.verify(id_token, &[DecodingKey::from_ed_der(PROVIDER.der_bytes())], "5f2d").ok()
+    settings
+        .verify(
+            id_token,
+            &[DecodingKey::from_ed_der(PROVIDER.der_bytes())],
+            "5f2d",
+        )
+        .ok()
 }
 
 fn id_token(key: &KeyPair, claims: &[u8]) -> String {
-    let signed = format!("{}.{}", BASE64.encode(r#"{"alg":"EdDSA"}"#), BASE64.encode(claims));
-    format!("{signed}.{}", BASE64.encode(key.sign(signed.as_bytes()).expect("Ed25519 signs any bytes")))
+    let signed = format!(
+        "{}.{}",
+        BASE64.encode(r#"{"alg":"EdDSA"}"#),
+        BASE64.encode(claims)
+    );
+    format!(
+        "{signed}.{}",
+        BASE64.encode(
+            key.sign(signed.as_bytes())
+                .expect("Ed25519 signs any bytes")
+        )
+    )
 }
 
 fn new_key() -> KeyPair {
@@ -131,13 +190,21 @@ fn new_key() -> KeyPair {
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (key, now_s) = (new_key(), jsonwebtoken::get_current_timestamp());
     let claims = |more: &str| {
-        format!(r#"{{"iss":"https://sso","sub":"ada","iat":{now_s},"exp":9999999999,{more}}}"#).into_bytes()
+        format!(r#"{{"iss":"https://sso","sub":"ada","iat":{now_s},"exp":9999999999,{more}}}"#)
+            .into_bytes()
     };
     let of_ci = claims(r#""aud":["grid"],"groups":"ci""#);
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::OrganizationName, grant::ORGANIZATION);
-    params.distinguished_name.push(DnType::OrganizationalUnitName, "worker");
-    let uri = grant::to_uri(&Grant { pool: "cpu".to_owned(), ..Grant::default() });
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, grant::ORGANIZATION);
+    params
+        .distinguished_name
+        .push(DnType::OrganizationalUnitName, "worker");
+    let uri = grant::to_uri(&Grant {
+        pool: "cpu".to_owned(),
+        ..Grant::default()
+    });
     params.subject_alt_names = vec![SanType::URI(uri.try_into().expect("it is ASCII"))];
     let aws = AwsProof {
         date: "19700101T000100Z".to_owned(),
@@ -150,28 +217,81 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         ),
     };
     let request = |proof| {
-        IssueCertificateRequest { public_key: key.subject_public_key_info().into(), proof: Some(proof) }.encode_to_vec()
+        IssueCertificateRequest {
+            public_key: key.subject_public_key_info().into(),
+            proof: Some(proof),
+        }
+        .encode_to_vec()
     };
     let link = |unit: &str, names: &[SanType]| {
         let mut params = params.clone();
-        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
+        params
+            .distinguished_name
+            .push(DnType::OrganizationalUnitName, unit);
         params.subject_alt_names = names.to_vec();
-        let der = params.self_signed(&key).expect("the parameters are good").der().to_vec();
+        let der = params
+            .self_signed(&key)
+            .expect("the parameters are good")
+            .der()
+            .to_vec();
         [(der.len() as u16).to_be_bytes().to_vec(), der].concat()
     };
     let seeds = [
-        (0, [&proxy::SIGNATURE[..], &[0x21, 0x11, 0, 36], &[7; 36]].concat()),
-        (1, params.self_signed(&key).expect("the parameters are good").der().to_vec()),
-        (2, claims(r#""aud":"millgrid","azp":"millgrid","nonce":"5f2d","groups":["staff"]"#)),
+        (
+            0,
+            [&proxy::SIGNATURE[..], &[0x21, 0x11, 0, 36], &[7; 36]].concat(),
+        ),
+        (
+            1,
+            params
+                .self_signed(&key)
+                .expect("the parameters are good")
+                .der()
+                .to_vec(),
+        ),
+        (
+            2,
+            claims(r#""aud":"millgrid","azp":"millgrid","nonce":"5f2d","groups":["staff"]"#),
+        ),
         (2, of_ci.clone()),
         (3, request(Proof::Aws(aws))),
-        (3, request(Proof::Oidc(OidcProof { id_token: id_token(&key, &of_ci) }))),
-        (3, request(Proof::Token(TokenProof { secret: vec![7; 32].into(), name: String::new() }))),
+        (
+            3,
+            request(Proof::Oidc(OidcProof {
+                id_token: id_token(&key, &of_ci),
+            })),
+        ),
+        (
+            3,
+            request(Proof::Token(TokenProof {
+                secret: vec![7; 32].into(),
+                name: String::new(),
+            })),
+        ),
         (4, [vec![0], link("client", &[])].concat()),
-        (4, [vec![1], link("worker", &params.subject_alt_names), link("issuer", &[])].concat()),
-        (4, [vec![1], link("coordinator", &[]), link(grant::RENEWER, &[]), link("issuer", &[])].concat()),
+        (
+            4,
+            [
+                vec![1],
+                link("worker", &params.subject_alt_names),
+                link("issuer", &[]),
+            ]
+            .concat(),
+        ),
+        (
+            4,
+            [
+                vec![1],
+                link("coordinator", &[]),
+                link(grant::RENEWER, &[]),
+                link("issuer", &[]),
+            ]
+            .concat(),
+        ),
     ];
     let seeds = seeds.map(|(kind, data)| [vec![kind], data].concat());
-    seeds.iter().for_each(|seed| assert!(read(seed).is_some(), "a seed is refused early: {seed:?}"));
+    seeds
+        .iter()
+        .for_each(|seed| assert!(read(seed).is_some(), "a seed is refused early: {seed:?}"));
     seeds.into()
 }

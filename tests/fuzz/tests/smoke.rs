@@ -12,7 +12,10 @@ const INPUTS: u64 = 20_000;
 const MAX_CPU_TIME: Duration = Duration::from_secs(1);
 
 fn try_for_a_moment(name: &str) {
-    let target = fuzz::TARGETS.iter().find(|target| target.name == name).unwrap();
+    let target = fuzz::TARGETS
+        .iter()
+        .find(|target| target.name == name)
+        .unwrap();
     let seeds = (target.seeds)();
     seeds.iter().for_each(|seed| (target.run)(seed));
     let mut session = Session::new().seed(20_261_217);

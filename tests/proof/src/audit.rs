@@ -9,8 +9,8 @@ use std::{
 
 use anyhow::{Context, ensure};
 use proto::v1::{
-    Budget, Cause, GetHistoryRequest, Job, JobState, ListBudgetsRequest, ListJobsRequest, ListTasksRequest, Task,
-    TaskState,
+    Budget, Cause, GetHistoryRequest, Job, JobState, ListBudgetsRequest, ListJobsRequest,
+    ListTasksRequest, Task, TaskState,
 };
 
 use crate::{
@@ -50,17 +50,37 @@ pub async fn run(
     audit.check_names(&jobs, submitted.iter().chain(&jobs::children(site)?));
     let started = audit.read_journal(&fs::read_to_string(site.work.join("journal"))?)?;
     for job in &jobs {
-        *audit.jobs_by_kind.entry(job.labels[LABEL].clone()).or_default() += 1;
+        *audit
+            .jobs_by_kind
+            .entry(job.labels[LABEL].clone())
+            .or_default() += 1;
         if job.labels[LABEL] == STORED && job.state() == JobState::Succeeded {
-            jobs::call(site, &["job", "fetch", &job.id.to_string(), "--to", &format!("out/{}", job.id)], &[])?;
+            jobs::call(
+                site,
+                &[
+                    "job",
+                    "fetch",
+                    &job.id.to_string(),
+                    "--to",
+                    &format!("out/{}", job.id),
+                ],
+                &[],
+            )?;
         }
-        let request = ListTasksRequest { job_id: job.id, attempts: true, ..ListTasksRequest::default() };
+        let request = ListTasksRequest {
+            job_id: job.id,
+            attempts: true,
+            ..ListTasksRequest::default()
+        };
         for task in grid.jobs().list_tasks(request).await?.tasks {
             audit.check_attempts(job, &task, &started);
             audit.check_output(site, job, &task);
         }
     }
-    audit.count("jobs in the history", grid.jobs().history(GetHistoryRequest {}).await?.moved_jobs);
+    audit.count(
+        "jobs in the history",
+        grid.jobs().history(GetHistoryRequest {}).await?.moved_jobs,
+    );
     audit.check_spending(&jobs, first_budget, &budget(grid).await?)?;
     site.destinations.audit(&jobs, &mut audit)?;
     Ok(audit)
@@ -68,7 +88,12 @@ pub async fn run(
 
 /// The grid's only budget.
 pub async fn budget(grid: &client::Grid) -> anyhow::Result<Budget> {
-    grid.budgets().list(ListBudgetsRequest {}).await?.budgets.pop().context("the budget is missing")
+    grid.budgets()
+        .list(ListBudgetsRequest {})
+        .await?
+        .budgets
+        .pop()
+        .context("the budget is missing")
 }
 
 impl Audit {
@@ -81,14 +106,21 @@ impl Audit {
         for job in jobs {
             // A scheduled job is named after its slot.
             if let Some(other) = ids_by_name.insert(&job.name, job.id) {
-                self.doubled.push(format!("jobs {} and {other} are both `{}`", job.id, job.name));
+                self.doubled.push(format!(
+                    "jobs {} and {other} are both `{}`",
+                    job.id, job.name
+                ));
             }
         }
         let missing = submitted.filter(|one| ids_by_name.get(&one.name) != Some(&one.id));
-        self.lost.extend(missing.map(|one| format!("job {} (`{}`) is missing", one.id, one.name)));
+        self.lost
+            .extend(missing.map(|one| format!("job {} (`{}`) is missing", one.id, one.name)));
         for job in jobs.iter().filter(|job| job.reused_tasks > 0) {
             if ids_by_name.get(&job.name.replace(REUSING, REUSABLE)) != Some(&job.reused_job_id) {
-                self.lost.push(format!("job {} reused job {}, which differs from it", job.id, job.reused_job_id));
+                self.lost.push(format!(
+                    "job {} reused job {}, which differs from it",
+                    job.id, job.reused_job_id
+                ));
             }
         }
     }
@@ -96,54 +128,99 @@ impl Audit {
     fn check_attempts(&mut self, job: &Job, task: &Task, started: &Started) {
         self.tasks += 1;
         for attempt in &task.attempts {
-            let cause = attempt.cause().as_str_name().trim_start_matches("CAUSE_").to_lowercase();
+            let cause = attempt
+                .cause()
+                .as_str_name()
+                .trim_start_matches("CAUSE_")
+                .to_lowercase();
             *self.attempts.entry(cause).or_default() += 1;
         }
         let (kind, name) = (&job.labels[LABEL], name(job, task));
-        let starts = started.range((job.id, task.index, 0)..(job.id, task.index + 1, 0)).count();
+        let starts = started
+            .range((job.id, task.index, 0)..(job.id, task.index + 1, 0))
+            .count();
         if kind == AT_MOST_ONCE && starts > 1 {
             self.doubled.push(format!("{name} started {starts} times"));
         }
-        if kind == REVISED && task.attempts.first().is_some_and(|first| task.revision > first.revision + 1) {
-            self.doubled.push(format!("{name} has revision {} after one retry", task.revision));
+        if kind == REVISED
+            && task
+                .attempts
+                .first()
+                .is_some_and(|first| task.revision > first.revision + 1)
+        {
+            self.doubled.push(format!(
+                "{name} has revision {} after one retry",
+                task.revision
+            ));
         }
         let has_succeeded = task.state() == TaskState::Succeeded;
         if !has_succeeded && (kind != AT_MOST_ONCE || task.cause() != Cause::WorkerLost) {
-            self.failed.push(format!("{name} is {:?}: {:?} {}", task.state(), task.cause(), task.detail));
+            self.failed.push(format!(
+                "{name} is {:?}: {:?} {}",
+                task.state(),
+                task.cause(),
+                task.detail
+            ));
         }
-        match (job.reused_tasks > 0, started.contains(&(job.id, task.index, task.attempt.into()))) {
+        match (
+            job.reused_tasks > 0,
+            started.contains(&(job.id, task.index, task.attempt.into())),
+        ) {
             (true, true) => self.doubled.push(format!("{name} was reused, and ran too")),
-            (false, false) if has_succeeded => {
-                self.lost.push(format!("{name} succeeded without a start in the journal"))
-            }
+            (false, false) if has_succeeded => self
+                .lost
+                .push(format!("{name} succeeded without a start in the journal")),
             _ => {}
         }
     }
 
     fn check_output(&mut self, site: &Site, job: &Job, task: &Task) {
-        let (key, is_fetched) = (jobs::output(job.id, task.index), job.labels[LABEL] == STORED);
-        let output = if is_fetched { fs::read_to_string(site.work.join(key)).ok() } else { site.s3.get(&key) };
+        let (key, is_fetched) = (
+            jobs::output(job.id, task.index),
+            job.labels[LABEL] == STORED,
+        );
+        let output = if is_fetched {
+            fs::read_to_string(site.work.join(key)).ok()
+        } else {
+            site.s3.get(&key)
+        };
         let expected = if job.reused_tasks > 0 {
             site.s3.get(&jobs::output(job.reused_job_id, task.index))
         } else {
-            (task.state() == TaskState::Succeeded).then(|| format!("{} {} {}\n", job.id, task.index, task.attempt))
+            (task.state() == TaskState::Succeeded)
+                .then(|| format!("{} {} {}\n", job.id, task.index, task.attempt))
         };
         if output != expected {
-            self.lost.push(format!("{} has the output {output:?} instead of {expected:?}", name(job, task)));
+            self.lost.push(format!(
+                "{} has the output {output:?} instead of {expected:?}",
+                name(job, task)
+            ));
         }
         self.count("fetched results", is_fetched.into());
         self.count("reused tasks", job.reused_tasks);
     }
 
     /// The budget has spent exactly what its jobs cost, unless a month has really ended during the run.
-    fn check_spending(&mut self, jobs: &[Job], first: &Budget, last: &Budget) -> anyhow::Result<()> {
-        if SystemTime::try_from(first.reset_time.context("the budget has no period")?)? <= SystemTime::now() {
+    fn check_spending(
+        &mut self,
+        jobs: &[Job],
+        first: &Budget,
+        last: &Budget,
+    ) -> anyhow::Result<()> {
+        if SystemTime::try_from(first.reset_time.context("the budget has no period")?)?
+            <= SystemTime::now()
+        {
             return Ok(());
         }
-        let charged = || jobs.iter().filter(|job| job.queue == last.queue && job.cost_nanos() > 0);
+        let charged = || {
+            jobs.iter()
+                .filter(|job| job.queue == last.queue && job.cost_nanos() > 0)
+        };
         let cost_nanos: u64 = charged().map(Job::cost_nanos).sum();
-        let difference =
-            format!("the budget has spent {} billionths, and its jobs cost {cost_nanos}", last.spent_nanos);
+        let difference = format!(
+            "the budget has spent {} billionths, and its jobs cost {cost_nanos}",
+            last.spent_nanos
+        );
         match last.spent_nanos.cmp(&cost_nanos) {
             Ordering::Less => self.lost.push(difference),
             Ordering::Greater => self.doubled.push(difference),
@@ -156,12 +233,18 @@ impl Audit {
         let mut started = BTreeSet::new();
         for line in journal.lines() {
             let words: Vec<&str> = line.split(' ').collect();
-            let [job, index, attempt, company] = words[..] else { anyhow::bail!("the journal has the line `{line}`") };
+            let [job, index, attempt, company] = words[..] else {
+                anyhow::bail!("the journal has the line `{line}`")
+            };
             if !started.insert((job.parse()?, index.parse()?, attempt.parse()?)) {
-                self.doubled.push(format!("attempt {attempt} of task {job}.{index} started twice"));
+                self.doubled.push(format!(
+                    "attempt {attempt} of task {job}.{index} started twice"
+                ));
             }
             if company != "alone" {
-                self.doubled.push(format!("attempt {attempt} of task {job}.{index} overlapped another"));
+                self.doubled.push(format!(
+                    "attempt {attempt} of task {job}.{index} overlapped another"
+                ));
             }
         }
         Ok(started)
@@ -175,13 +258,34 @@ fn name(job: &Job, task: &Task) -> String {
 async fn ended_jobs(grid: &client::Grid) -> anyhow::Result<Vec<Job>> {
     let start = Instant::now();
     loop {
-        let mut jobs = grid.jobs().list_up_to(ListJobsRequest { all: true, ..Default::default() }, None).await?;
+        let mut jobs = grid
+            .jobs()
+            .list_up_to(
+                ListJobsRequest {
+                    all: true,
+                    ..Default::default()
+                },
+                None,
+            )
+            .await?;
         jobs.retain(|job| job.labels.contains_key(LABEL));
         let is_open = |job: &&Job| {
-            job.publishing > 0 || matches!(job.state(), JobState::Waiting | JobState::Queued | JobState::Running)
+            job.publishing > 0
+                || matches!(
+                    job.state(),
+                    JobState::Waiting | JobState::Queued | JobState::Running
+                )
         };
-        let Some(open) = jobs.iter().rfind(is_open) else { return Ok(jobs) };
-        ensure!(start.elapsed() < DRAIN, "job {} (`{}`) is still {:?}", open.id, open.name, open.state());
+        let Some(open) = jobs.iter().rfind(is_open) else {
+            return Ok(jobs);
+        };
+        ensure!(
+            start.elapsed() < DRAIN,
+            "job {} (`{}`) is still {:?}",
+            open.id,
+            open.name,
+            open.state()
+        );
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -193,9 +297,16 @@ mod tests {
     #[test]
     fn the_journal_shows_attempts_that_started_twice_or_overlapped() -> anyhow::Result<()> {
         let mut audit = Audit::default();
-        let started = audit.read_journal("1 0 1 alone\n1 0 2 alone\n2 0 1 alone\n2 0 1 alone\n3 4 2 overlaps\n")?;
+        let started = audit
+            .read_journal("1 0 1 alone\n1 0 2 alone\n2 0 1 alone\n2 0 1 alone\n3 4 2 overlaps\n")?;
         assert_eq!(started.len(), 4);
-        assert_eq!(audit.doubled, ["attempt 1 of task 2.0 started twice", "attempt 2 of task 3.4 overlapped another"]);
+        assert_eq!(
+            audit.doubled,
+            [
+                "attempt 1 of task 2.0 started twice",
+                "attempt 2 of task 3.4 overlapped another"
+            ]
+        );
         Ok(())
     }
 }

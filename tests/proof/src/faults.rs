@@ -40,7 +40,14 @@ pub enum Fault {
 const GROUPS: [&[Fault]; 3] = {
     use Fault::*;
     [
-        &[KillCoordinator, KillAllCoordinators, PauseCoordinator, IsolateCoordinator, CutOneWay, LoseDisk],
+        &[
+            KillCoordinator,
+            KillAllCoordinators,
+            PauseCoordinator,
+            IsolateCoordinator,
+            CutOneWay,
+            LoseDisk,
+        ],
         &[KillAgent, KillWorker, PauseAgent, IsolateWorker],
         &[ShiftClock, FailS3],
     ]
@@ -73,43 +80,76 @@ struct Targets {
 }
 
 /// Runs rounds of faults throughout the period, and returns their counts. The grid is whole afterwards.
-pub fn run(site: &Site, mut random: Random, period: &Period) -> anyhow::Result<BTreeMap<Fault, u64>> {
+pub fn run(
+    site: &Site,
+    mut random: Random,
+    period: &Period,
+) -> anyhow::Result<BTreeMap<Fault, u64>> {
     let mut counts = BTreeMap::new();
     let mut status = recovered(site, None)?;
     while period.lasts() {
         thread::sleep(random.time(500, 4_000));
         let first = random.pick(&[0, 0, 0, 1, 2]);
-        let second = (random.below(2) == 0).then(|| (first + 1 + random.below(2) as usize) % GROUPS.len());
-        let faults: Vec<Fault> = [first].into_iter().chain(second).map(|group| random.pick(GROUPS[group])).collect();
+        let second =
+            (random.below(2) == 0).then(|| (first + 1 + random.below(2) as usize) % GROUPS.len());
+        let faults: Vec<Fault> = [first]
+            .into_iter()
+            .chain(second)
+            .map(|group| random.pick(GROUPS[group]))
+            .collect();
         // The leader is hit most often, since the loss of a follower tests little.
         let (any, prefers_leader) = (random.pick(&COORDINATORS), random.below(2) == 0);
-        let leader = COORDINATORS.into_iter().find(|name| prefers_leader && status["leader"] == *name);
-        let targets = Targets { coordinator: leader.unwrap_or(any), worker: random.pick(&WORKERS) };
-        let outlasts_session = faults.iter().any(|fault| GROUPS[1].contains(fault)) && random.below(8) == 0;
-        let span = if outlasts_session { LONGER_THAN_SESSION } else { random.time(300, 8_000) };
-        eprintln!("{:>6} s  {faults:?} for {span:.1?}, {targets:?}", period.elapsed().as_secs());
+        let leader = COORDINATORS
+            .into_iter()
+            .find(|name| prefers_leader && status["leader"] == *name);
+        let targets = Targets {
+            coordinator: leader.unwrap_or(any),
+            worker: random.pick(&WORKERS),
+        };
+        let outlasts_session =
+            faults.iter().any(|fault| GROUPS[1].contains(fault)) && random.below(8) == 0;
+        let span = if outlasts_session {
+            LONGER_THAN_SESSION
+        } else {
+            random.time(300, 8_000)
+        };
+        eprintln!(
+            "{:>6} s  {faults:?} for {span:.1?}, {targets:?}",
+            period.elapsed().as_secs()
+        );
         for fault in &faults {
             inject(site, *fault, targets, &mut random)?;
             *counts.entry(*fault).or_default() += 1;
         }
         thread::sleep(span);
-        faults.iter().try_for_each(|fault| heal(site, *fault, targets))?;
+        faults
+            .iter()
+            .try_for_each(|fault| heal(site, *fault, targets))?;
         let lost = members(&status).find(|member| member["name"] == targets.coordinator);
-        let lost_disk = lost.filter(|_| faults.contains(&Fault::LoseDisk)).map(|member| &member["id"]);
+        let lost_disk = lost
+            .filter(|_| faults.contains(&Fault::LoseDisk))
+            .map(|member| &member["id"]);
         status = recovered(site, lost_disk)?;
     }
     Ok(counts)
 }
 
 fn inject(site: &Site, fault: Fault, targets: Targets, random: &mut Random) -> anyhow::Result<()> {
-    let Targets { coordinator, worker } = targets;
+    let Targets {
+        coordinator,
+        worker,
+    } = targets;
     let others = site.cluster().others(coordinator);
     match fault {
         Fault::KillCoordinator => site.cluster().kill(coordinator),
-        Fault::KillAllCoordinators => COORDINATORS.iter().for_each(|name| site.cluster().kill(name)),
+        Fault::KillAllCoordinators => COORDINATORS
+            .iter()
+            .for_each(|name| site.cluster().kill(name)),
         Fault::PauseCoordinator => site.cluster().signal(coordinator, Signal::STOP),
         Fault::IsolateCoordinator => site.cluster().network().split(&[coordinator], &others),
-        Fault::CutOneWay if random.below(2) == 0 => site.cluster().network().cut(&[coordinator], &others),
+        Fault::CutOneWay if random.below(2) == 0 => {
+            site.cluster().network().cut(&[coordinator], &others)
+        }
         Fault::CutOneWay => site.cluster().network().cut(&others, &[coordinator]),
         Fault::LoseDisk => {
             let mut cluster = site.cluster();
@@ -124,17 +164,32 @@ fn inject(site: &Site, fault: Fault, targets: Targets, random: &mut Random) -> a
         Fault::KillWorker => site.cluster().kill_machine(worker),
         Fault::PauseAgent => site.cluster().signal(worker, Signal::STOP),
         Fault::IsolateWorker => site.cluster().network().split(&[worker], &COORDINATORS),
-        Fault::FailS3 => site.relay.set(Some(random.pick(&[Outage::Refused, Outage::Hanging, Outage::Unavailable]))),
+        Fault::FailS3 => site.relay.set(Some(random.pick(&[
+            Outage::Refused,
+            Outage::Hanging,
+            Outage::Unavailable,
+        ]))),
     }
     Ok(())
 }
 
-fn heal(site: &Site, fault: Fault, Targets { coordinator, worker }: Targets) -> anyhow::Result<()> {
+fn heal(
+    site: &Site,
+    fault: Fault,
+    Targets {
+        coordinator,
+        worker,
+    }: Targets,
+) -> anyhow::Result<()> {
     match fault {
         Fault::KillCoordinator | Fault::LoseDisk => site.cluster().start_one(coordinator),
-        Fault::KillAllCoordinators => COORDINATORS.iter().for_each(|name| site.cluster().start_one(name)),
+        Fault::KillAllCoordinators => COORDINATORS
+            .iter()
+            .for_each(|name| site.cluster().start_one(name)),
         Fault::PauseCoordinator => site.cluster().signal(coordinator, Signal::CONT),
-        Fault::IsolateCoordinator | Fault::CutOneWay | Fault::IsolateWorker => site.cluster().network().heal(),
+        Fault::IsolateCoordinator | Fault::CutOneWay | Fault::IsolateWorker => {
+            site.cluster().network().heal()
+        }
         Fault::ShiftClock => site.shift_clock(coordinator, 0)?,
         Fault::KillAgent | Fault::KillWorker => site.cluster().start_one(worker),
         Fault::PauseAgent => site.cluster().signal(worker, Signal::CONT),
@@ -152,14 +207,29 @@ pub fn recovered(site: &Site, lost_disk: Option<&Value>) -> anyhow::Result<Value
             bail!("{name} exited by itself");
         }
         let output = site.millgrid(&["cluster", "status", "-o", "json", "--timeout", "3s"]);
-        let status = if output.code == 0 { output.json() } else { Value::Null };
-        let is_voter = |member: &&Value| member["state"] == "voter" && Some(&member["id"]) != lost_disk;
-        let digests: Vec<&str> = members(&status).filter(is_voter).filter_map(|one| one["digest"].as_str()).collect();
-        ensure!(digests.iter().all(|digest| *digest == digests[0]), "the replicas differ: {status}");
+        let status = if output.code == 0 {
+            output.json()
+        } else {
+            Value::Null
+        };
+        let is_voter =
+            |member: &&Value| member["state"] == "voter" && Some(&member["id"]) != lost_disk;
+        let digests: Vec<&str> = members(&status)
+            .filter(is_voter)
+            .filter_map(|one| one["digest"].as_str())
+            .collect();
+        ensure!(
+            digests.iter().all(|digest| *digest == digests[0]),
+            "the replicas differ: {status}"
+        );
         if digests.len() == COORDINATORS.len() && members(&status).count() == digests.len() {
             return Ok(status);
         }
-        ensure!(start.elapsed() < RECOVERY, "the grid didn't recover within {RECOVERY:?}: {status} {}", output.stderr);
+        ensure!(
+            start.elapsed() < RECOVERY,
+            "the grid didn't recover within {RECOVERY:?}: {status} {}",
+            output.stderr
+        );
         thread::sleep(Duration::from_millis(300));
     }
 }

@@ -16,7 +16,10 @@ use e2e::COORDINATORS;
 use porcupine_rs::{CheckResult, Operation};
 use proto::{
     ErrorReason,
-    v1::{self, CancelJobRequest, GetJobRequest, JobSpec, ListJobsRequest, SetJobRequest, SubmitJobRequest},
+    v1::{
+        self, CancelJobRequest, GetJobRequest, JobSpec, ListJobsRequest, SetJobRequest,
+        SubmitJobRequest,
+    },
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -68,11 +71,25 @@ pub async fn record(site: &Site<'_>, seed: u64, period: &Arc<Period>) -> anyhow:
     for (number, coordinator) in (0..CLIENTS).zip(COORDINATORS.into_iter().cycle()) {
         let mut settings = site.client_settings(&[coordinator])?;
         settings.timeout = CALL_TIMEOUT;
-        let (grid, random) = (client::Grid::connect(settings)?, Random::new(seed ^ u64::from(number + 1) << 32));
-        clients.spawn(Client { number, grid, random, period: Arc::clone(period), history: Arc::clone(&history) }.run());
+        let (grid, random) = (
+            client::Grid::connect(settings)?,
+            Random::new(seed ^ u64::from(number + 1) << 32),
+        );
+        clients.spawn(
+            Client {
+                number,
+                grid,
+                random,
+                period: Arc::clone(period),
+                history: Arc::clone(&history),
+            }
+            .run(),
+        );
     }
     clients.join_all().await;
-    Ok(std::mem::take(&mut history.lock().unwrap_or_else(PoisonError::into_inner)))
+    Ok(std::mem::take(
+        &mut history.lock().unwrap_or_else(PoisonError::into_inner),
+    ))
 }
 
 impl Client {
@@ -92,26 +109,47 @@ impl Client {
             let return_time = is_answered.then(|| micros(&self.period));
             // A read without an answer shows nothing.
             if is_answered || !matches!(call, Call::Read(_)) {
-                self.with_turn(turn, |turn| turn.add(operation(self.number, call_time, return_time, call)));
+                self.with_turn(turn, |turn| {
+                    turn.add(operation(self.number, call_time, return_time, call))
+                });
             }
             sleep(self.random.time(0, 200)).await;
         }
     }
 
     async fn submit(&self, turn: u64) -> (Call, bool) {
-        let spec = JobSpec { command: vec!["true".to_owned()], labels: labels(turn), hold: true, ..JobSpec::default() };
-        let request = SubmitJobRequest { request_id: format!("turn-{turn}"), spec: Some(spec.into()) };
-        let id = self.grid.jobs().submit(request).await.ok().map(|job| job.id);
+        let spec = JobSpec {
+            command: vec!["true".to_owned()],
+            labels: labels(turn),
+            hold: true,
+            ..JobSpec::default()
+        };
+        let request = SubmitJobRequest {
+            request_id: format!("turn-{turn}"),
+            spec: Some(spec.into()),
+        };
+        let id = self
+            .grid
+            .jobs()
+            .submit(request)
+            .await
+            .ok()
+            .map(|job| job.id);
         (Call::Submit(id), id.is_some())
     }
 
     async fn set_priority(&mut self, job_id: u64) -> (Call, bool) {
         let priority = self.random.below(2_001) as i32 - 1_000;
-        let request = SetJobRequest { job_id, priority: Some(priority), ..SetJobRequest::default() };
+        let request = SetJobRequest {
+            job_id,
+            priority: Some(priority),
+            ..SetJobRequest::default()
+        };
         let accepted = match self.grid.jobs().set(request).await {
             Ok(_) => Some(true),
             Err(Error::Refused(answer))
-                if answer.reason == ErrorReason::JobEnded || answer.reason == ErrorReason::JobNotFound =>
+                if answer.reason == ErrorReason::JobEnded
+                    || answer.reason == ErrorReason::JobNotFound =>
             {
                 Some(false)
             }
@@ -121,12 +159,25 @@ impl Client {
     }
 
     async fn cancel(&self, job_id: u64) -> (Call, bool) {
-        let cancelled = self.grid.jobs().cancel(CancelJobRequest { job_id, ..CancelJobRequest::default() }).await;
+        let cancelled = self
+            .grid
+            .jobs()
+            .cancel(CancelJobRequest {
+                job_id,
+                ..CancelJobRequest::default()
+            })
+            .await;
         (Call::Cancel, cancelled.is_ok())
     }
 
     fn with_turn<T>(&self, turn: u64, act: impl FnOnce(&mut Turn) -> T) -> T {
-        act(self.history.lock().unwrap_or_else(PoisonError::into_inner).0.entry(turn).or_default())
+        act(self
+            .history
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+            .entry(turn)
+            .or_default())
     }
 }
 
@@ -142,14 +193,34 @@ impl Turn {
 impl History {
     /// Adds a last read of every job, so that a write that was lost later breaks the history too.
     pub async fn read_all(&mut self, grid: &client::Grid, period: &Period) -> anyhow::Result<()> {
-        let (call_time, request) = (micros(period), ListJobsRequest { all: true, ..ListJobsRequest::default() });
+        let (call_time, request) = (
+            micros(period),
+            ListJobsRequest {
+                all: true,
+                ..ListJobsRequest::default()
+            },
+        );
         let all = grid.jobs().list_up_to(request, None).await?;
         for (number, turn) in &mut self.0 {
             let labels = labels(*number);
-            let jobs: Vec<Job> = all.iter().filter(|job| job.labels == labels).map(seen).collect();
+            let jobs: Vec<Job> = all
+                .iter()
+                .filter(|job| job.labels == labels)
+                .map(seen)
+                .collect();
             // A second job of one turn is a read that the model can't explain.
-            for job in jobs.iter().copied().map(Some).chain(jobs.is_empty().then_some(None)) {
-                turn.add(operation(CLIENTS, call_time, Some(micros(period)), Call::Read(job)));
+            for job in jobs
+                .iter()
+                .copied()
+                .map(Some)
+                .chain(jobs.is_empty().then_some(None))
+            {
+                turn.add(operation(
+                    CLIENTS,
+                    call_time,
+                    Some(micros(period)),
+                    Call::Read(job),
+                ));
             }
         }
         Ok(())
@@ -160,12 +231,19 @@ impl History {
         for (number, Turn { operations, .. }) in &self.0 {
             match porcupine_rs::check_operations_timeout(operations, CHECK_TIMEOUT) {
                 CheckResult::Ok => {}
-                CheckResult::Unknown => bail!("the checker found no verdict on turn {number} within {CHECK_TIMEOUT:?}"),
+                CheckResult::Unknown => {
+                    bail!("the checker found no verdict on turn {number} within {CHECK_TIMEOUT:?}")
+                }
                 CheckResult::Illegal => {
-                    let (diagram, (_, info)) =
-                        (evidence.join("history.html"), porcupine_rs::check_operations_info(operations));
+                    let (diagram, (_, info)) = (
+                        evidence.join("history.html"),
+                        porcupine_rs::check_operations_info(operations),
+                    );
                     porcupine_rs::visualize_path::<HeldJob>(&info, &diagram)?;
-                    bail!("the calls of turn {number} are not linearizable; see {}", diagram.display());
+                    bail!(
+                        "the calls of turn {number} are not linearizable; see {}",
+                        diagram.display()
+                    );
                 }
             }
         }
@@ -173,12 +251,24 @@ impl History {
         let reads = all().filter(|one| matches!(one.op, Call::Read(_))).count();
         let unanswered_writes = all().filter(|one| one.return_time == i64::MAX).count();
         let acknowledged_writes = all().count() - reads - unanswered_writes;
-        Ok(Counts { jobs: self.0.len(), acknowledged_writes, unanswered_writes, reads })
+        Ok(Counts {
+            jobs: self.0.len(),
+            acknowledged_writes,
+            unanswered_writes,
+            reads,
+        })
     }
 }
 
 async fn get(grid: &client::Grid, job_id: u64) -> Result<Option<Job>, Error> {
-    match grid.jobs().get(GetJobRequest { job_id, last: false }).await {
+    match grid
+        .jobs()
+        .get(GetJobRequest {
+            job_id,
+            last: false,
+        })
+        .await
+    {
         Err(Error::Refused(answer)) if answer.reason == "JOB_NOT_FOUND" => Ok(None),
         result => result.map(|job| Some(seen(&job))),
     }
@@ -186,8 +276,17 @@ async fn get(grid: &client::Grid, job_id: u64) -> Result<Option<Job>, Error> {
 
 /// The newest job of a turn.
 async fn find(grid: &client::Grid, turn: u64) -> Result<Option<Job>, Error> {
-    let request = ListJobsRequest { all: true, labels: labels(turn), ..ListJobsRequest::default() };
-    Ok(grid.jobs().list_up_to(request, Some(1)).await?.first().map(seen))
+    let request = ListJobsRequest {
+        all: true,
+        labels: labels(turn),
+        ..ListJobsRequest::default()
+    };
+    Ok(grid
+        .jobs()
+        .list_up_to(request, Some(1))
+        .await?
+        .first()
+        .map(seen))
 }
 
 fn read(result: Result<Option<Job>, Error>) -> (Call, bool) {
@@ -196,7 +295,11 @@ fn read(result: Result<Option<Job>, Error>) -> (Call, bool) {
 }
 
 fn seen(job: &v1::Job) -> Job {
-    Job { id: job.id, priority: job.priority, is_cancelled: job.state() == v1::JobState::Cancelled }
+    Job {
+        id: job.id,
+        priority: job.priority,
+        is_cancelled: job.state() == v1::JobState::Cancelled,
+    }
 }
 
 fn labels(turn: u64) -> BTreeMap<String, String> {

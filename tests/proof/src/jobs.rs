@@ -47,8 +47,14 @@ pub fn prepare(site: &Site) -> anyhow::Result<()> {
     }
     fs::write(site.work.join("project/file"), "shipped\n")?;
     fs::write(site.work.join("secrets/word"), "hidden\n")?;
-    fs::write(site.work.join("child"), job(site, "child", "true").join("\0"))?;
-    symlink(e2e::bare("millgrid").get_program(), site.work.join("millgrid"))?;
+    fs::write(
+        site.work.join("child"),
+        job(site, "child", "true").join("\0"),
+    )?;
+    symlink(
+        e2e::bare("millgrid").get_program(),
+        site.work.join("millgrid"),
+    )?;
     for command in [
         "queue create night --tier -1 --preemptible --min-run 1s",
         "queue create calls",
@@ -60,7 +66,17 @@ pub fn prepare(site: &Site) -> anyhow::Result<()> {
     ] {
         call(site, &command.split(' ').collect::<Vec<_>>(), &[])?;
     }
-    let schedule = ["schedule", "set", "minutely", "--cron", "* * * * *", "--overlap", "allow", "--name", "{slot}"];
+    let schedule = [
+        "schedule",
+        "set",
+        "minutely",
+        "--cron",
+        "* * * * *",
+        "--overlap",
+        "allow",
+        "--name",
+        "{slot}",
+    ];
     call(site, &schedule, &job(site, "scheduled", "true")).map(drop)
 }
 
@@ -88,21 +104,40 @@ pub fn submit(site: &Site, mut random: Random, period: &Period) -> anyhow::Resul
 /// Submits a job with the name `KIND-ROUND`.
 fn submit_next(site: &Site, kind: &Kind, earlier: &[Submitted]) -> anyhow::Result<Submitted> {
     let round = earlier.len() / KINDS.len();
-    let latest = |kind| earlier.iter().rfind(|one| one.name.starts_with(kind)).expect("that kind comes earlier").id;
+    let latest = |kind| {
+        earlier
+            .iter()
+            .rfind(|one| one.name.starts_with(kind))
+            .expect("that kind comes earlier")
+            .id
+    };
     let mut arguments = match kind.name {
         kinds::DEPENDENT => {
             let parent = latest(kinds::SINGLE);
-            vec![format!("--after={parent}"), format!("--in=s3://dev/{}:parent", output(parent, 0))]
+            vec![
+                format!("--after={parent}"),
+                format!("--in=s3://dev/{}:parent", output(parent, 0)),
+            ]
         }
-        kinds::DELAYED => vec![format!("--at={}", humantime::format_rfc3339_seconds(SystemTime::now() + DELAY))],
+        kinds::DELAYED => vec![format!(
+            "--at={}",
+            humantime::format_rfc3339_seconds(SystemTime::now() + DELAY)
+        )],
         kinds::REUSING => vec![format!("--after={}", latest(kinds::REUSABLE))],
         _ => Vec::new(),
     };
     arguments.push(format!("--env=ROUND={round}"));
     arguments.extend(job(site, kind.name, kind.script));
     let name = format!("{}-{round}", kind.name);
-    let options = [&["submit", "--name", &name, "--request-id", &name], kind.options].concat();
-    Ok(Submitted { id: call(site, &options, &arguments)?.trim().parse()?, name })
+    let options = [
+        &["submit", "--name", &name, "--request-id", &name],
+        kind.options,
+    ]
+    .concat();
+    Ok(Submitted {
+        id: call(site, &options, &arguments)?.trim().parse()?,
+        name,
+    })
 }
 
 /// Retries a job once it has failed, or lifts its cost limit once that has stopped it.
@@ -112,7 +147,8 @@ fn repair(site: &Site, kind: &str, id: u64) -> anyhow::Result<()> {
     let (id, start) = (id.to_string(), Instant::now());
     loop {
         thread::sleep(Duration::from_secs(1));
-        let job: serde_json::Value = serde_json::from_str(&call(site, &["show", &id, "-o", "json"], &[])?)?;
+        let job: serde_json::Value =
+            serde_json::from_str(&call(site, &["show", &id, "-o", "json"], &[])?)?;
         match job["state"].as_str() {
             Some("failed") if kind == kinds::REVISED => {
                 let retry = site.millgrid(&["retry", &id, "--failed", "--env", "FIXED=1"]);
@@ -128,17 +164,30 @@ fn repair(site: &Site, kind: &str, id: u64) -> anyhow::Result<()> {
             Some("succeeded" | "failed") => return Ok(()),
             _ => {}
         }
-        ensure!(start.elapsed() < DRAIN, "job {id} ({kind}) is still {}", job["state"]);
+        ensure!(
+            start.elapsed() < DRAIN,
+            "job {id} ({kind}) is still {}",
+            job["state"]
+        );
     }
 }
 
 /// The submits that were acknowledged to tasks.
 pub fn children(site: &Site) -> anyhow::Result<Vec<Submitted>> {
     let parse = |line: &str| {
-        let (id, name) = line.split_once(' ').with_context(|| format!("a task has recorded `{line}`"))?;
-        Ok(Submitted { id: id.parse()?, name: name.to_owned() })
+        let (id, name) = line
+            .split_once(' ')
+            .with_context(|| format!("a task has recorded `{line}`"))?;
+        Ok(Submitted {
+            id: id.parse()?,
+            name: name.to_owned(),
+        })
     };
-    fs::read_to_string(site.work.join("children")).context("no task has submitted a job")?.lines().map(parse).collect()
+    fs::read_to_string(site.work.join("children"))
+        .context("no task has submitted a job")?
+        .lines()
+        .map(parse)
+        .collect()
 }
 
 /// Runs the Python program again and again throughout the period.
@@ -146,13 +195,21 @@ pub fn call_functions(site: &Site, python: &Path, period: &Period) -> Programs {
     let mut programs = Programs::default();
     while period.lasts() {
         let mut command = Command::new(python);
-        command.args(["-c", include_str!("calls.py")]).current_dir(&site.work).env("HOME", &site.work);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+            .args(["-c", include_str!("calls.py")])
+            .current_dir(&site.work)
+            .env("HOME", &site.work);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let running = site.cluster().start_client_on(CLIENT, &mut command);
         match running.output() {
             output if output.code == 0 => programs.right += 1,
             output if output.code == UNAVAILABLE => programs.gave_up += 1,
-            output => programs.failed.push(format!("Python calls failed: {}", output.stderr)),
+            output => programs
+                .failed
+                .push(format!("Python calls failed: {}", output.stderr)),
         }
         thread::sleep(Duration::from_secs(5));
     }
@@ -166,22 +223,51 @@ pub fn output(job: u64, index: u64) -> String {
 
 /// The arguments that all jobs have.
 fn job(site: &Site, kind: &str, script: &str) -> Vec<String> {
-    let (label, env) = (format!("--label={LABEL}={kind}"), format!("--env=PROOF={}", site.work.display()));
+    let (label, env) = (
+        format!("--label={LABEL}={kind}"),
+        format!("--env=PROOF={}", site.work.display()),
+    );
     let script = format!("{}{script}", include_str!("task.sh"));
-    let out = if kind == kinds::STORED { "--out=out" } else { "--out=out=s3://dev/out/{job}/{index}/" };
-    [&label, &env, out, "--webhook", WEBHOOK, "--grace=2s", "--", "sh", "-c", &script].map(str::to_owned).to_vec()
+    let out = if kind == kinds::STORED {
+        "--out=out"
+    } else {
+        "--out=out=s3://dev/out/{job}/{index}/"
+    };
+    [
+        &label,
+        &env,
+        out,
+        "--webhook",
+        WEBHOOK,
+        "--grace=2s",
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ]
+    .map(str::to_owned)
+    .to_vec()
 }
 
 /// Repeats a command until it succeeds, and returns its output. It fails while the grid is away, and an upload while S3 is.
 pub fn call(site: &Site, first: &[&str], rest: &[String]) -> anyhow::Result<String> {
-    let arguments: Vec<&str> = first.iter().copied().chain(rest.iter().map(String::as_str)).collect();
+    let arguments: Vec<&str> = first
+        .iter()
+        .copied()
+        .chain(rest.iter().map(String::as_str))
+        .collect();
     let start = Instant::now();
     loop {
         let output = site.millgrid(&arguments);
         if output.code == 0 {
             return Ok(output.stdout);
         }
-        let failure = format!("`millgrid {}` exited with {}: {}", first.join(" "), output.code, output.stderr);
+        let failure = format!(
+            "`millgrid {}` exited with {}: {}",
+            first.join(" "),
+            output.code,
+            output.stderr
+        );
         ensure!(start.elapsed() < RECOVERY, "{failure}");
         eprint!("{failure}");
         thread::sleep(Duration::from_secs(1));

@@ -14,7 +14,11 @@ pub struct Period {
 
 impl Period {
     pub fn start(length: Duration) -> Self {
-        Self { start: Instant::now(), length, has_failed: AtomicBool::new(false) }
+        Self {
+            start: Instant::now(),
+            length,
+            has_failed: AtomicBool::new(false),
+        }
     }
 
     pub fn elapsed(&self) -> Duration {

@@ -11,7 +11,9 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Grid, Network, NetworkMode, S3Relay, Uplink};
+use e2e::{
+    COORDINATORS, Cluster, CommandLine, Finished, Grid, Network, NetworkMode, S3Relay, Uplink,
+};
 
 use crate::deliveries::Destinations;
 
@@ -40,16 +42,23 @@ pub struct Site<'s3> {
 impl<'s3> Site<'s3> {
     pub fn start(s3: &'s3 Grid, has_accounting: bool) -> anyhow::Result<Self> {
         let hosts = [&COORDINATORS[..], &WORKERS, &[CLIENT]].concat();
-        let network = Network::of(&hosts).context("network namespaces need root, and `ip` of iproute2")?;
+        let network =
+            Network::of(&hosts).context("network namespaces need root, and `ip` of iproute2")?;
         let relay = S3Relay::start(s3);
-        let uplinks = hosts.iter().map(|host| Uplink::to(&network, host, "", &relay.url())).collect();
+        let uplinks = hosts
+            .iter()
+            .map(|host| Uplink::to(&network, host, "", &relay.url()))
+            .collect();
         let mut cluster = Cluster::prepare(NetworkMode::Network(network));
         for host in hosts {
             for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
                 cluster.set(host, variable, s3.variable(variable));
             }
         }
-        cluster.set_all("JOIN", &COORDINATORS.map(|name| cluster.endpoint(name)).join(","));
+        cluster.set_all(
+            "JOIN",
+            &COORDINATORS.map(|name| cluster.endpoint(name)).join(","),
+        );
         cluster.set_all("GRID_PREFIX", "s3://dev/proof/");
         cluster.set_all("S3_ENDPOINT", &relay.url());
         cluster.set_all("HISTORY_PAUSE", "10s");
@@ -60,15 +69,28 @@ impl<'s3> Site<'s3> {
         let destinations = Destinations::start(&mut cluster, &secrets, has_accounting)?;
         prepare_clocks(&mut cluster)?;
         cluster.start();
-        WORKERS[1..].iter().for_each(|name| cluster.prepare_worker(name));
+        WORKERS[1..]
+            .iter()
+            .for_each(|name| cluster.prepare_worker(name));
         for name in WORKERS {
             cluster.set(name, "MILLGRID_WORKER_S3_ENDPOINT", relay.url());
             cluster.set(name, "MILLGRID_WORKER_MULTI_NODE", "true");
-            cluster.set(name, "MILLGRID_WORKER_SECRETS_DIR", secrets.to_string_lossy());
+            cluster.set(
+                name,
+                "MILLGRID_WORKER_SECRETS_DIR",
+                secrets.to_string_lossy(),
+            );
             cluster.set(name, "MILLGRID_WORKER_LABELS", r#"{instance_type="proof"}"#);
             cluster.start_one(name);
         }
-        Ok(Self { work: cluster.work(), cluster: Mutex::new(cluster), relay, s3, destinations, _uplinks: uplinks })
+        Ok(Self {
+            work: cluster.work(),
+            cluster: Mutex::new(cluster),
+            relay,
+            s3,
+            destinations,
+            _uplinks: uplinks,
+        })
     }
 
     /// The processes and the network. Clients start their commands under this lock, so it must be held only briefly.
@@ -83,10 +105,16 @@ impl<'s3> Site<'s3> {
     }
 
     /// Runs asynchronous calls on the clients' host, on a thread of their own.
-    pub fn as_client<T: Send>(&self, calls: impl AsyncFnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+    pub fn as_client<T: Send>(
+        &self,
+        calls: impl AsyncFnOnce() -> anyhow::Result<T> + Send,
+    ) -> anyhow::Result<T> {
         let run = || {
             self.cluster().network().enter(CLIENT);
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(calls())
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?
+                .block_on(calls())
         };
         thread::scope(|scope| joined(scope.spawn(run)))
     }
@@ -95,26 +123,45 @@ impl<'s3> Site<'s3> {
     pub fn client_settings(&self, coordinators: &[&str]) -> anyhow::Result<client::Settings> {
         let cluster = self.cluster();
         let read = |name: &str| fs::read(cluster.certificates().join(name));
-        let endpoints = coordinators.iter().map(|name| cluster.endpoint(name)).collect();
-        Ok(client::Settings::new(endpoints, read("ca.pem")?, read("ada.pem")?, read("ada.key")?))
+        let endpoints = coordinators
+            .iter()
+            .map(|name| cluster.endpoint(name))
+            .collect();
+        Ok(client::Settings::new(
+            endpoints,
+            read("ca.pem")?,
+            read("ada.pem")?,
+            read("ada.key")?,
+        ))
     }
 
     /// Sets a coordinator's wall clock this many seconds ahead of the true time.
     pub fn shift_clock(&self, name: &str, seconds: i64) -> anyhow::Result<()> {
-        let file = File::options().write(true).open(shift_file(&self.cluster(), name))?;
+        let file = File::options()
+            .write(true)
+            .open(shift_file(&self.cluster(), name))?;
         Ok(file.write_all_at(&seconds.to_ne_bytes(), 0)?)
     }
 }
 
 /// A thread's result. Its panic continues here.
 pub fn joined<T>(thread: ScopedJoinHandle<T>) -> T {
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    thread
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn prepare_clocks(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (source, library) = (cluster.folder().join("clock.c"), cluster.folder().join("clock.so"));
+    let (source, library) = (
+        cluster.folder().join("clock.c"),
+        cluster.folder().join("clock.so"),
+    );
     fs::write(&source, include_str!("clock.c"))?;
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").status();
+    let compiled = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .args([&library, &source])
+        .arg("-ldl")
+        .status();
     ensure!(compiled.context("can't run cc")?.success(), "cc failed");
     for name in COORDINATORS {
         let file = shift_file(cluster, name);

@@ -11,8 +11,15 @@ use proto::{
 /// The party that opened a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    Client { client: usize, operation: u64 },
-    Worker { worker: usize, incarnation: u64, stream: u64 },
+    Client {
+        client: usize,
+        operation: u64,
+    },
+    Worker {
+        worker: usize,
+        incarnation: u64,
+        stream: u64,
+    },
 }
 
 /// A call, as long as both ends know of it.
@@ -38,7 +45,10 @@ pub(crate) struct Call {
 /// A message from the caller to the leader.
 #[derive(Debug, Clone)]
 pub(crate) enum ToLeader {
-    Open { caller: Caller, request: call_request::Request },
+    Open {
+        caller: Caller,
+        request: call_request::Request,
+    },
     Worker(WorkerMessage),
     Hangup,
 }
@@ -59,7 +69,11 @@ pub(crate) struct Calls {
 
 impl Calls {
     pub(crate) fn matching(&self, is_meant: impl Fn(&Call) -> bool) -> Vec<CallId> {
-        self.by_id.iter().filter(|(_, call)| is_meant(call)).map(|(id, _)| *id).collect()
+        self.by_id
+            .iter()
+            .filter(|(_, call)| is_meant(call))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     pub(crate) fn add(&mut self, call: Call) -> CallId {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use coordinator_core::CallId;
 use proto::internal::call_request::Request;
 use proto::v1::{
-    CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, GetJobRequest, IndexRange, JobChange,
-    JobSpec, ListTasksRequest, Output, QueueSettings, QuotaSettings, Resources, RetryJobRequest, RetryPolicy,
-    RetryRule, SetHistoryRequest, SetJobRequest, SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest,
-    TaskArray,
+    CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, GetJobRequest,
+    IndexRange, JobChange, JobSpec, ListTasksRequest, Output, QueueSettings, QuotaSettings,
+    Resources, RetryJobRequest, RetryPolicy, RetryRule, SetHistoryRequest, SetJobRequest,
+    SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest, TaskArray,
 };
 
 use crate::{
@@ -89,8 +89,15 @@ impl Client {
             26 => Request::SetQuota(SetQuotaRequest {
                 request_id: id,
                 queue: QUEUES[random.below(3) as usize].to_owned(),
-                owner: if random.chance(500) { self.name.clone() } else { String::new() },
-                settings: Some(QuotaSettings { max_running: Some(random.between(1, 4)), ..QuotaSettings::default() }),
+                owner: if random.chance(500) {
+                    self.name.clone()
+                } else {
+                    String::new()
+                },
+                settings: Some(QuotaSettings {
+                    max_running: Some(random.between(1, 4)),
+                    ..QuotaSettings::default()
+                }),
                 removed: random.chance(300),
             }),
             25 if !jobs.is_empty() => Request::ListTasks(ListTasksRequest {
@@ -116,13 +123,18 @@ impl Client {
                     ..QueueSettings::default()
                 }),
             }),
-            0..4 => {
-                Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random).into()), request_id: id })
-            }
-            _ if jobs.is_empty() => {
-                Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random).into()), request_id: id })
-            }
-            4..18 => Request::GetJob(GetJobRequest { job_id: pick(random), last: false }),
+            0..4 => Request::SubmitJob(SubmitJobRequest {
+                spec: Some(spec(&id, &jobs, random).into()),
+                request_id: id,
+            }),
+            _ if jobs.is_empty() => Request::SubmitJob(SubmitJobRequest {
+                spec: Some(spec(&id, &jobs, random).into()),
+                request_id: id,
+            }),
+            4..18 => Request::GetJob(GetJobRequest {
+                job_id: pick(random),
+                last: false,
+            }),
             18..20 => Request::CancelJob(CancelJobRequest {
                 request_id: id,
                 job_id: pick(random),
@@ -130,11 +142,14 @@ impl Client {
                 ..CancelJobRequest::default()
             }),
             _ => Request::RetryJob(RetryJobRequest {
-                change: self
+                change: self.operations.is_multiple_of(2).then(|| JobChange {
+                    env: [("FIX".to_owned(), id.clone())].into(),
+                    ..JobChange::default()
+                }),
+                time_limit: self
                     .operations
-                    .is_multiple_of(2)
-                    .then(|| JobChange { env: [("FIX".to_owned(), id.clone())].into(), ..JobChange::default() }),
-                time_limit: self.operations.is_multiple_of(3).then(|| prost_duration(100_000 + self.operations)),
+                    .is_multiple_of(3)
+                    .then(|| prost_duration(100_000 + self.operations)),
                 request_id: id,
                 job_id: pick(random),
                 failed_only: true,
@@ -151,7 +166,13 @@ impl Client {
     }
 
     fn set_about(&mut self, request: Request, stubborn: bool, now_us: u64) {
-        self.operation = Some(Operation { number: self.operations, request, begun_us: now_us, stubborn, call: None });
+        self.operation = Some(Operation {
+            number: self.operations,
+            request,
+            begun_us: now_us,
+            stubborn,
+            call: None,
+        });
     }
 
     /// Takes the next step of the saturating workload; returns whether more steps will follow.
@@ -180,11 +201,19 @@ impl Client {
         Some(match self.operations {
             1 | 2 => {
                 let name = QUEUES[self.operations as usize].to_owned();
-                Request::CreateQueue(CreateQueueRequest { request_id, name, settings: None })
+                Request::CreateQueue(CreateQueueRequest {
+                    request_id,
+                    name,
+                    settings: None,
+                })
             }
             3 => {
                 let total = random.between(LICENSES, 5);
-                Request::SetLicense(SetLicenseRequest { request_id, name: LICENSE.to_owned(), total })
+                Request::SetLicense(SetLicenseRequest {
+                    request_id,
+                    name: LICENSE.to_owned(),
+                    total,
+                })
             }
             _ => return None,
         })
@@ -199,13 +228,26 @@ const LICENSES: u64 = 2;
 
 fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
     let tasks = random.between(1, 6);
-    let outputs = Output { glob: "*".to_owned(), prefix: "s3://dev/out/".to_owned(), ..Output::default() };
+    let outputs = Output {
+        glob: "*".to_owned(),
+        prefix: "s3://dev/out/".to_owned(),
+        ..Output::default()
+    };
     let after = jobs.last().filter(|_| random.chance(250)).map(|job| {
         use DependencyCondition as On;
         // `Element` needs arrays of equal size, which happens only by chance; a refusal is a useful test too.
-        let condition = [On::Success, On::Any, On::Failure, On::ExitCode, On::Element][random.below(5) as usize];
-        let exit_codes = if condition == On::ExitCode { vec![0, 1] } else { Vec::new() };
-        Dependency { job_id: *job, condition: condition as i32, exit_codes }
+        let condition = [On::Success, On::Any, On::Failure, On::ExitCode, On::Element]
+            [random.below(5) as usize];
+        let exit_codes = if condition == On::ExitCode {
+            vec![0, 1]
+        } else {
+            Vec::new()
+        };
+        Dependency {
+            job_id: *job,
+            condition: condition as i32,
+            exit_codes,
+        }
     });
     let memory = RetryRule {
         cause: Cause::OutOfMemory as i32,
@@ -213,24 +255,46 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
         max_memory_mib: 512,
         ..RetryRule::default()
     };
-    let by_code = RetryRule { cause: Cause::ExitCode as i32, exit_codes: vec![1, 2], ..RetryRule::default() };
+    let by_code = RetryRule {
+        cause: Cause::ExitCode as i32,
+        exit_codes: vec![1, 2],
+        ..RetryRule::default()
+    };
     let millis = |millis: u64| Some(prost_duration(millis));
     JobSpec {
         name: id.to_owned(),
         priority: random.below(3) as i32,
         command: vec!["work".to_owned()],
-        resources: Some(Resources { cpu_milli: random.between(1, 4) * 500, memory_mib: 256, ..Resources::default() }),
+        resources: Some(Resources {
+            cpu_milli: random.between(1, 4) * 500,
+            memory_mib: 256,
+            ..Resources::default()
+        }),
         retry: Some(RetryPolicy {
             retries: random.below(3) as u32,
             min_backoff: millis(100),
             max_backoff: millis(3_000),
-            rules: if random.chance(500) { vec![by_code, memory] } else { Vec::new() },
+            rules: if random.chance(500) {
+                vec![by_code, memory]
+            } else {
+                Vec::new()
+            },
         }),
         at_most_once: random.chance(150),
-        array: (tasks > 1)
-            .then(|| TaskArray { ranges: vec![IndexRange { first: 0, last: tasks - 1, step: 1 }], rows: None }),
+        array: (tasks > 1).then(|| TaskArray {
+            ranges: vec![IndexRange {
+                first: 0,
+                last: tasks - 1,
+                step: 1,
+            }],
+            rows: None,
+        }),
         max_running: if random.chance(200) { 2 } else { 0 },
-        outputs: if random.chance(300) { vec![outputs] } else { Vec::new() },
+        outputs: if random.chance(300) {
+            vec![outputs]
+        } else {
+            Vec::new()
+        },
         after: after.into_iter().collect(),
         queue: QUEUES[random.below(3) as usize].to_owned(),
         licenses: if random.chance(150) {
@@ -239,17 +303,36 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
             Default::default()
         },
         alternatives: if random.chance(100) {
-            vec![Resources { cpu_milli: 500, memory_mib: 128, ..Resources::default() }]
+            vec![Resources {
+                cpu_milli: 500,
+                memory_mib: 128,
+                ..Resources::default()
+            }]
         } else {
             Vec::new()
         },
-        time_limit: if random.chance(400) { millis(random.between(1, 30) * 1_000) } else { None },
-        queue_time_limit: if random.chance(80) { millis(random.between(1, 60) * 1_000) } else { None },
-        total_time_limit: if random.chance(80) { millis(random.between(1, 90) * 1_000) } else { None },
+        time_limit: if random.chance(400) {
+            millis(random.between(1, 30) * 1_000)
+        } else {
+            None
+        },
+        queue_time_limit: if random.chance(80) {
+            millis(random.between(1, 60) * 1_000)
+        } else {
+            None
+        },
+        total_time_limit: if random.chance(80) {
+            millis(random.between(1, 90) * 1_000)
+        } else {
+            None
+        },
         ..JobSpec::default()
     }
 }
 
 pub(crate) fn prost_duration(millis: u64) -> proto::Duration {
-    proto::Duration { seconds: (millis / 1_000) as i64, nanos: (millis % 1_000 * 1_000_000) as i32 }
+    proto::Duration {
+        seconds: (millis / 1_000) as i64,
+        nanos: (millis % 1_000 * 1_000_000) as i32,
+    }
 }

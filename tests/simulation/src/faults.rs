@@ -60,12 +60,19 @@ impl World {
             }
             4 => {
                 self.count("pause");
-                prolong(&mut self.members[member].paused_until_us, self.now_us + brief_us);
+                prolong(
+                    &mut self.members[member].paused_until_us,
+                    self.now_us + brief_us,
+                );
             }
             5 | 6 => {
                 self.count("partition");
                 // The leader is preferred, since cutting off a follower tests little.
-                let leader = self.members.iter().position(Member::leads).filter(|_| self.random.chance(700));
+                let leader = self
+                    .members
+                    .iter()
+                    .position(Member::leads)
+                    .filter(|_| self.random.chance(700));
                 self.partition(leader.unwrap_or(member));
                 // The cut usually lets the others elect a leader while the old one still believes that it leads.
                 let cut_us = self.random.between(300_000, 6_000_000);
@@ -99,7 +106,10 @@ impl World {
                     self.lose_agent(worker, self.now_us + 60_000_000);
                 } else {
                     self.kill_agent(worker);
-                    prolong(&mut self.workers[worker].gone_until_us, self.now_us + brief_us);
+                    prolong(
+                        &mut self.workers[worker].gone_until_us,
+                        self.now_us + brief_us,
+                    );
                     self.after(brief_us, Event::RestartAgent { worker });
                 }
             }
@@ -107,7 +117,8 @@ impl World {
                 self.count("machine lost");
                 self.lose_machine(worker);
                 // Sometimes the machine stays down so long that an undisturbed leader must expire its session.
-                let for_long = self.workload.faults() == Faults::OfWorkers && self.random.chance(300);
+                let for_long =
+                    self.workload.faults() == Faults::OfWorkers && self.random.chance(300);
                 let down_us = if for_long { 60_000_000 } else { brief_us * 4 };
                 if for_long {
                     self.workers[worker].gone_until_us = self.now_us + down_us;
@@ -117,7 +128,10 @@ impl World {
             12 => {
                 self.count("agent paused");
                 let pause_us = brief_us * if self.random.chance(300) { 6 } else { 1 };
-                prolong(&mut self.workers[worker].agent_paused_until_us, self.now_us + pause_us);
+                prolong(
+                    &mut self.workers[worker].agent_paused_until_us,
+                    self.now_us + pause_us,
+                );
             }
             13 => {
                 self.count("machine paused");
@@ -136,7 +150,8 @@ impl World {
             }
             14 => {
                 self.count("leadership moved");
-                self.members[member].send_to_replica(replication::Input::TransferLeader { to: None });
+                self.members[member]
+                    .send_to_replica(replication::Input::TransferLeader { to: None });
                 self.drive_member(member);
             }
             _ => {
@@ -163,7 +178,10 @@ impl World {
             }
         }
         if style == 3 {
-            for other in (0..self.workers.len()).map(Node::Worker).chain((0..self.clients.len()).map(Node::Client)) {
+            for other in (0..self.workers.len())
+                .map(Node::Worker)
+                .chain((0..self.clients.len()).map(Node::Client))
+            {
                 self.network.cut(Node::Member(member), other);
                 self.network.cut(other, Node::Member(member));
             }
@@ -188,20 +206,45 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                     request.id.clear();
                 }
             }
-            Some(command::Command::CreateQueue(create)) if plant == Plant::WeightsIgnored => create.settings = None,
+            Some(command::Command::CreateQueue(create)) if plant == Plant::WeightsIgnored => {
+                create.settings = None
+            }
             Some(command::Command::SubmitJobs(submit)) if plant == Plant::PartialGrant => {
                 for job in submit.jobs.iter_mut().filter(|job| job.nodes > 1) {
-                    (job.nodes, job.launches_first, job.ready_time_ms, job.is_array) = (0, false, 0, true);
+                    (
+                        job.nodes,
+                        job.launches_first,
+                        job.ready_time_ms,
+                        job.is_array,
+                    ) = (0, false, 0, true);
                 }
             }
             Some(command::Command::CreateQueue(create)) if plant == Plant::GuaranteeIgnored => {
-                create.settings.iter_mut().for_each(|settings| settings.guaranteed_running = None);
+                create
+                    .settings
+                    .iter_mut()
+                    .for_each(|settings| settings.guaranteed_running = None);
             }
             Some(command::Command::FireSchedule(fire)) if plant == Plant::SlotFiredTwice => {
-                let name = fire.request.as_ref().map(|request| request.owner.clone()).unwrap_or_default();
-                let caller = Some(Caller { name, role: Role::Client.into(), ..Caller::default() });
-                let again = FireSchedule { trigger: RunTrigger::Manual.into(), waited: false, caller, ..fire.clone() };
-                repeats.push(Command { command: Some(command::Command::FireSchedule(again)) });
+                let name = fire
+                    .request
+                    .as_ref()
+                    .map(|request| request.owner.clone())
+                    .unwrap_or_default();
+                let caller = Some(Caller {
+                    name,
+                    role: Role::Client.into(),
+                    ..Caller::default()
+                });
+                let again = FireSchedule {
+                    trigger: RunTrigger::Manual.into(),
+                    waited: false,
+                    caller,
+                    ..fire.clone()
+                };
+                repeats.push(Command {
+                    command: Some(command::Command::FireSchedule(again)),
+                });
             }
             Some(command::Command::GrantTasks(grant)) if plant == Plant::GrantsLost => {
                 let favoured = state.sessions().map(|session| session.id).next();
@@ -209,18 +252,33 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
             }
             // The expiry is replaced by a repeat of the note of silence, which changes nothing.
             Some(command::Command::ExpireSession(expire)) if plant == Plant::SessionsOutlive => {
-                let note = NoteSilence { session: expire.session, silent: true };
-                *command = Command { command: Some(command::Command::NoteSilence(note)) };
+                let note = NoteSilence {
+                    session: expire.session,
+                    silent: true,
+                };
+                *command = Command {
+                    command: Some(command::Command::NoteSilence(note)),
+                };
             }
-            Some(command::Command::OpenSession(open)) if plant == Plant::MachinesIgnored => open.machine = None,
-            Some(command::Command::NoteWorker(note)) if plant == Plant::MachinesIgnored => note.machine = None,
+            Some(command::Command::OpenSession(open)) if plant == Plant::MachinesIgnored => {
+                open.machine = None
+            }
+            Some(command::Command::NoteWorker(note)) if plant == Plant::MachinesIgnored => {
+                note.machine = None
+            }
             Some(command::Command::WorkerReport(report)) if plant == Plant::NoFence => {
                 if let Some(mistaken) = without_fence(report, state) {
-                    *command = Command { command: Some(command::Command::WorkerReport(mistaken)) };
+                    *command = Command {
+                        command: Some(command::Command::WorkerReport(mistaken)),
+                    };
                 }
             }
             Some(other) => {
-                repeats.extend(reservations::tamper(plant, other, state).map(|next| Command { command: Some(next) }))
+                repeats.extend(
+                    reservations::tamper(plant, other, state).map(|next| Command {
+                        command: Some(next),
+                    }),
+                )
             }
             None => {}
         }
@@ -238,14 +296,26 @@ fn without_fence(report: &WorkerReport, state: &State) -> Option<WorkerReport> {
         return None;
     }
     for session in state.sessions() {
-        let present = state.instructions_of(session.id).into_iter().find_map(|instruction| match instruction {
-            Instruction::Grant { key: now, .. } if same_task(&now, &key) => Some(now),
-            _ => None,
-        });
+        let present = state
+            .instructions_of(session.id)
+            .into_iter()
+            .find_map(|instruction| match instruction {
+                Instruction::Grant { key: now, .. } if same_task(&now, &key) => Some(now),
+                _ => None,
+            });
         if let Some(now) = present {
-            let items = vec![ReportItem { attempt: Some(now), item: item.item.clone() }];
-            let report = Report { first_sequence: session.applied_sequence + 1, items };
-            return Some(WorkerReport { session: session.id, report: Some(report) });
+            let items = vec![ReportItem {
+                attempt: Some(now),
+                item: item.item.clone(),
+            }];
+            let report = Report {
+                first_sequence: session.applied_sequence + 1,
+                items,
+            };
+            return Some(WorkerReport {
+                session: session.id,
+                report: Some(report),
+            });
         }
     }
     None

@@ -7,7 +7,10 @@ use simulation::{Figures, Plant, Scenario};
 
 /// Runs a whole grid on one thread, from a seed, with faults.
 #[derive(Debug, Parser)]
-#[command(name = "simulation", after_help = "Exit codes: 0 no invariant broke, 1 one did, 2 usage.")]
+#[command(
+    name = "simulation",
+    after_help = "Exit codes: 0 no invariant broke, 1 one did, 2 usage."
+)]
 struct Arguments {
     /// Run this seed alone.
     #[arg(long, conflicts_with_all = ["seeds", "minutes"])]
@@ -22,7 +25,12 @@ struct Arguments {
     #[arg(long, value_name = "BUG")]
     plant: Option<String>,
     /// Go on with the next seed unless the planted bug breaks one of these invariants, such as `I1,I9`.
-    #[arg(long, value_name = "INVARIANTS", value_delimiter = ',', requires = "plant")]
+    #[arg(
+        long,
+        value_name = "INVARIANTS",
+        value_delimiter = ',',
+        requires = "plant"
+    )]
     until: Vec<String>,
     /// Play this scenario in place of random work and faults; with one seed, unless more are asked for.
     #[arg(long)]
@@ -38,14 +46,22 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.plant.as_deref() == Some("list") {
-        Plant::value_variants().iter().for_each(|plant| println!("{}", plant.name()));
+        Plant::value_variants()
+            .iter()
+            .for_each(|plant| println!("{}", plant.name()));
         return ExitCode::SUCCESS;
     }
-    let plant = match arguments.plant.as_deref().map(|name| Plant::from_str(name, false).map_err(|_| name)) {
+    let plant = match arguments
+        .plant
+        .as_deref()
+        .map(|name| Plant::from_str(name, false).map_err(|_| name))
+    {
         None => None,
         Some(Ok(plant)) => Some(plant),
         Some(Err(name)) => {
-            eprintln!("error: --plant {name}: no such bug\nhint: `--plant list` prints their names");
+            eprintln!(
+                "error: --plant {name}: no such bug\nhint: `--plant list` prints their names"
+            );
             return ExitCode::from(2);
         }
     };
@@ -66,12 +82,23 @@ fn main() -> ExitCode {
         figures += run.figures;
         if let Some(violation) = broken {
             println!("violated {violation}");
-            let planted = plant.map(|plant| format!(" --plant {}", plant.name())).unwrap_or_default();
-            let scenario = arguments.scenario.and_then(|scenario| scenario.to_possible_value());
-            let scenario = scenario.map(|value| format!(" --scenario {}", value.get_name())).unwrap_or_default();
+            let planted = plant
+                .map(|plant| format!(" --plant {}", plant.name()))
+                .unwrap_or_default();
+            let scenario = arguments
+                .scenario
+                .and_then(|scenario| scenario.to_possible_value());
+            let scenario = scenario
+                .map(|value| format!(" --scenario {}", value.get_name()))
+                .unwrap_or_default();
             println!("repeat with: cargo xtask simulate --seed {seed}{planted}{scenario}");
             code = ExitCode::from(1);
-            if arguments.until.is_empty() || arguments.until.iter().any(|name| name == violation.invariant) {
+            if arguments.until.is_empty()
+                || arguments
+                    .until
+                    .iter()
+                    .any(|name| name == violation.invariant)
+            {
                 break;
             }
         }

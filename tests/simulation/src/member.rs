@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use coordinator_core::{Core, Effect, Input, Settings};
-use proto::internal::{Configuration, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece};
+use proto::internal::{
+    Configuration, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece,
+};
 use replication::{
-    Compaction, Election, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume, Outputs, PeerMessageError, Proposal,
-    Replica, Trailing, Write, recover,
+    Compaction, Election, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume, Outputs,
+    PeerMessageError, Proposal, Replica, Trailing, Write, recover,
 };
 use scheduler::State;
 
@@ -79,7 +81,9 @@ pub(crate) struct Process {
 
 impl std::fmt::Debug for Process {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Process").field("leader", &self.leader).finish_non_exhaustive()
+        f.debug_struct("Process")
+            .field("leader", &self.leader)
+            .finish_non_exhaustive()
     }
 }
 
@@ -140,10 +144,18 @@ impl Member {
         random: &mut Random,
         now_us: u64,
     ) -> Result<(), replication::ReplicaError> {
-        let (Some(mut log), Some(snapshots)) = (self.log.take(), self.snapshots.take()) else { return Ok(()) };
+        let (Some(mut log), Some(snapshots)) = (self.log.take(), self.snapshots.take()) else {
+            return Ok(());
+        };
         self.boot += 1;
         log.set_sync_lies(plant == Some(Plant::NoFsyncAtStart));
-        let (mut log, contents) = MemoryLog::open(log, &self.owner(), LogSettings { segment_bytes: 64 << 10 })?;
+        let (mut log, contents) = MemoryLog::open(
+            log,
+            &self.owner(),
+            LogSettings {
+                segment_bytes: 64 << 10,
+            },
+        )?;
         log.volume_mut().set_sync_lies(false);
         let mut snapshots = MemorySnapshots::open(snapshots)?;
         let mut recovered = recover(contents, &mut snapshots)?;
@@ -156,17 +168,29 @@ impl Member {
             None => (0, State::new()),
         };
         let mut settings = replication::Settings::new(self.id, random.next(), random.next());
-        settings.election = if random.chance(500) { Election::Fast } else { Election::Default };
+        settings.election = if random.chance(500) {
+            Election::Fast
+        } else {
+            Election::Default
+        };
         settings.replace_after = Election::Fast.replace_ticks();
-        settings.trailing = Trailing { entries: random.between(5, 200), bytes: 64 << 10 };
+        settings.trailing = Trailing {
+            entries: random.between(5, 200),
+            bytes: 64 << 10,
+        };
         let members = recovered.configuration.clone();
         let replica = Replica::new(settings, recovered)?;
         let mut settings = Settings::new(CLUSTER.to_owned(), random.next());
         settings.member = self.id;
         settings.sends_ends = sends_ends;
-        (settings.accounting, settings.accounting_tasks) = (sends_ends, sends_ends && random.chance(300));
+        (settings.accounting, settings.accounting_tasks) =
+            (sends_ends, sends_ends && random.chance(300));
         // Seeds with an outbox also run short of memory, by a limit that changes with each restart.
-        settings.memory_bytes = if sends_ends { random.between(512 << 10, 2 << 20) } else { 0 };
+        settings.memory_bytes = if sends_ends {
+            random.between(512 << 10, 2 << 20)
+        } else {
+            0
+        };
         settings.members.clone_from(&members.voters);
         settings.leaving.clone_from(&members.voters_outgoing);
         settings.snapshot_commands = random.between(50, 500);
@@ -193,7 +217,9 @@ impl Member {
 
     /// Whether the member's core runs and believes that it leads.
     pub(crate) fn leads(&self) -> bool {
-        self.process.as_ref().is_some_and(|process| process.core.leads())
+        self.process
+            .as_ref()
+            .is_some_and(|process| process.core.leads())
     }
 
     /// Lets the core see an input.
@@ -206,15 +232,24 @@ impl Member {
     }
 
     /// Steps the replica. Refused inputs are ignored, except that a refusal which shows data loss is returned.
-    pub(crate) fn send_to_replica(&mut self, input: replication::Input) -> Option<PeerMessageError> {
+    pub(crate) fn send_to_replica(
+        &mut self,
+        input: replication::Input,
+    ) -> Option<PeerMessageError> {
         let process = self.process.as_mut()?;
-        process.replica.step(input).err().filter(PeerMessageError::is_loss)
+        process
+            .replica
+            .step(input)
+            .err()
+            .filter(PeerMessageError::is_loss)
     }
 
     /// Runs the process until it has no more output, and returns its effects.
     pub(crate) fn drive(&mut self, plant: Option<Plant>, now_us: u64) -> Vec<ProcessEffect> {
         let (now_ms, wall_ms) = (self.now_ms(now_us), self.wall_ms(now_us));
-        let Some(process) = &mut self.process else { return Vec::new() };
+        let Some(process) = &mut self.process else {
+            return Vec::new();
+        };
         (process.now_ms, process.wall_ms) = (now_ms, wall_ms);
         let mut wishes = Vec::new();
         loop {
@@ -244,23 +279,36 @@ impl Member {
 
     /// Completes the requested sync.
     pub(crate) fn synced(&mut self, plant: Option<Plant>) {
-        let Some(process) = &mut self.process else { return };
+        let Some(process) = &mut self.process else {
+            return;
+        };
         process.log.sync().expect("memory syncs");
         for work in std::mem::take(&mut process.syncing) {
-            if let LogWork::Write(Write { hard_state: Some(hard_state), .. }) = &work
-                && let Some((index, members)) = process.configurations.range(..=hard_state.commit).next_back()
+            if let LogWork::Write(Write {
+                hard_state: Some(hard_state),
+                ..
+            }) = &work
+                && let Some((index, members)) = process
+                    .configurations
+                    .range(..=hard_state.commit)
+                    .next_back()
                 && *index > self.known_members.0
             {
                 self.known_members = (*index, members.clone());
             }
             match work {
                 LogWork::Write(write) if plant != Some(Plant::AckBeforeFsync) => {
-                    let _ = process.replica.step(replication::Input::Persisted { number: write.number });
+                    let _ = process.replica.step(replication::Input::Persisted {
+                        number: write.number,
+                    });
                 }
                 LogWork::Write(_) => {}
                 LogWork::Compact(compaction) => {
                     process.log.compact(&compaction).expect("memory takes it");
-                    process.snapshots.prune(compaction.snapshot.index).expect("memory takes it");
+                    process
+                        .snapshots
+                        .prune(compaction.snapshot.index)
+                        .expect("memory takes it");
                 }
             }
         }
@@ -268,20 +316,45 @@ impl Member {
 
     /// A background snapshot is encoded: it goes to the disk.
     pub(crate) fn store(&mut self, index: u64, term: u64, state: &State, now_us: u64) {
-        let Some(process) = &mut self.process else { return };
+        let Some(process) = &mut self.process else {
+            return;
+        };
         let content = encode(state);
-        let (_, members) = process.configurations.range(..=index).next_back().expect("it knows them from its start on");
-        let metadata = process.snapshots.store(index, term, members, [content]).expect("memory takes it");
-        let _ = process.replica.step(replication::Input::SnapshotStored { metadata });
-        self.tell_core(Input::SnapshotEnded { index, stored: true }, now_us);
+        let (_, members) = process
+            .configurations
+            .range(..=index)
+            .next_back()
+            .expect("it knows them from its start on");
+        let metadata = process
+            .snapshots
+            .store(index, term, members, [content])
+            .expect("memory takes it");
+        let _ = process
+            .replica
+            .step(replication::Input::SnapshotStored { metadata });
+        self.tell_core(
+            Input::SnapshotEnded {
+                index,
+                stored: true,
+            },
+            now_us,
+        );
     }
 
     /// Stores a complete snapshot from the leader; returns whether that succeeded.
     pub(crate) fn receive_snapshot(&mut self, message: PeerMessage, content: &[u8]) -> bool {
-        let Some(process) = &mut self.process else { return false };
-        let Some(metadata) = message.snapshot.clone() else { return false };
-        let Ok(mut incoming) = process.snapshots.receive(&metadata) else { return false };
-        if process.snapshots.write(&mut incoming, content).is_err() || process.snapshots.finish(incoming).is_err() {
+        let Some(process) = &mut self.process else {
+            return false;
+        };
+        let Some(metadata) = message.snapshot.clone() else {
+            return false;
+        };
+        let Ok(mut incoming) = process.snapshots.receive(&metadata) else {
+            return false;
+        };
+        if process.snapshots.write(&mut incoming, content).is_err()
+            || process.snapshots.finish(incoming).is_err()
+        {
             return false;
         }
         let _ = process.replica.step(replication::Input::Message(message));
@@ -295,7 +368,13 @@ impl Member {
         if plant == Some(Plant::DifferingRecord) && self.name == DIFFERS {
             content = with_another_record(&content);
         }
-        self.tell_core(Input::Restored { index, state: Box::new(decode(&content)) }, now_us);
+        self.tell_core(
+            Input::Restored {
+                index,
+                state: Box::new(decode(&content)),
+            },
+            now_us,
+        );
     }
 }
 
@@ -307,17 +386,30 @@ impl Process {
     fn take_outputs(&mut self, outputs: Outputs, wishes: &mut Vec<ProcessEffect>) {
         if let Some(role) = outputs.role {
             self.leader = role.leader;
-            wishes.push(ProcessEffect::Role { term: role.term, leading: role.leading, leader: role.leader });
-            self.tell_core(Input::Role { term: role.term, leading: role.leading });
+            wishes.push(ProcessEffect::Role {
+                term: role.term,
+                leading: role.leading,
+                leader: role.leader,
+            });
+            self.tell_core(Input::Role {
+                term: role.term,
+                leading: role.leading,
+            });
             self.tell_core(Input::Led(role.leader.is_some() && !role.leading));
         }
         wishes.extend(outputs.messages.into_iter().map(ProcessEffect::Send));
         for message in outputs.send_snapshot {
-            let content = message.snapshot.as_ref().and_then(|metadata| self.snapshots.load(metadata).ok());
+            let content = message
+                .snapshot
+                .as_ref()
+                .and_then(|metadata| self.snapshots.load(metadata).ok());
             match content {
                 Some(content) => wishes.push(ProcessEffect::SendSnapshot { message, content }),
                 None => {
-                    let failed = replication::Input::SnapshotReport { to: message.to, delivered: false };
+                    let failed = replication::Input::SnapshotReport {
+                        to: message.to,
+                        delivered: false,
+                    };
                     let _ = self.replica.step(failed);
                 }
             }
@@ -336,11 +428,18 @@ impl Process {
         }
         for entry in outputs.committed {
             let (index, term, data) = (entry.index, entry.term, entry.data);
-            wishes.push(ProcessEffect::Committed { index, term, data: data.clone() });
+            wishes.push(ProcessEffect::Committed {
+                index,
+                term,
+                data: data.clone(),
+            });
             self.tell_core(Input::Committed { index, term, data });
         }
         for read in outputs.reads {
-            self.tell_core(Input::ReadReady { context: read.context, index: read.index });
+            self.tell_core(Input::ReadReady {
+                context: read.context,
+                index: read.index,
+            });
         }
         for context in outputs.lost_reads {
             self.tell_core(Input::ReadLost { context });
@@ -354,7 +453,12 @@ impl Process {
     }
 
     /// The core learns who the members are before the state gets as far.
-    fn members_changed(&mut self, index: u64, members: Configuration, wishes: &mut Vec<ProcessEffect>) {
+    fn members_changed(
+        &mut self,
+        index: u64,
+        members: Configuration,
+        wishes: &mut Vec<ProcessEffect>,
+    ) {
         let (voters, leaving) = (members.voters.clone(), members.voters_outgoing.clone());
         self.tell_core(Input::Members { voters, leaving });
         wishes.push(ProcessEffect::Members(Box::new(members.clone())));
@@ -362,18 +466,33 @@ impl Process {
     }
 
     fn install(&mut self, metadata: SnapshotMetadata) {
-        let content = self.snapshots.load(&metadata).expect("what was received is sound");
-        let restored = Input::Restored { index: metadata.index, state: Box::new(decode(&content)) };
+        let content = self
+            .snapshots
+            .load(&metadata)
+            .expect("what was received is sound");
+        let restored = Input::Restored {
+            index: metadata.index,
+            state: Box::new(decode(&content)),
+        };
         self.tell_core(restored);
-        let _ = self.replica.step(replication::Input::Installed { metadata });
+        let _ = self
+            .replica
+            .step(replication::Input::Installed { metadata });
     }
 
-    fn take_core_output(&mut self, output: Effect, plant: Option<Plant>, wishes: &mut Vec<ProcessEffect>) {
+    fn take_core_output(
+        &mut self,
+        output: Effect,
+        plant: Option<Plant>,
+        wishes: &mut Vec<ProcessEffect>,
+    ) {
         match output {
             Effect::Propose { sequence, data } => {
                 let data = crate::faults::tamper(plant, &data, self.core.state()).unwrap_or(data);
                 wishes.push(ProcessEffect::Proposed(data.clone()));
-                let _ = self.replica.step(replication::Input::Propose(Proposal { id: sequence, data }));
+                let _ = self
+                    .replica
+                    .step(replication::Input::Propose(Proposal { id: sequence, data }));
             }
             Effect::Read { context } if self.answers_unasked(plant) => {
                 let index = self.core.applied_index();
@@ -403,10 +522,14 @@ impl Process {
     fn write_waiting(&mut self, plant: Option<Plant>) {
         self.syncing = std::mem::take(&mut self.waiting);
         for work in &self.syncing {
-            let LogWork::Write(write) = work else { continue };
+            let LogWork::Write(write) = work else {
+                continue;
+            };
             self.log.append(write).expect("memory takes it");
             if plant == Some(Plant::AckBeforeFsync) {
-                let _ = self.replica.step(replication::Input::Persisted { number: write.number });
+                let _ = self.replica.step(replication::Input::Persisted {
+                    number: write.number,
+                });
             }
         }
     }

@@ -26,7 +26,12 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn calm(&mut self) {
-        *self = Self { delay_us: 2_000, repeat_permille: 0, loss_permille: 0, cut: BTreeSet::new() };
+        *self = Self {
+            delay_us: 2_000,
+            repeat_permille: 0,
+            loss_permille: 0,
+            cut: BTreeSet::new(),
+        };
     }
 
     pub(crate) fn cut(&mut self, from: Node, to: Node) {
@@ -43,13 +48,17 @@ impl Network {
 
     /// Whether coordinators reach each other, quickly and without loss.
     pub(crate) fn is_calm_among_members(&self) -> bool {
-        let of_members = |(from, to): &(Node, Node)| matches!((from, to), (Node::Member(_), Node::Member(_)));
+        let of_members =
+            |(from, to): &(Node, Node)| matches!((from, to), (Node::Member(_), Node::Member(_)));
         self.loss_permille == 0 && self.delay_us <= 2_000 && !self.cut.iter().any(of_members)
     }
 
     /// Whether a worker reaches every coordinator, and they it.
     pub(crate) fn reaches_all_members(&self, worker: usize) -> bool {
-        !self.cut.iter().any(|(from, to)| [from, to].contains(&&Node::Worker(worker)))
+        !self
+            .cut
+            .iter()
+            .any(|(from, to)| [from, to].contains(&&Node::Worker(worker)))
     }
 
     /// The delay of one message.

@@ -112,7 +112,10 @@ impl Oracle {
             ledger: costs::Ledger::default(),
             limits: budgets::Limits::default(),
             definitions: BTreeMap::new(),
-            fairness: workload.saturation().filter(|saturation| !saturation.quick).map(Fairness::new),
+            fairness: workload
+                .saturation()
+                .filter(|saturation| !saturation.quick)
+                .map(Fairness::new),
             truths: BTreeMap::new(),
             staged: BTreeSet::new(),
             slots: BTreeMap::new(),
@@ -133,14 +136,18 @@ impl Oracle {
 
     /// Records a violation. Only the first is kept, since later ones may be its consequences.
     pub(crate) fn violated(&mut self, invariant: &'static str, detail: String) {
-        self.violation.get_or_insert(Violation { invariant, detail });
+        self.violation
+            .get_or_insert(Violation { invariant, detail });
     }
 
     pub(crate) fn leads(&mut self, term: u64, member: u64, figures: &mut Figures) {
         match self.leaders.insert(term, member) {
             None => figures.leaders += 1,
             Some(before) if before == member => {}
-            Some(before) => self.violated("I9", format!("members {before} and {member} both lead term {term}")),
+            Some(before) => self.violated(
+                "I9",
+                format!("members {before} and {member} both lead term {term}"),
+            ),
         }
     }
 
@@ -157,31 +164,44 @@ impl Oracle {
         match self.committed.get(&index) {
             Some(known) if *known == content => return BTreeSet::new(),
             Some(known) => {
-                let detail =
-                    format!("index {index} was committed in term {} and again, differently, in {term}", known.0);
+                let detail = format!(
+                    "index {index} was committed in term {} and again, differently, in {term}",
+                    known.0
+                );
                 self.violated("I9", detail);
                 return BTreeSet::new();
             }
             None => {}
         }
         if index != self.applied + 1 {
-            self.violated("I9", format!("index {index} was committed behind {}", self.applied));
+            self.violated(
+                "I9",
+                format!("index {index} was committed behind {}", self.applied),
+            );
             return BTreeSet::new();
         }
         self.committed.insert(index, content);
         self.applied = index;
-        let granted = if data.is_empty() { BTreeSet::new() } else { self.apply(now_us, index, data, figures) };
+        let granted = if data.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.apply(now_us, index, data, figures)
+        };
         self.digests.insert(index, self.state.digest());
         granted
     }
 
     /// The leases of sessions that an entry may end, before it is applied.
     pub(crate) fn leases_about_to_end(&self, data: &Bytes) -> Vec<(u64, Vec<AttemptKey>)> {
-        let Ok(entry) = proto::entry::decode(data) else { return Vec::new() };
-        let ends = entry
-            .commands
-            .iter()
-            .any(|command| matches!(command.command, Some(Command::ExpireSession(_) | Command::OpenSession(_))));
+        let Ok(entry) = proto::entry::decode(data) else {
+            return Vec::new();
+        };
+        let ends = entry.commands.iter().any(|command| {
+            matches!(
+                command.command,
+                Some(Command::ExpireSession(_) | Command::OpenSession(_))
+            )
+        });
         if !ends {
             return Vec::new();
         }
@@ -193,34 +213,70 @@ impl Oracle {
             });
             (session, keys.collect())
         };
-        self.state.sessions().map(|session| leases(session.id)).collect()
+        self.state
+            .sessions()
+            .map(|session| leases(session.id))
+            .collect()
     }
 
     /// A description of why a job has not ended.
     pub(crate) fn why_not_ended(&self, job: u64) -> String {
-        let summary = self.state.explain(job, None, &[]).map(|explanation| explanation.summary).unwrap_or_default();
-        let tasks = self.state.tasks(job, &[], &[], true, 0, 10).map(|(tasks, _)| tasks).unwrap_or_default();
+        let summary = self
+            .state
+            .explain(job, None, &[])
+            .map(|explanation| explanation.summary)
+            .unwrap_or_default();
+        let tasks = self
+            .state
+            .tasks(job, &[], &[], true, 0, 10)
+            .map(|(tasks, _)| tasks)
+            .unwrap_or_default();
         let tasks: Vec<String> = tasks
             .iter()
-            .map(|task| format!("{} {:?} attempt {} on {}", task.index, task.state(), task.attempt, task.worker))
+            .map(|task| {
+                format!(
+                    "{} {:?} attempt {} on {}",
+                    task.index,
+                    task.state(),
+                    task.attempt,
+                    task.worker
+                )
+            })
             .collect();
         let standing: Vec<String> = self
             .state
             .sessions()
             .map(|session| {
-                format!("session {} of {}: {:?}", session.id, session.worker, self.state.instructions_of(session.id))
+                format!(
+                    "session {} of {}: {:?}",
+                    session.id,
+                    session.worker,
+                    self.state.instructions_of(session.id)
+                )
             })
             .collect();
-        format!("job {job}: {summary}; tasks: {}; {}", tasks.join(", "), standing.join("; "))
+        format!(
+            "job {job}: {summary}; tasks: {}; {}",
+            tasks.join(", "),
+            standing.join("; ")
+        )
     }
 
-    fn apply(&mut self, now_us: u64, index: u64, data: &Bytes, figures: &mut Figures) -> BTreeSet<u64> {
+    fn apply(
+        &mut self,
+        now_us: u64,
+        index: u64,
+        data: &Bytes,
+        figures: &mut Figures,
+    ) -> BTreeSet<u64> {
         let Ok(entry) = proto::entry::decode(data) else {
             self.violated("I8", format!("the entry at {index} can't be read"));
             return BTreeSet::new();
         };
         let log_ms = entry.time_ms;
-        match self.fairness.as_mut().map_or(Verdict::Unknown, |fairness| fairness.committed(log_ms, now_us)) {
+        match self.fairness.as_mut().map_or(Verdict::Unknown, |fairness| {
+            fairness.committed(log_ms, now_us)
+        }) {
             Verdict::Unknown => {}
             Verdict::Fair => figures.fair_minutes += 1,
             Verdict::Repaid => figures.repaid_minutes += 1,
@@ -241,14 +297,19 @@ impl Oracle {
                 _ => {}
             }
         }
-        let whole =
-            |command: &proto::internal::Command| matches!(&command.command, Some(Command::Mark(mark)) if mark.whole);
+        let whole = |command: &proto::internal::Command| matches!(&command.command, Some(Command::Mark(mark)) if mark.whole);
         if entry.commands.iter().any(whole) {
             self.wholes.insert(index, self.state.digest_of_all(|| {}));
         }
         for event in &applied.events {
             match event {
-                Event::AttemptEnded { key, cause, exit_code, end, .. } => {
+                Event::AttemptEnded {
+                    key,
+                    cause,
+                    exit_code,
+                    end,
+                    ..
+                } => {
                     figures.ends += 1;
                     self.attempt_ended(*key, *cause, *exit_code, figures);
                     if *cause == Cause::ExitCode && *exit_code != 0 {
@@ -256,7 +317,9 @@ impl Oracle {
                     }
                     self.task_ended((*key).into(), *end);
                 }
-                Event::Granted { key, .. } => _ = self.granted_ms.insert((*key).into(), self.state.time_ms()),
+                Event::Granted { key, .. } => {
+                    _ = self.granted_ms.insert((*key).into(), self.state.time_ms())
+                }
                 Event::Published { key, .. } => self.task_ended((*key).into(), End::Succeeded),
                 Event::SegmentCut { number, data, .. } => {
                     let archive = Archive::read(*number, data).expect("what was cut can be read");
@@ -275,7 +338,9 @@ impl Oracle {
         self.check_definitions(&entry, &applied);
         for outcome in applied.outcomes.iter().flatten() {
             if let scheduler::Outcome::Reported { verdicts, .. } = outcome {
-                let fenced = verdicts.iter().filter(|(_, verdict)| *verdict == scheduler::Verdict::Fenced);
+                let fenced = verdicts
+                    .iter()
+                    .filter(|(_, verdict)| *verdict == scheduler::Verdict::Fenced);
                 figures.fenced += fenced.count() as u64;
             }
         }
@@ -292,10 +357,22 @@ impl Oracle {
         granted.collect()
     }
 
-    fn check_spending(&mut self, before: &State, entry: &Entry, applied: &Applied, figures: &mut Figures) {
-        let results = entry.commands.iter().zip(&applied.outcomes).filter(|(_, outcome)| outcome.is_ok());
+    fn check_spending(
+        &mut self,
+        before: &State,
+        entry: &Entry,
+        applied: &Applied,
+        figures: &mut Figures,
+    ) {
+        let results = entry
+            .commands
+            .iter()
+            .zip(&applied.outcomes)
+            .filter(|(_, outcome)| outcome.is_ok());
         let commands = results.filter_map(|(command, _)| command.command.as_ref());
-        let accepted: Vec<&Command> = commands.filter(|command| !before.was_answered(command)).collect();
+        let accepted: Vec<&Command> = commands
+            .filter(|command| !before.was_answered(command))
+            .collect();
         self.check_grants(before, &accepted, &applied.events, figures);
         self.check_costs(&accepted, &applied.events, figures);
         self.check_limits(&accepted);
@@ -303,10 +380,16 @@ impl Oracle {
 
     /// Passes grants and releases to the fairness check.
     fn account(&mut self, event: &Event, now_us: u64) {
-        let Some(fairness) = &mut self.fairness else { return };
+        let Some(fairness) = &mut self.fairness else {
+            return;
+        };
         match event {
             Event::Granted { key, .. } => {
-                let queue = self.state.job(key.job_id).map(|job| job.queue).unwrap_or_default();
+                let queue = self
+                    .state
+                    .job(key.job_id)
+                    .map(|job| job.queue)
+                    .unwrap_or_default();
                 fairness.granted((*key).into(), &queue, now_us);
             }
             Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. } => {
@@ -316,20 +399,36 @@ impl Oracle {
         }
     }
 
-    fn attempt_ended(&mut self, key: AttemptKey, cause: Cause, exit_code: i32, figures: &mut Figures) {
+    fn attempt_ended(
+        &mut self,
+        key: AttemptKey,
+        cause: Cause,
+        exit_code: i32,
+        figures: &mut Figures,
+    ) {
         let key = Key::from(key);
         if let Some(before) = self.ended.insert(key, cause) {
             figures.twice += 1;
-            self.violated("I3", format!("attempt {key} ended as {before:?} and again as {cause:?}"));
+            self.violated(
+                "I3",
+                format!("attempt {key} ended as {before:?} and again as {cause:?}"),
+            );
         }
         if cause == Cause::ExitCode {
             // Where only node 0 runs the command, its success is that of all nodes.
-            let follows = exit_code == 0 && self.state.submission(key.job).is_some_and(|job| job.terms.launches_first);
+            let follows = exit_code == 0
+                && self
+                    .state
+                    .submission(key.job)
+                    .is_some_and(|job| job.terms.launches_first);
             let truth_of = |key: Key| self.truths.get(&key).copied().flatten();
-            let truth = truth_of(Key { ordinal: 0, ..key }).filter(|code| follows && *code == 0).or(truth_of(key));
+            let truth = truth_of(Key { ordinal: 0, ..key })
+                .filter(|code| follows && *code == 0)
+                .or(truth_of(key));
             if truth != Some(exit_code) {
-                let detail =
-                    format!("attempt {key} is recorded with exit code {exit_code}, but what ran had {truth:?}");
+                let detail = format!(
+                    "attempt {key} is recorded with exit code {exit_code}, but what ran had {truth:?}"
+                );
                 self.violated("I5", detail);
             }
         }
@@ -341,20 +440,38 @@ impl Oracle {
     }
 
     /// A replica's digest at an index that it has just applied.
-    pub(crate) fn digest(&mut self, member: u64, index: u64, digest: [u8; 32], figures: &mut Figures) {
+    pub(crate) fn digest(
+        &mut self,
+        member: u64,
+        index: u64,
+        digest: [u8; 32],
+        figures: &mut Figures,
+    ) {
         match self.digests.get(&index) {
             Some(expected) if *expected == digest => figures.digests += 1,
-            Some(_) => self.violated("I8", format!("member {member} has another digest after index {index}")),
+            Some(_) => self.violated(
+                "I8",
+                format!("member {member} has another digest after index {index}"),
+            ),
             None => {}
         }
     }
 
     /// Checks a replica's digest of its whole state after an index.
-    pub(crate) fn digest_of_all(&mut self, member: u64, index: u64, digest: [u8; 32], figures: &mut Figures) {
+    pub(crate) fn digest_of_all(
+        &mut self,
+        member: u64,
+        index: u64,
+        digest: [u8; 32],
+        figures: &mut Figures,
+    ) {
         match self.wholes.get(&index) {
             Some(expected) if *expected == digest => figures.wholes += 1,
             found => {
-                let detail = format!("member {member} has another state after index {index}: {}", found.is_some());
+                let detail = format!(
+                    "member {member} has another state after index {index}: {}",
+                    found.is_some()
+                );
                 self.violated("I8", detail);
             }
         }
@@ -363,11 +480,18 @@ impl Oracle {
     /// Whether every acknowledged submit is one job, and no request id made two.
     pub(crate) fn check_submits(&mut self, everything: &State, figures: &mut Figures) {
         let mut by_name: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        let filter = scheduler::JobFilter { ended: true, ..scheduler::JobFilter::default() };
+        let filter = scheduler::JobFilter {
+            ended: true,
+            ..scheduler::JobFilter::default()
+        };
         let (mut before, mut more) = (None, true);
         while more {
             let page = everything.jobs(&filter, before, 1_000);
-            for job in page.jobs.into_iter().filter(|job| !job.labels.contains_key("millgrid/schedule")) {
+            for job in page
+                .jobs
+                .into_iter()
+                .filter(|job| !job.labels.contains_key("millgrid/schedule"))
+            {
                 by_name.entry(job.name).or_default().push(job.id);
             }
             (before, more) = (page.next, page.next.is_some() && page.missing.is_none());
@@ -378,26 +502,42 @@ impl Oracle {
             }
         }
         for (name, job) in self.acknowledged.clone() {
-            if !self.removed.contains(&job) && by_name.get(&name).is_none_or(|jobs| !jobs.contains(&job)) {
+            if !self.removed.contains(&job)
+                && by_name.get(&name).is_none_or(|jobs| !jobs.contains(&job))
+            {
                 figures.lost += 1;
-                self.violated("I1", format!("job {job} was acknowledged for {name} and is not there"));
+                self.violated(
+                    "I1",
+                    format!("job {job} was acknowledged for {name} and is not there"),
+                );
             }
         }
     }
 
     /// The state with all jobs of the history restored.
     pub(crate) fn everything(&self) -> State {
-        self.state.with_archives(&self.archives, Detail::Tasks).expect("what was cut can be read")
+        self.state
+            .with_archives(&self.archives, Detail::Tasks)
+            .expect("what was cut can be read")
     }
 
     /// The first job that has not ended, if any.
     pub(crate) fn unended(&self) -> Option<u64> {
-        let page = self.state.jobs(&scheduler::JobFilter::default(), None, 1_000);
-        page.jobs.iter().filter(|job| !is_over(job.state())).map(|job| job.id).min()
+        let page = self
+            .state
+            .jobs(&scheduler::JobFilter::default(), None, 1_000);
+        page.jobs
+            .iter()
+            .filter(|job| !is_over(job.state()))
+            .map(|job| job.id)
+            .min()
     }
 }
 
 /// Whether a job has ended.
 pub(crate) fn is_over(state: JobState) -> bool {
-    matches!(state, JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped)
+    matches!(
+        state,
+        JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped
+    )
 }

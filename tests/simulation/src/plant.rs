@@ -92,7 +92,10 @@ impl Plant {
 
     /// Whether the bug shows only with multi-node jobs, preemption or schedules.
     pub(crate) fn needs_features(self) -> bool {
-        matches!(self, Self::PartialGrant | Self::GuaranteeIgnored | Self::SlotFiredTwice) || self.needs_spending()
+        matches!(
+            self,
+            Self::PartialGrant | Self::GuaranteeIgnored | Self::SlotFiredTwice
+        ) || self.needs_spending()
     }
 
     /// Whether the bug shows only with prices, budgets or job definitions.
@@ -102,6 +105,9 @@ impl Plant {
 
     /// The bug's name on the command line.
     pub fn name(self) -> String {
-        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+        self.to_possible_value()
+            .expect("no variant is skipped")
+            .get_name()
+            .to_owned()
     }
 }

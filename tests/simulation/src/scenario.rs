@@ -5,8 +5,8 @@ mod shared_grid;
 use clap::ValueEnum;
 use proto::internal::call_request::Request;
 use proto::v1::{
-    Checkpoint, CreateQueueRequest, IndexRange, JobSpec, JobState, QueueSettings, Resources, RetryPolicy,
-    SetScheduleRequest, TaskArray,
+    Checkpoint, CreateQueueRequest, IndexRange, JobSpec, JobState, QueueSettings, Resources,
+    RetryPolicy, SetScheduleRequest, TaskArray,
 };
 
 use crate::{
@@ -41,7 +41,8 @@ impl Scenario {
     pub(crate) fn play(self, world: &mut World, slots: u64) -> Result<(), Stopped> {
         let is_ready = |world: &World| {
             let state = &world.oracle.state;
-            state.rules_version() == scheduler::NEWEST_RULES && state.sessions().len() == world.workers.len()
+            state.rules_version() == scheduler::NEWEST_RULES
+                && state.sessions().len() == world.workers.len()
         };
         world.until("all workers have joined", MINUTE_US, is_ready)?;
         match self {
@@ -56,45 +57,90 @@ impl Scenario {
 
 fn evictions(world: &mut World) -> Result<(), Stopped> {
     create_queue(world, "night", preemptible(0))?;
-    create_queue(world, "urgent", QueueSettings { tier: Some(1), ..QueueSettings::default() })?;
+    create_queue(
+        world,
+        "urgent",
+        QueueSettings {
+            tier: Some(1),
+            ..QueueSettings::default()
+        },
+    )?;
     // Each job takes a whole worker, and all workers but one are taken for good.
     let cpu_milli = world.workers[0].capacity.cpu_milli;
     for number in 1..world.workers.len() {
-        world.submit(task(&format!("filler {number}"), "default", cpu_milli, ENDLESS_SECONDS))?;
+        world.submit(task(
+            &format!("filler {number}"),
+            "default",
+            cpu_milli,
+            ENDLESS_SECONDS,
+        ))?;
     }
     let victim = world.submit(JobSpec {
-        retry: Some(RetryPolicy { retries: 0, ..RetryPolicy::default() }),
-        checkpoint: Some(Checkpoint { path: "state".to_owned(), interval: None }),
+        retry: Some(RetryPolicy {
+            retries: 0,
+            ..RetryPolicy::default()
+        }),
+        checkpoint: Some(Checkpoint {
+            path: "state".to_owned(),
+            interval: None,
+        }),
         ..task("victim", "night", cpu_milli, 120)
     })?;
     for round in 1..=EVICTIONS {
-        world.until("the victim runs", MINUTE_US, |world| world.oracle.starts(victim, 0) as u64 == round)?;
+        world.until("the victim runs", MINUTE_US, |world| {
+            world.oracle.starts(victim, 0) as u64 == round
+        })?;
         let urgent = world.submit(task(&format!("urgent {round}"), "urgent", cpu_milli, 1))?;
         if round.is_multiple_of(4) {
             let delay_us = world.random.skewed(2 * SECOND_US);
             world.pass(delay_us)?;
             world.kill_leader();
         }
-        world.until("the urgent job succeeds", MINUTE_US, |world| has_succeeded(world, urgent))?;
+        world.until("the urgent job succeeds", MINUTE_US, |world| {
+            has_succeeded(world, urgent)
+        })?;
     }
-    world.until("the victim succeeds", 4 * MINUTE_US, |world| has_succeeded(world, victim))?;
-    let counted = world.oracle.state.job(victim).map_or(0, |job| job.evictions);
-    world.expect(counted == EVICTIONS, format!("the victim was evicted {counted} times"))
+    world.until("the victim succeeds", 4 * MINUTE_US, |world| {
+        has_succeeded(world, victim)
+    })?;
+    let counted = world
+        .oracle
+        .state
+        .job(victim)
+        .map_or(0, |job| job.evictions);
+    world.expect(
+        counted == EVICTIONS,
+        format!("the victim was evicted {counted} times"),
+    )
 }
 
 fn fixed_demand(world: &mut World) -> Result<(), Stopped> {
     create_queue(world, "lowest", preemptible(-5))?;
-    world.submit(JobSpec { array: array(50), ..task("filler", "lowest", 500, ENDLESS_SECONDS) })?;
+    world.submit(JobSpec {
+        array: array(50),
+        ..task("filler", "lowest", 500, ENDLESS_SECONDS)
+    })?;
     for queue in ["a", "b", "c", "d"] {
         let (tier, guarantee) = (world.random.below(3) as i32, world.random.below(4));
         let settings = match world.random.chance(500) {
-            true => QueueSettings { guaranteed_running: Some(guarantee), ..preemptible(tier) },
-            false => QueueSettings { guaranteed_cpu_milli: Some(guarantee * 1_000), ..preemptible(tier) },
+            true => QueueSettings {
+                guaranteed_running: Some(guarantee),
+                ..preemptible(tier)
+            },
+            false => QueueSettings {
+                guaranteed_cpu_milli: Some(guarantee * 1_000),
+                ..preemptible(tier)
+            },
         };
         create_queue(world, queue, settings)?;
         for number in 0..3 {
             let cpu_milli = world.random.between(1, 4) * 500;
-            let mut spec = task(&format!("{queue} {number}"), queue, cpu_milli, ENDLESS_SECONDS);
+            let mut spec = task(
+                &format!("{queue} {number}"),
+                queue,
+                cpu_milli,
+                ENDLESS_SECONDS,
+            );
             spec.array = array(world.random.between(1, 4));
             if world.random.chance(300) {
                 make_gang(&mut spec, world.random.between(2, 3) as u32);
@@ -110,23 +156,39 @@ fn fixed_demand(world: &mut World) -> Result<(), Stopped> {
     world.kill_leader();
     world.pass(2 * MINUTE_US)?;
     let later = world.figures.evictions - before;
-    world.expect(before > 0 && later == 0, format!("{before} evictions in the first minute, and {later} after it"))
+    world.expect(
+        before > 0 && later == 0,
+        format!("{before} evictions in the first minute, and {later} after it"),
+    )
 }
 
 fn killed_leaders(world: &mut World, slots: u64) -> Result<(), Stopped> {
-    world.call(Request::SetSchedule(every_minute(&world.clients[0].name, "minutes", 1)))?;
+    world.call(Request::SetSchedule(every_minute(
+        &world.clients[0].name,
+        "minutes",
+        1,
+    )))?;
     world.ambush = Some(Default::default());
     let first = minute(world);
     for slot in 1..=slots {
         let has_run = |world: &World| {
             world.oracle.slots.len() as u64 == slot
-                && world.oracle.slots.values().max().is_some_and(|job| has_succeeded(world, *job))
+                && world
+                    .oracle
+                    .slots
+                    .values()
+                    .max()
+                    .is_some_and(|job| has_succeeded(world, *job))
         };
         world.until(&format!("slot {slot} has run"), 2 * MINUTE_US, has_run)?;
         // Nothing fires early, so as many runs as minutes are one for each.
-        let (minutes, kills) = (minute(world) - first, world.ambush.as_ref().map(|ambush| ambush.kills()));
-        let detail =
-            format!("{slot} runs in {minutes} minutes, with leaders killed before and after {kills:?} commits");
+        let (minutes, kills) = (
+            minute(world) - first,
+            world.ambush.as_ref().map(|ambush| ambush.kills()),
+        );
+        let detail = format!(
+            "{slot} runs in {minutes} minutes, with leaders killed before and after {kills:?} commits"
+        );
         world.expect(minutes == slot && kills == Some((slot, slot)), detail)?;
     }
     Ok(())
@@ -135,10 +197,16 @@ fn killed_leaders(world: &mut World, slots: u64) -> Result<(), Stopped> {
 fn wrong_clock(world: &mut World) -> Result<(), Stopped> {
     let owner = world.clients[0].name.clone();
     world.call(Request::SetSchedule(every_minute(&owner, "minutes", 1)))?;
-    let daily = SetScheduleRequest { cron: "0 12 * * *".to_owned(), ..every_minute(&owner, "days", 1) };
+    let daily = SetScheduleRequest {
+        cron: "0 12 * * *".to_owned(),
+        ..every_minute(&owner, "days", 1)
+    };
     world.call(Request::SetSchedule(daily))?;
     let not_before = Some(timestamp(wall(world.now_us) + DAY_MS));
-    let delayed = world.submit(JobSpec { not_before, ..sleeper("tomorrow", 1) })?;
+    let delayed = world.submit(JobSpec {
+        not_before,
+        ..sleeper("tomorrow", 1)
+    })?;
     let first = minute(world);
     for member in 0..3 {
         world.members[member].clock_off_ms = 300 * DAY_MS;
@@ -153,32 +221,62 @@ fn wrong_clock(world: &mut World) -> Result<(), Stopped> {
     }
     let second = |world: &World| wall(world.now_us) / 1_000 % 60;
     world.until("a slot is near", 2 * MINUTE_US, |world| second(world) == 58)?;
-    world.members.iter_mut().for_each(|member| member.clock_off_ms = 300 * DAY_MS);
+    world
+        .members
+        .iter_mut()
+        .for_each(|member| member.clock_off_ms = 300 * DAY_MS);
     world.pass(5 * SECOND_US)?;
-    world.members.iter_mut().for_each(|member| member.clock_off_ms = 0);
+    world
+        .members
+        .iter_mut()
+        .for_each(|member| member.clock_off_ms = 0);
     world.pass(MINUTE_US + 30 * SECOND_US)?;
     let (runs, minutes) = (world.oracle.slots.len() as u64, minute(world) - first);
     let starts = world.oracle.starts(delayed, 0);
-    world
-        .expect(runs == minutes && starts == 0, format!("{runs} runs in {minutes} minutes, {starts} of tomorrow's job"))
+    world.expect(
+        runs == minutes && starts == 0,
+        format!("{runs} runs in {minutes} minutes, {starts} of tomorrow's job"),
+    )
 }
 
 fn create_queue(world: &mut World, name: &str, settings: QueueSettings) -> Result<(), Stopped> {
     let request_id = format!("queue-{name}");
-    world.call(Request::CreateQueue(CreateQueueRequest { request_id, name: name.to_owned(), settings: Some(settings) }))
+    world.call(Request::CreateQueue(CreateQueueRequest {
+        request_id,
+        name: name.to_owned(),
+        settings: Some(settings),
+    }))
 }
 
 fn task(name: &str, queue: &str, cpu_milli: u64, seconds: u64) -> JobSpec {
-    let resources = Some(Resources { cpu_milli, ..Resources::default() });
-    JobSpec { queue: queue.to_owned(), resources, ..sleeper(name, seconds) }
+    let resources = Some(Resources {
+        cpu_milli,
+        ..Resources::default()
+    });
+    JobSpec {
+        queue: queue.to_owned(),
+        resources,
+        ..sleeper(name, seconds)
+    }
 }
 
 fn array(tasks: u64) -> Option<TaskArray> {
-    Some(TaskArray { ranges: vec![IndexRange { first: 1, last: tasks, step: 1 }], rows: None })
+    Some(TaskArray {
+        ranges: vec![IndexRange {
+            first: 1,
+            last: tasks,
+            step: 1,
+        }],
+        rows: None,
+    })
 }
 
 fn has_succeeded(world: &World, job: u64) -> bool {
-    world.oracle.state.job(job).is_some_and(|job| job.state() == JobState::Succeeded)
+    world
+        .oracle
+        .state
+        .job(job)
+        .is_some_and(|job| job.state() == JobState::Succeeded)
 }
 
 /// The true time of day, in minutes.

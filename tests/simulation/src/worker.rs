@@ -65,7 +65,12 @@ pub(crate) struct Process {
 
 impl Worker {
     pub(crate) fn new(number: usize, cpus: u64, drift_permille: i64) -> Self {
-        let capacity = Capacity { cpu_milli: cpus * 1_000, memory_mib: 4_096, gpus: 0, scratch_gib: 10 };
+        let capacity = Capacity {
+            cpu_milli: cpus * 1_000,
+            memory_mib: 4_096,
+            gpus: 0,
+            scratch_gib: 10,
+        };
         Self {
             name: format!("worker-{number}"),
             capacity,
@@ -93,7 +98,12 @@ impl Worker {
     /// Another machine with the certificate of an existing worker, to be turned on later.
     pub(crate) fn twin(&self, number: usize) -> Self {
         let cpus = self.capacity.cpu_milli / 1_000;
-        Self { name: self.name.clone(), zone: self.zone, is_off: true, ..Self::new(number, cpus, -self.drift_permille) }
+        Self {
+            name: self.name.clone(),
+            zone: self.zone,
+            is_off: true,
+            ..Self::new(number, cpus, -self.drift_permille)
+        }
     }
 
     /// CLOCK_BOOTTIME of the worker's machine, milliseconds.
@@ -104,13 +114,17 @@ impl Worker {
 
     /// The readings of the worker's clocks.
     pub(crate) fn now(&self, now_us: u64) -> Now {
-        Now { boot_ms: self.now_ms(now_us), wall_ms: wall(now_us) }
+        Now {
+            boot_ms: self.now_ms(now_us),
+            wall_ms: wall(now_us),
+        }
     }
 
     /// The simulated time at which the worker's clock shows `local_ms`.
     pub(crate) fn when_us(&self, local_ms: u64) -> u64 {
         let local_us = i128::from(local_ms.saturating_sub(7_000)) * 1_000;
-        u64::try_from(local_us * 1_000 / (1_000 + i128::from(self.drift_permille))).unwrap_or(0) + 1_000
+        u64::try_from(local_us * 1_000 / (1_000 + i128::from(self.drift_permille))).unwrap_or(0)
+            + 1_000
     }
 
     /// Starts an agent, which finds the keeper and what it holds.
@@ -120,33 +134,61 @@ impl Worker {
         let labels = self
             .zone
             .into_iter()
-            .flat_map(|zone| [(proto::gang::LABEL, "on"), (proto::archives::LABEL, "on"), ("zone", zone)])
-            .chain([(proto::results::LABEL, "on"), ("instance_type", INSTANCE_TYPE)])
+            .flat_map(|zone| {
+                [
+                    (proto::gang::LABEL, "on"),
+                    (proto::archives::LABEL, "on"),
+                    ("zone", zone),
+                ]
+            })
+            .chain([
+                (proto::results::LABEL, "on"),
+                ("instance_type", INSTANCE_TYPE),
+            ])
             .chain(self.pool.as_ref().map(|_| ("machine", &*self.name)));
         let settings = Settings {
             pool: self.pool.as_deref().unwrap_or("local").to_owned(),
-            labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            labels: labels
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
             capacity: self.capacity,
             version: "0.2.0".to_owned(),
             commit: String::new(),
-            machine: Machine { id: self.id.clone(), boot: self.machine.to_string(), host: self.id.clone() },
+            machine: Machine {
+                id: self.id.clone(),
+                boot: self.machine.to_string(),
+                host: self.id.clone(),
+            },
             jitter: self.incarnation * 31 + self.coordinator as u64,
         };
         let mut agent = Core::new(settings);
         let processes = self.keeper.processes().map(adopted).collect();
-        let connected = Input::KeeperConnected { standing: self.keeper.standing(), processes, follows: self.follows };
+        let connected = Input::KeeperConnected {
+            standing: self.keeper.standing(),
+            processes,
+            follows: self.follows,
+        };
         agent.step(connected, self.now_ms(now_us), wall(now_us));
         self.agent = Some(agent);
     }
 
     /// The worker's state as text, for the report of a job that doesn't end.
     pub(crate) fn describe(&self) -> String {
-        let list = |keys: Vec<Key>| keys.iter().map(Key::to_string).collect::<Vec<_>>().join(" ");
+        let list = |keys: Vec<Key>| {
+            keys.iter()
+                .map(Key::to_string)
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         let agent = match &self.agent {
             None => "no agent".to_owned(),
             Some(agent) => {
                 let session = agent.standing().map(|standing| standing.session);
-                format!("session {session:?}, holds [{}], publishes [{}]", list(agent.held()), list(agent.publishing()))
+                format!(
+                    "session {session:?}, holds [{}], publishes [{}]",
+                    list(agent.held()),
+                    list(agent.publishing())
+                )
             }
         };
         let alive = list(self.processes.keys().copied().collect());
@@ -163,7 +205,10 @@ impl Worker {
 
     pub(crate) fn effects(&mut self, now_us: u64) -> Vec<Effect> {
         let now_ms = self.now_ms(now_us);
-        self.agent.as_mut().map(|agent| agent.effects(now_ms)).unwrap_or_default()
+        self.agent
+            .as_mut()
+            .map(|agent| agent.effects(now_ms))
+            .unwrap_or_default()
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use proto::internal::call_request::Request;
 use proto::v1::{
-    CancelJobRequest, CreateQueueRequest, GetJobRequest, IndexRange, JobSpec, QueueSettings, Resources,
-    SubmitJobsRequest, TaskArray,
+    CancelJobRequest, CreateQueueRequest, GetJobRequest, IndexRange, JobSpec, QueueSettings,
+    Resources, SubmitJobsRequest, TaskArray,
 };
 
 use crate::{client::Known, random::Random};
@@ -75,9 +75,18 @@ impl Workload {
         if seed % 4 != 3 {
             return Self::Mixed;
         }
-        let faults = [Faults::None, Faults::OfCoordinators, Faults::OfWorkers, Faults::All];
+        let faults = [
+            Faults::None,
+            Faults::OfCoordinators,
+            Faults::OfWorkers,
+            Faults::All,
+        ];
         let quick = seed / 4 % 3 == 1;
-        Self::Saturated(Saturation::new(faults[(seed / 4 % 4) as usize], quick, random))
+        Self::Saturated(Saturation::new(
+            faults[(seed / 4 % 4) as usize],
+            quick,
+            random,
+        ))
     }
 
     pub(crate) fn faults(&self) -> Faults {
@@ -102,18 +111,44 @@ impl Saturation {
         let weights = [[1, 2, 4], [3, 2, 1], [2, 5, 3], [4, 1, 3]][random.below(4) as usize];
         let queues = random.between(2, 3) as usize;
         let names = ["saturated-a", "saturated-b", "saturated-c"];
-        let loads = names.iter().zip(weights).take(queues).map(|(name, weight)| {
-            let shortest_us = random.between(150_000, 250_000);
-            let run_us = (shortest_us, random.between(300_000, 700_000));
-            let run_us = if quick { (run_us.0 / 6, run_us.1 / 6) } else { run_us };
-            (name.to_string(), Load { weight, cpu_milli: random.between(1, 2) * 500, run_us })
-        });
-        Self { faults, loads: loads.collect(), quick }
+        let loads = names
+            .iter()
+            .zip(weights)
+            .take(queues)
+            .map(|(name, weight)| {
+                let shortest_us = random.between(150_000, 250_000);
+                let run_us = (shortest_us, random.between(300_000, 700_000));
+                let run_us = if quick {
+                    (run_us.0 / 6, run_us.1 / 6)
+                } else {
+                    run_us
+                };
+                (
+                    name.to_string(),
+                    Load {
+                        weight,
+                        cpu_milli: random.between(1, 2) * 500,
+                        run_us,
+                    },
+                )
+            });
+        Self {
+            faults,
+            loads: loads.collect(),
+            quick,
+        }
     }
 
     /// A client's `number`th operation, from 0. The first client creates the queues and jobs, and later cancels the
     /// jobs.
-    pub(crate) fn next(&self, client: usize, number: u64, known: &Known, random: &mut Random, now_us: u64) -> NextStep {
+    pub(crate) fn next(
+        &self,
+        client: usize,
+        number: u64,
+        known: &Known,
+        random: &mut Random,
+        now_us: u64,
+    ) -> NextStep {
         let request_id = format!("saturating-{client}-{number}");
         let ask = |request| NextStep::Ask(Box::new(request));
         let made = self.loads.len() as u64;
@@ -122,35 +157,62 @@ impl Saturation {
             return match jobs.get(random.below(jobs.len().max(1) as u64) as usize) {
                 _ if now_us >= SATURATED_US => NextStep::Rest,
                 None => NextStep::Wait,
-                Some(job_id) => ask(Request::GetJob(GetJobRequest { job_id: *job_id, last: false })),
+                Some(job_id) => ask(Request::GetJob(GetJobRequest {
+                    job_id: *job_id,
+                    last: false,
+                })),
             };
         }
         if let Some((name, load)) = self.loads.iter().nth(number as usize) {
-            let settings = Some(QueueSettings { weight: Some(load.weight), ..QueueSettings::default() });
-            return ask(Request::CreateQueue(CreateQueueRequest { request_id, name: name.clone(), settings }));
+            let settings = Some(QueueSettings {
+                weight: Some(load.weight),
+                ..QueueSettings::default()
+            });
+            return ask(Request::CreateQueue(CreateQueueRequest {
+                request_id,
+                name: name.clone(),
+                settings,
+            }));
         }
         if number == made {
             // All jobs go in one submit, so that no queue has a head start.
-            let specs = self.loads.iter().map(|(name, load)| spec(name, load)).collect();
-            return ask(Request::SubmitJobs(SubmitJobsRequest { request_id, specs, edges: Vec::new() }));
+            let specs = self
+                .loads
+                .iter()
+                .map(|(name, load)| spec(name, load))
+                .collect();
+            return ask(Request::SubmitJobs(SubmitJobsRequest {
+                request_id,
+                specs,
+                edges: Vec::new(),
+            }));
         }
         match known.keys().nth((number - made - 1) as usize) {
             None => NextStep::Rest,
             Some(_) if now_us < SATURATED_US => NextStep::Wait,
-            Some(job_id) => {
-                ask(Request::CancelJob(CancelJobRequest { request_id, job_id: *job_id, ..CancelJobRequest::default() }))
-            }
+            Some(job_id) => ask(Request::CancelJob(CancelJobRequest {
+                request_id,
+                job_id: *job_id,
+                ..CancelJobRequest::default()
+            })),
         }
     }
 }
 
 fn spec(queue: &str, load: &Load) -> JobSpec {
-    let ranges = vec![IndexRange { first: 0, last: TASKS - 1, step: 1 }];
+    let ranges = vec![IndexRange {
+        first: 0,
+        last: TASKS - 1,
+        step: 1,
+    }];
     JobSpec {
         name: format!("work of {queue}"),
         queue: queue.to_owned(),
         command: vec!["work".to_owned()],
-        resources: Some(Resources { cpu_milli: load.cpu_milli, ..Resources::default() }),
+        resources: Some(Resources {
+            cpu_milli: load.cpu_milli,
+            ..Resources::default()
+        }),
         array: Some(TaskArray { ranges, rows: None }),
         ..JobSpec::default()
     }

@@ -61,32 +61,113 @@ pub struct Run {
 /// A scheduled event of the simulation.
 #[derive(Debug)]
 pub(crate) enum Event {
-    MemberTick { member: usize, boot: u64 },
-    Synced { member: usize, boot: u64 },
-    Stored { member: usize, boot: u64, index: u64, term: u64, state: Box<State> },
-    Peer { to: usize, message: PeerMessage },
-    SnapshotArrives { from: usize, boot: u64, message: PeerMessage, content: Vec<u8> },
-    SnapshotReport { member: usize, boot: u64, to: u64, delivered: bool },
-    Digested { member: usize, boot: u64, index: u64, digest: [u8; 32], took_ms: u64 },
-    Answer { member: usize, boot: u64, input: Box<Input> },
-    Report { to: usize, report: Box<MemberReport> },
-    Up { call: CallId, up: ToLeader },
-    Down { call: CallId, down: ToCaller },
-    WorkerTick { worker: usize, incarnation: u64 },
-    Tell { worker: usize, incarnation: u64, input: Box<worker_core::Input> },
-    ProcessEnds { worker: usize, machine: u64, key: Key, signalled: bool },
-    KeeperTimer { worker: usize, machine: u64 },
-    Think { client: usize },
-    GiveUp { client: usize, operation: u64, call: CallId },
-    Ghost { session: u64, key: AttemptKey },
+    MemberTick {
+        member: usize,
+        boot: u64,
+    },
+    Synced {
+        member: usize,
+        boot: u64,
+    },
+    Stored {
+        member: usize,
+        boot: u64,
+        index: u64,
+        term: u64,
+        state: Box<State>,
+    },
+    Peer {
+        to: usize,
+        message: PeerMessage,
+    },
+    SnapshotArrives {
+        from: usize,
+        boot: u64,
+        message: PeerMessage,
+        content: Vec<u8>,
+    },
+    SnapshotReport {
+        member: usize,
+        boot: u64,
+        to: u64,
+        delivered: bool,
+    },
+    Digested {
+        member: usize,
+        boot: u64,
+        index: u64,
+        digest: [u8; 32],
+        took_ms: u64,
+    },
+    Answer {
+        member: usize,
+        boot: u64,
+        input: Box<Input>,
+    },
+    Report {
+        to: usize,
+        report: Box<MemberReport>,
+    },
+    Up {
+        call: CallId,
+        up: ToLeader,
+    },
+    Down {
+        call: CallId,
+        down: ToCaller,
+    },
+    WorkerTick {
+        worker: usize,
+        incarnation: u64,
+    },
+    Tell {
+        worker: usize,
+        incarnation: u64,
+        input: Box<worker_core::Input>,
+    },
+    ProcessEnds {
+        worker: usize,
+        machine: u64,
+        key: Key,
+        signalled: bool,
+    },
+    KeeperTimer {
+        worker: usize,
+        machine: u64,
+    },
+    Think {
+        client: usize,
+    },
+    GiveUp {
+        client: usize,
+        operation: u64,
+        call: CallId,
+    },
+    Ghost {
+        session: u64,
+        key: AttemptKey,
+    },
     Fault,
-    VoterDies { member: usize, boot: u64 },
-    Restart { member: usize },
+    VoterDies {
+        member: usize,
+        boot: u64,
+    },
+    Restart {
+        member: usize,
+    },
     PowerOfAll,
-    RestartAgent { worker: usize },
-    TurnOn { worker: usize },
-    QuickDisk { member: usize },
-    RightClock { member: usize },
+    RestartAgent {
+        worker: usize,
+    },
+    TurnOn {
+        worker: usize,
+    },
+    QuickDisk {
+        member: usize,
+    },
+    RightClock {
+        member: usize,
+    },
     Heal,
     Calm,
     CheckLeader,
@@ -143,20 +224,38 @@ impl World {
         // Some grids begin with an older release, on one member or on all, which is replaced as time goes on.
         if random.chance(300) {
             let old = random.between(1, 3) as usize;
-            members.iter_mut().take(old).for_each(|member| member.newest_rules = scheduler::OLDEST_RULES);
+            members
+                .iter_mut()
+                .take(old)
+                .for_each(|member| member.newest_rules = scheduler::OLDEST_RULES);
         }
         let has_features = features::are_in(seed, plant);
-        let workload = if has_features { Workload::Mixed } else { Workload::of(seed, &mut random) };
+        let workload = if has_features {
+            Workload::Mixed
+        } else {
+            Workload::of(seed, &mut random)
+        };
         // Runs that measure shares need more capacity, so that enough attempts end in a minute.
         let more = u64::from(workload.saturation().is_some());
         let workers = random.between(2 + more, 4);
         let mut workers: Vec<Worker> = (0..workers as usize)
-            .map(|number| Worker::new(number, random.between(2 + more, 3 + more), random.below(3) as i64 - 1))
+            .map(|number| {
+                Worker::new(
+                    number,
+                    random.between(2 + more, 3 + more),
+                    random.below(3) as i64 - 1,
+                )
+            })
             .collect();
         let mut clients: Vec<Client> = (0..3).map(Client::new).collect();
         if has_features {
-            workers.iter_mut().zip(ZONES).for_each(|(worker, zone)| worker.zone = Some(zone));
-            clients.iter_mut().for_each(|client| client.last_requests = features::winding_down(&client.name));
+            workers
+                .iter_mut()
+                .zip(ZONES)
+                .for_each(|(worker, zone)| worker.zone = Some(zone));
+            clients
+                .iter_mut()
+                .for_each(|client| client.last_requests = features::winding_down(&client.name));
         }
         let workers = with_twin(seed, &workload, workers);
         let has_extras = extras::are_in(seed, plant);
@@ -175,8 +274,19 @@ impl World {
 
     /// A grid with three equal workers in one zone, where nothing happens but what a scenario does.
     pub(crate) fn scripted(seed: u64, plant: Option<Plant>) -> Self {
-        let workers = (0..3).map(|number| Worker { zone: Some(ZONES[0]), ..Worker::new(number, 2, 0) }).collect();
-        Self::of(Random::new(seed), Member::founders(), workers, Workload::Scripted, plant)
+        let workers = (0..3)
+            .map(|number| Worker {
+                zone: Some(ZONES[0]),
+                ..Worker::new(number, 2, 0)
+            })
+            .collect();
+        Self::of(
+            Random::new(seed),
+            Member::founders(),
+            workers,
+            Workload::Scripted,
+            plant,
+        )
     }
 
     fn of(
@@ -203,7 +313,10 @@ impl World {
             known: Known::new(),
             oracle: Oracle::new(&workload),
             workload,
-            figures: Figures { seeds: 1, ..Figures::default() },
+            figures: Figures {
+                seeds: 1,
+                ..Figures::default()
+            },
             plant,
             history: blake3::Hasher::new(),
             peer_order: BTreeMap::new(),
@@ -222,7 +335,11 @@ impl World {
     /// Runs the simulation to its end.
     pub fn run(mut self) -> Run {
         self.begin();
-        let faults_us = if self.has_features { LONGER_FAULTS_US } else { FAULTS_US };
+        let faults_us = if self.has_features {
+            LONGER_FAULTS_US
+        } else {
+            FAULTS_US
+        };
         while self.oracle.violation.is_none()
             && let Some((key, event)) = self.queue.pop_first()
         {
@@ -230,11 +347,19 @@ impl World {
             if !self.peaceful && self.now_us >= faults_us {
                 self.make_peace();
             }
-            if self.peaceful && self.now_us >= faults_us + 10_000_000 && self.outboxes_are_empty(None) && self.over() {
+            if self.peaceful
+                && self.now_us >= faults_us + 10_000_000
+                && self.outboxes_are_empty(None)
+                && self.over()
+            {
                 break;
             }
             if self.now_us >= faults_us + DRAIN_US {
-                let detail = format!("not over {} s after the last fault: {}", DRAIN_US / 1_000_000, self.describe());
+                let detail = format!(
+                    "not over {} s after the last fault: {}",
+                    DRAIN_US / 1_000_000,
+                    self.describe()
+                );
                 self.oracle.violated("L2", detail);
                 break;
             }
@@ -255,7 +380,8 @@ impl World {
             }
         }
         if !matches!(self.workload, Workload::Scripted) {
-            (0..self.clients.len()).for_each(|client| self.after(2_000_000, Event::Think { client }));
+            (0..self.clients.len())
+                .for_each(|client| self.after(2_000_000, Event::Think { client }));
         }
         self.after(0, Event::Watch);
         if self.workload.faults() != Faults::None {
@@ -273,14 +399,27 @@ impl World {
     fn finish(mut self) -> Run {
         self.history.update(&self.oracle.state.digest());
         self.figures.simulated_ms = self.now_us / 1_000;
-        Run { violation: self.oracle.violation, figures: self.figures, history: *self.history.finalize().as_bytes() }
+        Run {
+            violation: self.oracle.violation,
+            figures: self.figures,
+            history: *self.history.finalize().as_bytes(),
+        }
     }
 
     /// The first job that has not ended, the members and the workers, for the report of a run that is stuck.
     fn describe(&self) -> String {
-        let why = self.oracle.unended().map(|job| self.oracle.why_not_ended(job)).unwrap_or_default();
+        let why = self
+            .oracle
+            .unended()
+            .map(|job| self.oracle.why_not_ended(job))
+            .unwrap_or_default();
         let members = self.members.iter().map(Member::describe);
-        [why].into_iter().chain(members).chain(self.workers.iter().map(Worker::describe)).collect::<Vec<_>>().join("; ")
+        [why]
+            .into_iter()
+            .chain(members)
+            .chain(self.workers.iter().map(Worker::describe))
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
     pub(crate) fn after(&mut self, delay_us: u64, event: Event) {
@@ -289,7 +428,8 @@ impl World {
 
     fn at(&mut self, at_us: u64, event: Event) {
         self.events += 1;
-        self.queue.insert((at_us.max(self.now_us), self.events), event);
+        self.queue
+            .insert((at_us.max(self.now_us), self.events), event);
     }
 
     pub(crate) fn count(&mut self, fault: &'static str) {
@@ -319,7 +459,9 @@ impl World {
     }
 
     fn over(&self) -> bool {
-        self.clients.iter().all(|client| client.operation.is_none() && client.last_requests.is_empty())
+        self.clients
+            .iter()
+            .all(|client| client.operation.is_none() && client.last_requests.is_empty())
             && self.oracle.unended().is_none()
             && self.is_whole()
             && self.segments_are_everywhere()
@@ -336,12 +478,14 @@ impl World {
             | Event::Report { to: member, .. }
             | Event::SnapshotReport { member, .. }
             | Event::Peer { to: member, .. } => self.members[*member].paused_until_us,
-            Event::SnapshotArrives { message, .. } => {
-                self.member_of(message.to).map_or(0, |member| self.members[member].paused_until_us)
-            }
-            Event::Up { call, .. } => {
-                self.calls.by_id.get(call).map_or(0, |call| self.members[call.leader].paused_until_us)
-            }
+            Event::SnapshotArrives { message, .. } => self
+                .member_of(message.to)
+                .map_or(0, |member| self.members[member].paused_until_us),
+            Event::Up { call, .. } => self
+                .calls
+                .by_id
+                .get(call)
+                .map_or(0, |call| self.members[call.leader].paused_until_us),
             Event::Down { call, .. } => match self.calls.by_id.get(call).map(|call| call.origin) {
                 Some(Origin::Worker { worker, .. }) => self.workers[worker].agent_paused_until_us,
                 Some(Origin::Client { .. }) | None => 0,
@@ -368,7 +512,9 @@ impl World {
             | Event::CheckLeader
             | Event::Watch => 0,
             Event::Segmental(event) => self.members[event.member()].paused_until_us,
-            Event::Renewal(event) => event.member().map_or(0, |member| self.members[member].paused_until_us),
+            Event::Renewal(event) => event
+                .member()
+                .map_or(0, |member| self.members[member].paused_until_us),
         }
     }
 
@@ -398,12 +544,31 @@ impl World {
                 self.members[member].synced(self.plant);
                 self.drive_member(member);
             }
-            Event::Stored { member, index, term, state, .. } => {
+            Event::Stored {
+                member,
+                index,
+                term,
+                state,
+                ..
+            } => {
                 self.members[member].store(index, term, &state, self.now_us);
                 self.drive_member(member);
             }
-            Event::Digested { member, index, digest, took_ms, .. } => {
-                self.members[member].tell_core(Input::Digested { index, digest, took_ms }, self.now_us);
+            Event::Digested {
+                member,
+                index,
+                digest,
+                took_ms,
+                ..
+            } => {
+                self.members[member].tell_core(
+                    Input::Digested {
+                        index,
+                        digest,
+                        took_ms,
+                    },
+                    self.now_us,
+                );
                 self.drive_member(member);
             }
             Event::Answer { member, input, .. } => {
@@ -417,38 +582,82 @@ impl World {
             Event::Peer { to, message } => {
                 let lost = self.members[to].send_to_replica(replication::Input::Message(message));
                 if let Some(lost) = lost {
-                    self.oracle.violated("durability", format!("member {}: {lost}", to + 1));
+                    self.oracle
+                        .violated("durability", format!("member {}: {lost}", to + 1));
                 }
                 self.drive_member(to);
             }
             Event::Segmental(event) => self.segmental(event),
             Event::Renewal(event) => self.renewal(event),
-            Event::SnapshotArrives { from, boot, message, content } => {
-                let Some(member) = self.member_of(message.to) else { return };
+            Event::SnapshotArrives {
+                from,
+                boot,
+                message,
+                content,
+            } => {
+                let Some(member) = self.member_of(message.to) else {
+                    return;
+                };
                 let to = message.to;
-                let reached = self.network.reaches(Node::Member(from), Node::Member(member));
+                let reached = self
+                    .network
+                    .reaches(Node::Member(from), Node::Member(member));
                 let delivered = reached && self.members[member].receive_snapshot(message, &content);
                 self.drive_member(member);
-                self.after(1_000, Event::SnapshotReport { member: from, boot, to, delivered });
+                self.after(
+                    1_000,
+                    Event::SnapshotReport {
+                        member: from,
+                        boot,
+                        to,
+                        delivered,
+                    },
+                );
             }
-            Event::SnapshotReport { member, to, delivered, .. } => {
-                self.members[member].send_to_replica(replication::Input::SnapshotReport { to, delivered });
+            Event::SnapshotReport {
+                member,
+                to,
+                delivered,
+                ..
+            } => {
+                self.members[member]
+                    .send_to_replica(replication::Input::SnapshotReport { to, delivered });
                 self.drive_member(member);
             }
             Event::Up { call, up } => self.arrives_above(call, up),
             Event::Down { call, down } => self.arrives_below(call, down),
-            Event::WorkerTick { worker, incarnation } => {
-                if self.workers[worker].incarnation == incarnation && self.workers[worker].agent.is_some() {
-                    self.after(TICK_US, Event::WorkerTick { worker, incarnation });
+            Event::WorkerTick {
+                worker,
+                incarnation,
+            } => {
+                if self.workers[worker].incarnation == incarnation
+                    && self.workers[worker].agent.is_some()
+                {
+                    self.after(
+                        TICK_US,
+                        Event::WorkerTick {
+                            worker,
+                            incarnation,
+                        },
+                    );
                     self.tell_worker(worker, worker_core::Input::Tick);
                 }
             }
-            Event::Tell { worker, incarnation, input } => {
+            Event::Tell {
+                worker,
+                incarnation,
+                input,
+            } => {
                 if self.workers[worker].incarnation == incarnation {
                     self.tell_worker(worker, *input);
                 }
             }
-            Event::ProcessEnds { worker, machine, key, signalled } => {
+            Event::ProcessEnds {
+                worker,
+                machine,
+                key,
+                signalled,
+            } => {
                 if self.workers[worker].machine == machine {
                     self.process_ends(worker, key, signalled);
                 }
@@ -460,9 +669,14 @@ impl World {
                 }
             }
             Event::Think { client } => self.think(client),
-            Event::GiveUp { client, operation, call } => {
+            Event::GiveUp {
+                client,
+                operation,
+                call,
+            } => {
                 let waits = self.clients[client].operation.as_ref();
-                if waits.is_some_and(|waits| waits.number == operation && waits.call == Some(call)) {
+                if waits.is_some_and(|waits| waits.number == operation && waits.call == Some(call))
+                {
                     self.hang_up(call);
                     self.repeat(client, 10_000);
                 }
@@ -501,7 +715,10 @@ impl World {
             Event::CheckLeader => {
                 if !self.members.iter().any(Member::leads) {
                     let members: Vec<String> = self.members.iter().map(Member::describe).collect();
-                    let detail = format!("no leader 5 s after everything was healed: {}", members.join("; "));
+                    let detail = format!(
+                        "no leader 5 s after everything was healed: {}",
+                        members.join("; ")
+                    );
                     self.oracle.violated("L1", detail);
                 }
             }
@@ -515,7 +732,10 @@ impl World {
         }
         let off_ms = self.oracle.state.wall_ms().abs_diff(wall(self.now_us));
         if self.oracle.state.rules_version() >= 3 && off_ms > 3_600_000 {
-            self.oracle.violated("clock", format!("every clock is right, and the grid's is off by {off_ms} ms"));
+            self.oracle.violated(
+                "clock",
+                format!("every clock is right, and the grid's is off by {off_ms} ms"),
+            );
         }
         self.figures.moved += self.oracle.state.moved_jobs();
         self.check_segments();
@@ -523,28 +743,44 @@ impl World {
         let everything = self.oracle.everything();
         self.oracle.check_submits(&everything, &mut self.figures);
         if let Err(violation) = self.oracle.state.check() {
-            self.oracle.violated("I10", format!("at the end: {violation:?}"));
+            self.oracle
+                .violated("I10", format!("at the end: {violation:?}"));
         }
         for job in 1.. {
             if everything.was_removed(job) {
                 continue;
             }
-            let Some(view) = everything.submission(job) else { break };
+            let Some(view) = everything.submission(job) else {
+                break;
+            };
             if !view.terms.has_outputs {
                 continue;
             }
             let tasks = everything.job(job).map_or(0, |job| job.task_count);
             for ordinal in 0..tasks as u32 {
-                let Some(task) = everything.task(job, ordinal, false) else { continue };
-                let object = self.store.object(&object_name(job, ordinal)).map(|key| key.attempt);
-                let accepted = everything.published(job, ordinal).map(|(attempt, ..)| attempt);
+                let Some(task) = everything.task(job, ordinal, false) else {
+                    continue;
+                };
+                let object = self
+                    .store
+                    .object(&object_name(job, ordinal))
+                    .map(|key| key.attempt);
+                let accepted = everything
+                    .published(job, ordinal)
+                    .map(|(attempt, ..)| attempt);
                 let succeeded = task.state() == proto::v1::TaskState::Succeeded;
                 // Node 0 may finish the job before another node has started, which then has nothing to publish.
-                let key = Key { job, ordinal, attempt: task.attempt };
-                let is_spare = view.terms.launches_first && ordinal > 0 && !self.oracle.was_started(key);
+                let key = Key {
+                    job,
+                    ordinal,
+                    attempt: task.attempt,
+                };
+                let is_spare =
+                    view.terms.launches_first && ordinal > 0 && !self.oracle.was_started(key);
                 if succeeded && (object != accepted || (object.is_none() && !is_spare)) {
-                    let detail =
-                        format!("task {job}.{ordinal} succeeded with {accepted:?}, its output is of {object:?}");
+                    let detail = format!(
+                        "task {job}.{ordinal} succeeded with {accepted:?}, its output is of {object:?}"
+                    );
                     self.oracle.violated("I5", detail);
                 }
             }

@@ -14,7 +14,9 @@ pub struct OomKills {
 impl OomKills {
     /// Ignores all earlier kills.
     pub fn from_now() -> Self {
-        Self { attributed: worker_keeper::own_cgroup::oom_kills() }
+        Self {
+            attributed: worker_keeper::own_cgroup::oom_kills(),
+        }
     }
 
     /// Changes an exit by SIGKILL to one for lack of memory, if the kernel has counted a new kill.

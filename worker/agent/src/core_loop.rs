@@ -61,7 +61,9 @@ use crate::{
     logs::{cloudwatch::TaskLogs, spools::Spools},
     machine::{self, disks::Disks, spot},
     node::Programs,
-    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord, stream::Stream},
+    session::{
+        blobs::Blobs, connection::Coordinators, session_record::SessionRecord, stream::Stream,
+    },
     stage::{
         self, Stage,
         logs::{LeftLog, Leftover, LogUploads},
@@ -190,44 +192,72 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let tasks = config.state_dir.join("tasks");
     std::fs::create_dir_all(&tasks)?;
-    let directory = || format!("can't use the state directory `{}`", config.state_dir.display());
+    let directory = || {
+        format!(
+            "can't use the state directory `{}`",
+            config.state_dir.display()
+        )
+    };
     let lock = state_dir::lock(&config.state_dir).with_context(directory)?;
-    fork_server::sweep(&config.state_dir).context("can't remove the files of former fork servers")?;
-    let mut users = Users::open(&config)
-        .context("can't run tasks as separate users; set `task_users = \"none\"` to run them as the worker")?;
+    fork_server::sweep(&config.state_dir)
+        .context("can't remove the files of former fork servers")?;
+    let mut users = Users::open(&config).context(
+        "can't run tasks as separate users; set `task_users = \"none\"` to run them as the worker",
+    )?;
     // Scripts and inputs may hold secrets of their submitters.
-    files::keep_private(&config.state_dir, users.is_some()).context("can't restrict access to the state directory")?;
-    let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range))
-        .context("this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires")?;
-    let (environments, mut build_steps) =
-        Environments::open(&mut config, sandbox.clone()).context("can't open the store of Python environments")?;
+    files::keep_private(&config.state_dir, users.is_some())
+        .context("can't restrict access to the state directory")?;
+    let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range)).context(
+        "this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires",
+    )?;
+    let (environments, mut build_steps) = Environments::open(&mut config, sandbox.clone())
+        .context("can't open the store of Python environments")?;
     let any_user = users.as_ref().map_or(0, |users| users.range().first);
-    let images = Images::open(&mut config, sandbox.as_ref(), any_user).context("can't open the image store")?;
+    let images = Images::open(&mut config, sandbox.as_ref(), any_user)
+        .context("can't open the image store")?;
     let programs = Programs::open(&mut config);
-    config.labels.insert(proto::results::LABEL.to_owned(), "on".to_owned());
-    users.iter_mut().for_each(|users| users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice())));
-    let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
+    config
+        .labels
+        .insert(proto::results::LABEL.to_owned(), "on".to_owned());
+    users.iter_mut().for_each(|users| {
+        users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice()))
+    });
+    let jitter = u64::from_le_bytes(
+        *blake3::hash(config.name.as_bytes())
+            .as_bytes()
+            .first_chunk()
+            .unwrap_or(&[0; 8]),
+    );
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
     staging.spawn(renewal);
-    let secrets = task_proxy::Secrets::of(&config.state_dir).context("can't store the key for task tokens")?;
-    task_proxy::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
+    let secrets = task_proxy::Secrets::of(&config.state_dir)
+        .context("can't store the key for task tokens")?;
+    task_proxy::serve(&config, jitter, secrets, events.clone(), &staging)
+        .context("can't listen for tasks")?;
     let settings = stage::Settings {
         s3_endpoint: config.s3_endpoint.clone(),
         region: config.s3_region.clone(),
         requester_pays: config.s3_requester_pays.iter().cloned().collect(),
         cache_dir: config.state_dir.join("cache"),
         // A container sees the whole disk of its host.
-        disk_bytes: config.is_container.then(|| config.capacity.scratch_gib.max(1).saturating_mul(1 << 30)),
+        disk_bytes: config
+            .is_container
+            .then(|| config.capacity.scratch_gib.max(1).saturating_mul(1 << 30)),
         input_servers: config.input_servers.clone(),
     };
     let leftovers = stage::logs::leftovers(&settings.cache_dir);
     let in_bundle = |leftover: &Leftover| {
         let bundle = leftover.bundle;
-        leftover.logs.iter().map(move |log| (Key::from(log.key), (bundle, *log))).collect::<Vec<_>>()
+        leftover
+            .logs
+            .iter()
+            .map(move |log| (Key::from(log.key), (bundle, *log)))
+            .collect::<Vec<_>>()
     };
     let stage = Stage::new(settings).context("can't prepare staging")?;
-    let endpoint = credentials::Endpoint::new(secrets, stage.clone(), Arc::clone(&grid), events.clone());
+    let endpoint =
+        credentials::Endpoint::new(secrets, stage.clone(), Arc::clone(&grid), events.clone());
     let mut agent = Agent {
         credentials: TaskCredentials::new(&config, sandbox.as_ref(), endpoint),
         left: leftovers.iter().flat_map(in_bundle).collect(),
@@ -256,7 +286,8 @@ pub async fn run(
             capacity: config.capacity,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             commit: env!("BUILD_COMMIT").to_owned(),
-            machine: state_dir::machine(&config.state_dir).context("can't determine this machine's identity")?,
+            machine: state_dir::machine(&config.state_dir)
+                .context("can't determine this machine's identity")?,
             jitter,
         }),
         grid,
@@ -284,15 +315,21 @@ pub async fn run(
         records: BTreeMap::new(),
         config,
     };
-    spot::watch(&agent.config.state_dir, agent.events.clone()).context("can't watch the state directory")?;
+    spot::watch(&agent.config.state_dir, agent.events.clone())
+        .context("can't watch the state directory")?;
     if agent.users.is_some() {
         let events = agent.events.clone();
-        homes::watch(&agent.config.state_dir, move |user| drop(events.send(Event::LargeHome(user))))?;
+        homes::watch(&agent.config.state_dir, move |user| {
+            drop(events.send(Event::LargeHome(user)))
+        })?;
     }
     agent.check_disk_space();
     agent.step(agent.stage.noted_large_inputs());
     agent.staging.spawn(agent.stage.clone().sync_cache());
-    agent.staging.spawn(usage::report(agent.config.state_dir.clone(), agent.events.clone()));
+    agent.staging.spawn(usage::report(
+        agent.config.state_dir.clone(),
+        agent.events.clone(),
+    ));
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISK_CHECK_INTERVAL);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -389,12 +426,18 @@ impl Agent {
                 if result.is_err() {
                     self.check_disk_space();
                 }
-                let node = result.as_ref().ok().and_then(|ready| ready.place.as_deref()).map(nodes::ready);
+                let node = result
+                    .as_ref()
+                    .ok()
+                    .and_then(|ready| ready.place.as_deref())
+                    .map(nodes::ready);
                 let input = match (self.keep_ready(key, result), node) {
                     (Ok(()), Some(ready)) => Input::NodeReady { key, ready },
-                    (Err(failure), _) if self.has_build_output(key) => {
-                        Input::BuildFailed { key, failure, logs: self.measured(key, Exit::default(), None) }
-                    }
+                    (Err(failure), _) if self.has_build_output(key) => Input::BuildFailed {
+                        key,
+                        failure,
+                        logs: self.measured(key, Exit::default(), None),
+                    },
                     (result, _) => Input::Prepared { key, result },
                 };
                 self.step(input);
@@ -404,7 +447,9 @@ impl Agent {
                 self.welcome(welcome);
                 // Messages right behind the welcome are buffered already, so the socket won't signal them.
                 self.handle_keeper_message(Ok(()));
-                std::mem::take(&mut self.early_requests).into_iter().for_each(|request| self.event(request));
+                std::mem::take(&mut self.early_requests)
+                    .into_iter()
+                    .for_each(|request| self.event(request));
             }
             Event::LogsSafe(keys) => keys.into_iter().for_each(|key| self.logs_safe(key)),
             Event::TaskCalls(key, _) | Event::FindRunning(key, _)
@@ -419,8 +464,15 @@ impl Agent {
                 }
             }
             Event::FindRunning(key, reply) => {
-                if let Some(record) = self.records.get(&key).filter(|record| !matches!(record.calls, Calls::Over)) {
-                    let _ = reply.send(RunningAttempt { session: self.grounds.session, user: record.memo.user });
+                if let Some(record) = self
+                    .records
+                    .get(&key)
+                    .filter(|record| !matches!(record.calls, Calls::Over))
+                {
+                    let _ = reply.send(RunningAttempt {
+                        session: self.grounds.session,
+                        user: record.memo.user,
+                    });
                 }
             }
             Event::LargeHome(user) => self.users.iter_mut().for_each(|users| users.retire(user)),
@@ -454,22 +506,34 @@ impl Agent {
     fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Connect { stream, elsewhere } => {
-                self.stream = Some(Stream::open(stream, elsewhere, Arc::clone(&self.grid), self.events.clone()));
+                self.stream = Some(Stream::open(
+                    stream,
+                    elsewhere,
+                    Arc::clone(&self.grid),
+                    self.events.clone(),
+                ));
             }
-            Effect::Disconnect { stream } => self.stream = self.stream.take().filter(|open| open.number != stream),
-            Effect::Send { stream, mut message } => {
+            Effect::Disconnect { stream } => {
+                self.stream = self.stream.take().filter(|open| open.number != stream)
+            }
+            Effect::Send {
+                stream,
+                mut message,
+            } => {
                 self.name_images(&mut message);
                 if let Some(open) = self.stream.as_ref().filter(|open| open.number == stream) {
                     open.send(message);
                 }
             }
-            Effect::SetSession { session, connection, deadline_ms } => {
-                self.tell_keeper(from_agent::Message::SetSession(protocol::SetSession {
-                    session,
-                    connection,
-                    deadline_ms,
-                }))
-            }
+            Effect::SetSession {
+                session,
+                connection,
+                deadline_ms,
+            } => self.tell_keeper(from_agent::Message::SetSession(protocol::SetSession {
+                session,
+                connection,
+                deadline_ms,
+            })),
             Effect::Prepare { task } => {
                 let takes_input = task.job.spec.as_ref().is_some_and(|spec| spec.takes_input);
                 if takes_input && self.old_keeper != contact::OldKeeper::None {
@@ -479,11 +543,20 @@ impl Agent {
                     self.prepare(task);
                 }
             }
-            Effect::Spawn { task, session, time_limit_ms, after } => self.spawn(&task, session, time_limit_ms, after),
+            Effect::Spawn {
+                task,
+                session,
+                time_limit_ms,
+                after,
+            } => self.spawn(&task, session, time_limit_ms, after),
             // The keeper treats this as a repeat, and takes all other fields from the first order.
             Effect::SpawnNow { key, session } => {
                 let key = Some(keeper::key(key));
-                self.tell_keeper(from_agent::Message::Spawn(protocol::Spawn { key, session, ..Default::default() }));
+                self.tell_keeper(from_agent::Message::Spawn(protocol::Spawn {
+                    key,
+                    session,
+                    ..Default::default()
+                }));
             }
             Effect::Withdraw { key } => {
                 let key = Some(keeper::key(key));
@@ -491,28 +564,57 @@ impl Agent {
             }
             Effect::LimitGrace { key, max_grace_ms } => {
                 let key = Some(keeper::key(key));
-                self.tell_keeper(from_agent::Message::LimitGrace(protocol::LimitGrace { key, max_grace_ms }));
+                self.tell_keeper(from_agent::Message::LimitGrace(protocol::LimitGrace {
+                    key,
+                    max_grace_ms,
+                }));
             }
-            Effect::SetTimeLimit { key, .. } if self.records.get(&key).is_some_and(|record| record.memo.is_idle) => {}
+            Effect::SetTimeLimit { key, .. }
+                if self
+                    .records
+                    .get(&key)
+                    .is_some_and(|record| record.memo.is_idle) => {}
             Effect::SetTimeLimit { key, time_limit_ms } => {
                 let key = Some(keeper::key(key));
-                self.tell_keeper(from_agent::Message::SetTimeLimit(protocol::SetTimeLimit { key, time_limit_ms }));
+                self.tell_keeper(from_agent::Message::SetTimeLimit(protocol::SetTimeLimit {
+                    key,
+                    time_limit_ms,
+                }));
             }
             Effect::Stop { key, immediately } => {
                 let key = Some(keeper::key(key));
-                self.tell_keeper(from_agent::Message::Stop(protocol::Stop { key, immediately }));
+                self.tell_keeper(from_agent::Message::Stop(protocol::Stop {
+                    key,
+                    immediately,
+                }));
             }
             Effect::StageOut { key } => self.stage_out(key),
-            Effect::KeepFiles { key, cause, exit_code } => self.keep_files(key, cause, exit_code),
+            Effect::KeepFiles {
+                key,
+                cause,
+                exit_code,
+            } => self.keep_files(key, cause, exit_code),
             Effect::SaveCheckpoint { key } => self.save_last_checkpoint(key),
             Effect::DeleteCheckpoints { key } => self.delete_checkpoints(key),
-            Effect::ProveLogs { key, stdout_bytes, stderr_bytes } => self.prove_logs(key, stdout_bytes, stderr_bytes),
+            Effect::ProveLogs {
+                key,
+                stdout_bytes,
+                stderr_bytes,
+            } => self.prove_logs(key, stdout_bytes, stderr_bytes),
             Effect::BreakOff { key } => {
-                if let Some(working) = self.records.get_mut(&key).and_then(|record| record.working.take()) {
+                if let Some(working) = self
+                    .records
+                    .get_mut(&key)
+                    .and_then(|record| record.working.take())
+                {
                     working.abort();
                 }
             }
-            Effect::Publish { key, manifest, index } => self.publish(key, manifest, index),
+            Effect::Publish {
+                key,
+                manifest,
+                index,
+            } => self.publish(key, manifest, index),
             Effect::BreakOffPublish { key } => {
                 if let Some(working) = self.publishing.remove(&key) {
                     working.abort();
@@ -525,7 +627,9 @@ impl Agent {
             Effect::Discard { key, logs } => self.discard(key, logs),
             Effect::ReadLog { stream, request } => {
                 if let Some(open) = self.stream.as_ref().filter(|open| open.number == stream) {
-                    let held = request.attempt.is_some_and(|key| self.core.holds(&key.into()));
+                    let held = request
+                        .attempt
+                        .is_some_and(|key| self.core.holds(&key.into()));
                     self.spools.answer(request, held, open.sender());
                 }
             }
@@ -542,13 +646,20 @@ impl Agent {
             } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;
-                self.stand_on(SessionRecord { session, cluster_id, grid_prefix, limits_folders });
+                self.stand_on(SessionRecord {
+                    session,
+                    cluster_id,
+                    grid_prefix,
+                    limits_folders,
+                });
                 self.session_stream = Some(stream);
                 self.credentials.set_data_role(has_data_role, &self.staging);
                 self.want_inputs();
             }
             Effect::NameTaken { reason } => self.wait_for_name(reason),
-            Effect::SessionLost { session, reason } => tracing::warn!(session, "session lost: {reason}"),
+            Effect::SessionLost { session, reason } => {
+                tracing::warn!(session, "session lost: {reason}")
+            }
             Effect::Leave => self.leaving = true,
         }
     }
@@ -563,7 +674,9 @@ impl Agent {
     }
 
     fn wait_for_name(&mut self, reason: String) {
-        let said = |(before, at): &(String, Instant)| *before == reason && at.elapsed() < LOG_REPEAT_INTERVAL;
+        let said = |(before, at): &(String, Instant)| {
+            *before == reason && at.elapsed() < LOG_REPEAT_INTERVAL
+        };
         if !self.waits.as_ref().is_some_and(said) {
             tracing::warn!("no session yet, retrying: {reason}");
             self.waits = Some((reason, Instant::now()));

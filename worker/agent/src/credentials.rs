@@ -47,11 +47,15 @@ impl TaskCredentials {
     /// Listens nowhere yet. `sandbox` is that of the worker's tasks.
     pub fn new(config: &Config, sandbox: Option<&protocol::Sandbox>, endpoint: Endpoint) -> Self {
         let network = sandbox.map_or(protocol::Network::Shared, protocol::Sandbox::network);
-        let has_metadata = config.sandbox.network == Some(Network::Shared) || millgrid_aws::is_ec2();
+        let has_metadata =
+            config.sandbox.network == Some(Network::Shared) || millgrid_aws::is_ec2();
         Self {
             endpoint: Arc::new(endpoint),
             state_dir: config.state_dir.clone(),
-            region: config.s3_region.clone().or_else(|| REGIONS.iter().find_map(|name| env::var(name).ok())),
+            region: config
+                .s3_region
+                .clone()
+                .or_else(|| REGIONS.iter().find_map(|name| env::var(name).ok())),
             is_enabled: is_enabled(config.task_credentials, network, has_metadata),
             shares_keys: config.s3_share_credentials && config.s3_endpoint.is_some(),
             has_data_role: false,
@@ -76,10 +80,18 @@ impl TaskCredentials {
 
     /// Adds the endpoint and a region to an environment that already has the job's, secrets' and image's variables.
     pub fn add_variables(&self, key: Key, launch: &mut Launch) {
-        let port = self.port.filter(|_| self.has_data_role && !has_own_source(launch));
+        let port = self
+            .port
+            .filter(|_| self.has_data_role && !has_own_source(launch));
         if let Some(port) = port {
             let token = self.endpoint.token(key);
-            launch.env.extend([format!("{URL}=http://127.0.0.1:{port}/"), format!("{TOKEN}={token}")].map(Bytes::from));
+            launch.env.extend(
+                [
+                    format!("{URL}=http://127.0.0.1:{port}/"),
+                    format!("{TOKEN}={token}"),
+                ]
+                .map(Bytes::from),
+            );
         }
         if port.is_some() || self.shares_keys {
             add_region(launch, self.region.as_deref());
@@ -91,12 +103,16 @@ impl TaskCredentials {
             return;
         }
         let _context = runtime.enter();
-        match port::bind(&self.state_dir).and_then(|(listener, port)| Ok((TcpListener::from_std(listener)?, port))) {
+        match port::bind(&self.state_dir)
+            .and_then(|(listener, port)| Ok((TcpListener::from_std(listener)?, port)))
+        {
             Ok((listener, port)) => {
                 runtime.spawn(Arc::clone(&self.endpoint).serve(listener));
                 self.port = Some(port);
             }
-            Err(error) => tracing::error!("tasks get no AWS credentials: can't listen on 127.0.0.1: {error}"),
+            Err(error) => {
+                tracing::error!("tasks get no AWS credentials: can't listen on 127.0.0.1: {error}")
+            }
         }
     }
 }
@@ -111,7 +127,11 @@ fn is_enabled(mode: CredentialsMode, network: protocol::Network, has_metadata: b
 }
 
 fn has_own_source(launch: &Launch) -> bool {
-    launch.env.iter().any(|entry| OWN_SOURCES.iter().any(|start| entry.starts_with(start.as_bytes())))
+    launch.env.iter().any(|entry| {
+        OWN_SOURCES
+            .iter()
+            .any(|start| entry.starts_with(start.as_bytes()))
+    })
 }
 
 /// Sets the missing ones of [`REGIONS`] to the task's own region, or else to `default`.
@@ -120,9 +140,15 @@ fn add_region(launch: &mut Launch, default: Option<&str>) {
         return;
     }
     let own = REGIONS.iter().find_map(|name| launch.variable(name));
-    let Some(region) = own.or(default.map(str::as_bytes)) else { return };
-    let missing = REGIONS.iter().filter(|name| launch.variable(name).is_none());
-    let entries: Vec<Bytes> = missing.map(|name| [name.as_bytes(), b"=", region].concat().into()).collect();
+    let Some(region) = own.or(default.map(str::as_bytes)) else {
+        return;
+    };
+    let missing = REGIONS
+        .iter()
+        .filter(|name| launch.variable(name).is_none());
+    let entries: Vec<Bytes> = missing
+        .map(|name| [name.as_bytes(), b"=", region].concat().into())
+        .collect();
     launch.env.extend(entries);
 }
 
@@ -138,8 +164,16 @@ mod tests {
             (protocol::Network::Shared, false, [true, true, false]),
             (protocol::Network::None, false, [false, false, false]),
         ] {
-            let modes = [CredentialsMode::Auto, CredentialsMode::Owner, CredentialsMode::Off];
-            assert_eq!(modes.map(|mode| is_enabled(mode, network, has_metadata)), expected, "{network:?}");
+            let modes = [
+                CredentialsMode::Auto,
+                CredentialsMode::Owner,
+                CredentialsMode::Off,
+            ];
+            assert_eq!(
+                modes.map(|mode| is_enabled(mode, network, has_metadata)),
+                expected,
+                "{network:?}"
+            );
         }
     }
 }

@@ -102,12 +102,18 @@ impl Request<'_> {
 
     /// The file that lists the packages, if it was sent by itself.
     fn file(&self) -> Option<&LocalFile> {
-        self.spec.files.iter().find(|file| file.path == self.wanted.requirements || file.path == self.wanted.conda)
+        self.spec
+            .files
+            .iter()
+            .find(|file| file.path == self.wanted.requirements || file.path == self.wanted.conda)
     }
 
     /// Whether the variables that an environment's requirements name have the values of its build.
     fn has_variables_of(&self, contents: &Contents, launch: &Launch) -> bool {
-        contents.variables.iter().all(|(name, value)| definition::of_variable(self, launch, name) == *value)
+        contents
+            .variables
+            .iter()
+            .all(|(name, value)| definition::of_variable(self, launch, name) == *value)
     }
 
     /// The job's number and that of its revision, which a retry may change.
@@ -143,12 +149,30 @@ enum LastResult {
 impl Environments {
     /// Takes over the environments of earlier agents, and labels the worker as one that supports archives and
     /// environments. The receiver gets the processes that builds need.
-    pub fn open(config: &mut Config, sandbox: Option<Sandbox>) -> io::Result<(Self, mpsc::UnboundedReceiver<Step>)> {
-        config.labels.insert(proto::archives::LABEL.to_owned(), "on".to_owned());
+    pub fn open(
+        config: &mut Config,
+        sandbox: Option<Sandbox>,
+    ) -> io::Result<(Self, mpsc::UnboundedReceiver<Step>)> {
+        config
+            .labels
+            .insert(proto::archives::LABEL.to_owned(), "on".to_owned());
         let (steps, received) = mpsc::unbounded_channel();
-        let (store, state_dir) = (Store::open(config.state_dir.join(FOLDER))?, config.state_dir.clone());
+        let (store, state_dir) = (
+            Store::open(config.state_dir.join(FOLDER))?,
+            config.state_dir.clone(),
+        );
         let (requests, building) = Default::default();
-        Ok((Self { store, state_dir, sandbox, steps, requests, building }, received))
+        Ok((
+            Self {
+                store,
+                state_dir,
+                sandbox,
+                steps,
+                requests,
+                building,
+            },
+            received,
+        ))
     }
 
     /// The environment of a task that an earlier agent has started.
@@ -163,7 +187,11 @@ impl Environments {
 
     /// Finds or builds the environment, and changes `launch` to run in it. If the build fails, its output becomes the
     /// attempt's standard error.
-    pub async fn provide(&self, request: Request<'_>, launch: &mut Launch) -> Result<Arc<Environment>, AttemptError> {
+    pub async fn provide(
+        &self,
+        request: Request<'_>,
+        launch: &mut Launch,
+    ) -> Result<Arc<Environment>, AttemptError> {
         progress::doing("waits for the build of its Python environment");
         let (key, settings) = (request.task.key, definition::of_settings(&request, launch));
         let last = self.last_result(definition::of_request(&request, settings));
@@ -174,9 +202,19 @@ impl Environments {
                 .filter(|built| request.has_variables_of(built.contents(), launch))
                 .and_then(|built| self.store.find(built.name())),
             // A later attempt is a retry, which builds again.
-            LastResult::Failed { revision, attempt, at, summary, output }
-                if key.attempt <= *attempt
-                    && at.elapsed() < if *revision == request.revision() { JOB_FAILURE } else { OTHER_FAILURE } =>
+            LastResult::Failed {
+                revision,
+                attempt,
+                at,
+                summary,
+                output,
+            } if key.attempt <= *attempt
+                && at.elapsed()
+                    < if *revision == request.revision() {
+                        JOB_FAILURE
+                    } else {
+                        OTHER_FAILURE
+                    } =>
             {
                 return Err(failed(&request, summary, output));
             }
@@ -214,24 +252,48 @@ impl Environments {
         let build = Build::unpack(self, request).await?;
         let unreadable = |error| prepare::system("read the project", &error);
         let project = build.project();
-        let definition = blocking(move || definition::of_project(settings, &project)).await.map_err(unreadable)?;
+        let definition = blocking(move || definition::of_project(settings, &project))
+            .await
+            .map_err(unreadable)?;
         let turn = self.turn_to_build(definition);
         let _turn = turn.lock().await;
         // An environment serves every version of the project in which the files that its build has opened are the same.
         // One with a copy of the project's code serves only this version.
-        let [shared, own] = [definition, definition::of_request(request, settings)].map(|hash| hash.to_string());
-        let fits = |one: &Contents| [&shared, &own].contains(&&one.definition) && request.has_variables_of(one, launch);
+        let [shared, own] =
+            [definition, definition::of_request(request, settings)].map(|hash| hash.to_string());
+        let fits = |one: &Contents| {
+            [&shared, &own].contains(&&one.definition) && request.has_variables_of(one, launch)
+        };
         let (project, earlier) = (build.project(), self.store.matching(fits));
-        let found =
-            blocking(move || Ok(earlier.into_iter().find(|one| reads::are_unchanged(&project, &one.contents().reads))));
-        if let Some(found) = found.await.map_err(unreadable)?.and_then(|found| self.store.find(found.name())) {
+        let found = blocking(move || {
+            Ok(earlier
+                .into_iter()
+                .find(|one| reads::are_unchanged(&project, &one.contents().reads)))
+        });
+        if let Some(found) = found
+            .await
+            .map_err(unreadable)?
+            .and_then(|found| self.store.find(found.name()))
+        {
             return Ok(found);
         }
         progress::doing("builds its Python environment");
         let started = Instant::now();
-        let Built { draft, mut contents, reads } = build.run(launch).await?;
-        (contents.definition, contents.reads) = (if reads.is_some() { shared } else { own }, reads.unwrap_or_default());
-        let name = draft.folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let Built {
+            draft,
+            mut contents,
+            reads,
+        } = build.run(launch).await?;
+        (contents.definition, contents.reads) = (
+            if reads.is_some() { shared } else { own },
+            reads.unwrap_or_default(),
+        );
+        let name = draft
+            .folder
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         let kept = self.store.keep(draft, name, contents);
         let (owner, seconds) = (&request.task.job.owner, started.elapsed().as_secs());
         tracing::info!(attempt = %request.task.key, owner, seconds, "built a Python environment");
@@ -249,7 +311,10 @@ impl Environments {
     fn turn_to_build(&self, definition: blake3::Hash) -> Arc<AsyncMutex<()>> {
         let mut building = lock(&self.building);
         building.retain(|_, turn| turn.strong_count() > 0);
-        let turn = building.get(&definition).and_then(Weak::upgrade).unwrap_or_default();
+        let turn = building
+            .get(&definition)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
         building.insert(definition, Arc::downgrade(&turn));
         turn
     }
@@ -260,12 +325,22 @@ fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> AttemptError {
         tracing::warn!(attempt = %request.task.key, "can't keep the output of a failed build: {error}");
     }
     // The Python package raises `EnvMismatch` for these words.
-    let origin = if request.kind() == Kind::Env { " of its `Env`" } else { "" };
+    let origin = if request.kind() == Kind::Env {
+        " of its `Env`"
+    } else {
+        ""
+    };
     let detail = format!("can't build the Python environment{origin}: {summary}");
-    AttemptError { cause: Cause::StageIn, detail, retryable: false }
+    AttemptError {
+        cause: Cause::StageIn,
+        detail,
+        retryable: false,
+    }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
 }
 

@@ -29,13 +29,24 @@ const MAX_BYTES: u64 = 16 << 20;
 /// The start of the target of each link that the worker makes from a task's directory into its image.
 pub const IMAGE_LINK_PREFIX: &str = "/./";
 
-const SAFE_OPEN_FLAGS: OFlags = OFlags::CLOEXEC.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
+const SAFE_OPEN_FLAGS: OFlags = OFlags::CLOEXEC
+    .union(OFlags::NONBLOCK)
+    .union(OFlags::NOCTTY);
 const STRAIGHT: ResolveFlags = ResolveFlags::NO_SYMLINKS.union(ResolveFlags::NO_MAGICLINKS);
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
 /// Opens a file for reading.
 pub fn open(path: &Path) -> io::Result<File> {
-    regular(openat2(CWD, path, OFlags::RDONLY | SAFE_OPEN_FLAGS, Mode::empty(), STRAIGHT)?.into())
+    regular(
+        openat2(
+            CWD,
+            path,
+            OFlags::RDONLY | SAFE_OPEN_FLAGS,
+            Mode::empty(),
+            STRAIGHT,
+        )?
+        .into(),
+    )
 }
 
 /// A small file, whole.
@@ -58,7 +69,9 @@ pub fn read_start(path: &Path, length: u64) -> io::Result<Vec<u8>> {
 /// Reads a small file that an operator named. Links are followed, since mounted secrets often are links.
 pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
     let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
-    take(regular(File::options().read(true).custom_flags(flags).open(path)?)?)
+    take(regular(
+        File::options().read(true).custom_flags(flags).open(path)?,
+    )?)
 }
 
 /// Makes a file, or empties the one that is there.
@@ -99,11 +112,27 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Length of a file in bytes; none if there is no regular file.
 pub fn length(path: &Path) -> Option<u64> {
     // Most spools are empty. One system call shows that, and reveals nothing else even if it follows a link on the way.
-    if fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file)?.len() == 0 {
+    if fs::symlink_metadata(path)
+        .ok()
+        .filter(fs::Metadata::is_file)?
+        .len()
+        == 0
+    {
         return Some(0);
     }
-    let found = openat2(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), STRAIGHT).ok()?;
-    File::from(found).metadata().ok().filter(fs::Metadata::is_file).map(|file| file.len())
+    let found = openat2(
+        CWD,
+        path,
+        OFlags::PATH | OFlags::CLOEXEC,
+        Mode::empty(),
+        STRAIGHT,
+    )
+    .ok()?;
+    File::from(found)
+        .metadata()
+        .ok()
+        .filter(fs::Metadata::is_file)
+        .map(|file| file.len())
 }
 
 /// Whether a path is a link with [`IMAGE_LINK_PREFIX`], which means nothing outside the task's sandbox.
@@ -155,12 +184,18 @@ pub fn folders(directory: &Path, folders: &[&str]) -> io::Result<OwnedFd> {
 /// Closes a directory and the files directly in it to other users. With `is_way` they may still traverse it, so that
 /// tasks reach their own files further down.
 pub fn keep_private(directory: &Path, is_way: bool) -> io::Result<()> {
-    fs::set_permissions(directory, Permissions::from_mode(if is_way { 0o711 } else { 0o700 }))?;
+    fs::set_permissions(
+        directory,
+        Permissions::from_mode(if is_way { 0o711 } else { 0o700 }),
+    )?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let found = entry.metadata()?;
         // Files of other users are left unchanged.
-        if found.is_file() && found.uid() == geteuid().as_raw() && found.permissions().mode() & 0o077 != 0 {
+        if found.is_file()
+            && found.uid() == geteuid().as_raw()
+            && found.permissions().mode() & 0o077 != 0
+        {
             open(&entry.path())?.set_permissions(Permissions::from_mode(0o600))?;
         }
     }
@@ -171,13 +206,19 @@ fn regular(file: File) -> io::Result<File> {
     if file.metadata()?.is_file() {
         return Ok(file);
     }
-    Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"))
+    Err(io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "not a regular file",
+    ))
 }
 
 fn take(file: File) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     if file.take(MAX_BYTES + 1).read_to_end(&mut content)? as u64 > MAX_BYTES {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large"));
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            "the file is too large",
+        ));
     }
     Ok(content)
 }
@@ -200,7 +241,9 @@ mod tests {
         symlink("real", path("folder")).unwrap();
         symlink("/dev/zero", path("zeros")).unwrap();
         rustix::fs::mkfifoat(CWD, path("pipe"), Mode::from_raw_mode(0o600)).unwrap();
-        let traps = ["link", "folder/secret", "zeros", "pipe", "real"].map(path).into();
+        let traps = ["link", "folder/secret", "zeros", "pipe", "real"]
+            .map(path)
+            .into();
         (root, traps)
     }
 
@@ -229,9 +272,17 @@ mod tests {
         let path = root.path().join("file.json");
         for mode in [0o700, 0o400] {
             write(&path, b"content", mode).unwrap();
-            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, mode);
+            assert_eq!(
+                fs::metadata(&path).unwrap().permissions().mode() & 0o7777,
+                mode
+            );
         }
-        rustix::fs::mkfifoat(CWD, root.path().join("file.json.new"), Mode::from_raw_mode(0o600)).unwrap();
+        rustix::fs::mkfifoat(
+            CWD,
+            root.path().join("file.json.new"),
+            Mode::from_raw_mode(0o600),
+        )
+        .unwrap();
         replace(&path, b"new").unwrap();
         assert_eq!(read(&path).unwrap(), b"new");
         append(&path).unwrap().write_all(b"er").unwrap();
@@ -250,7 +301,15 @@ mod tests {
         for (is_way, directory) in [(false, 0o700), (true, 0o711)] {
             keep_private(root.path(), is_way).unwrap();
             for (name, mode) in [("", directory), ("session.json", 0o600)] {
-                assert_eq!(fs::metadata(root.path().join(name)).unwrap().permissions().mode() & 0o7777, mode, "{name}");
+                assert_eq!(
+                    fs::metadata(root.path().join(name))
+                        .unwrap()
+                        .permissions()
+                        .mode()
+                        & 0o7777,
+                    mode,
+                    "{name}"
+                );
             }
         }
     }

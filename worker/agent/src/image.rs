@@ -105,22 +105,45 @@ pub struct Pulled {
 impl Images {
     /// Opens the store, and adds to the worker's labels whether it can run images. `plain` is the sandbox of other tasks.
     /// `user` is any user of tasks, or 0 if they run as the worker.
-    pub fn open(config: &mut Config, plain: Option<&protocol::Sandbox>, user: u32) -> io::Result<Self> {
+    pub fn open(
+        config: &mut Config,
+        plain: Option<&protocol::Sandbox>,
+        user: u32,
+    ) -> io::Result<Self> {
         let sandbox = match config.labels.get(LABEL).map(String::as_str) {
-            Some("off") => Err(io::Error::other("the configuration has the label `images = \"off\"`")),
+            Some("off") => Err(io::Error::other(
+                "the configuration has the label `images = \"off\"`",
+            )),
             _ => sandbox::for_images(config, plain),
         };
-        let mut sandbox =
-            sandbox.inspect_err(|error| tracing::info!("jobs with an image can't run here: {error}")).ok();
-        config.labels.insert(LABEL.to_owned(), if sandbox.is_some() { "on" } else { "off" }.to_owned());
+        let mut sandbox = sandbox
+            .inspect_err(|error| tracing::info!("jobs with an image can't run here: {error}"))
+            .ok();
+        config.labels.insert(
+            LABEL.to_owned(),
+            if sandbox.is_some() { "on" } else { "off" }.to_owned(),
+        );
         if let Some(sandbox) = &mut sandbox {
             sandbox.set_root_access(writable::probe(&config.state_dir, user));
         }
         let labels = config.images.mounts.iter().flat_map(MountRule::labels);
-        config.labels.extend(labels.map(|label| (label, "on".to_owned())));
-        let gpu_driver = if config.capacity.gpus > 0 { GpuDriver::find(&config.state_dir)? } else { None };
-        let mut mount_points = sandbox.as_ref().map(worker_keeper::mount_points).unwrap_or_default();
-        mount_points.extend(gpu_driver.as_ref().map(|_| (gpu_driver::TARGET.into(), true)));
+        config
+            .labels
+            .extend(labels.map(|label| (label, "on".to_owned())));
+        let gpu_driver = if config.capacity.gpus > 0 {
+            GpuDriver::find(&config.state_dir)?
+        } else {
+            None
+        };
+        let mut mount_points = sandbox
+            .as_ref()
+            .map(worker_keeper::mount_points)
+            .unwrap_or_default();
+        mount_points.extend(
+            gpu_driver
+                .as_ref()
+                .map(|_| (gpu_driver::TARGET.into(), true)),
+        );
         mount_points.push((FIXED.into(), true));
         Ok(Self {
             mounts: config.images.mounts.clone(),
@@ -147,7 +170,10 @@ impl Images {
         let flight = {
             let mut flights = lock(&self.flights);
             flights.retain(|_, flight| flight.strong_count() > 0);
-            let flight = flights.get(&name).and_then(Weak::upgrade).unwrap_or_default();
+            let flight = flights
+                .get(&name)
+                .and_then(Weak::upgrade)
+                .unwrap_or_default();
             flights.insert(name, Arc::downgrade(&flight));
             flight
         };
@@ -158,7 +184,9 @@ impl Images {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)?
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -59,11 +59,21 @@ impl Keeper {
         loop {
             match Self::connect(state_dir).await {
                 Ok((mut keeper, welcome)) if replace_outdated && is_outdated(&welcome) => {
-                    tracing::info!("replacing the keeper of the previous release, which has no tasks left");
+                    tracing::info!(
+                        "replacing the keeper of the previous release, which has no tasks left"
+                    );
                     keeper.say(from_agent::Message::Shutdown(protocol::Shutdown {}));
                     let _ = timeout(END, keeper.end()).await;
                 }
-                Ok((keeper, welcome)) => return (Self { awaits_upgrade, ..keeper }, welcome),
+                Ok((keeper, welcome)) => {
+                    return (
+                        Self {
+                            awaits_upgrade,
+                            ..keeper
+                        },
+                        welcome,
+                    );
+                }
                 Err(error) => {
                     // A keeper that is only slow must not be overtaken by one without a scope.
                     let has_ended = process.as_ref().is_none_or(JoinHandle::is_finished);
@@ -83,8 +93,13 @@ impl Keeper {
 
     /// Has a keeper that runs another program execute this one. Whether that has to wait until it has no tasks.
     async fn upgrade(state_dir: &Path) -> bool {
-        let Ok((mut keeper, welcome)) = Self::connect(state_dir).await else { return false };
-        let (Ok(path), Ok(program)) = (std::env::current_exe(), worker_keeper::own_program()) else { return false };
+        let Ok((mut keeper, welcome)) = Self::connect(state_dir).await else {
+            return false;
+        };
+        let (Ok(path), Ok(program)) = (std::env::current_exe(), worker_keeper::own_program())
+        else {
+            return false;
+        };
         if welcome.program == program || is_outdated(&welcome) {
             return false;
         }
@@ -94,7 +109,11 @@ impl Keeper {
             );
             return false;
         }
-        tracing::info!(keeper = welcome.keeper_pid, "upgrading the keeper to {}", path.display());
+        tracing::info!(
+            keeper = welcome.keeper_pid,
+            "upgrading the keeper to {}",
+            path.display()
+        );
         keeper.say(from_agent::Message::Upgrade(protocol::Upgrade {
             path: path.into_os_string().into_vec().into(),
             program,
@@ -112,7 +131,10 @@ impl Keeper {
         };
         match timeout(UPGRADE, refusal).await {
             Ok(Some(protocol::NotUpgraded { reason, when_idle })) => {
-                tracing::warn!(again_when_idle = when_idle, "the keeper was not upgraded: {reason}");
+                tracing::warn!(
+                    again_when_idle = when_idle,
+                    "the keeper was not upgraded: {reason}"
+                );
                 when_idle
             }
             Ok(None) => false,
@@ -124,7 +146,12 @@ impl Keeper {
         let stream = worker_keeper::connect(state_dir)?;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
-        let mut keeper = Self { stream, frames: Frames::default(), outgoing: Vec::new(), awaits_upgrade: false };
+        let mut keeper = Self {
+            stream,
+            frames: Frames::default(),
+            outgoing: Vec::new(),
+            awaits_upgrade: false,
+        };
         let greeting = timeout(GREETING, async {
             loop {
                 if let Some(message) = keeper.take()? {
@@ -144,8 +171,11 @@ impl Keeper {
 
     /// Waits until there is something to read, or room to write what waits.
     pub async fn ready(&self) -> io::Result<()> {
-        let interest =
-            if self.outgoing.is_empty() { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
+        let interest = if self.outgoing.is_empty() {
+            Interest::READABLE
+        } else {
+            Interest::READABLE | Interest::WRITABLE
+        };
         self.stream.ready(interest).await.map(|_| ())
     }
 
@@ -168,7 +198,9 @@ impl Keeper {
         loop {
             match self.frames.take::<FromKeeper>().map_err(io::Error::other)? {
                 None => return Ok(None),
-                Some(FromKeeper { message: Some(message) }) => return Ok(Some(message)),
+                Some(FromKeeper {
+                    message: Some(message),
+                }) => return Ok(Some(message)),
                 // An unknown message from a newer release.
                 Some(FromKeeper { message: None }) => {}
             }
@@ -177,7 +209,12 @@ impl Keeper {
 
     /// Adds a message to what goes out with the next [`Self::flush`].
     pub fn say(&mut self, message: from_agent::Message) {
-        if let Err(error) = frames::encode(&FromAgent { message: Some(message) }, &mut self.outgoing) {
+        if let Err(error) = frames::encode(
+            &FromAgent {
+                message: Some(message),
+            },
+            &mut self.outgoing,
+        ) {
             // Only a command line or an environment of megabytes is too long, and those were refused before.
             tracing::error!("a message to the keeper can't be sent: {error}");
         }
@@ -212,8 +249,8 @@ impl Keeper {
 fn start(state_dir: &Path, is_first_try: bool) -> io::Result<JoinHandle<()>> {
     let log = files::append(&state_dir.join("keeper.log"))?;
     // Tasks that run as the worker can read the keeper's environment.
-    let public =
-        std::env::vars_os().filter(|(name, value)| !is_private(&name.to_string_lossy(), &value.to_string_lossy()));
+    let public = std::env::vars_os()
+        .filter(|(name, value)| !is_private(&name.to_string_lossy(), &value.to_string_lossy()));
     let mut child = command(&program()?, is_first_try)
         .env_clear()
         .envs(public)
@@ -226,12 +263,16 @@ fn start(state_dir: &Path, is_first_try: bool) -> io::Result<JoinHandle<()>> {
         .stderr(log)
         .spawn()?;
     // The wait keeps a dead keeper from staying a zombie while this agent lives.
-    std::thread::Builder::new().name("keeper-wait".to_owned()).spawn(move || drop(child.wait()))
+    std::thread::Builder::new()
+        .name("keeper-wait".to_owned())
+        .spawn(move || drop(child.wait()))
 }
 
 /// Starts the program in a scope of its own, where a keeper in the agent's cgroup would keep systemd from restarting the agent.
 fn command(program: &Path, is_first_try: bool) -> Command {
-    let Some((slice, service)) = worker_keeper::delegated_service() else { return Command::new(program) };
+    let Some((slice, service)) = worker_keeper::delegated_service() else {
+        return Command::new(program);
+    };
     if !is_first_try || !rustix::process::geteuid().is_root() {
         tracing::warn!(
             "the keeper gets no scope of its own, so {service} can't restart while it lives; set `DelegateSubgroup=millgrid-worker`"
@@ -239,16 +280,33 @@ fn command(program: &Path, is_first_try: bool) -> Command {
         return Command::new(program);
     }
     let mut command = Command::new("systemd-run");
-    command.args(["--scope", "--quiet", "--collect", "--description=Millgrid keeper and tasks", "--slice", &slice]);
+    command.args([
+        "--scope",
+        "--quiet",
+        "--collect",
+        "--description=Millgrid keeper and tasks",
+        "--slice",
+        &slice,
+    ]);
     // At a shutdown the agent stops first, so that tasks count as lost and not as failed.
-    command.args(["-pDelegate=yes", "-pTasksMax=infinity", &format!("-pBefore={service}")]).arg(program);
+    command
+        .args([
+            "-pDelegate=yes",
+            "-pTasksMax=infinity",
+            &format!("-pBefore={service}"),
+        ])
+        .arg(program);
     command
 }
 
 /// This very program, even when its file was replaced by a newer release meanwhile.
 fn program() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
-    Ok(if path.exists() { path } else { format!("/proc/{}/exe", std::process::id()).into() })
+    Ok(if path.exists() {
+        path
+    } else {
+        format!("/proc/{}/exe", std::process::id()).into()
+    })
 }
 
 /// Converts the core's key to the keeper protocol's.

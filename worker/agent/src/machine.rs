@@ -16,7 +16,9 @@ pub fn cpus() -> f64 {
 /// Memory, in MiB: of the machine, or of the cgroup when that is less.
 pub fn memory_mib() -> u64 {
     let machine = meminfo("MemTotal:").unwrap_or(0);
-    let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
+    let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max")
+        .ok()
+        .and_then(|text| text.trim().parse().ok());
     limit.map_or(machine, |bytes: u64| machine.min(bytes >> 20))
 }
 
@@ -28,7 +30,11 @@ pub fn free_memory_mib() -> u64 {
 fn meminfo(name: &str) -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find(|line| line.starts_with(name))?;
-    line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kib| kib >> 10)
+    line.split_whitespace()
+        .nth(1)?
+        .parse::<u64>()
+        .ok()
+        .map(|kib| kib >> 10)
 }
 
 /// Free space of the file system of a directory, in GiB.
@@ -40,7 +46,9 @@ pub fn free_disk_gib(directory: &Path) -> u64 {
 pub fn wall_ms() -> i64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+        .map_or(0, |since| {
+            i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+        })
 }
 
 #[cfg(test)]

@@ -72,7 +72,12 @@ impl Node<'_> {
 
     /// Writes the node's files, and adds them and its variables to the launch. `room` must be given only if the task will
     /// see its directory at the [fixed path](crate::isolation::fixed_path).
-    pub fn set_up(&self, programs: &Programs, launch: &mut Launch, room: Option<&mut Room>) -> io::Result<()> {
+    pub fn set_up(
+        &self,
+        programs: &Programs,
+        launch: &mut Launch,
+        room: Option<&mut Room>,
+    ) -> io::Result<()> {
         let folder = make_folder(self.directory, FOLDER)?;
         let procs = proto::gang::procs_of(self.spec);
         for (name, separator) in [(HOSTS, " slots="), (MPICH_HOSTS, ":")] {
@@ -81,13 +86,20 @@ impl Node<'_> {
         }
         let is_alias = room.as_ref().is_some_and(|room| room.alias.is_some());
         let bin = programs.install(&folder, room.and_then(|room| room.sandbox.as_mut()))?;
-        launch.add(environment::variables(self, launch, &folder, &bin, is_alias));
+        launch.add(environment::variables(
+            self, launch, &folder, &bin, is_alias,
+        ));
         if self.is_idle() {
             // Opening the pipe blocks for ever, which keeps the sandbox open and needs nothing of an image but its shell.
             let idle = folder.join(IDLE);
             mknodat(CWD, &idle, FileType::Fifo, Mode::empty(), 0)?;
             fs::set_permissions(&idle, Permissions::from_mode(0o444))?;
-            let words: [&[u8]; 4] = [b"/bin/sh", b"-c", b"read -r line < \"$0\"", idle.as_os_str().as_bytes()];
+            let words: [&[u8]; 4] = [
+                b"/bin/sh",
+                b"-c",
+                b"read -r line < \"$0\"",
+                idle.as_os_str().as_bytes(),
+            ];
             launch.argv = words.map(Bytes::copy_from_slice).into();
         }
         Ok(())
@@ -113,11 +125,18 @@ impl StartTime {
 
 /// Adds a warning to the log of an ended node other than node 0, if it has written to its checkpoint directory.
 pub fn warn_of_checkpoint(directory: &Path, path: &str, user: u32) -> io::Result<()> {
-    let Some(start) = StartTime::of(directory) else { return Ok(()) };
+    let Some(start) = StartTime::of(directory) else {
+        return Ok(());
+    };
     let has_written = {
         let _rights = Rights::of(user)?;
-        let entries = WalkDir::new(directory.join(WORK).join(path)).follow_root_links(false).into_iter();
-        let mut found = entries.take(MAX_EXAMINED_ENTRIES).flatten().flat_map(|entry| entry.metadata());
+        let entries = WalkDir::new(directory.join(WORK).join(path))
+            .follow_root_links(false)
+            .into_iter();
+        let mut found = entries
+            .take(MAX_EXAMINED_ENTRIES)
+            .flatten()
+            .flat_map(|entry| entry.metadata());
         found.any(|file| file.is_file() && !start.finds_staged(&file))
     };
     if !has_written {
@@ -134,7 +153,11 @@ pub fn warn_of_checkpoint(directory: &Path, path: &str, user: u32) -> io::Result
 pub fn set_entered(directory: &Path, is_entered: bool) {
     let path = directory.join(ENTERED);
     // Without the file a restart still fails the job's attempt, but at the cost of a retry.
-    let _ = if is_entered { files::write(&path, b"", 0o600) } else { fs::remove_file(&path) };
+    let _ = if is_entered {
+        files::write(&path, b"", 0o600)
+    } else {
+        fs::remove_file(&path)
+    };
 }
 
 /// See [`set_entered`].

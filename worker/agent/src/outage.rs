@@ -39,7 +39,10 @@ pub struct Limit {
 impl Limit {
     /// A limit that lets each request be retried for `timeout`.
     pub fn new(timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { timeout, is_over: watch::Sender::new(false) })
+        Arc::new(Self {
+            timeout,
+            is_over: watch::Sender::new(false),
+        })
     }
 
     /// A limit that is never reached.
@@ -64,7 +67,10 @@ impl Limit {
 
 /// Repeats `request` while it fails with an error for which `outage` returns a message. Returns the last error when the
 /// current [`Limit`] is reached.
-pub async fn retry<T, E, F>(mut request: impl FnMut() -> F, outage: impl Fn(&E) -> Option<String>) -> Result<T, E>
+pub async fn retry<T, E, F>(
+    mut request: impl FnMut() -> F,
+    outage: impl Fn(&E) -> Option<String>,
+) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
 {
@@ -106,7 +112,11 @@ pub struct Backoff {
 impl Backoff {
     /// Starts the clock of the current [`Limit`]; call it at the first failure.
     pub fn start() -> Self {
-        Self::under(LIMIT.try_with(Arc::clone).unwrap_or_else(|_| Limit::new(BACKGROUND_TIMEOUT)))
+        Self::under(
+            LIMIT
+                .try_with(Arc::clone)
+                .unwrap_or_else(|_| Limit::new(BACKGROUND_TIMEOUT)),
+        )
     }
 
     /// Pauses that never give up.
@@ -115,9 +125,18 @@ impl Backoff {
     }
 
     fn under(limit: Arc<Limit>) -> Self {
-        let pauses = ExponentialBuilder::new().with_min_delay(FIRST_PAUSE).with_max_delay(MAX_PAUSE);
-        let pauses = pauses.with_jitter().with_jitter_seed(getrandom::u64().unwrap_or_default());
-        Self { limit, pauses: pauses.without_max_times().build(), since: Instant::now(), logged: None }
+        let pauses = ExponentialBuilder::new()
+            .with_min_delay(FIRST_PAUSE)
+            .with_max_delay(MAX_PAUSE);
+        let pauses = pauses
+            .with_jitter()
+            .with_jitter_seed(getrandom::u64().unwrap_or_default());
+        Self {
+            limit,
+            pauses: pauses.without_max_times().build(),
+            since: Instant::now(),
+            logged: None,
+        }
     }
 
     /// Pauses after a try that failed with `error`. Returns false if the caller must give up instead of trying again.
@@ -126,7 +145,10 @@ impl Backoff {
         if left.is_zero() {
             // Background work reports its own failures.
             if progress::waiting(None) {
-                tracing::warn!("giving up after {} s (`outage_timeout`): {error}", self.limit.timeout.as_secs());
+                tracing::warn!(
+                    "giving up after {} s (`outage_timeout`): {error}",
+                    self.limit.timeout.as_secs()
+                );
             }
             self.limit.give_up();
             return false;
@@ -136,7 +158,9 @@ impl Backoff {
             _ => format!("retrying for up to {} s: {error}", left.as_secs()),
         };
         // An attempt's wait is logged with its progress.
-        if !progress::waiting(Some(&message)) && self.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        if !progress::waiting(Some(&message))
+            && self.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+        {
             tracing::warn!("retrying: {error}");
             self.logged = Some(Instant::now());
         }
@@ -162,15 +186,30 @@ mod tests {
     /// Runs a request that fails with `error` the first `failures` times. Returns the result and the number of tries.
     async fn run(failures: u32, error: &'static str) -> (Result<(), &'static str>, u32) {
         let tries = AtomicU32::new(0);
-        let request = || async { if tries.fetch_add(1, Relaxed) < failures { Err(error) } else { Ok(()) } };
-        let result = retry(request, |error| (*error == "away").then(|| (*error).to_owned())).await;
+        let request = || async {
+            if tries.fetch_add(1, Relaxed) < failures {
+                Err(error)
+            } else {
+                Ok(())
+            }
+        };
+        let result = retry(request, |error| {
+            (*error == "away").then(|| (*error).to_owned())
+        })
+        .await;
         (result, tries.load(Relaxed))
     }
 
     #[tokio::test]
     async fn only_an_outage_is_retried() {
-        assert_eq!(Limit::new(LONG_TIMEOUT).apply(run(2, "away")).await, (Ok(()), 3));
-        assert_eq!(Limit::new(LONG_TIMEOUT).apply(run(2, "denied")).await, (Err("denied"), 1));
+        assert_eq!(
+            Limit::new(LONG_TIMEOUT).apply(run(2, "away")).await,
+            (Ok(()), 3)
+        );
+        assert_eq!(
+            Limit::new(LONG_TIMEOUT).apply(run(2, "denied")).await,
+            (Err("denied"), 1)
+        );
     }
 
     #[tokio::test]
@@ -178,7 +217,10 @@ mod tests {
         let (limit, began) = (Duration::from_millis(300), Instant::now());
         let both = async { (run(u32::MAX, "away").await, run(u32::MAX, "away").await) };
         let (first, second) = Limit::new(limit).apply(both).await;
-        assert!(first.0.is_err() && first.1 > 1 && began.elapsed() >= limit, "{first:?}");
+        assert!(
+            first.0.is_err() && first.1 > 1 && began.elapsed() >= limit,
+            "{first:?}"
+        );
         assert_eq!(second, (Err("away"), 1));
     }
 
@@ -192,6 +234,11 @@ mod tests {
             }
             Err::<(), _>("away")
         };
-        assert_eq!(Arc::clone(&limit).apply(retry(request, |_| Some(String::new()))).await, Err("away"));
+        assert_eq!(
+            Arc::clone(&limit)
+                .apply(retry(request, |_| Some(String::new())))
+                .await,
+            Err("away")
+        );
     }
 }

@@ -22,14 +22,21 @@ pub struct Parameters {
 impl Parameters {
     /// Without a region it is that of the environment, the profile or the machine.
     pub fn new(region: Option<String>) -> Self {
-        Self { region, client: OnceCell::new(), recent: Recent::new(PARAMETER_LIFE) }
+        Self {
+            region,
+            client: OnceCell::new(),
+            recent: Recent::new(PARAMETER_LIFE),
+        }
     }
 
     /// A parameter's decrypted value. The error is a message and whether a retry may help.
     pub async fn get(&self, name: &str) -> Result<String, (String, bool)> {
         match self.recent.get(name, Box::pin(self.ask(name))).await {
             Ok(Some(value)) => Ok(value),
-            Ok(None) => Err(("AWS Systems Manager answers without a value".to_owned(), true)),
+            Ok(None) => Err((
+                "AWS Systems Manager answers without a value".to_owned(),
+                true,
+            )),
             Err(error) => Err((format!("AWS Systems Manager: {error}"), error.is_transient)),
         }
     }
@@ -37,17 +44,35 @@ impl Parameters {
     async fn ask(&self, name: &str) -> Result<Option<String>, CallError> {
         let connect = || async {
             let region = self.region.clone();
-            let access = Access { region, attempts: 2, attempt_timeout: Some(ATTEMPT_TIMEOUT), ..Access::default() };
+            let access = Access {
+                region,
+                attempts: 2,
+                attempt_timeout: Some(ATTEMPT_TIMEOUT),
+                ..Access::default()
+            };
             aws_sdk_ssm::Client::new(&millgrid_aws::load(access).await)
         };
-        let request = self.client.get_or_init(connect).await.get_parameter().name(name).with_decryption(true);
-        Ok(request.send().await?.parameter.and_then(|parameter| parameter.value))
+        let request = self
+            .client
+            .get_or_init(connect)
+            .await
+            .get_parameter()
+            .name(name)
+            .with_decryption(true);
+        Ok(request
+            .send()
+            .await?
+            .parameter
+            .and_then(|parameter| parameter.value))
     }
 }
 
 /// The values are secrets.
 impl fmt::Debug for Parameters {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Parameters").field("region", &self.region).finish_non_exhaustive()
+        formatter
+            .debug_struct("Parameters")
+            .field("region", &self.region)
+            .finish_non_exhaustive()
     }
 }

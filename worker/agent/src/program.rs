@@ -72,15 +72,16 @@ pub fn main() -> ExitCode {
         Some(Command::Unpack { user, size }) => {
             crate::image::unpack(user, size).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
         }
-        None if arguments.flags.container => {
-            check::read_with(&arguments.flags, InitSettings::check).map_or_else(refuse, |settings| {
-                start_log(settings.log);
-                init::run(settings).unwrap_or_else(fail)
-            })
-        }
-        None | Some(Command::Supervised) => {
-            check::read(&arguments.flags).map_or_else(refuse, |(config, grounds)| run(config, grounds))
-        }
+        None if arguments.flags.container => check::read_with(
+            &arguments.flags,
+            InitSettings::check,
+        )
+        .map_or_else(refuse, |settings| {
+            start_log(settings.log);
+            init::run(settings).unwrap_or_else(fail)
+        }),
+        None | Some(Command::Supervised) => check::read(&arguments.flags)
+            .map_or_else(refuse, |(config, grounds)| run(config, grounds)),
     }
 }
 
@@ -95,7 +96,10 @@ fn fail(error: anyhow::Error) -> ExitCode {
 }
 
 fn start_log(format: LogFormat) {
-    log::start(EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info")), format);
+    log::start(
+        EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info")),
+        format,
+    );
 }
 
 fn run(config: Config, grounds: Option<JoinCredentials>) -> ExitCode {
@@ -114,10 +118,15 @@ fn run(config: Config, grounds: Option<JoinCredentials>) -> ExitCode {
 fn serve(config: Config, renewal: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
     stage::memory::return_large_buffers();
     // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     // Two threads move data; more would take cpus from the tasks.
-    let staging =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("staging").enable_all().build()?;
+    let staging = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .thread_name("staging")
+        .enable_all()
+        .build()?;
     let served = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         // SIGHUP is caught and discarded: a closed terminal must not end the agent.

@@ -28,19 +28,33 @@ where
 {
     /// A cache that keeps each successful answer for `life`.
     pub fn new(life: Duration) -> Self {
-        Self { life, slots: Arc::default() }
+        Self {
+            life,
+            slots: Arc::default(),
+        }
     }
 
     /// The cached answer, or else that of `request`. If the task that asks is cancelled, another that waits takes over.
-    pub async fn get(&self, name: &str, request: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    pub async fn get(
+        &self,
+        name: &str,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let slot = {
             let (mut slots, now) = (lock(&self.slots), SystemTime::now());
-            slots.retain(|_, slot| slot.get().map_or(Arc::strong_count(slot) > 1, |(_, expiry)| now < *expiry));
+            slots.retain(|_, slot| {
+                slot.get()
+                    .map_or(Arc::strong_count(slot) > 1, |(_, expiry)| now < *expiry)
+            });
             Arc::clone(slots.entry(name.to_owned()).or_default())
         };
         let fill = || async {
             let answer = request.await;
-            let life = if answer.is_ok() { self.life } else { FAILURE_LIFE };
+            let life = if answer.is_ok() {
+                self.life
+            } else {
+                FAILURE_LIFE
+            };
             let (slots, filled) = (Arc::clone(&self.slots), Arc::clone(&slot));
             tokio::spawn(async move {
                 sleep(life).await;
@@ -72,15 +86,34 @@ mod tests {
     #[tokio::test]
     async fn tasks_share_one_request_for_each_name() {
         let (recent, calls) = (Recent::new(Duration::from_secs(3_600)), AtomicU32::new(0));
-        assert_eq!(recent.get("a", std::future::pending()).now_or_never(), None, "this request is cancelled");
-        assert_eq!(join_all((0..100).map(|_| recent.get("a", count(&calls)))).await, [Ok(0); 100]);
-        assert_eq!((recent.get("a", count(&calls)).await, recent.get("b", count(&calls)).await), (Ok(0), Ok(1)));
+        assert_eq!(
+            recent.get("a", std::future::pending()).now_or_never(),
+            None,
+            "this request is cancelled"
+        );
+        assert_eq!(
+            join_all((0..100).map(|_| recent.get("a", count(&calls)))).await,
+            [Ok(0); 100]
+        );
+        assert_eq!(
+            (
+                recent.get("a", count(&calls)).await,
+                recent.get("b", count(&calls)).await
+            ),
+            (Ok(0), Ok(1))
+        );
     }
 
     #[tokio::test]
     async fn an_expired_answer_is_renewed_and_leaves_memory() {
         let (recent, calls) = (Recent::new(Duration::ZERO), AtomicU32::new(0));
-        assert_eq!((recent.get("a", count(&calls)).await, recent.get("a", count(&calls)).await), (Ok(0), Ok(1)));
+        assert_eq!(
+            (
+                recent.get("a", count(&calls)).await,
+                recent.get("a", count(&calls)).await
+            ),
+            (Ok(0), Ok(1))
+        );
         while !lock(&recent.slots).is_empty() {
             tokio::task::yield_now().await;
         }

@@ -146,13 +146,22 @@ impl ResolvedOutput {
     /// The object that the file at `path` becomes.
     fn object(&self, glob: &Glob, path: &str) -> Result<ObjectUrl, StageFailure> {
         let mut object = ObjectUrl::parse(&self.prefix)?;
-        object.key.push_str(path.strip_prefix(glob.folder()).filter(|_| !self.to_grid).unwrap_or(path));
+        object.key.push_str(
+            path.strip_prefix(glob.folder())
+                .filter(|_| !self.to_grid)
+                .unwrap_or(path),
+        );
         Ok(object)
     }
 
     fn parse_glob(&self) -> Result<Glob, StageFailure> {
-        let glob = Glob::parse(&self.glob).map_err(|what| StageFailure::permanent(&self.glob, what))?;
-        Ok(if self.current_staging { glob.with_directories() } else { glob })
+        let glob =
+            Glob::parse(&self.glob).map_err(|what| StageFailure::permanent(&self.glob, what))?;
+        Ok(if self.current_staging {
+            glob.with_directories()
+        } else {
+            glob
+        })
     }
 }
 
@@ -229,12 +238,17 @@ impl Stage {
         input_servers: Downloader,
     ) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?.within(disk_bytes.unwrap_or(u64::MAX));
-        let (transfers, requests) = (Semaphore::new(TRANSFER_MIB as usize), Semaphore::new(WORKER_REQUESTS));
+        let (transfers, requests) = (
+            Semaphore::new(TRANSFER_MIB as usize),
+            Semaphore::new(WORKER_REQUESTS),
+        );
         let (direct, placer) = Default::default();
         Ok(Stage {
             inner: Arc::new(Inner {
                 access,
-                buckets: OnceCell::new_with(client.map(|client| Buckets::new(client, requester_pays.clone()))),
+                buckets: OnceCell::new_with(
+                    client.map(|client| Buckets::new(client, requester_pays.clone())),
+                ),
                 requester_pays,
                 uncleaned: Mutex::default(),
                 direct,
@@ -264,8 +278,19 @@ impl Stage {
     /// Stores a small object of the grid's own.
     pub async fn put_object(&self, url: &str, body: Bytes) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let request = |client: Client| client.put_object().bucket(&bucket).key(&key).body(body.clone().into()).send();
-        self.as_worker().ask(&bucket, request).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        let request = |client: Client| {
+            client
+                .put_object()
+                .bucket(&bucket)
+                .key(&key)
+                .body(body.clone().into())
+                .send()
+        };
+        self.as_worker()
+            .ask(&bucket, request)
+            .await
+            .map(drop)
+            .map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// Stores the first `length` bytes of a file as an object.
@@ -276,12 +301,23 @@ impl Stage {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let (bucket, key, path) = (&bucket, &key, &path);
         let request = |client: Client| async move {
-            let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;
+            let body = ByteStream::read_from()
+                .path(path)
+                .length(Length::Exact(length))
+                .build()
+                .await;
             let body = body.map_err(SdkError::construction_failure)?;
-            client.put_object().bucket(bucket).key(key).body(body).send().await
+            client
+                .put_object()
+                .bucket(bucket)
+                .key(key)
+                .body(body)
+                .send()
+                .await
         };
         let sent = self.own_buckets().await.send(bucket, request).await;
-        sent.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        sent.map(drop)
+            .map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// The clients for inputs and outputs.
@@ -292,14 +328,27 @@ impl Stage {
 
     /// The clients with the worker's own credentials.
     async fn own_buckets(&self) -> &Buckets {
-        let Inner { access, requester_pays, buckets, .. } = &*self.inner;
-        let connect = || async { Buckets::new(millgrid_aws::connect(access.clone()).await, requester_pays.clone()) };
+        let Inner {
+            access,
+            requester_pays,
+            buckets,
+            ..
+        } = &*self.inner;
+        let connect = || async {
+            Buckets::new(
+                millgrid_aws::connect(access.clone()).await,
+                requester_pays.clone(),
+            )
+        };
         buckets.get_or_init(|| Box::pin(connect())).await
     }
 
     /// The stage for the grid's own objects.
     fn as_worker(&self) -> Stage {
-        Stage { inner: Arc::clone(&self.inner), owner: None }
+        Stage {
+            inner: Arc::clone(&self.inner),
+            owner: None,
+        }
     }
 }
 
@@ -308,7 +357,11 @@ async fn on_disk<T: Send + 'static>(
     bytes: u64,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
-    if bytes <= QUICK_BYTES { work() } else { tokio::task::spawn_blocking(work).await? }
+    if bytes <= QUICK_BYTES {
+        work()
+    } else {
+        tokio::task::spawn_blocking(work).await?
+    }
 }
 
 #[cfg(test)]

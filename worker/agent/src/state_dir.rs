@@ -46,9 +46,12 @@ pub fn lock(state_dir: &Path) -> io::Result<File> {
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK) if since.elapsed() < PREDECESSOR => std::thread::sleep(POLL_INTERVAL),
+            Err(rustix::io::Errno::WOULDBLOCK) if since.elapsed() < PREDECESSOR => {
+                std::thread::sleep(POLL_INTERVAL)
+            }
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                let problem = "another agent is using it; each worker needs a state directory of its own";
+                let problem =
+                    "another agent is using it; each worker needs a state directory of its own";
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, problem));
             }
             Err(error) => return Err(error.into()),
@@ -58,7 +61,9 @@ pub fn lock(state_dir: &Path) -> io::Result<File> {
 
 /// A time that the agent keeps updating while it has a session.
 pub fn last_session_time(state_dir: &Path) -> Option<SystemTime> {
-    fs::symlink_metadata(state_dir.join(LOCK)).and_then(|lock| lock.modified()).ok()
+    fs::symlink_metadata(state_dir.join(LOCK))
+        .and_then(|lock| lock.modified())
+        .ok()
 }
 
 /// Whether a keeper or any of its tasks may be alive.
@@ -69,24 +74,38 @@ pub fn has_keeper(state_dir: &Path) -> bool {
 
 /// The identity of this machine.
 pub fn machine(state_dir: &Path) -> io::Result<Machine> {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?
+        .trim()
+        .to_owned();
     let id = id_on(state_dir, &boot, &hardware())?;
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
     Ok(Machine { id, boot, host })
 }
 
 fn id_on(state_dir: &Path, boot: &str, hardware: &str) -> io::Result<String> {
     let path = state_dir.join(MACHINE);
-    let known: Record = serde_json::from_slice(&files::read(&path).unwrap_or_default()).unwrap_or_default();
-    let in_place = fs::metadata(&path).is_ok_and(|file| file.ino() == known.inode) && !known.id.is_empty();
+    let known: Record =
+        serde_json::from_slice(&files::read(&path).unwrap_or_default()).unwrap_or_default();
+    let in_place =
+        fs::metadata(&path).is_ok_and(|file| file.ino() == known.inode) && !known.id.is_empty();
     // Within one boot the hardware hash is ignored, since network cards may be added or removed.
     let same = in_place && (known.boot == boot || known.hardware == hardware);
     let id = match same {
         true => known.id.clone(),
-        false => fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned(),
+        false => fs::read_to_string("/proc/sys/kernel/random/uuid")?
+            .trim()
+            .to_owned(),
     };
     if !same || known.boot != boot {
-        let record = Record { id: id.clone(), boot: boot.to_owned(), hardware: hardware.to_owned(), inode: 0 };
+        let record = Record {
+            id: id.clone(),
+            boot: boot.to_owned(),
+            hardware: hardware.to_owned(),
+            inode: 0,
+        };
         if let Err(error) = write(state_dir, record) {
             // At worst the next agent waits until this one's session is over.
             tracing::warn!("can't write {}: {error}", path.display());
@@ -101,7 +120,10 @@ fn write(state_dir: &Path, record: Record) -> io::Result<()> {
         fs::remove_file(&new)?;
         files::create(&new, 0o600)
     })?;
-    let record = Record { inode: file.metadata()?.ino(), ..record };
+    let record = Record {
+        inode: file.metadata()?.ino(),
+        ..record
+    };
     file.write_all(&serde_json::to_vec(&record)?)?;
     fs::rename(new, state_dir.join(MACHINE))
 }
@@ -109,19 +131,28 @@ fn write(state_dir: &Path, record: Record) -> io::Result<()> {
 /// A hash of what tells this hardware from another's, as far as it may be read: the system's ids and the addresses of
 /// the network cards.
 fn hardware() -> String {
-    let mut facts: Vec<String> =
-        ["/etc/machine-id", "/sys/class/dmi/id/product_uuid", "/sys/class/dmi/id/board_asset_tag"]
-            .iter()
-            .filter_map(|path| fs::read_to_string(path).ok())
-            .collect();
-    let cards = fs::read_dir("/sys/class/net").into_iter().flatten().flatten().map(|card| card.path());
+    let mut facts: Vec<String> = [
+        "/etc/machine-id",
+        "/sys/class/dmi/id/product_uuid",
+        "/sys/class/dmi/id/board_asset_tag",
+    ]
+    .iter()
+    .filter_map(|path| fs::read_to_string(path).ok())
+    .collect();
+    let cards = fs::read_dir("/sys/class/net")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|card| card.path());
     let mut addresses: Vec<String> = cards
         .filter(|card| card.join("device").exists())
         .filter_map(|card| fs::read_to_string(card.join("address")).ok())
         .collect();
     addresses.sort_unstable();
     facts.append(&mut addresses);
-    blake3::hash(facts.join("\n").as_bytes()).to_hex().to_string()
+    blake3::hash(facts.join("\n").as_bytes())
+        .to_hex()
+        .to_string()
 }
 
 #[cfg(test)]
@@ -165,7 +196,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         for name in [LOCK, MACHINE] {
             let path = folder.path().join(name);
-            rustix::fs::mknodat(rustix::fs::CWD, &path, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
+            rustix::fs::mknodat(
+                rustix::fs::CWD,
+                &path,
+                rustix::fs::FileType::Fifo,
+                0o600.into(),
+                0,
+            )
+            .unwrap();
         }
         let _lock = lock(folder.path()).unwrap();
         let id = id_on(folder.path(), "1", "a").unwrap();

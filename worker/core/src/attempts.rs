@@ -18,7 +18,9 @@ use std::{
     sync::Arc,
 };
 
-use proto::v1::{Cause, Ended, Grant, Instructions, ReportItem, Resources, StartNode, Started, report_item::Item};
+use proto::v1::{
+    Cause, Ended, Grant, Instructions, ReportItem, Resources, StartNode, Started, report_item::Item,
+};
 
 use bounds::Bound;
 use limits::Limit;
@@ -121,27 +123,40 @@ impl Attempts {
                     | AttemptState::Ordered { .. }
             )
         };
-        self.all.iter().filter(|(_, attempt)| unstarted(attempt)).map(|(key, _)| *key).collect()
+        self.all
+            .iter()
+            .filter(|(_, attempt)| unstarted(attempt))
+            .map(|(key, _)| *key)
+            .collect()
     }
 
     /// The attempts whose process was ordered from the keeper and has not exited.
     pub(crate) fn with_process(&self) -> impl Iterator<Item = Key> {
-        self.all.iter().filter(|(_, attempt)| attempt.stage.has_process()).map(|(key, _)| *key)
+        self.all
+            .iter()
+            .filter(|(_, attempt)| attempt.stage.has_process())
+            .map(|(key, _)| *key)
     }
 
     /// Whether the attempt should start now, even if the keeper still has it waiting behind another.
     pub(crate) fn begun(&self, key: &Key) -> bool {
-        self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Spawning))
+        self.all
+            .get(key)
+            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Spawning))
     }
 
     /// Whether the keeper was asked not to start the attempt after all.
     pub(crate) fn withdrawn(&self, key: &Key) -> bool {
-        self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Withdrawn { .. }))
+        self.all
+            .get(key)
+            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Withdrawn { .. }))
     }
 
     pub(crate) fn adopt(&mut self, process: &Adopted, now_ms: u64) {
         let stage = match process.after {
-            None => AttemptState::Running { start_time_ms: process.start_time_ms },
+            None => AttemptState::Running {
+                start_time_ms: process.start_time_ms,
+            },
             Some(after) => AttemptState::Ordered { after },
         };
         let attempt = Attempt {
@@ -159,9 +174,13 @@ impl Attempts {
         };
         self.all.insert(process.key, attempt);
         match process.after {
-            None => self.young.push_back((now_ms + STARTED_AFTER_MS, process.key)),
+            None => self
+                .young
+                .push_back((now_ms + STARTED_AFTER_MS, process.key)),
             // The original grant is lost, so the attempt is treated as granted ahead.
-            Some(_) => self.ahead.push_back((now_ms + AHEAD_TIMEOUT_MS, process.key)),
+            Some(_) => self
+                .ahead
+                .push_back((now_ms + AHEAD_TIMEOUT_MS, process.key)),
         }
     }
 
@@ -179,26 +198,31 @@ impl Attempts {
 
     /// Whether the attempt still waits for a slot.
     fn waits(&self, key: &Key) -> bool {
-        self.all.get(key).is_some_and(|attempt| match attempt.stage {
-            AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
-            AttemptState::Ordered { .. } => attempt.kill.is_none(),
-            AttemptState::Preparing { .. }
-            | AttemptState::Ready { .. }
-            | AttemptState::Withdrawn { .. }
-            | AttemptState::Spawning
-            | AttemptState::Running { .. }
-            | AttemptState::StagingOut { .. }
-            | AttemptState::Saving { .. }
-            | AttemptState::KeepingFiles { .. }
-            | AttemptState::Reported => false,
-        })
+        self.all
+            .get(key)
+            .is_some_and(|attempt| match attempt.stage {
+                AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
+                AttemptState::Ordered { .. } => attempt.kill.is_none(),
+                AttemptState::Preparing { .. }
+                | AttemptState::Ready { .. }
+                | AttemptState::Withdrawn { .. }
+                | AttemptState::Spawning
+                | AttemptState::Running { .. }
+                | AttemptState::StagingOut { .. }
+                | AttemptState::Saving { .. }
+                | AttemptState::KeepingFiles { .. }
+                | AttemptState::Reported => false,
+            })
     }
 }
 
 impl AttemptState {
     fn has_process(&self) -> bool {
         match self {
-            Self::Ordered { .. } | Self::Withdrawn { .. } | Self::Spawning | Self::Running { .. } => true,
+            Self::Ordered { .. }
+            | Self::Withdrawn { .. }
+            | Self::Spawning
+            | Self::Running { .. } => true,
             Self::Waiting { .. }
             | Self::Preparing { .. }
             | Self::PreparingAhead { .. }
@@ -213,7 +237,9 @@ impl AttemptState {
 
 impl Core {
     pub(crate) fn instructed(&mut self, instructions: Instructions) {
-        let Some(session) = &mut self.session else { return };
+        let Some(session) = &mut self.session else {
+            return;
+        };
         session.instructions_index = session.instructions_index.max(instructions.index);
         for job in instructions.jobs {
             self.specs.insert(job);
@@ -242,23 +268,44 @@ impl Core {
 
     /// Accepts a grant; returns false if the job's spec is unknown. A repeated grant changes nothing.
     fn granted(&mut self, grant: Grant) -> bool {
-        let Some(key) = grant.attempt.map(Key::from) else { return true };
-        if self.attempts.contains(&key) || self.dying.contains_key(&key) || self.ended.contains(&key) {
+        let Some(key) = grant.attempt.map(Key::from) else {
+            return true;
+        };
+        if self.attempts.contains(&key)
+            || self.dying.contains_key(&key)
+            || self.ended.contains(&key)
+        {
             return true;
         }
-        let Some(job) = self.specs.get(key.job) else { return false };
+        let Some(job) = self.specs.get(key.job) else {
+            return false;
+        };
         let spec = job.spec.as_ref();
-        let asked = grant.resources.or(job.resources).or_else(|| spec.and_then(|spec| spec.resources));
-        let resources = asked.unwrap_or(Resources { cpu_milli: 1000, ..Default::default() });
+        let asked = grant
+            .resources
+            .or(job.resources)
+            .or_else(|| spec.and_then(|spec| spec.resources));
+        let resources = asked.unwrap_or(Resources {
+            cpu_milli: 1000,
+            ..Default::default()
+        });
         let outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
         let limit = Limit::granted(job.time_limit_ms);
         let is_node = spec.is_some_and(|spec| spec.nodes > 0);
-        let task = Arc::new(Task { key, index: grant.task_index, row: grant.row, resources, job: Arc::clone(job) });
+        let task = Arc::new(Task {
+            key,
+            index: grant.task_index,
+            row: grant.row,
+            resources,
+            job: Arc::clone(job),
+        });
         let attempt = Attempt {
             resources,
             outputs,
             // Only node 0 saves the checkpoint of a multi-node job.
-            checkpoint: spec.filter(|_| !is_node || key.ordinal == 0).and_then(Checkpointing::of),
+            checkpoint: spec
+                .filter(|_| !is_node || key.ordinal == 0)
+                .and_then(Checkpointing::of),
             limit,
             stage: AttemptState::Waiting { task },
             kill: None,
@@ -270,7 +317,9 @@ impl Core {
         };
         self.attempts.all.insert(key, attempt);
         if grant.ahead {
-            self.attempts.ahead.push_back((self.now_ms + AHEAD_TIMEOUT_MS, key));
+            self.attempts
+                .ahead
+                .push_back((self.now_ms + AHEAD_TIMEOUT_MS, key));
         } else {
             self.attempts.waiting.push_back(key);
         }
@@ -300,7 +349,9 @@ impl Core {
     /// Begins an attempt; false when there is no room.
     fn begin(&mut self, key: Key) -> bool {
         let waits = self.attempts.waits(&key);
-        let Some(attempt) = self.attempts.all.get_mut(&key).filter(|_| waits) else { return true };
+        let Some(attempt) = self.attempts.all.get_mut(&key).filter(|_| waits) else {
+            return true;
+        };
         if !self.slots.fits(&attempt.resources) {
             return false;
         }
@@ -311,7 +362,9 @@ impl Core {
         let task = Arc::clone(task);
         self.slots.take(&attempt.resources);
         attempt.directory = true;
-        attempt.stage = AttemptState::Preparing { task: Arc::clone(&task) };
+        attempt.stage = AttemptState::Preparing {
+            task: Arc::clone(&task),
+        };
         self.effects.push(Effect::Prepare { task });
         true
     }
@@ -335,7 +388,9 @@ impl Core {
         if self.follows_leaver(&key) {
             return self.give_back(key);
         }
-        let Some(attempt) = self.attempts.all.get(&key) else { return };
+        let Some(attempt) = self.attempts.all.get(&key) else {
+            return;
+        };
         let (task, after) = match &attempt.stage {
             AttemptState::Preparing { task } => (Arc::clone(task), None),
             AttemptState::PreparingAhead { task, after } => (Arc::clone(task), Some(*after)),
@@ -350,19 +405,33 @@ impl Core {
     /// Orders the process of a prepared attempt.
     fn spawn(&mut self, task: Arc<Task>, after: Option<Key>) {
         // Without a session there is no attempt: `lose_session` took them all.
-        let (Some(attempt), Some(session)) = (self.attempts.all.get_mut(&task.key), &self.session) else { return };
-        attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered { after });
+        let (Some(attempt), Some(session)) = (self.attempts.all.get_mut(&task.key), &self.session)
+        else {
+            return;
+        };
+        attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered {
+            after,
+        });
         attempt.kept = true;
         let time_limit_ms = attempt.limit.milliseconds;
-        self.effects.push(Effect::Spawn { task, session: session.id, time_limit_ms, after });
+        self.effects.push(Effect::Spawn {
+            task,
+            session: session.id,
+            time_limit_ms,
+            after,
+        });
     }
 
     pub(crate) fn started(&mut self, key: Key, start_time_ms: i64) {
         self.note_start(key);
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
         if matches!(attempt.stage, AttemptState::Spawning) {
             attempt.stage = AttemptState::Running { start_time_ms };
-            self.attempts.young.push_back((self.now_ms + STARTED_AFTER_MS, key));
+            self.attempts
+                .young
+                .push_back((self.now_ms + STARTED_AFTER_MS, key));
         }
     }
 
@@ -378,8 +447,17 @@ impl Core {
             }
             self.attempts.young.pop_front();
             if let Some(start_time_ms) = running {
-                let item = Some(Item::Started(Started { start_time_ms, ..Default::default() }));
-                self.upstream.push(ReportItem { attempt: Some(key.into()), item }, self.now_ms);
+                let item = Some(Item::Started(Started {
+                    start_time_ms,
+                    ..Default::default()
+                }));
+                self.upstream.push(
+                    ReportItem {
+                        attempt: Some(key.into()),
+                        item,
+                    },
+                    self.now_ms,
+                );
             }
         }
     }

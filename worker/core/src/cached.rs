@@ -22,7 +22,12 @@ impl CachedInputs {
         self.0.retain(|held| held.fingerprint != input.fingerprint);
         self.0.push_back(input);
         while self.0.len() > CACHED_INPUTS
-            || self.0.iter().map(|held| u64::from(held.size_mib)).sum::<u64>() > cache_mib
+            || self
+                .0
+                .iter()
+                .map(|held| u64::from(held.size_mib))
+                .sum::<u64>()
+                > cache_mib
         {
             self.0.pop_front();
         }
@@ -37,7 +42,9 @@ impl Core {
 
     pub(crate) fn inputs_cached(&mut self, inputs: Vec<CachedInput>, cache_mib: u64) {
         let before = self.cached.list();
-        inputs.into_iter().for_each(|input| self.cached.add(input, cache_mib));
+        inputs
+            .into_iter()
+            .for_each(|input| self.cached.add(input, cache_mib));
         // The leader then knows before the task ends, and so before the jobs that follow it are placed.
         if self.cached.list() != before {
             self.renew_now();
@@ -53,10 +60,31 @@ mod tests {
     fn the_longest_unused_input_is_forgotten_first() {
         let mut cached = CachedInputs::default();
         for fingerprint in [3, 2, 3, 1] {
-            cached.add(CachedInput { fingerprint, size_mib: 40 }, 100);
+            cached.add(
+                CachedInput {
+                    fingerprint,
+                    size_mib: 40,
+                },
+                100,
+            );
         }
-        assert_eq!(cached.list().iter().map(|input| input.fingerprint).collect::<Vec<_>>(), [1, 3]);
-        (0..200).for_each(|fingerprint| cached.add(CachedInput { fingerprint, size_mib: 40 }, u64::MAX));
+        assert_eq!(
+            cached
+                .list()
+                .iter()
+                .map(|input| input.fingerprint)
+                .collect::<Vec<_>>(),
+            [1, 3]
+        );
+        (0..200).for_each(|fingerprint| {
+            cached.add(
+                CachedInput {
+                    fingerprint,
+                    size_mib: 40,
+                },
+                u64::MAX,
+            )
+        });
         assert_eq!(cached.list().len(), CACHED_INPUTS);
     }
 }

@@ -28,7 +28,11 @@ impl Contact {
     }
 
     pub(crate) fn follows(self) -> usize {
-        if let Self::Here { follows } = self { follows } else { 0 }
+        if let Self::Here { follows } = self {
+            follows
+        } else {
+            0
+        }
     }
 
     pub(crate) fn lost(self) -> Self {
@@ -52,7 +56,8 @@ impl Core {
         if let Some(standing) = inherited {
             self.session = Some(Session::adopt(standing, self.now_ms));
         }
-        let present: BTreeMap<Key, ()> = processes.iter().map(|process| (process.key, ())).collect();
+        let present: BTreeMap<Key, ()> =
+            processes.iter().map(|process| (process.key, ())).collect();
         // Ended processes come first, as their exits would have: a successor may have their room by now.
         processes.sort_by_key(|process| process.exit.is_none());
         for process in processes {
@@ -65,7 +70,11 @@ impl Core {
         if self.session.is_some() {
             self.tell_keeper();
         } else {
-            self.effects.push(Effect::SetSession { session: 0, connection: 0, deadline_ms: 0 });
+            self.effects.push(Effect::SetSession {
+                session: 0,
+                connection: 0,
+                deadline_ms: 0,
+            });
         }
     }
 
@@ -81,13 +90,24 @@ impl Core {
         if inherited {
             self.attempts.adopt(&process, self.now_ms);
         } else if !known {
-            let room = process.after.map_or(ResourceHold::Held, ResourceHold::Awaited);
-            self.dying.insert(key, DyingProcess { room, resources: process.resources });
+            let room = process
+                .after
+                .map_or(ResourceHold::Held, ResourceHold::Awaited);
+            self.dying.insert(
+                key,
+                DyingProcess {
+                    room,
+                    resources: process.resources,
+                },
+            );
         }
         match process.exit {
             Some(exit) => self.exited(key, exit),
             // Orders sent on the old connection may have been lost.
-            None if self.dying.contains_key(&key) => self.effects.push(Effect::Stop { key, immediately: true }),
+            None if self.dying.contains_key(&key) => self.effects.push(Effect::Stop {
+                key,
+                immediately: true,
+            }),
             None => {
                 if process.after.is_none() {
                     self.started(key, process.start_time_ms);
@@ -104,10 +124,20 @@ impl Core {
 
     /// A keeper takes its processes with it: those it doesn't list are dead, or were never started.
     fn end_missing_processes(&mut self, present: &BTreeMap<Key, ()>) {
-        for key in self.attempts.with_process().filter(|key| !present.contains_key(key)).collect::<Vec<_>>() {
+        for key in self
+            .attempts
+            .with_process()
+            .filter(|key| !present.contains_key(key))
+            .collect::<Vec<_>>()
+        {
             self.process_lost(key);
         }
-        let dead: Vec<Key> = self.dying.keys().filter(|key| !present.contains_key(key)).copied().collect();
+        let dead: Vec<Key> = self
+            .dying
+            .keys()
+            .filter(|key| !present.contains_key(key))
+            .copied()
+            .collect();
         for key in dead {
             if let Some(DyingProcess { room, resources }) = self.dying.remove(&key) {
                 self.leave_room(key, room, &resources);

@@ -2,20 +2,30 @@
 
 /// Joins two parts of a detail, either of which may be empty.
 pub(crate) fn join(first: &str, second: &str) -> String {
-    let separator = if first.is_empty() || second.is_empty() { "" } else { "; " };
+    let separator = if first.is_empty() || second.is_empty() {
+        ""
+    } else {
+        "; "
+    };
     format!("{first}{separator}{second}")
 }
 
 pub(crate) fn out_of_memory(used_kib: u64, limit_mib: u64) -> String {
     let used_mib = used_kib.div_ceil(1024);
     match limit_mib {
-        0 => format!("it used {used_mib} MiB when its worker ran out of memory; it has no limit of its own"),
+        0 => format!(
+            "it used {used_mib} MiB when its worker ran out of memory; it has no limit of its own"
+        ),
         _ => format!("it used {used_mib} MiB and needed more; its limit is {limit_mib} MiB"),
     }
 }
 
 pub(crate) fn time_limit(run_ms: u64, limit_ms: u64) -> String {
-    format!("it ran for {}; its limit is {}", span(run_ms), span(limit_ms))
+    format!(
+        "it ran for {}; its limit is {}",
+        span(run_ms),
+        span(limit_ms)
+    )
 }
 
 /// A time as `--time` takes it, in whole seconds from one second on.
@@ -24,8 +34,16 @@ fn span(milliseconds: u64) -> String {
     if seconds == 0 {
         return format!("{milliseconds}ms");
     }
-    let parts = [(seconds / 3600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
-    parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| count.to_string() + unit).collect()
+    let parts = [
+        (seconds / 3600, "h"),
+        (seconds / 60 % 60, "m"),
+        (seconds % 60, "s"),
+    ];
+    parts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, unit)| count.to_string() + unit)
+        .collect()
 }
 
 #[cfg(test)]
@@ -34,6 +52,9 @@ mod tests {
 
     #[test]
     fn a_span_has_only_the_units_that_it_needs() {
-        assert_eq!([300, 1_004, 5_400_000, 3_603_000].map(span), ["300ms", "1s", "1h30m", "1h3s"]);
+        assert_eq!(
+            [300, 1_004, 5_400_000, 3_603_000].map(span),
+            ["300ms", "1s", "1h30m", "1h3s"]
+        );
     }
 }

@@ -40,11 +40,24 @@ impl Disks {
             return ended;
         }
         // A task that has filled the disk itself gets no free attempt to fill the next one.
-        if self.full.is_empty() || ended.detail.starts_with(OVER_LIMIT) || ended.detail.starts_with(FILLED_DISK) {
+        if self.full.is_empty()
+            || ended.detail.starts_with(OVER_LIMIT)
+            || ended.detail.starts_with(FILLED_DISK)
+        {
             return ended;
         }
-        let detail = clip(format!("its worker's disk was full ({}), it ended with {how}", self.full));
-        Ended { cause: Cause::WorkerLost.into(), exit_code: 0, signal: 0, detail, retryable: true, ..ended }
+        let detail = clip(format!(
+            "its worker's disk was full ({}), it ended with {how}",
+            self.full
+        ));
+        Ended {
+            cause: Cause::WorkerLost.into(),
+            exit_code: 0,
+            signal: 0,
+            detail,
+            retryable: true,
+            ..ended
+        }
     }
 }
 
@@ -80,11 +93,29 @@ mod tests {
 
     #[test]
     fn a_full_disk_excuses_every_task_but_the_one_that_filled_it() {
-        let disks = Disks { full: "/".to_owned(), return_ms: 0 };
-        let killed = |detail: String| Ended { cause: Cause::Signal.into(), signal: 9, detail, ..Ended::default() };
-        assert_eq!(disks.blamed(killed(String::new())).cause(), Cause::WorkerLost);
-        assert_eq!(disks.blamed(killed(format!("{OVER_LIMIT}its log"))).cause(), Cause::Signal);
-        let failed = Ended { cause: Cause::ExitCode.into(), exit_code: 1, ..killed(FILLED_DISK.to_owned()) };
+        let disks = Disks {
+            full: "/".to_owned(),
+            return_ms: 0,
+        };
+        let killed = |detail: String| Ended {
+            cause: Cause::Signal.into(),
+            signal: 9,
+            detail,
+            ..Ended::default()
+        };
+        assert_eq!(
+            disks.blamed(killed(String::new())).cause(),
+            Cause::WorkerLost
+        );
+        assert_eq!(
+            disks.blamed(killed(format!("{OVER_LIMIT}its log"))).cause(),
+            Cause::Signal
+        );
+        let failed = Ended {
+            cause: Cause::ExitCode.into(),
+            exit_code: 1,
+            ..killed(FILLED_DISK.to_owned())
+        };
         assert_eq!(disks.blamed(failed).cause(), Cause::ExitCode);
     }
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use proto::v1::{Cause, ExecOrder, GrantedJob, InputData, Manifest, ReadLog, Resources, WorkerMessage};
+use proto::v1::{
+    Cause, ExecOrder, GrantedJob, InputData, Manifest, ReadLog, Resources, WorkerMessage,
+};
 
 use crate::Key;
 

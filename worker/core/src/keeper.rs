@@ -182,7 +182,9 @@ impl<T> Table<T> {
     pub fn set_session(&mut self, standing: KeptSession, now: Now) {
         self.standing = Some(standing).filter(|standing| standing.session != 0);
         self.expired = false;
-        for key in self.keys(|process| standing.session == 0 || process.order.session != standing.session) {
+        for key in
+            self.keys(|process| standing.session == 0 || process.order.session != standing.session)
+        {
             self.end(key, End::Expired, Signal::Kill, now);
         }
     }
@@ -198,7 +200,9 @@ impl<T> Table<T> {
                 self.refused.push_front(key);
                 self.refused.truncate(REFUSED);
             }
-            return self.deeds.push_back(Effect::Exited(key, not_started(refusal)));
+            return self
+                .deeds
+                .push_back(Effect::Exited(key, not_started(refusal)));
         }
         self.kept += order.weight;
         order.after = order.after.filter(|after| self.lives(after));
@@ -207,20 +211,34 @@ impl<T> Table<T> {
             None => self.waiting.push_back(key),
         }
         let (phase, reason, signal, timer) = (Phase::Waiting, None, None, None);
-        let process = Process { order, phase, start_time_ms: 0, start_boot_ms: 0, reason, signal, timer };
+        let process = Process {
+            order,
+            phase,
+            start_time_ms: 0,
+            start_boot_ms: 0,
+            reason,
+            signal,
+            timer,
+        };
         self.processes.insert(key, process);
     }
 
     /// Reports a process's start or exit again; with `at_once`, a process that waits for a predecessor starts now.
     /// Returns whether the process is known.
     pub fn order_again(&mut self, key: Key, at_once: bool) -> bool {
-        let Some(process) = self.processes.get(&key) else { return false };
+        let Some(process) = self.processes.get(&key) else {
+            return false;
+        };
         match &process.phase {
             Phase::Waiting if at_once => self.wait_no_more(key),
             Phase::Waiting | Phase::Starting | Phase::Leaving => {}
             Phase::Running(number) => {
                 let (process, start_time_ms) = (*number, process.start_time_ms);
-                self.deeds.push_back(Effect::Started { key, process, start_time_ms });
+                self.deeds.push_back(Effect::Started {
+                    key,
+                    process,
+                    start_time_ms,
+                });
             }
             Phase::Ended(exit) => self.deeds.push_back(Effect::Exited(key, exit.clone())),
         }
@@ -228,10 +246,15 @@ impl<T> Table<T> {
     }
 
     fn refusal(&self, order: &Order<T>, now_ms: u64) -> Option<&'static str> {
-        match self.standing.filter(|standing| standing.session == order.session) {
+        match self
+            .standing
+            .filter(|standing| standing.session == order.session)
+        {
             _ if self.ending => Some("the keeper is ending"),
             None => Some("not of the present session"),
-            Some(standing) if now_ms >= standing.deadline_ms => Some("the session's deadline has passed"),
+            Some(standing) if now_ms >= standing.deadline_ms => {
+                Some("the session's deadline has passed")
+            }
             Some(_) if self.kept + order.weight > self.max_kept => {
                 Some("too many processes whose ends were not acknowledged")
             }
@@ -244,7 +267,9 @@ impl<T> Table<T> {
 
     /// Changes how long a process may take; [`Table::on_time`] finds one that is over its new limit.
     pub fn set_time_limit(&mut self, key: Key, time_limit_ms: u64) {
-        let Some(process) = self.processes.get_mut(&key) else { return };
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
         process.order.time_limit_ms = time_limit_ms;
         // An unstarted process gets its timer when it starts; a signalled one keeps its grace timer.
         if matches!(process.phase, Phase::Running(_)) && process.signal.is_none() {
@@ -255,7 +280,9 @@ impl<T> Table<T> {
 
     /// Leaves a process at most this much of its grace period, whatever has begun that period.
     pub fn limit_grace(&mut self, key: Key, max_grace_ms: u64, now: Now) {
-        let Some(process) = self.processes.get_mut(&key) else { return };
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
         process.order.grace_ms = process.order.grace_ms.min(max_grace_ms);
         if let (Some(Signal::Ask), Some(due)) = (process.signal, process.timer) {
             self.set_timer(key, Some(due.min(now.boot_ms.saturating_add(max_grace_ms))));
@@ -265,7 +292,12 @@ impl<T> Table<T> {
     /// Drops acknowledged ends.
     pub fn forget(&mut self, keys: impl IntoIterator<Item = Key>) {
         for key in keys {
-            if let Some(Process { phase: Phase::Ended(_), order, .. }) = self.processes.get(&key) {
+            if let Some(Process {
+                phase: Phase::Ended(_),
+                order,
+                ..
+            }) = self.processes.get(&key)
+            {
                 self.kept -= order.weight;
                 self.processes.remove(&key);
             }
@@ -294,8 +326,13 @@ impl<T> Table<T> {
 
     /// The order that [`Table::next_order`] would return, unless the session has expired.
     pub fn peek_order(&self) -> Option<&T> {
-        let mut waiting = self.waiting.iter().filter_map(|key| self.processes.get(key));
-        waiting.find(|process| matches!(process.phase, Phase::Waiting)).map(|process| &process.order.what)
+        let mut waiting = self
+            .waiting
+            .iter()
+            .filter_map(|key| self.processes.get(key));
+        waiting
+            .find(|process| matches!(process.phase, Phase::Waiting))
+            .map(|process| &process.order.what)
     }
 
     /// The next process to make, answered by [`Table::made`] or [`Table::not_made`].
@@ -303,13 +340,29 @@ impl<T> Table<T> {
         let key = loop {
             let key = self.waiting.pop_front()?;
             // The order was stopped meanwhile, or even forgotten.
-            if !matches!(self.processes.get(&key), Some(Process { phase: Phase::Waiting, .. })) {
+            if !matches!(
+                self.processes.get(&key),
+                Some(Process {
+                    phase: Phase::Waiting,
+                    ..
+                })
+            ) {
                 continue;
             }
-            if self.standing.is_some_and(|standing| now.boot_ms < standing.deadline_ms) {
+            if self
+                .standing
+                .is_some_and(|standing| now.boot_ms < standing.deadline_ms)
+            {
                 break key;
             }
-            self.finish(key, Exit { end: End::Expired, ..Exit::default() }, now);
+            self.finish(
+                key,
+                Exit {
+                    end: End::Expired,
+                    ..Exit::default()
+                },
+                now,
+            );
         };
         let process = self.processes.get_mut(&key)?;
         process.phase = Phase::Starting;
@@ -320,13 +373,23 @@ impl<T> Table<T> {
     /// Records that the process could not be created, and reports that as its end.
     pub fn not_made(&mut self, key: Key, end: End, detail: String, now: Now) {
         // The process's end may have been asked for while it was tried; the reason it failed is the better answer.
-        self.finish(key, Exit { end, detail, ..Exit::default() }, now);
+        self.finish(
+            key,
+            Exit {
+                end,
+                detail,
+                ..Exit::default()
+            },
+            now,
+        );
     }
 
     /// Records that the process was created, and has `number` until [`Table::leave`]; it may have exited already. No
     /// start is reported if it failed to execute its program (`runs` is false).
     pub fn made(&mut self, key: Key, number: u32, runs: bool, now: Now) {
-        let Some(process) = self.processes.get_mut(&key) else { return };
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
         process.phase = Phase::Running(number);
         if !runs {
             return;
@@ -335,7 +398,11 @@ impl<T> Table<T> {
         let asked = process.reason.take().zip(process.signal.take());
         let (due, start_time_ms) = (process.limit_due_ms(), process.start_time_ms);
         self.set_timer(key, due);
-        self.deeds.push_back(Effect::Started { key, process: number, start_time_ms });
+        self.deeds.push_back(Effect::Started {
+            key,
+            process: number,
+            start_time_ms,
+        });
         if let Some((reason, signal)) = asked {
             self.end(key, reason, signal, now);
         }
@@ -368,7 +435,9 @@ impl<T> Table<T> {
 
     /// Records that a process and its descendants are gone. The reason of a stop, if any, overrides `exit.end`.
     pub fn ended(&mut self, key: Key, exit: Exit, now: Now) {
-        let Some(process) = self.processes.get(&key) else { return };
+        let Some(process) = self.processes.get(&key) else {
+            return;
+        };
         let mut exit = Exit {
             end: process.reason.unwrap_or(exit.end),
             killed: process.signal == Some(Signal::Kill),
@@ -377,28 +446,39 @@ impl<T> Table<T> {
             ..exit
         };
         if exit.end == End::TimeLimit && process.order.time_limit_ms > 0 {
-            exit.detail = details::join(&details::time_limit(exit.run_ms, process.order.time_limit_ms), &exit.detail);
+            exit.detail = details::join(
+                &details::time_limit(exit.run_ms, process.order.time_limit_ms),
+                &exit.detail,
+            );
         }
         self.finish(key, exit, now);
     }
 
     /// The number of processes that live, or are about to.
     pub fn alive(&self) -> usize {
-        self.keys(|process| !matches!(process.phase, Phase::Waiting)).len()
+        self.keys(|process| !matches!(process.phase, Phase::Waiting))
+            .len()
     }
 
     // Time.
 
     /// The time when [`Table::on_time`] has something to do, by `CLOCK_BOOTTIME`.
     pub fn next_due_ms(&self) -> Option<u64> {
-        let deadline = self.standing.filter(|_| !self.expired).map(|standing| standing.deadline_ms);
+        let deadline = self
+            .standing
+            .filter(|_| !self.expired)
+            .map(|standing| standing.deadline_ms);
         let timer = self.timers.first().map(|(due, _)| *due);
         deadline.into_iter().chain(timer).min()
     }
 
     /// Does what is due: the session's deadline, time limits, graces.
     pub fn on_time(&mut self, now: Now) {
-        if !self.expired && self.standing.is_some_and(|standing| now.boot_ms >= standing.deadline_ms) {
+        if !self.expired
+            && self
+                .standing
+                .is_some_and(|standing| now.boot_ms >= standing.deadline_ms)
+        {
             self.expired = true;
             self.deeds.push_back(Effect::Expired);
             for key in self.keys(|_| true) {
@@ -409,19 +489,34 @@ impl<T> Table<T> {
             && due <= now.boot_ms
         {
             self.timers.pop_first();
-            let Some(process) = self.processes.get_mut(&key) else { continue };
+            let Some(process) = self.processes.get_mut(&key) else {
+                continue;
+            };
             process.timer = None;
-            let signal = if process.signal.is_none() { Signal::Ask } else { Signal::Kill };
+            let signal = if process.signal.is_none() {
+                Signal::Ask
+            } else {
+                Signal::Kill
+            };
             self.end(key, End::TimeLimit, signal, now);
         }
     }
 
     /// Ends a process for this reason, unless it was told to end before.
     pub fn end(&mut self, key: Key, reason: End, signal: Signal, now: Now) {
-        let Some(process) = self.processes.get_mut(&key) else { return };
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
         match process.phase {
             Phase::Ended(_) => {}
-            Phase::Waiting => self.finish(key, Exit { end: reason, ..Exit::default() }, now),
+            Phase::Waiting => self.finish(
+                key,
+                Exit {
+                    end: reason,
+                    ..Exit::default()
+                },
+                now,
+            ),
             Phase::Starting => {
                 process.reason.get_or_insert(reason);
                 process.signal = process.signal.max(Some(signal));
@@ -432,7 +527,12 @@ impl<T> Table<T> {
                 }
                 process.reason.get_or_insert(reason);
                 let first = process.signal.replace(signal).is_none();
-                self.deeds.push_back(Effect::Signal { key, process: number, signal, first });
+                self.deeds.push_back(Effect::Signal {
+                    key,
+                    process: number,
+                    signal,
+                    first,
+                });
                 if signal == Signal::Ask {
                     let due = now.boot_ms.saturating_add(process.order.grace_ms);
                     self.set_timer(key, Some(due));
@@ -444,12 +544,19 @@ impl<T> Table<T> {
     }
 
     fn keys(&self, of: impl Fn(&Process<T>) -> bool) -> Vec<Key> {
-        let wanted = |process: &Process<T>| !matches!(process.phase, Phase::Ended(_)) && of(process);
-        self.processes.iter().filter(|(_, process)| wanted(process)).map(|(key, _)| *key).collect()
+        let wanted =
+            |process: &Process<T>| !matches!(process.phase, Phase::Ended(_)) && of(process);
+        self.processes
+            .iter()
+            .filter(|(_, process)| wanted(process))
+            .map(|(key, _)| *key)
+            .collect()
     }
 
     fn set_timer(&mut self, key: Key, due: Option<u64>) {
-        let Some(process) = self.processes.get_mut(&key) else { return };
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
         if let Some(old) = std::mem::replace(&mut process.timer, due) {
             self.timers.remove(&(old, key));
         }
@@ -458,9 +565,12 @@ impl<T> Table<T> {
 
     fn finish(&mut self, key: Key, mut exit: Exit, now: Now) {
         self.set_timer(key, None);
-        let Some(process) = self.processes.get_mut(&key) else { return };
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
         exit.end_time_ms = now.wall_ms;
-        exit.detail.truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
+        exit.detail
+            .truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
         process.phase = Phase::Ended(exit.clone());
         let after = process.order.after.take();
         self.deeds.push_back(Effect::Exited(key, exit));
@@ -471,12 +581,20 @@ impl<T> Table<T> {
 impl<T> Process<T> {
     /// The driver's number of the process, while it runs.
     pub fn number(&self) -> Option<u32> {
-        if let Phase::Running(number) = self.phase { Some(number) } else { None }
+        if let Phase::Running(number) = self.phase {
+            Some(number)
+        } else {
+            None
+        }
     }
 
     /// The exit, once the process has ended.
     pub fn exit(&self) -> Option<&Exit> {
-        if let Phase::Ended(exit) = &self.phase { Some(exit) } else { None }
+        if let Phase::Ended(exit) = &self.phase {
+            Some(exit)
+        } else {
+            None
+        }
     }
 
     /// The end of the process's time limit, if it has one.
@@ -487,5 +605,9 @@ impl<T> Process<T> {
 }
 
 fn not_started(why: &str) -> Exit {
-    Exit { end: End::NotStarted, detail: why.to_owned(), ..Exit::default() }
+    Exit {
+        end: End::NotStarted,
+        detail: why.to_owned(),
+        ..Exit::default()
+    }
 }

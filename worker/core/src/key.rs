@@ -24,12 +24,20 @@ impl fmt::Display for Key {
 
 impl From<AttemptKey> for Key {
     fn from(key: AttemptKey) -> Self {
-        Self { job: key.job_id, ordinal: key.ordinal, attempt: key.attempt }
+        Self {
+            job: key.job_id,
+            ordinal: key.ordinal,
+            attempt: key.attempt,
+        }
     }
 }
 
 impl From<Key> for AttemptKey {
     fn from(key: Key) -> Self {
-        Self { job_id: key.job, ordinal: key.ordinal, attempt: key.attempt }
+        Self {
+            job_id: key.job,
+            ordinal: key.ordinal,
+            attempt: key.attempt,
+        }
     }
 }

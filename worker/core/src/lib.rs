@@ -32,7 +32,9 @@ use attempts::{Attempts, DyingProcess};
 use cached::CachedInputs;
 use disks::Disks;
 use link::{Link, LinkState};
-use proto::v1::{AttemptUsage, CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message};
+use proto::v1::{
+    AttemptUsage, CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message,
+};
 use publications::Publications;
 use recent::{Ended, Specs};
 use reclaim::Reclaim;
@@ -119,7 +121,11 @@ impl Core {
         self.fence_if_due();
         match input {
             Input::Tick => {}
-            Input::KeeperConnected { standing, processes, follows } => {
+            Input::KeeperConnected {
+                standing,
+                processes,
+                follows,
+            } => {
                 self.keeper_connected(standing, processes, follows);
             }
             Input::KeeperLost => self.keeper = self.keeper.lost(),
@@ -185,11 +191,25 @@ impl Core {
     /// The time when `Input::Tick` is due; `None`: never, as things stand.
     pub fn next_timer_ms(&self) -> Option<u64> {
         let link = self.keeper.here().then(|| self.link.timer_ms()).flatten();
-        let session = self.session.as_ref().map(|session| session.timer_ms(self.link.open().is_some()));
-        let reports = self.link.open().and_then(|_| self.upstream.timer_ms(self.attempts.backlog()));
+        let session = self
+            .session
+            .as_ref()
+            .map(|session| session.timer_ms(self.link.open().is_some()));
+        let reports = self
+            .link
+            .open()
+            .and_then(|_| self.upstream.timer_ms(self.attempts.backlog()));
         let reclaim = self.reclaim.as_ref().and_then(Reclaim::timer_ms);
-        let attempts = [self.attempts.timer_ms(), self.publications.timer_ms(), self.disks_timer_ms()];
-        [link, session, reports, reclaim].into_iter().chain(attempts).flatten().min()
+        let attempts = [
+            self.attempts.timer_ms(),
+            self.publications.timer_ms(),
+            self.disks_timer_ms(),
+        ];
+        [link, session, reports, reclaim]
+            .into_iter()
+            .chain(attempts)
+            .flatten()
+            .min()
     }
 
     /// The current session, and until when tasks may be started for it (`CLOCK_BOOTTIME`, milliseconds).
@@ -209,7 +229,9 @@ impl Core {
 
     /// The attempts whose processes were ordered and have not ended, abandoned ones included.
     pub fn with_process(&self) -> impl Iterator<Item = Key> {
-        self.attempts.with_process().chain(self.dying.keys().copied())
+        self.attempts
+            .with_process()
+            .chain(self.dying.keys().copied())
     }
 
     /// Publications still to be completed or to be acknowledged.
@@ -219,8 +241,13 @@ impl Core {
 
     fn received(&mut self, stream: u64, message: CoordinatorMessage) {
         use coordinator_message::Message;
-        let Some(message) = message.message else { return };
-        if let LinkState::Opening { stream: opening, sent_ms } = self.link.stage
+        let Some(message) = message.message else {
+            return;
+        };
+        if let LinkState::Opening {
+            stream: opening,
+            sent_ms,
+        } = self.link.stage
             && stream == opening
         {
             match message {
@@ -269,13 +296,23 @@ impl Core {
     }
 
     fn send_reports(&mut self) {
-        let Some(stream) = self.link.open() else { return };
-        while let Some(report) = self.upstream.next_report(self.now_ms, self.attempts.backlog()) {
+        let Some(stream) = self.link.open() else {
+            return;
+        };
+        while let Some(report) = self
+            .upstream
+            .next_report(self.now_ms, self.attempts.backlog())
+        {
             self.send(stream, worker_message::Message::Report(report));
         }
     }
 
     fn send(&mut self, stream: u64, message: worker_message::Message) {
-        self.effects.push(Effect::Send { stream, message: WorkerMessage { message: Some(message) } });
+        self.effects.push(Effect::Send {
+            stream,
+            message: WorkerMessage {
+                message: Some(message),
+            },
+        });
     }
 }

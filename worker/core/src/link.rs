@@ -26,16 +26,22 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(jitter: u64) -> Self {
-        Self { stage: LinkState::Idle { at_ms: 0 }, newest: 0, failures: 0, elsewhere: false, jitter }
+        Self {
+            stage: LinkState::Idle { at_ms: 0 },
+            newest: 0,
+            failures: 0,
+            elsewhere: false,
+            jitter,
+        }
     }
 
     /// The stream that exists, in whichever stage.
     pub(crate) fn stream(&self) -> Option<u64> {
         match self.stage {
             LinkState::Idle { .. } => None,
-            LinkState::Connecting { stream, .. } | LinkState::Opening { stream, .. } | LinkState::Open { stream } => {
-                Some(stream)
-            }
+            LinkState::Connecting { stream, .. }
+            | LinkState::Opening { stream, .. }
+            | LinkState::Open { stream } => Some(stream),
         }
     }
 
@@ -43,7 +49,9 @@ impl Link {
     pub(crate) fn open(&self) -> Option<u64> {
         match self.stage {
             LinkState::Open { stream } => Some(stream),
-            LinkState::Idle { .. } | LinkState::Connecting { .. } | LinkState::Opening { .. } => None,
+            LinkState::Idle { .. } | LinkState::Connecting { .. } | LinkState::Opening { .. } => {
+                None
+            }
         }
     }
 
@@ -52,7 +60,10 @@ impl Link {
         match self.stage {
             LinkState::Idle { at_ms } if at_ms <= now_ms => {
                 self.newest += 1;
-                self.stage = LinkState::Connecting { stream: self.newest, since_ms: now_ms };
+                self.stage = LinkState::Connecting {
+                    stream: self.newest,
+                    since_ms: now_ms,
+                };
                 Some((self.newest, std::mem::take(&mut self.elsewhere)))
             }
             _ => None,
@@ -73,13 +84,19 @@ impl Link {
         };
         self.failures = self.failures.saturating_add(1);
         self.elsewhere |= elsewhere;
-        self.stage = LinkState::Idle { at_ms: now_ms + delay_ms.max(least_ms) };
+        self.stage = LinkState::Idle {
+            at_ms: now_ms + delay_ms.max(least_ms),
+        };
     }
 
     /// Exponential backoff from [`MIN_RECONNECT_MS`], plus up to 50 % of jitter.
     pub(crate) fn delay_ms(&self, doublings: u32) -> u64 {
         let base = (MIN_RECONNECT_MS << doublings.min(20)).min(MAX_RECONNECT_MS);
-        let mixed = self.jitter.wrapping_add(self.newest).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
+        let mixed = self
+            .jitter
+            .wrapping_add(self.newest)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            >> 33;
         base + mixed % (base / 2 + 1)
     }
 

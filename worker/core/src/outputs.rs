@@ -33,11 +33,15 @@ impl Glob {
         let matcher = |glob: &str| GlobBuilder::new(glob).literal_separator(true).build();
         let step = |part: &str| match part {
             "**" => Some(Step::Deep),
-            part => matcher(part).ok().map(|glob| Step::Named(glob.compile_matcher())),
+            part => matcher(part)
+                .ok()
+                .map(|glob| Step::Named(glob.compile_matcher())),
         };
         Ok(Glob {
             folder: literal_folder(&glob),
-            matcher: matcher(&glob).map_err(|error| error.kind().to_string())?.compile_matcher(),
+            matcher: matcher(&glob)
+                .map_err(|error| error.kind().to_string())?
+                .compile_matcher(),
             steps: glob.split('/').map(step).collect(),
             has_directories: false,
         })
@@ -45,7 +49,10 @@ impl Glob {
 
     /// The same glob, which also names all files below the directories that it matches.
     pub fn with_directories(self) -> Glob {
-        Glob { has_directories: true, ..self }
+        Glob {
+            has_directories: true,
+            ..self
+        }
     }
 
     /// The folders before the first wildcard, each with its slash: all files are below, and their keys begin behind it.
@@ -55,14 +62,20 @@ impl Glob {
 
     /// Whether this file, relative to the task's directory, is an output.
     pub fn names(&self, file: &Path) -> bool {
-        let mut directories = file.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty());
+        let mut directories = file
+            .ancestors()
+            .skip(1)
+            .filter(|directory| !directory.as_os_str().is_empty());
         self.matcher.is_match(file)
-            || (self.has_directories && directories.any(|directory| self.matcher.is_match(directory)))
+            || (self.has_directories
+                && directories.any(|directory| self.matcher.is_match(directory)))
     }
 
     /// Whether any file below this folder can be an output.
     pub fn reaches(&self, folder: &Path) -> bool {
-        let Some(steps) = &self.steps else { return true };
+        let Some(steps) = &self.steps else {
+            return true;
+        };
         let mut steps = steps.iter();
         for name in folder.components() {
             match steps.next() {
@@ -117,7 +130,9 @@ fn relative(glob: &str) -> Option<String> {
 
 fn literal_folder(glob: &str) -> String {
     let folders: Vec<&str> = glob.split('/').collect();
-    let literal = folders[..folders.len() - 1].iter().map_while(|part| literal(part));
+    let literal = folders[..folders.len() - 1]
+        .iter()
+        .map_while(|part| literal(part));
     literal.map(|name| name + "/").collect()
 }
 

@@ -58,7 +58,9 @@ impl Core {
     }
 
     pub(crate) fn publish(&mut self, publish: Publish) {
-        let (Some(key), Some(manifest)) = (publish.attempt.map(Key::from), publish.manifest) else { return };
+        let (Some(key), Some(manifest)) = (publish.attempt.map(Key::from), publish.manifest) else {
+            return;
+        };
         if self.publications.all.contains_key(&key) {
             return;
         }
@@ -72,48 +74,81 @@ impl Core {
             has_checkpoint: publish.has_checkpoint,
         };
         self.publications.all.insert(key, publication);
-        self.effects.push(Effect::Publish { key, manifest, index: publish.task_index });
+        self.effects.push(Effect::Publish {
+            key,
+            manifest,
+            index: publish.task_index,
+        });
     }
 
     pub(crate) fn publish_ended(&mut self, key: Key, result: Result<Vec<String>, PublishFailure>) {
-        let Some(publication) = self.publications.all.get_mut(&key) else { return };
+        let Some(publication) = self.publications.all.get_mut(&key) else {
+            return;
+        };
         if !matches!(publication.stage, PublicationState::Working) {
             return;
         }
         let item = match result {
             Ok(etags) => Item::Published(Published { etags }),
             Err(PublishFailure::Final { detail, retryable }) => {
-                Item::PublicationFailed(PublicationFailed { detail: crate::attempts::clip(detail), retryable })
+                Item::PublicationFailed(PublicationFailed {
+                    detail: crate::attempts::clip(detail),
+                    retryable,
+                })
             }
             Err(PublishFailure::Passing { .. }) => {
-                let delay_ms = (MIN_PUBLISH_RETRY_MS << publication.tries.min(20)).min(MAX_PUBLISH_RETRY_MS);
+                let delay_ms =
+                    (MIN_PUBLISH_RETRY_MS << publication.tries.min(20)).min(MAX_PUBLISH_RETRY_MS);
                 publication.tries += 1;
                 publication.stage = PublicationState::Waiting;
-                self.publications.again.insert((self.now_ms + delay_ms, key));
+                self.publications
+                    .again
+                    .insert((self.now_ms + delay_ms, key));
                 return;
             }
         };
         publication.stage = PublicationState::Reported;
-        self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(item) }, self.now_ms);
+        self.upstream.push(
+            ReportItem {
+                attempt: Some(key.into()),
+                item: Some(item),
+            },
+            self.now_ms,
+        );
     }
 
     /// The grid knows that the outputs are published: their task has succeeded.
     pub(crate) fn publication_accepted(&mut self, key: Key) {
-        if self.publications.all.remove(&key).is_some_and(|publication| publication.has_checkpoint) {
+        if self
+            .publications
+            .all
+            .remove(&key)
+            .is_some_and(|publication| publication.has_checkpoint)
+        {
             self.effects.push(Effect::DeleteCheckpoints { key });
         }
     }
 
     pub(crate) fn publish_again(&mut self) {
-        while let Some((at_ms, key)) =
-            self.publications.again.first().copied().filter(|(at_ms, _)| *at_ms <= self.now_ms)
+        while let Some((at_ms, key)) = self
+            .publications
+            .again
+            .first()
+            .copied()
+            .filter(|(at_ms, _)| *at_ms <= self.now_ms)
         {
             self.publications.again.remove(&(at_ms, key));
-            let Some(publication) = self.publications.all.get_mut(&key) else { continue };
+            let Some(publication) = self.publications.all.get_mut(&key) else {
+                continue;
+            };
             if matches!(publication.stage, PublicationState::Waiting) {
                 publication.stage = PublicationState::Working;
                 let manifest = publication.manifest.clone();
-                self.effects.push(Effect::Publish { key, manifest, index: publication.index });
+                self.effects.push(Effect::Publish {
+                    key,
+                    manifest,
+                    index: publication.index,
+                });
             }
         }
     }

@@ -36,10 +36,22 @@ impl Specs {
         self.arrivals += 1;
         let arrival = self.arrivals;
         self.order.insert(arrival, id);
-        self.jobs.insert(id, Spec { job: Arc::new(job), arrival, length });
+        self.jobs.insert(
+            id,
+            Spec {
+                job: Arc::new(job),
+                arrival,
+                length,
+            },
+        );
         self.bytes += length;
         while (self.jobs.len() > SPECS || self.bytes > SPEC_BYTES)
-            && let Some(oldest) = self.order.values().next().copied().filter(|oldest| *oldest != id)
+            && let Some(oldest) = self
+                .order
+                .values()
+                .next()
+                .copied()
+                .filter(|oldest| *oldest != id)
         {
             self.remove(oldest);
         }
@@ -105,29 +117,58 @@ mod tests {
     fn memories_are_bounded_and_forget_the_oldest() {
         let (mut specs, mut ended) = (Specs::default(), Ended::default());
         for job in 1..=(SPECS as u64 + 1) {
-            specs.insert(GrantedJob { job_id: job, ..Default::default() });
-            ended.insert(Key { job, ordinal: 0, attempt: 1 });
+            specs.insert(GrantedJob {
+                job_id: job,
+                ..Default::default()
+            });
+            ended.insert(Key {
+                job,
+                ordinal: 0,
+                attempt: 1,
+            });
         }
         assert!(specs.get(1).is_none() && specs.get(2).is_some());
-        assert!(!ended.contains(&Key { job: 1, ordinal: 0, attempt: 1 }));
-        assert!(ended.contains(&Key { job: 2, ordinal: 0, attempt: 1 }));
+        assert!(!ended.contains(&Key {
+            job: 1,
+            ordinal: 0,
+            attempt: 1
+        }));
+        assert!(ended.contains(&Key {
+            job: 2,
+            ordinal: 0,
+            attempt: 1
+        }));
     }
 
     #[test]
     fn long_scripts_are_bounded_by_their_bytes() {
         let mut specs = Specs::default();
         for job in 1..=2_000 {
-            let spec = JobSpec { script: vec![b'#'; 240 << 10].into(), ..Default::default() };
-            specs.insert(GrantedJob { job_id: job, spec: Some(spec), ..Default::default() });
+            let spec = JobSpec {
+                script: vec![b'#'; 240 << 10].into(),
+                ..Default::default()
+            };
+            specs.insert(GrantedJob {
+                job_id: job,
+                spec: Some(spec),
+                ..Default::default()
+            });
         }
-        let kept: usize = specs.jobs.values().map(|known| known.job.encoded_len()).sum();
+        let kept: usize = specs
+            .jobs
+            .values()
+            .map(|known| known.job.encoded_len())
+            .sum();
         assert!(kept <= SPEC_BYTES && specs.bytes == kept && specs.jobs.len() == specs.order.len());
         let oldest = 2_001 - specs.jobs.len() as u64;
         assert!(oldest < 1_900 && specs.get(oldest).is_some() && specs.get(2_000).is_some());
         // A spec that is inserted again counts as the newest.
         let again = GrantedJob::clone(specs.get(oldest).unwrap());
         specs.insert(again);
-        specs.insert(GrantedJob { job_id: 2_001, ..GrantedJob::clone(specs.get(2_000).unwrap()) });
+        specs.insert(GrantedJob {
+            job_id: 2_001,
+            ..GrantedJob::clone(specs.get(2_000).unwrap())
+        });
         assert!(specs.get(oldest).is_some() && specs.get(oldest + 1).is_none());
     }
 }

@@ -41,7 +41,14 @@ impl Reclaim {
         let margin_ms = RECLAIM_MARGIN_MS.min(notice_ms / RECLAIM_MARGIN_SHARE);
         let kill_ms = ends_ms - margin_ms;
         let stop_ms = kill_ms.saturating_sub(RECLAIM_GRACE_MS).max(now_ms);
-        Self { stage: ReclaimState::Noticed, noticed_ms: now_ms, stop_ms, kill_ms, ends_ms, told: None }
+        Self {
+            stage: ReclaimState::Noticed,
+            noticed_ms: now_ms,
+            stop_ms,
+            kill_ms,
+            ends_ms,
+            told: None,
+        }
     }
 
     pub(crate) fn timer_ms(&self) -> Option<u64> {
@@ -57,7 +64,9 @@ impl Reclaim {
     pub(crate) fn order_again(&mut self) {
         self.stage = match self.stage {
             ReclaimState::Left => ReclaimState::Left,
-            ReclaimState::Noticed | ReclaimState::Stopping | ReclaimState::Killed => ReclaimState::Noticed,
+            ReclaimState::Noticed | ReclaimState::Stopping | ReclaimState::Killed => {
+                ReclaimState::Noticed
+            }
         };
     }
 }
@@ -65,7 +74,11 @@ impl Reclaim {
 impl Core {
     /// The machine goes at `ends_ms`. A later notice can only shorten the time.
     pub(crate) fn spot_notice(&mut self, ends_ms: u64) {
-        if self.reclaim.as_ref().is_none_or(|reclaim| ends_ms < reclaim.ends_ms) {
+        if self
+            .reclaim
+            .as_ref()
+            .is_none_or(|reclaim| ends_ms < reclaim.ends_ms)
+        {
             self.reclaim = Some(Reclaim::new(self.now_ms, ends_ms));
         }
     }
@@ -73,18 +86,28 @@ impl Core {
     /// Whether the worker can vanish unnoticed by any task: it holds no attempt, and gets no more, because the grid has
     /// answered a renewal that followed the Spot notice.
     pub fn is_drained(&self) -> bool {
-        let Some(reclaim) = &self.reclaim else { return false };
+        let Some(reclaim) = &self.reclaim else {
+            return false;
+        };
         self.attempts.keys().next().is_none()
-            && self.session.as_ref().is_none_or(|session| session.is_renewed_after(reclaim.noticed_ms))
+            && self
+                .session
+                .as_ref()
+                .is_none_or(|session| session.is_renewed_after(reclaim.noticed_ms))
     }
 
     /// Does what the notice asks for by now.
     pub(crate) fn tick_reclaim(&mut self) {
         let (open, now_ms) = (self.link.open(), self.now_ms);
-        let Some(reclaim) = &mut self.reclaim else { return };
+        let Some(reclaim) = &mut self.reclaim else {
+            return;
+        };
         let before = reclaim.stage;
         // The stages run in order, so that one that was missed is made up for.
-        for (stage, at_ms) in [(ReclaimState::Stopping, reclaim.stop_ms), (ReclaimState::Killed, reclaim.kill_ms)] {
+        for (stage, at_ms) in [
+            (ReclaimState::Stopping, reclaim.stop_ms),
+            (ReclaimState::Killed, reclaim.kill_ms),
+        ] {
             if reclaim.stage < stage && at_ms <= now_ms {
                 reclaim.stage = stage;
             }
@@ -107,7 +130,10 @@ impl Core {
 
     /// Emits `Effect::Leave` once the machine's time is up. Called last, so that all other outputs come before.
     pub(crate) fn leave_if_due(&mut self) {
-        if let Some(reclaim) = self.reclaim.as_mut().filter(|reclaim| reclaim.ends_ms <= self.now_ms)
+        if let Some(reclaim) = self
+            .reclaim
+            .as_mut()
+            .filter(|reclaim| reclaim.ends_ms <= self.now_ms)
             && std::mem::replace(&mut reclaim.stage, ReclaimState::Left) != ReclaimState::Left
         {
             self.effects.push(Effect::Leave);

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use proto::v1::{
-    Acknowledged, OpenSession, Renew, SessionEnded, SessionOpened, acknowledged::Outcome, open_session::Resume,
-    report_item::Item, worker_message,
+    Acknowledged, OpenSession, Renew, SessionEnded, SessionOpened, acknowledged::Outcome,
+    open_session::Resume, report_item::Item, worker_message,
 };
 
 use crate::{
@@ -54,7 +54,11 @@ impl Session {
     }
 
     pub(crate) fn standing(&self) -> KeptSession {
-        KeptSession { session: self.id, connection: self.connection, deadline_ms: self.deadline_ms }
+        KeptSession {
+            session: self.id,
+            connection: self.connection,
+            deadline_ms: self.deadline_ms,
+        }
     }
 
     /// Whether a renewal that was sent after this time has been answered.
@@ -63,25 +67,42 @@ impl Session {
     }
 
     pub(crate) fn timer_ms(&self, open: bool) -> u64 {
-        let renewals = open.then(|| self.unanswered.front().map_or(u64::MAX, |(_, sent_ms)| sent_ms + UNANSWERED_MS));
+        let renewals = open.then(|| {
+            self.unanswered
+                .front()
+                .map_or(u64::MAX, |(_, sent_ms)| sent_ms + UNANSWERED_MS)
+        });
         let renew = open.then_some(self.renew_at_ms);
-        renewals.into_iter().chain(renew).fold(self.deadline_ms, u64::min)
+        renewals
+            .into_iter()
+            .chain(renew)
+            .fold(self.deadline_ms, u64::min)
     }
 }
 
 impl Core {
     /// Self-fencing: past the deadline another worker may be given what runs here, so it has to be dead before.
     pub(crate) fn fence_if_due(&mut self) {
-        if self.session.as_ref().is_some_and(|session| session.deadline_ms <= self.now_ms) {
+        if self
+            .session
+            .as_ref()
+            .is_some_and(|session| session.deadline_ms <= self.now_ms)
+        {
             self.lose_session("no renewal was answered for the session's lifetime", 0);
         }
     }
 
     /// Kills everything of the session and forgets it; a new one is opened `least_ms` from now or later.
     pub(crate) fn lose_session(&mut self, reason: &str, least_ms: u64) {
-        let Some(session) = self.session.take() else { return };
+        let Some(session) = self.session.take() else {
+            return;
+        };
         // This comes first, so that the keeper kills what runs even if we die in the middle of this.
-        self.effects.push(Effect::SetSession { session: 0, connection: 0, deadline_ms: 0 });
+        self.effects.push(Effect::SetSession {
+            session: 0,
+            connection: 0,
+            deadline_ms: 0,
+        });
         for key in self.attempts.keys().collect::<Vec<_>>() {
             self.abandon(key);
         }
@@ -91,7 +112,10 @@ impl Core {
         self.upstream.clear();
         self.ended.clear();
         self.reconnect(false, least_ms);
-        self.effects.push(Effect::SessionLost { session: session.id, reason: reason.to_owned() });
+        self.effects.push(Effect::SessionLost {
+            session: session.id,
+            reason: reason.to_owned(),
+        });
     }
 
     /// The grid ended the session, or won't open one.
@@ -100,7 +124,11 @@ impl Core {
         match &self.session {
             Some(session) => {
                 let short = self.now_ms < session.opened_ms + SHORT_SESSION_MS;
-                self.short_sessions = if short { self.short_sessions.saturating_add(1) } else { 0 };
+                self.short_sessions = if short {
+                    self.short_sessions.saturating_add(1)
+                } else {
+                    0
+                };
                 let least_ms = match self.short_sessions {
                     0 => 0,
                     sessions => self.link.delay_ms(sessions),
@@ -118,10 +146,14 @@ impl Core {
 
     /// Sends `OpenSession` on a new stream, resuming the current session if there is one.
     pub(crate) fn stream_opened(&mut self, stream: u64) {
-        if !matches!(self.link.stage, LinkState::Connecting { stream: newest, .. } if newest == stream) {
+        if !matches!(self.link.stage, LinkState::Connecting { stream: newest, .. } if newest == stream)
+        {
             return;
         }
-        self.link.stage = LinkState::Opening { stream, sent_ms: self.now_ms };
+        self.link.stage = LinkState::Opening {
+            stream,
+            sent_ms: self.now_ms,
+        };
         let resume = self.session.as_mut().map(|session| {
             session.connection += 1;
             session.unanswered.clear();
@@ -135,13 +167,21 @@ impl Core {
                 connection: standing.connection,
                 held: self.attempts.keys().map(Into::into).collect(),
                 publishing: self.publications.keys().map(Into::into).collect(),
-                instructions_index: self.session.as_ref().map_or(0, |session| session.instructions_index),
+                instructions_index: self
+                    .session
+                    .as_ref()
+                    .map_or(0, |session| session.instructions_index),
             }
         });
         let open = OpenSession {
             resume,
             pool: self.settings.pool.clone(),
-            labels: self.settings.labels.iter().cloned().collect::<BTreeMap<_, _>>(),
+            labels: self
+                .settings
+                .labels
+                .iter()
+                .cloned()
+                .collect::<BTreeMap<_, _>>(),
             capacity: Some(self.settings.capacity),
             version: self.settings.version.clone(),
             machine: Some(self.settings.machine.clone()),
@@ -165,13 +205,20 @@ impl Core {
                 self.upstream.restart(opened.applied_sequence, now_ms);
             }
             Some(session) => {
-                let reason = format!("the grid answered for session {} instead of {}", opened.session, session.id);
+                let reason = format!(
+                    "the grid answered for session {} instead of {}",
+                    opened.session, session.id
+                );
                 self.lose_session(&reason, self.link.delay_ms(0));
                 return;
             }
             None => {
                 let well = self.disks.full().is_empty();
-                let renew_at_ms = if well { sent_ms + opened.renew_interval_ms } else { now_ms };
+                let renew_at_ms = if well {
+                    sent_ms + opened.renew_interval_ms
+                } else {
+                    now_ms
+                };
                 self.upstream.clear();
                 self.upstream.restart(opened.applied_sequence, now_ms);
                 self.session = Some(Session {
@@ -196,7 +243,10 @@ impl Core {
             self.drop_publication(*key);
         }
         if !unknown.is_empty() {
-            self.upstream.retain(|item| item.attempt.is_none_or(|key| !unknown.contains(&Key::from(key))));
+            self.upstream.retain(|item| {
+                item.attempt
+                    .is_none_or(|key| !unknown.contains(&Key::from(key)))
+            });
         }
         self.effects.push(Effect::SessionOpened {
             stream,
@@ -210,8 +260,14 @@ impl Core {
     }
 
     pub(crate) fn renew_if_due(&mut self) {
-        let (Some(stream), Some(session)) = (self.link.open(), &mut self.session) else { return };
-        if session.unanswered.front().is_some_and(|(_, sent_ms)| sent_ms + UNANSWERED_MS <= self.now_ms) {
+        let (Some(stream), Some(session)) = (self.link.open(), &mut self.session) else {
+            return;
+        };
+        if session
+            .unanswered
+            .front()
+            .is_some_and(|(_, sent_ms)| sent_ms + UNANSWERED_MS <= self.now_ms)
+        {
             self.reconnect(true, 0);
             self.tick_link();
             return;
@@ -244,8 +300,16 @@ impl Core {
 
     /// Extends the deadline after an answered renewal, counting from when the renewal was sent.
     pub(crate) fn renewed(&mut self, nonce: u64) {
-        let Some(session) = &mut self.session else { return };
-        let Some(position) = session.unanswered.iter().position(|(sent, _)| *sent == nonce) else { return };
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        let Some(position) = session
+            .unanswered
+            .iter()
+            .position(|(sent, _)| *sent == nonce)
+        else {
+            return;
+        };
         if let Some((_, sent_ms)) = session.unanswered.drain(..=position).next_back() {
             session.deadline_ms = session.deadline_ms.max(sent_ms + session.lifetime_ms);
         }
@@ -256,7 +320,11 @@ impl Core {
     }
 
     pub(crate) fn acknowledged(&mut self, acknowledged: Acknowledged) {
-        let verdicts = acknowledged.verdicts.iter().map(|verdict| (verdict.sequence, verdict.outcome())).collect();
+        let verdicts = acknowledged
+            .verdicts
+            .iter()
+            .map(|verdict| (verdict.sequence, verdict.outcome()))
+            .collect();
         self.settle(acknowledged.sequence, &verdicts);
         if acknowledged.gap {
             self.upstream.send_again(self.now_ms);
@@ -266,7 +334,9 @@ impl Core {
     /// Settles the report items up to `sequence`, which the grid has applied.
     fn settle(&mut self, sequence: u64, verdicts: &BTreeMap<u64, Outcome>) {
         for (number, item) in self.upstream.acknowledge(sequence, self.now_ms) {
-            let Some(key) = item.attempt.map(Key::from) else { continue };
+            let Some(key) = item.attempt.map(Key::from) else {
+                continue;
+            };
             let fenced = verdicts.get(&number) == Some(&Outcome::Fenced);
             match item.item {
                 Some(Item::Started(_) | Item::Ready(_)) if fenced => self.abandon(key),
@@ -277,15 +347,26 @@ impl Core {
                 }
                 Some(Item::Published(_)) if !fenced => self.publication_accepted(key),
                 Some(Item::Returned(_) | Item::Ended(_)) => self.let_go(key, !fenced),
-                Some(Item::Published(_) | Item::PublicationFailed(_)) => self.publications.remove(key),
+                Some(Item::Published(_) | Item::PublicationFailed(_)) => {
+                    self.publications.remove(key)
+                }
             }
         }
     }
 
     /// The keeper holds what a restarted agent needs, and kills by itself when the deadline passes.
     pub(crate) fn tell_keeper(&mut self) {
-        if let Some(KeptSession { session, connection, deadline_ms }) = self.standing() {
-            self.effects.push(Effect::SetSession { session, connection, deadline_ms });
+        if let Some(KeptSession {
+            session,
+            connection,
+            deadline_ms,
+        }) = self.standing()
+        {
+            self.effects.push(Effect::SetSession {
+                session,
+                connection,
+                deadline_ms,
+            });
         }
     }
 }

@@ -15,7 +15,14 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn new(capacity: Capacity) -> Self {
-        Self { capacity, cpu_milli: 0, memory_mib: 0, gpus: 0, scratch_gib: 0, tasks: 0 }
+        Self {
+            capacity,
+            cpu_milli: 0,
+            memory_mib: 0,
+            gpus: 0,
+            scratch_gib: 0,
+            tasks: 0,
+        }
     }
 
     /// Whether there is room. An idle machine has room for anything: whether it is large enough at all was the
@@ -56,19 +63,67 @@ mod tests {
 
     #[test]
     fn room_is_counted_in_every_dimension() {
-        let mut slots = Slots::new(Capacity { cpu_milli: 2000, memory_mib: 100, gpus: 1, scratch_gib: 10 });
-        let small = Resources { cpu_milli: 500, memory_mib: 10, gpus: 0, scratch_gib: 1 };
+        let mut slots = Slots::new(Capacity {
+            cpu_milli: 2000,
+            memory_mib: 100,
+            gpus: 1,
+            scratch_gib: 10,
+        });
+        let small = Resources {
+            cpu_milli: 500,
+            memory_mib: 10,
+            gpus: 0,
+            scratch_gib: 1,
+        };
         slots.take(&small);
         for (wanted, fits) in [
-            (Resources { cpu_milli: 1500, memory_mib: 90, gpus: 1, scratch_gib: 9 }, true),
-            (Resources { cpu_milli: 1501, ..Default::default() }, false),
-            (Resources { memory_mib: 91, ..Default::default() }, false),
-            (Resources { gpus: 2, ..Default::default() }, false),
-            (Resources { scratch_gib: 10, ..Default::default() }, false),
+            (
+                Resources {
+                    cpu_milli: 1500,
+                    memory_mib: 90,
+                    gpus: 1,
+                    scratch_gib: 9,
+                },
+                true,
+            ),
+            (
+                Resources {
+                    cpu_milli: 1501,
+                    ..Default::default()
+                },
+                false,
+            ),
+            (
+                Resources {
+                    memory_mib: 91,
+                    ..Default::default()
+                },
+                false,
+            ),
+            (
+                Resources {
+                    gpus: 2,
+                    ..Default::default()
+                },
+                false,
+            ),
+            (
+                Resources {
+                    scratch_gib: 10,
+                    ..Default::default()
+                },
+                false,
+            ),
         ] {
             assert_eq!(slots.fits(&wanted), fits, "{wanted:?}");
         }
         slots.give(&small);
-        assert!(slots.fits(&Resources { cpu_milli: 9000, ..Default::default() }), "an idle machine takes anything");
+        assert!(
+            slots.fits(&Resources {
+                cpu_milli: 9000,
+                ..Default::default()
+            }),
+            "an idle machine takes anything"
+        );
     }
 }

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use proto::v1::{Cause, Report, ReportItem, report_item::Item};
 
 use crate::timing::{
-    REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS, TINY_BACKLOG, TINY_MS,
-    TINY_REPORT_DELAY_MS,
+    REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS, TINY_BACKLOG,
+    TINY_MS, TINY_REPORT_DELAY_MS,
 };
 
 /// Items get their numbers from their position behind what was acknowledged, so that a restarted agent can collect
@@ -40,10 +40,16 @@ impl Upstream {
     /// Removes and returns the items up to `sequence`, which the grid has applied, with their numbers.
     pub(crate) fn acknowledge(&mut self, sequence: u64, now_ms: u64) -> Vec<(u64, ReportItem)> {
         let first = self.acknowledged + 1;
-        let count = sequence.saturating_sub(self.acknowledged).min(self.items.len() as u64) as usize;
+        let count = sequence
+            .saturating_sub(self.acknowledged)
+            .min(self.items.len() as u64) as usize;
         self.acknowledged += count as u64;
         self.sent = self.sent.saturating_sub(count);
-        while self.in_flight.front().is_some_and(|last| *last <= self.acknowledged) {
+        while self
+            .in_flight
+            .front()
+            .is_some_and(|last| *last <= self.acknowledged)
+        {
             self.in_flight.pop_front();
         }
         if count > 0 {
@@ -109,8 +115,12 @@ impl Upstream {
             self.progress_ms = now_ms;
         }
         self.sent += items.len();
-        self.in_flight.push_back(self.acknowledged + self.sent as u64);
-        Some(Report { first_sequence, items })
+        self.in_flight
+            .push_back(self.acknowledged + self.sent as u64);
+        Some(Report {
+            first_sequence,
+            items,
+        })
     }
 
     pub(crate) fn timer_ms(&self, backlog: usize) -> Option<u64> {
@@ -124,14 +134,24 @@ impl Upstream {
     fn due_ms(&self, backlog: usize) -> u64 {
         let unsent = self.items.len() - self.sent;
         let can_wait = self.only_tiny && backlog >= TINY_BACKLOG && 2 * backlog > unsent;
-        self.waiting_since_ms + if can_wait { TINY_REPORT_DELAY_MS } else { REPORT_DELAY_MS }
+        self.waiting_since_ms
+            + if can_wait {
+                TINY_REPORT_DELAY_MS
+            } else {
+                REPORT_DELAY_MS
+            }
     }
 }
 
 /// Whether an item is the success of a tiny task that has no outputs to publish.
 fn is_tiny_success(item: &ReportItem) -> bool {
-    let Some(Item::Ended(end)) = &item.item else { return false };
-    end.cause() == Cause::ExitCode && end.exit_code == 0 && end.run_ms <= TINY_MS && end.manifest.is_none()
+    let Some(Item::Ended(end)) = &item.item else {
+        return false;
+    };
+    end.cause() == Cause::ExitCode
+        && end.exit_code == 0
+        && end.run_ms <= TINY_MS
+        && end.manifest.is_none()
 }
 
 #[cfg(test)]
@@ -141,8 +161,15 @@ mod tests {
     use super::*;
 
     fn item(ordinal: u32) -> ReportItem {
-        let attempt = Some(AttemptKey { job_id: 1, ordinal, attempt: 1 });
-        ReportItem { attempt, item: Some(Item::Returned(Returned {})) }
+        let attempt = Some(AttemptKey {
+            job_id: 1,
+            ordinal,
+            attempt: 1,
+        });
+        ReportItem {
+            attempt,
+            item: Some(Item::Returned(Returned {})),
+        }
     }
 
     fn span(report: Option<Report>) -> Option<(u64, usize)> {
@@ -154,11 +181,18 @@ mod tests {
         let mut upstream = Upstream::default();
         for ordinal in 0..2 {
             upstream.push(item(ordinal), 0);
-            assert_eq!(span(upstream.next_report(0, 0)), Some((u64::from(ordinal) + 1, 1)));
+            assert_eq!(
+                span(upstream.next_report(0, 0)),
+                Some((u64::from(ordinal) + 1, 1))
+            );
         }
         upstream.push(item(2), 1);
         upstream.push(item(3), 5);
-        assert_eq!(span(upstream.next_report(5, 0)), None, "two are on their way");
+        assert_eq!(
+            span(upstream.next_report(5, 0)),
+            None,
+            "two are on their way"
+        );
         assert_eq!(upstream.timer_ms(0), Some(1 + REPORT_DELAY_MS));
         assert_eq!(upstream.acknowledge(1, 6).len(), 1);
         assert_eq!(span(upstream.next_report(6, 0)), Some((3, 2)));
@@ -178,17 +212,32 @@ mod tests {
         assert_eq!(span(upstream.next_report(100, 1)), None);
         upstream.push(item(1), 110);
         assert_eq!(span(upstream.next_report(99 + REPORT_DELAY_MS, 1)), None);
-        assert_eq!(span(upstream.next_report(100 + REPORT_DELAY_MS, 1)), Some((1, 2)), "but not for ever");
+        assert_eq!(
+            span(upstream.next_report(100 + REPORT_DELAY_MS, 1)),
+            Some((1, 2)),
+            "but not for ever"
+        );
         upstream.push(item(2), 200);
-        assert_eq!(span(upstream.next_report(200, 0)), Some((3, 1)), "nor when it has run dry");
+        assert_eq!(
+            span(upstream.next_report(200, 0)),
+            Some((3, 1)),
+            "nor when it has run dry"
+        );
     }
 
     fn tiny() -> Ended {
-        Ended { cause: Cause::ExitCode.into(), run_ms: TINY_MS, ..Ended::default() }
+        Ended {
+            cause: Cause::ExitCode.into(),
+            run_ms: TINY_MS,
+            ..Ended::default()
+        }
     }
 
     fn ended(end: Ended) -> ReportItem {
-        ReportItem { item: Some(Item::Ended(end)), ..item(0) }
+        ReportItem {
+            item: Some(Item::Ended(end)),
+            ..item(0)
+        }
     }
 
     #[test]
@@ -197,18 +246,57 @@ mod tests {
             (ended(tiny()), 60, 31, TINY_REPORT_DELAY_MS),
             (ended(tiny()), 60, 30, REPORT_DELAY_MS),
             (ended(tiny()), 2, TINY_BACKLOG - 1, REPORT_DELAY_MS),
-            (ended(Ended { exit_code: 1, ..tiny() }), 2, 100, REPORT_DELAY_MS),
-            (ended(Ended { cause: Cause::Signal.into(), ..tiny() }), 2, 100, REPORT_DELAY_MS),
-            (ended(Ended { run_ms: TINY_MS + 1, ..tiny() }), 2, 100, REPORT_DELAY_MS),
-            (ended(Ended { manifest: Some(Manifest::default()), ..tiny() }), 2, 100, REPORT_DELAY_MS),
+            (
+                ended(Ended {
+                    exit_code: 1,
+                    ..tiny()
+                }),
+                2,
+                100,
+                REPORT_DELAY_MS,
+            ),
+            (
+                ended(Ended {
+                    cause: Cause::Signal.into(),
+                    ..tiny()
+                }),
+                2,
+                100,
+                REPORT_DELAY_MS,
+            ),
+            (
+                ended(Ended {
+                    run_ms: TINY_MS + 1,
+                    ..tiny()
+                }),
+                2,
+                100,
+                REPORT_DELAY_MS,
+            ),
+            (
+                ended(Ended {
+                    manifest: Some(Manifest::default()),
+                    ..tiny()
+                }),
+                2,
+                100,
+                REPORT_DELAY_MS,
+            ),
             (item(0), 2, 100, REPORT_DELAY_MS),
         ] {
             let mut upstream = Upstream::default();
             upstream.push(first.clone(), 0);
             (1..count).for_each(|_| upstream.push(ended(tiny()), 1));
-            assert_eq!(upstream.timer_ms(backlog), Some(due_ms), "{first:?} of {count}, backlog {backlog}");
+            assert_eq!(
+                upstream.timer_ms(backlog),
+                Some(due_ms),
+                "{first:?} of {count}, backlog {backlog}"
+            );
             assert_eq!(span(upstream.next_report(due_ms - 1, backlog)), None);
-            assert_eq!(span(upstream.next_report(due_ms, backlog)), Some((1, count)));
+            assert_eq!(
+                span(upstream.next_report(due_ms, backlog)),
+                Some((1, count))
+            );
         }
     }
 
@@ -225,13 +313,26 @@ mod tests {
         let mut upstream = Upstream::default();
         (0..3).for_each(|ordinal| upstream.push(item(ordinal), 0));
         assert_eq!(span(upstream.next_report(0, 0)), Some((1, 3)));
-        assert_eq!(upstream.acknowledge(1, 10).iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1]);
+        assert_eq!(
+            upstream
+                .acknowledge(1, 10)
+                .iter()
+                .map(|(number, _)| *number)
+                .collect::<Vec<_>>(),
+            [1]
+        );
         assert_eq!(upstream.timer_ms(0), Some(10 + RESEND_AFTER_MS));
-        assert_eq!(span(upstream.next_report(10 + RESEND_AFTER_MS, 1)), Some((2, 2)));
+        assert_eq!(
+            span(upstream.next_report(10 + RESEND_AFTER_MS, 1)),
+            Some((2, 2))
+        );
         upstream.acknowledge(2, 3000);
         upstream.restart(2, 3000);
         assert_eq!(span(upstream.next_report(3000, 0)), Some((3, 1)));
-        assert!(upstream.acknowledge(1, 3001).is_empty(), "an old acknowledgement changes nothing");
+        assert!(
+            upstream.acknowledge(1, 3001).is_empty(),
+            "an old acknowledgement changes nothing"
+        );
     }
 
     #[test]
@@ -248,8 +349,13 @@ mod tests {
     fn reports_are_bounded() {
         let mut upstream = Upstream::default();
         (0..2500).for_each(|ordinal| upstream.push(item(ordinal), 0));
-        let sizes: Vec<usize> = std::iter::from_fn(|| span(upstream.next_report(0, 0))).map(|(_, size)| size).collect();
+        let sizes: Vec<usize> = std::iter::from_fn(|| span(upstream.next_report(0, 0)))
+            .map(|(_, size)| size)
+            .collect();
         assert_eq!(sizes, [1000, 1000]);
-        assert_eq!(span(upstream.next_report(REPORT_DELAY_MS, 0)), Some((2001, 500)));
+        assert_eq!(
+            span(upstream.next_report(REPORT_DELAY_MS, 0)),
+            Some((2001, 500))
+        );
     }
 }

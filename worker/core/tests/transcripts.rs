@@ -39,12 +39,14 @@
 use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use proto::v1::{
-    Acknowledged, Capacity, Cause, CoordinatorMessage, Grant, GrantedJob, Instructions, JobSpec, Kill, Machine,
-    Manifest, NodeReady, Publish, ReadLog, Renewed, Resources, SessionEnded, SessionOpened, StartNode, TimeLimit,
-    WorkerMessage, acknowledged, coordinator_message::Message, report_item::Item, worker_message,
+    Acknowledged, Capacity, Cause, CoordinatorMessage, Grant, GrantedJob, Instructions, JobSpec,
+    Kill, Machine, Manifest, NodeReady, Publish, ReadLog, Renewed, Resources, SessionEnded,
+    SessionOpened, StartNode, TimeLimit, WorkerMessage, acknowledged, coordinator_message::Message,
+    report_item::Item, worker_message,
 };
 use worker_core::{
-    Adopted, AttemptError, Checkpointing, Core, Effect, End, Exit, Input, KeptSession, Key, PublishFailure, Settings,
+    Adopted, AttemptError, Checkpointing, Core, Effect, End, Exit, Input, KeptSession, Key,
+    PublishFailure, Settings,
 };
 
 #[test]
@@ -58,7 +60,12 @@ fn every_transcript_is_what_the_core_does() {
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             fs::write(&path, &played).unwrap();
         } else {
-            assert_eq!(written, played, "{} differs; UPDATE_GOLDEN=1 shows how", path.display());
+            assert_eq!(
+                written,
+                played,
+                "{} differs; UPDATE_GOLDEN=1 shows how",
+                path.display()
+            );
         }
         count += 1;
     }
@@ -77,7 +84,11 @@ fn play(written: &str) -> String {
             let now_ms = time.trim_end_matches("ms").parse().unwrap();
             writeln!(played, "{line}").unwrap();
             for words in words.split(" & ") {
-                core.step(player.input(words.trim()), now_ms, 1_000_000 + now_ms as i64);
+                core.step(
+                    player.input(words.trim()),
+                    now_ms,
+                    1_000_000 + now_ms as i64,
+                );
             }
             for output in core.effects(now_ms) {
                 writeln!(played, "    {}", player.say(output)).unwrap();
@@ -91,7 +102,12 @@ fn play(written: &str) -> String {
 }
 
 fn settings() -> Settings {
-    let capacity = Capacity { cpu_milli: 2000, memory_mib: 1000, gpus: 0, scratch_gib: 0 };
+    let capacity = Capacity {
+        cpu_milli: 2000,
+        memory_mib: 1000,
+        gpus: 0,
+        scratch_gib: 0,
+    };
     Settings {
         pool: "local".into(),
         labels: Vec::new(),
@@ -110,15 +126,30 @@ struct Player {
 impl Player {
     fn input(&self, text: &str) -> Input {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let named: BTreeMap<&str, &str> = words.iter().filter_map(|word| word.split_once('=')).collect();
+        let named: BTreeMap<&str, &str> = words
+            .iter()
+            .filter_map(|word| word.split_once('='))
+            .collect();
         let number = |name: &str| named.get(name).map_or(0, |value| value.parse().unwrap());
         let keys: Vec<Key> = words[1..].iter().filter_map(|word| key(word)).collect();
         let has = |word: &str| words.contains(&word);
-        let failure = |cause| AttemptError { cause, detail: "s3://b/k: missing".into(), retryable: has("retryable") };
+        let failure = |cause| AttemptError {
+            cause,
+            detail: "s3://b/k: missing".into(),
+            retryable: has("retryable"),
+        };
         let stream = self.stream;
-        let message = |message| Input::Received { stream, message: CoordinatorMessage { message: Some(message) } };
+        let message = |message| Input::Received {
+            stream,
+            message: CoordinatorMessage {
+                message: Some(message),
+            },
+        };
         let instruct = |instructions| message(Message::Instructions(instructions));
-        let indexed = Instructions { index: number("index"), ..Default::default() };
+        let indexed = Instructions {
+            index: number("index"),
+            ..Default::default()
+        };
         match words[0] {
             "tick" => Input::Tick,
             // With `follows` the keeper knows how to start one process after another.
@@ -128,36 +159,83 @@ impl Player {
                     connection: number("connection"),
                     deadline_ms: number("deadline"),
                 }),
-                follows: if has("chains") { 3 } else { has("follows").into() },
-                processes: keys.iter().map(|key| adopted(*key, named.get(key.to_string().as_str()).copied())).collect(),
+                follows: if has("chains") {
+                    3
+                } else {
+                    has("follows").into()
+                },
+                processes: keys
+                    .iter()
+                    .map(|key| adopted(*key, named.get(key.to_string().as_str()).copied()))
+                    .collect(),
             },
             "keeper-lost" => Input::KeeperLost,
             "expired" => Input::Expired,
-            "spot-notice" => Input::SpotNotice { ends_ms: number("ends") },
+            "spot-notice" => Input::SpotNotice {
+                ends_ms: number("ends"),
+            },
             "up" => Input::StreamOpened { stream },
-            "down" => Input::StreamClosed { stream, elsewhere: !has("stay") },
+            "down" => Input::StreamClosed {
+                stream,
+                elsewhere: !has("stay"),
+            },
             "prepared" => Input::Prepared {
                 key: keys[0],
-                result: if has("fails") { Err(failure(Cause::StageIn)) } else { Ok(()) },
+                result: if has("fails") {
+                    Err(failure(Cause::StageIn))
+                } else {
+                    Ok(())
+                },
             },
-            "ready" => Input::NodeReady { key: keys[0], ready: NodeReady::default() },
-            "started" => Input::Started { key: keys[0], start_time_ms: 7 },
-            "exited" => Input::Exited { key: keys[0], exit: Exit { unproven: has("long-log"), ..exit(words[2]) } },
-            "kept" => Input::FilesKept { key: keys[0], note: String::new() },
-            "proven" => Input::LogsProven { key: keys[0], log_proof: "proof".into() },
+            "ready" => Input::NodeReady {
+                key: keys[0],
+                ready: NodeReady::default(),
+            },
+            "started" => Input::Started {
+                key: keys[0],
+                start_time_ms: 7,
+            },
+            "exited" => Input::Exited {
+                key: keys[0],
+                exit: Exit {
+                    unproven: has("long-log"),
+                    ..exit(words[2])
+                },
+            },
+            "kept" => Input::FilesKept {
+                key: keys[0],
+                note: String::new(),
+            },
+            "proven" => Input::LogsProven {
+                key: keys[0],
+                log_proof: "proof".into(),
+            },
             "staged-out" => Input::StagedOut {
                 key: keys[0],
-                result: if has("fails") { Err(failure(Cause::StageOut)) } else { Ok(manifest()) },
+                result: if has("fails") {
+                    Err(failure(Cause::StageOut))
+                } else {
+                    Ok(manifest())
+                },
             },
             "saved" => Input::CheckpointSaved {
                 key: keys[0],
-                result: if has("fails") { Err(failure(Cause::StageOut)) } else { Ok(()) },
+                result: if has("fails") {
+                    Err(failure(Cause::StageOut))
+                } else {
+                    Ok(())
+                },
             },
             "publish-ended" => Input::PublishEnded {
                 key: keys[0],
                 result: match words.get(2) {
-                    Some(&"passing") => Err(PublishFailure::Passing { detail: "slow down".into() }),
-                    Some(_) => Err(PublishFailure::Final { detail: "gone".into(), retryable: true }),
+                    Some(&"passing") => Err(PublishFailure::Passing {
+                        detail: "slow down".into(),
+                    }),
+                    Some(_) => Err(PublishFailure::Final {
+                        detail: "gone".into(),
+                        retryable: true,
+                    }),
                     None => Ok(vec!["etag".into()]),
                 },
             },
@@ -170,13 +248,23 @@ impl Player {
                 unknown: keys.into_iter().map(Into::into).collect(),
                 ..Default::default()
             })),
-            "renewed" => message(Message::Renewed(Renewed { nonce: words[1].parse().unwrap() })),
-            "ended" => message(Message::Ended(SessionEnded { reason: words[1..].join(" "), wait_ms: 0 })),
+            "renewed" => message(Message::Renewed(Renewed {
+                nonce: words[1].parse().unwrap(),
+            })),
+            "ended" => message(Message::Ended(SessionEnded {
+                reason: words[1..].join(" "),
+                wait_ms: 0,
+            })),
             "name-taken" => {
                 let reason = "it is another machine's".to_owned();
-                message(Message::Ended(SessionEnded { reason, wait_ms: number("wait") }))
+                message(Message::Ended(SessionEnded {
+                    reason,
+                    wait_ms: number("wait"),
+                }))
             }
-            "full-disk" => Input::FullDisk { which: words[1..].join(" ") },
+            "full-disk" => Input::FullDisk {
+                which: words[1..].join(" "),
+            },
             "ack" => message(Message::Acknowledged(Acknowledged {
                 sequence: words[1].parse().unwrap(),
                 gap: has("gap"),
@@ -189,10 +277,15 @@ impl Player {
                     .into_iter()
                     .collect(),
             })),
-            "read" => message(Message::ReadLog(ReadLog { attempt: Some(keys[0].into()), ..Default::default() })),
+            "read" => message(Message::ReadLog(ReadLog {
+                attempt: Some(keys[0].into()),
+                ..Default::default()
+            })),
             "grant" => {
-                let cpus =
-                    named.contains_key("cpus").then(|| Resources { cpu_milli: number("cpus") * 1000, ..resources(0) });
+                let cpus = named.contains_key("cpus").then(|| Resources {
+                    cpu_milli: number("cpus") * 1000,
+                    ..resources(0)
+                });
                 let grant = |key: &Key| Grant {
                     attempt: Some((*key).into()),
                     task_index: u64::from(key.ordinal),
@@ -200,22 +293,53 @@ impl Player {
                     ahead: has("ahead"),
                     resources: cpus,
                 };
-                let jobs = keys.iter().filter(|_| !has("without-specs")).map(|key| job(key.job)).collect();
-                instruct(Instructions { jobs, grants: keys.iter().map(grant).collect(), ..indexed })
+                let jobs = keys
+                    .iter()
+                    .filter(|_| !has("without-specs"))
+                    .map(|key| job(key.job))
+                    .collect();
+                instruct(Instructions {
+                    jobs,
+                    grants: keys.iter().map(grant).collect(),
+                    ..indexed
+                })
             }
             "kill" => {
-                let cause = words.iter().find_map(|word| cause(word)).unwrap_or(Cause::Cancelled).into();
+                let cause = words
+                    .iter()
+                    .find_map(|word| cause(word))
+                    .unwrap_or(Cause::Cancelled)
+                    .into();
                 let max_grace_ms = named.contains_key("max-grace").then(|| number("max-grace"));
-                let kills = keys.iter().map(|key| Kill { attempt: Some((*key).into()), cause, max_grace_ms }).collect();
+                let kills = keys
+                    .iter()
+                    .map(|key| Kill {
+                        attempt: Some((*key).into()),
+                        cause,
+                        max_grace_ms,
+                    })
+                    .collect();
                 instruct(Instructions { kills, ..indexed })
             }
             "start" => {
-                let start = |key: &Key| StartNode { attempt: Some((*key).into()), ..StartNode::default() };
-                instruct(Instructions { starts: keys.iter().map(start).collect(), ..indexed })
+                let start = |key: &Key| StartNode {
+                    attempt: Some((*key).into()),
+                    ..StartNode::default()
+                };
+                instruct(Instructions {
+                    starts: keys.iter().map(start).collect(),
+                    ..indexed
+                })
             }
             "time-limit" => {
-                let time_limits = vec![TimeLimit { job_id: number("job"), time_limit_ms: number("limit") }];
-                instruct(Instructions { time_limits, ..indexed })
+                let time_limits = vec![TimeLimit {
+                    job_id: number("job"),
+                    time_limit_ms: number("limit"),
+                }];
+                instruct(Instructions {
+                    time_limits,
+                    ..indexed
+                })
             }
             "publish" => {
                 let publish = |key: &Key| Publish {
@@ -224,7 +348,10 @@ impl Player {
                     task_index: 0,
                     has_checkpoint: has_checkpoint(key.job),
                 };
-                instruct(Instructions { publications: keys.iter().map(publish).collect(), ..indexed })
+                instruct(Instructions {
+                    publications: keys.iter().map(publish).collect(),
+                    ..indexed
+                })
             }
             other => panic!("no such input: {other}"),
         }
@@ -234,26 +361,59 @@ impl Player {
         match output {
             Effect::Connect { stream, elsewhere } => {
                 self.stream = stream;
-                format!("connect {stream}{}", if elsewhere { " elsewhere" } else { "" })
+                format!(
+                    "connect {stream}{}",
+                    if elsewhere { " elsewhere" } else { "" }
+                )
             }
             Effect::Disconnect { stream } => format!("disconnect {stream}"),
             Effect::Send { stream, message } => format!("{stream}> {}", say_message(message)),
-            Effect::SetSession { session, connection, deadline_ms } => {
+            Effect::SetSession {
+                session,
+                connection,
+                deadline_ms,
+            } => {
                 format!("keeper: session {session}/{connection} until {deadline_ms}ms")
             }
             Effect::Prepare { task } => format!("prepare {}", task.key),
-            Effect::Spawn { task, session, time_limit_ms, after } => {
-                let limit = if time_limit_ms > 0 { format!(" within {time_limit_ms}ms") } else { String::new() };
-                let after = after.map(|after| format!(" after {after}")).unwrap_or_default();
-                format!("keeper: spawn {} for session {session}{limit}{after}", task.key)
+            Effect::Spawn {
+                task,
+                session,
+                time_limit_ms,
+                after,
+            } => {
+                let limit = if time_limit_ms > 0 {
+                    format!(" within {time_limit_ms}ms")
+                } else {
+                    String::new()
+                };
+                let after = after
+                    .map(|after| format!(" after {after}"))
+                    .unwrap_or_default();
+                format!(
+                    "keeper: spawn {} for session {session}{limit}{after}",
+                    task.key
+                )
             }
-            Effect::SpawnNow { key, session } => format!("keeper: spawn {key} for session {session} now"),
+            Effect::SpawnNow { key, session } => {
+                format!("keeper: spawn {key} for session {session} now")
+            }
             Effect::Withdraw { key } => format!("keeper: withdraw {key}"),
-            Effect::LimitGrace { key, max_grace_ms } => format!("keeper: kill {key} in {max_grace_ms}ms"),
-            Effect::SetTimeLimit { key, time_limit_ms: 0 } => format!("keeper: {key} without limit"),
-            Effect::SetTimeLimit { key, time_limit_ms } => format!("keeper: {key} within {time_limit_ms}ms"),
+            Effect::LimitGrace { key, max_grace_ms } => {
+                format!("keeper: kill {key} in {max_grace_ms}ms")
+            }
+            Effect::SetTimeLimit {
+                key,
+                time_limit_ms: 0,
+            } => format!("keeper: {key} without limit"),
+            Effect::SetTimeLimit { key, time_limit_ms } => {
+                format!("keeper: {key} within {time_limit_ms}ms")
+            }
             Effect::Stop { key, immediately } => {
-                format!("keeper: {} {key}", if immediately { "kill" } else { "stop" })
+                format!(
+                    "keeper: {} {key}",
+                    if immediately { "kill" } else { "stop" }
+                )
             }
             Effect::KeepFiles { key, .. } => format!("keep files {key}"),
             Effect::StageOut { key } => format!("stage out {key}"),
@@ -264,11 +424,22 @@ impl Player {
             Effect::Publish { key, .. } => format!("publish {key}"),
             Effect::BreakOffPublish { key } => format!("break off publishing {key}"),
             Effect::Forget { keys } => {
-                format!("keeper: forget {}", keys.iter().map(Key::to_string).collect::<Vec<_>>().join(" "))
+                format!(
+                    "keeper: forget {}",
+                    keys.iter()
+                        .map(Key::to_string)
+                        .collect::<Vec<_>>()
+                        .join(" ")
+                )
             }
-            Effect::Discard { key, logs } => format!("discard {key}{}", if logs { "" } else { " and its logs" }),
+            Effect::Discard { key, logs } => {
+                format!("discard {key}{}", if logs { "" } else { " and its logs" })
+            }
             Effect::ReadLog { stream, request } => {
-                format!("read log of {} for {stream}", Key::from(request.attempt.unwrap()))
+                format!(
+                    "read log of {} for {stream}",
+                    Key::from(request.attempt.unwrap())
+                )
             }
             Effect::Exec { order } => format!("exec {}", order.call),
             Effect::Feed { input } => format!("keeper: feed {}", Key::from(input.attempt.unwrap())),
@@ -282,7 +453,10 @@ impl Player {
 
 fn say_message(message: WorkerMessage) -> String {
     let list = |keys: &[proto::v1::AttemptKey]| {
-        keys.iter().map(|key| Key::from(*key).to_string()).collect::<Vec<_>>().join(" ")
+        keys.iter()
+            .map(|key| Key::from(*key).to_string())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     match message.message.unwrap() {
         worker_message::Message::Open(open) => match open.resume {
@@ -299,8 +473,15 @@ fn say_message(message: WorkerMessage) -> String {
         worker_message::Message::Exec(answer) => format!("exec {}", answer.call),
         worker_message::Message::WantInput(want) => format!("want input from {}", want.offset),
         worker_message::Message::Renew(renew) => {
-            let full = if renew.full_disk.is_empty() { "" } else { ", a disk is full: " };
-            format!("renew {} instructions {}{full}{}", renew.nonce, renew.instructions_index, renew.full_disk)
+            let full = if renew.full_disk.is_empty() {
+                ""
+            } else {
+                ", a disk is full: "
+            };
+            format!(
+                "renew {} instructions {}{full}{}",
+                renew.nonce, renew.instructions_index, renew.full_disk
+            )
         }
         worker_message::Message::Report(report) => {
             let mut said = format!("report {}:", report.first_sequence);
@@ -311,7 +492,8 @@ fn say_message(message: WorkerMessage) -> String {
                     Item::Ready(_) => write!(said, " ready {key};"),
                     Item::Returned(_) => write!(said, " returned {key};"),
                     Item::Ended(ended) => {
-                        write!(said, " ended {key} {:?} {}", ended.cause(), ended.exit_code).unwrap();
+                        write!(said, " ended {key} {:?} {}", ended.cause(), ended.exit_code)
+                            .unwrap();
                         if ended.signal != 0 {
                             write!(said, " signal {}", ended.signal).unwrap();
                         }
@@ -323,8 +505,12 @@ fn say_message(message: WorkerMessage) -> String {
                         }
                         write!(said, "{};", if ended.retryable { "" } else { " for good" })
                     }
-                    Item::Published(published) => write!(said, " published {key} {:?};", published.etags),
-                    Item::PublicationFailed(failed) => write!(said, " publication of {key} failed: {};", failed.detail),
+                    Item::Published(published) => {
+                        write!(said, " published {key} {:?};", published.etags)
+                    }
+                    Item::PublicationFailed(failed) => {
+                        write!(said, " publication of {key} failed: {};", failed.detail)
+                    }
                 }
                 .unwrap();
             }
@@ -359,7 +545,11 @@ fn cause(word: &str) -> Option<Cause> {
 /// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s, and those from 300 on three nodes.
 /// Jobs from 10 to 99 need two cpus, others one.
 fn job(id: u64) -> GrantedJob {
-    let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), ..Default::default() };
+    let output = proto::v1::Output {
+        glob: "*".into(),
+        prefix: "s3://b/".into(),
+        ..Default::default()
+    };
     let spec = JobSpec {
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),
@@ -400,7 +590,17 @@ fn adopted(key: Key, state: Option<&str>) -> Adopted {
     let start_time_ms = if after.is_none() { 7 } else { 0 };
     let checkpoint = job(key.job).spec.as_ref().and_then(Checkpointing::of);
     let (resources, outputs) = (resources(key.job), key.job >= 100);
-    Adopted { key, resources, outputs, checkpoint, is_node, lost_command, start_time_ms, after, exit }
+    Adopted {
+        key,
+        resources,
+        outputs,
+        checkpoint,
+        is_node,
+        lost_command,
+        start_time_ms,
+        after,
+        exit,
+    }
 }
 
 /// `0`, `3`, `signal:9`, `stopped:15`, `time-limit`, `memory`, `not-found`, `not-executable`, `not-started`; `0/7`: 7 bytes
@@ -421,9 +621,20 @@ fn exit(word: &str) -> Exit {
         _ => End::ExitCode,
     };
     let exit_code = kind.parse().unwrap_or(0);
-    Exit { end, exit_code, signal, lost_bytes, start_time_ms: 7, end_time_ms: 9, ..Default::default() }
+    Exit {
+        end,
+        exit_code,
+        signal,
+        lost_bytes,
+        start_time_ms: 7,
+        end_time_ms: 9,
+        ..Default::default()
+    }
 }
 
 fn manifest() -> Manifest {
-    Manifest { entry_count: 1, ..Default::default() }
+    Manifest {
+        entry_count: 1,
+        ..Default::default()
+    }
 }

@@ -35,12 +35,19 @@ pub(crate) struct Alias {
 impl Alias {
     /// Makes the namespace that a room asks for, if any. The calling thread must be outside any sandbox, with all signals blocked.
     pub fn of(room: Option<&protocol::Room>) -> io::Result<Option<Alias>> {
-        let Some((own, protocol::Alias { user, group })) = room.and_then(|room| Some((room.user, room.alias?))) else {
+        let Some((own, protocol::Alias { user, group })) =
+            room.and_then(|room| Some((room.user, room.alias?)))
+        else {
             return Ok(None);
         };
         let outer = if own == 0 { own_ids() } else { [own; 2] };
         let fake_root = (user == 0).then(FakeRoot::new);
-        Ok(Some(Alias { namespace: namespace([user, group], outer)?, user, group, fake_root }))
+        Ok(Some(Alias {
+            namespace: namespace([user, group], outer)?,
+            user,
+            group,
+            fake_root,
+        }))
     }
 
     /// Moves a new process into the namespace, with system calls alone; false: the error number says why not. The
@@ -53,7 +60,9 @@ impl Alias {
 
     /// Completes [`Self::enter`], likewise. Call it after the last real change of the process's user.
     pub fn finish(&self) -> bool {
-        self.fake_root.as_ref().is_none_or(|filter| filter.apply().is_ok())
+        self.fake_root
+            .as_ref()
+            .is_none_or(|filter| filter.apply().is_ok())
     }
 }
 
@@ -63,7 +72,10 @@ pub fn probe_alias() -> io::Result<()> {
         signals::block_all();
         namespace([0; 2], own_ids()).map(drop)
     };
-    thread::Builder::new().spawn(probe)?.join().expect("a panic ends the process")
+    thread::Builder::new()
+        .spawn(probe)?
+        .join()
+        .expect("a panic ends the process")
 }
 
 fn own_ids() -> [u32; 2] {
@@ -71,7 +83,10 @@ fn own_ids() -> [u32; 2] {
 }
 
 /// Makes a user namespace that maps one user and one group. The calling thread must be as for [`Alias::of`].
-pub(crate) fn namespace([user, group]: [u32; 2], [outer_user, outer_group]: [u32; 2]) -> io::Result<File> {
+pub(crate) fn namespace(
+    [user, group]: [u32; 2],
+    [outer_user, outer_group]: [u32; 2],
+) -> io::Result<File> {
     let mut stack = Stack::new()?;
     // A namespace can only be made with a process in it. Without an exit signal, the reaping thread doesn't see this one.
     let flags = libc::CLONE_NEWUSER | libc::CLONE_VM | libc::CLONE_FILES;
@@ -81,9 +96,17 @@ pub(crate) fn namespace([user, group]: [u32; 2], [outer_user, outer_group]: [u32
     if pid < 0 {
         return Err(io::Error::last_os_error());
     }
-    let namespace = fs::write(format!("/proc/{pid}/uid_map"), format!("{user} {outer_user} 1"))
-        .and_then(|()| fs::write(format!("/proc/{pid}/gid_map"), format!("{group} {outer_group} 1")))
-        .and_then(|()| File::open(format!("/proc/{pid}/ns/user")));
+    let namespace = fs::write(
+        format!("/proc/{pid}/uid_map"),
+        format!("{user} {outer_user} 1"),
+    )
+    .and_then(|()| {
+        fs::write(
+            format!("/proc/{pid}/gid_map"),
+            format!("{group} {outer_group} 1"),
+        )
+    })
+    .and_then(|()| File::open(format!("/proc/{pid}/ns/user")));
     // SAFETY: plain numbers, and a null pointer where one is allowed.
     unsafe {
         libc::kill(pid, libc::SIGKILL);

@@ -71,7 +71,11 @@ pub(crate) struct Account {
 impl Limits {
     pub fn of(spawn: &Spawn) -> Limits {
         let processes = spawn.sandbox().map_or(0, |sandbox| sandbox.max_processes);
-        Limits { memory_mib: spawn.memory_mib, cpu_milli: spawn.cpu_milli, processes }
+        Limits {
+            memory_mib: spawn.memory_mib,
+            cpu_milli: spawn.cpu_milli,
+            processes,
+        }
     }
 
     /// Whether the task needs a cgroup that no other has used.
@@ -85,7 +89,11 @@ impl Cgroups {
     pub fn find() -> Option<Arc<Cgroups>> {
         let hierarchy = Hierarchy::find()?;
         hierarchy.delegate().ok()?;
-        Some(Arc::new(Cgroups { hierarchy, made: AtomicU64::new(0), unused: Mutex::default() }))
+        Some(Arc::new(Cgroups {
+            hierarchy,
+            made: AtomicU64::new(0),
+            unused: Mutex::default(),
+        }))
     }
 
     /// An empty cgroup with these limits; `None` when the task gets none.
@@ -96,7 +104,11 @@ impl Cgroups {
         let is_new = limits.need_new_group();
         let mut group = match (!is_new).then(|| self.reusable()).flatten() {
             Some(group) => group,
-            None => Group::make(&self.hierarchy, &hierarchy::name(self.made.fetch_add(1, Relaxed)), is_new)?,
+            None => Group::make(
+                &self.hierarchy,
+                &hierarchy::name(self.made.fetch_add(1, Relaxed)),
+                is_new,
+            )?,
         };
         group.set(limits)?;
         Ok(Some(Arc::new(Slot {
@@ -125,8 +137,14 @@ impl Cgroups {
     /// Goes on after an upgrade. The earlier cgroups that no task uses are removed once they are empty.
     pub fn resume(&self, next_number: u64, used: &[&str]) {
         self.made.store(next_number, Relaxed);
-        let unused = self.hierarchy.names().into_iter().filter(|name| !used.contains(&name.as_str()));
-        self.unused().spent.extend(unused.flat_map(|name| Group::open(&self.hierarchy, &name, true)));
+        let unused = self
+            .hierarchy
+            .names()
+            .into_iter()
+            .filter(|name| !used.contains(&name.as_str()));
+        self.unused()
+            .spent
+            .extend(unused.flat_map(|name| Group::open(&self.hierarchy, &name, true)));
     }
 
     /// The cgroup of a task from before an upgrade.
@@ -145,7 +163,10 @@ impl Cgroups {
 
     fn reusable(&self) -> Option<Group> {
         let reusable = &mut self.unused().reusable;
-        reusable.iter().rposition(Group::is_empty).map(|at| reusable.swap_remove(at))
+        reusable
+            .iter()
+            .rposition(Group::is_empty)
+            .map(|at| reusable.swap_remove(at))
     }
 
     fn unused(&self) -> MutexGuard<'_, UnusedCgroups> {
@@ -198,7 +219,11 @@ impl Slot {
         Account {
             out_of_memory: has_grown(&self.oom_kills, self.group.oom_kills()),
             process_limit: Some(self.limits().processes).filter(|limit| was_refused && *limit > 0),
-            peak_kib: if self.is_new.swap(false, Relaxed) { self.group.peak_kib().unwrap_or(0) } else { 0 },
+            peak_kib: if self.is_new.swap(false, Relaxed) {
+                self.group.peak_kib().unwrap_or(0)
+            } else {
+                0
+            },
         }
     }
 }

@@ -24,18 +24,32 @@ pub struct Client {
 impl Client {
     /// Connects and takes the keeper's welcome; earlier connections are closed by it.
     pub fn connect(directory: &Path) -> io::Result<(Client, Welcome)> {
-        let mut client = Client { stream: socket::connect(directory)?, frames: Frames::default() };
+        let mut client = Client {
+            stream: socket::connect(directory)?,
+            frames: Frames::default(),
+        };
         match client.receive(Duration::from_secs(10))? {
             Some(from_keeper::Message::Welcome(welcome)) => Ok((client, welcome)),
-            other => Err(io::Error::other(format!("expected a welcome, got {other:?}"))),
+            other => Err(io::Error::other(format!(
+                "expected a welcome, got {other:?}"
+            ))),
         }
     }
 
     /// Sends messages in one write.
-    pub fn send(&mut self, messages: impl IntoIterator<Item = from_agent::Message>) -> io::Result<()> {
+    pub fn send(
+        &mut self,
+        messages: impl IntoIterator<Item = from_agent::Message>,
+    ) -> io::Result<()> {
         let mut bytes = Vec::new();
         for message in messages {
-            frames::encode(&FromAgent { message: Some(message) }, &mut bytes).map_err(io::Error::other)?;
+            frames::encode(
+                &FromAgent {
+                    message: Some(message),
+                },
+                &mut bytes,
+            )
+            .map_err(io::Error::other)?;
         }
         self.stream.write_all(&bytes)
     }
@@ -57,7 +71,11 @@ impl Client {
             match self.stream.read(&mut chunk) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(length) => self.frames.buffer().put_slice(&chunk[..length]),
-                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                    ) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -44,7 +44,11 @@ impl Confinement {
         mark: Option<TaskTag>,
         control: Option<RawFd>,
     ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
-        let cgroups = self.slot.as_deref().map(Slot::entrances).unwrap_or_default();
+        let cgroups = self
+            .slot
+            .as_deref()
+            .map(Slot::entrances)
+            .unwrap_or_default();
         move |stack| spawn(&prepared, inlet, outlets, mark, &cgroups, control, stack)
     }
 
@@ -55,6 +59,9 @@ impl Confinement {
 
     /// See [`Sandbox::orphans`]; none without a sandbox.
     pub fn orphans(&self, mark: Option<TaskTag>) -> Vec<i32> {
-        self.cell.as_ref().map(|cell| cell.orphans(mark)).unwrap_or_default()
+        self.cell
+            .as_ref()
+            .map(|cell| cell.orphans(mark))
+            .unwrap_or_default()
     }
 }

@@ -10,7 +10,10 @@ const ENDS: [(End, protocol::End); 9] = [
     (End::TimeLimit, protocol::End::TimeLimit),
     (End::OutOfMemory, protocol::End::OutOfMemory),
     (End::CommandNotFound, protocol::End::CommandNotFound),
-    (End::CommandNotExecutable, protocol::End::CommandNotExecutable),
+    (
+        End::CommandNotExecutable,
+        protocol::End::CommandNotExecutable,
+    ),
     (End::Stopped, protocol::End::Stopped),
     (End::Expired, protocol::End::Expired),
     (End::NotStarted, protocol::End::NotStarted),
@@ -18,13 +21,21 @@ const ENDS: [(End, protocol::End); 9] = [
 
 impl From<protocol::Key> for Key {
     fn from(key: protocol::Key) -> Self {
-        Self { job: key.job_id, ordinal: key.ordinal, attempt: key.attempt }
+        Self {
+            job: key.job_id,
+            ordinal: key.ordinal,
+            attempt: key.attempt,
+        }
     }
 }
 
 impl From<Key> for protocol::Key {
     fn from(key: Key) -> Self {
-        Self { job_id: key.job, ordinal: key.ordinal, attempt: key.attempt }
+        Self {
+            job_id: key.job,
+            ordinal: key.ordinal,
+            attempt: key.attempt,
+        }
     }
 }
 
@@ -69,9 +80,13 @@ pub(crate) fn exited(key: Key, exit: Exit) -> protocol::Exited {
 }
 
 pub(crate) fn end_to_protocol(end: End) -> protocol::End {
-    ENDS.into_iter().find(|(ours, _)| *ours == end).map_or(protocol::End::Unspecified, |(_, theirs)| theirs)
+    ENDS.into_iter()
+        .find(|(ours, _)| *ours == end)
+        .map_or(protocol::End::Unspecified, |(_, theirs)| theirs)
 }
 
 pub(crate) fn end_from_protocol(end: protocol::End) -> Option<End> {
-    ENDS.into_iter().find(|(_, theirs)| *theirs == end).map(|(ours, _)| ours)
+    ENDS.into_iter()
+        .find(|(_, theirs)| *theirs == end)
+        .map(|(ours, _)| ours)
 }

@@ -8,7 +8,14 @@ static LIMIT: OnceLock<libc::rlimit> = OnceLock::new();
 /// Marks all descriptors above 2 close-on-exec, so that tasks don't inherit them.
 pub(crate) fn keep_from_programs() {
     // SAFETY: only marks the descriptors.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+    unsafe {
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            libc::c_uint::MAX,
+            libc::CLOSE_RANGE_CLOEXEC,
+        )
+    };
 }
 
 /// Makes the standard input read nothing, here and in every process made from now on.
@@ -29,7 +36,10 @@ pub(crate) fn raise_limit(before_upgrade: Option<u64>) {
     unsafe {
         let mut limit: libc::rlimit = std::mem::zeroed();
         if libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 {
-            let _ = LIMIT.set(libc::rlimit { rlim_cur: before_upgrade.unwrap_or(limit.rlim_cur), ..limit });
+            let _ = LIMIT.set(libc::rlimit {
+                rlim_cur: before_upgrade.unwrap_or(limit.rlim_cur),
+                ..limit
+            });
             limit.rlim_cur = limit.rlim_max;
             libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
         }

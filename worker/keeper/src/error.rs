@@ -32,6 +32,9 @@ pub enum KeeperError {
 impl KeeperError {
     /// For `map_err`: names what was tried.
     pub(crate) fn system<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> KeeperError {
-        move |source| KeeperError::System { what, source: source.into() }
+        move |source| KeeperError::System {
+            what,
+            source: source.into(),
+        }
     }
 }

@@ -56,29 +56,56 @@ impl ExecProcess {
     pub fn start(directory: &Path, order: &Exec) -> io::Result<ExecProcess> {
         let control = request(directory, order)?;
         let mut files = receive_descriptors(&control)?.into_iter();
-        let (stdin, stdout) = files.next().zip(files.next()).ok_or_else(|| refusal(&control))?;
+        let (stdin, stdout) = files
+            .next()
+            .zip(files.next())
+            .ok_or_else(|| refusal(&control))?;
         control.set_nonblocking(true)?;
-        Ok(ExecProcess { control, stdin, stdout, stderr: files.next() })
+        Ok(ExecProcess {
+            control,
+            stdin,
+            stdout,
+            stderr: files.next(),
+        })
     }
 }
 
 /// Has the keeper connect to a port on which a task listens. An error has a text for the user.
 pub fn connect(directory: &Path, key: Key, port: u32) -> io::Result<TcpStream> {
-    let control = request(directory, &Exec { key: Some(key), forward_port: port, ..Exec::default() })?;
-    let [socket]: [OwnedFd; 1] = receive_descriptors(&control)?.try_into().map_err(|_| refusal(&control))?;
+    let control = request(
+        directory,
+        &Exec {
+            key: Some(key),
+            forward_port: port,
+            ..Exec::default()
+        },
+    )?;
+    let [socket]: [OwnedFd; 1] = receive_descriptors(&control)?
+        .try_into()
+        .map_err(|_| refusal(&control))?;
     Ok(socket.into())
 }
 
 /// Has the keeper read the usage of all running tasks. Fails with a keeper of an older release.
 pub fn measure(directory: &Path) -> io::Result<Readings> {
     let mut answer = Vec::new();
-    request(directory, &Exec { measure: true, ..Exec::default() })?.read_to_end(&mut answer)?;
+    request(
+        directory,
+        &Exec {
+            measure: true,
+            ..Exec::default()
+        },
+    )?
+    .read_to_end(&mut answer)?;
     Readings::decode(answer.as_slice()).map_err(io::Error::other)
 }
 
 fn request(directory: &Path, order: &Exec) -> io::Result<UnixStream> {
-    let mut control = socket::connect_to(directory, socket::EXEC)
-        .map_err(|error| io::Error::other(format!("the worker's keeper is gone, or of an older release: {error}")))?;
+    let mut control = socket::connect_to(directory, socket::EXEC).map_err(|error| {
+        io::Error::other(format!(
+            "the worker's keeper is gone, or of an older release: {error}"
+        ))
+    })?;
     control.set_read_timeout(Some(LOAD_TIMEOUT))?;
     let mut frame = Vec::new();
     frames::encode(order, &mut frame).map_err(io::Error::other)?;
@@ -89,7 +116,12 @@ fn request(directory: &Path, order: &Exec) -> io::Result<UnixStream> {
 fn receive_descriptors(control: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(control, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+    recvmsg(
+        control,
+        &mut [IoSliceMut::new(&mut [0])],
+        &mut ancillary,
+        RecvFlags::CMSG_CLOEXEC,
+    )?;
     match ancillary.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(files)) => Ok(files.collect()),
         _ => Ok(Vec::new()),
@@ -97,7 +129,9 @@ fn receive_descriptors(control: &UnixStream) -> io::Result<Vec<OwnedFd>> {
 }
 
 fn refusal(control: &UnixStream) -> io::Error {
-    end(control).map_or(io::ErrorKind::TimedOut.into(), |refused| io::Error::other(refused.detail))
+    end(control).map_or(io::ErrorKind::TimedOut.into(), |refused| {
+        io::Error::other(refused.detail)
+    })
 }
 
 /// Reads how a guest has ended, once; none while it runs.
@@ -109,5 +143,10 @@ pub fn end(mut control: &UnixStream) -> Option<Exited> {
         Ok(length @ 1..) => Exited::decode(&message[..length]).ok(),
         _ => None,
     };
-    exited.or_else(|| Some(Exited { detail: "the worker's keeper has ended".into(), ..Exited::default() }))
+    exited.or_else(|| {
+        Some(Exited {
+            detail: "the worker's keeper has ended".into(),
+            ..Exited::default()
+        })
+    })
 }

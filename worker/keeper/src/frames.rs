@@ -47,7 +47,9 @@ impl Frames {
 
     /// Takes the next whole message; `None` when more bytes are needed first.
     pub fn take<M: Message + Default>(&mut self) -> Result<Option<M>, FrameError> {
-        let Some(header) = self.buffer.first_chunk::<HEADER>() else { return Ok(None) };
+        let Some(header) = self.buffer.first_chunk::<HEADER>() else {
+            return Ok(None);
+        };
         let length = u32::from_le_bytes(*header) as usize;
         if length > MAX_LEN {
             return Err(FrameError::TooLong(length));
@@ -68,14 +70,24 @@ mod tests {
     use crate::protocol::{Forget, Key};
 
     fn forget(count: u64) -> Forget {
-        Forget { keys: (0..count).map(|job_id| Key { job_id, ordinal: 7, attempt: 1 }).collect() }
+        Forget {
+            keys: (0..count)
+                .map(|job_id| Key {
+                    job_id,
+                    ordinal: 7,
+                    attempt: 1,
+                })
+                .collect(),
+        }
     }
 
     #[test]
     fn messages_come_out_whole_whatever_the_pieces() {
         let messages = [forget(0), forget(3), forget(1000)];
         let mut bytes = Vec::new();
-        messages.iter().for_each(|message| encode(message, &mut bytes).unwrap());
+        messages
+            .iter()
+            .for_each(|message| encode(message, &mut bytes).unwrap());
         for piece in [1, 3, 4096, bytes.len()] {
             let mut frames = Frames::default();
             let mut taken = Vec::new();
@@ -92,14 +104,22 @@ mod tests {
     #[test]
     fn a_length_over_the_bound_is_refused_before_its_bytes_arrive() {
         let mut frames = Frames::default();
-        frames.buffer().extend_from_slice(&(MAX_LEN as u32 + 1).to_le_bytes());
-        assert!(matches!(frames.take::<Forget>(), Err(FrameError::TooLong(_))));
+        frames
+            .buffer()
+            .extend_from_slice(&(MAX_LEN as u32 + 1).to_le_bytes());
+        assert!(matches!(
+            frames.take::<Forget>(),
+            Err(FrameError::TooLong(_))
+        ));
     }
 
     #[test]
     fn bytes_that_are_no_message_are_refused() {
         let mut frames = Frames::default();
         frames.buffer().extend_from_slice(&[2, 0, 0, 0, 0xff, 0xff]);
-        assert!(matches!(frames.take::<Forget>(), Err(FrameError::Undecodable(_))));
+        assert!(matches!(
+            frames.take::<Forget>(),
+            Err(FrameError::Undecodable(_))
+        ));
     }
 }

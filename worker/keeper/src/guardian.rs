@@ -85,7 +85,11 @@ fn watch(keeper: i32) -> ! {
     };
     end_orphans();
     Hierarchy::find().iter().for_each(Hierarchy::sweep);
-    std::process::exit(if libc::WIFEXITED(status) { libc::WEXITSTATUS(status) } else { 128 + libc::WTERMSIG(status) })
+    std::process::exit(if libc::WIFEXITED(status) {
+        libc::WEXITSTATUS(status)
+    } else {
+        128 + libc::WTERMSIG(status)
+    })
 }
 
 /// Kills all that the keeper has left, and waits until it is gone.

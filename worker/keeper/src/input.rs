@@ -60,27 +60,71 @@ impl Input {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         room.own(&reader)?;
         fcntl_setfl(&writer, OFlags::NONBLOCK)?;
-        epoll::add(&*rooms, &writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
+        epoll::add(
+            &*rooms,
+            &writer,
+            epoll::EventData::new_u64(0),
+            epoll::EventFlags::ONESHOT,
+        )?;
         let (writer, reader) = (Some(writer), Some(reader));
-        Ok(Input { writer, reader, rooms, offset: 0, rest: Bytes::new(), last: false, requested: false })
+        Ok(Input {
+            writer,
+            reader,
+            rooms,
+            offset: 0,
+            rest: Bytes::new(),
+            last: false,
+            requested: false,
+        })
     }
 
     /// The input's state, for an upgrade; `None` if both ends are closed.
     pub fn save(&self, passed: &mut InheritedDescriptors) -> Option<SavedInput> {
         let reader_fd = self.reader.as_ref().map(|reader| passed.add(reader));
-        let writer_fd = self.writer.as_ref().map(|writer| passed.add(writer)).or(reader_fd)?;
-        Some(SavedInput { writer_fd, reader_fd, offset: self.offset, rest: self.rest.clone(), last: self.last })
+        let writer_fd = self
+            .writer
+            .as_ref()
+            .map(|writer| passed.add(writer))
+            .or(reader_fd)?;
+        Some(SavedInput {
+            writer_fd,
+            reader_fd,
+            offset: self.offset,
+            rest: self.rest.clone(),
+            last: self.last,
+        })
     }
 
     /// The same input after an upgrade; the next welcome has it go on.
     pub fn restore(rooms: Arc<OwnedFd>, saved: SavedInput, files: &Inherited) -> io::Result<Input> {
-        let SavedInput { writer_fd, reader_fd, offset, rest, last } = saved;
+        let SavedInput {
+            writer_fd,
+            reader_fd,
+            offset,
+            rest,
+            last,
+        } = saved;
         let reader = reader_fd.map(|number| files.take(number)).transpose()?;
-        let writer = (reader_fd != Some(writer_fd)).then(|| files.take(writer_fd)).transpose()?;
+        let writer = (reader_fd != Some(writer_fd))
+            .then(|| files.take(writer_fd))
+            .transpose()?;
         if let Some(writer) = &writer {
-            epoll::add(&*rooms, writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
+            epoll::add(
+                &*rooms,
+                writer,
+                epoll::EventData::new_u64(0),
+                epoll::EventFlags::ONESHOT,
+            )?;
         }
-        Ok(Input { writer, reader, rooms, offset, rest, last, requested: false })
+        Ok(Input {
+            writer,
+            reader,
+            rooms,
+            offset,
+            rest,
+            last,
+            requested: false,
+        })
     }
 
     /// The pipe end that the process gets as its descriptor 0.
@@ -116,13 +160,19 @@ impl Input {
 
     /// Resumes after some pipe became writable. A second request for the next piece would have it sent twice.
     pub fn fill(&mut self) -> Ready {
-        if self.requested { Ready::Later } else { self.go_on() }
+        if self.requested {
+            Ready::Later
+        } else {
+            self.go_on()
+        }
     }
 
     /// Writes what is left of a piece, as far as there is room. The next piece is wanted once there is room for more.
     pub fn go_on(&mut self) -> Ready {
         self.requested = false;
-        let Some(writer) = &self.writer else { return Ready::Never };
+        let Some(writer) = &self.writer else {
+            return Ready::Never;
+        };
         while !self.rest.is_empty() {
             match rustix::io::write(writer, &self.rest) {
                 Ok(length) => {
@@ -148,6 +198,10 @@ impl Input {
     fn wait_for_room(&self, writer: &OwnedFd) -> Ready {
         let once = epoll::EventFlags::OUT | epoll::EventFlags::ONESHOT;
         let heard = epoll::modify(&*self.rooms, writer, epoll::EventData::new_u64(0), once);
-        if heard.is_ok() { Ready::Later } else { Ready::Never }
+        if heard.is_ok() {
+            Ready::Later
+        } else {
+            Ready::Never
+        }
     }
 }

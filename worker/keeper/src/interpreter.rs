@@ -18,7 +18,11 @@ pub fn missing(command: &str, directory: &str) -> Option<String> {
         return None;
     }
     let path: PathBuf = Path::new(directory).join(command);
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path).ok()?;
+    let file = File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY)
+        .open(path)
+        .ok()?;
     if !file.metadata().ok()?.is_file() {
         return None;
     }
@@ -31,13 +35,19 @@ pub fn missing(command: &str, directory: &str) -> Option<String> {
     };
     let line = line.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
-    let interpreter = line.trim_matches([' ', '\t']).split([' ', '\t']).next().unwrap_or_default();
+    let interpreter = line
+        .trim_matches([' ', '\t'])
+        .split([' ', '\t'])
+        .next()
+        .unwrap_or_default();
     Some(match interpreter.strip_suffix('\r') {
         Some(meant) => format!(
             "`{command}` has the line ends of DOS, so that its interpreter `{meant}` was looked for with a carriage \
              return in its name; save it with those of Unix"
         ),
-        None => format!("`{interpreter}` was not found, the interpreter that the first line of `{command}` names"),
+        None => format!(
+            "`{interpreter}` was not found, the interpreter that the first line of `{command}` names"
+        ),
     })
 }
 
@@ -51,8 +61,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().to_str().unwrap();
         for (content, expected) in [
-            (&b"#!/no/such/python3 -u\nprint(1)\n"[..], "`/no/such/python3` was not found, the interpreter"),
-            (b"#! /bin/bash\r\necho\r\n", "`./run` has the line ends of DOS, so that its interpreter `/bin/bash`"),
+            (
+                &b"#!/no/such/python3 -u\nprint(1)\n"[..],
+                "`/no/such/python3` was not found, the interpreter",
+            ),
+            (
+                b"#! /bin/bash\r\necho\r\n",
+                "`./run` has the line ends of DOS, so that its interpreter `/bin/bash`",
+            ),
             (b"\x7fELF", "`./run` exists, but its loader doesn't"),
         ] {
             std::fs::write(folder.path().join("run"), content).unwrap();

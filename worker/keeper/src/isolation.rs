@@ -39,7 +39,11 @@ impl Isolation {
 
     /// The keeper's process id as its children in this room see it: a parent outside their pid namespace is 0.
     pub fn keeper(&self) -> i32 {
-        if self.is_sandboxed { 0 } else { std::process::id() as i32 }
+        if self.is_sandboxed {
+            0
+        } else {
+            std::process::id() as i32
+        }
     }
 
     /// Whether the room's processes are those of another user, who can't reach into the keeper.
@@ -66,12 +70,19 @@ impl Isolation {
             // SAFETY: a plain number; it can't fail.
             unsafe { libc::umask(MASK) };
         }
-        let Some(user) = self.user else { return alias.is_none_or(|alias| alias.enter() && alias.finish()) };
-        let [user, group] = alias.map_or([user; 2], |alias| [alias.user, alias.group]).map(c_long::from);
+        let Some(user) = self.user else {
+            return alias.is_none_or(|alias| alias.enter() && alias.finish());
+        };
+        let [user, group] = alias
+            .map_or([user; 2], |alias| [alias.user, alias.group])
+            .map(c_long::from);
         // SAFETY: a null-terminated path, and a buffer of the length given. When the machine runs out of memory, the
         // kernel kills tasks before the worker; a task may run without that.
         unsafe {
-            let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+            let score = libc::open(
+                c"/proc/self/oom_score_adj".as_ptr(),
+                libc::O_WRONLY | libc::O_CLOEXEC,
+            );
             libc::write(score, b"1000".as_ptr().cast(), 4);
         }
         // SAFETY: plain numbers, and no groups at a null pointer.

@@ -19,7 +19,10 @@ use bytes::BufMut;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     fs::{FlockOperation, flock},
-    time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
+    time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+        timerfd_settime,
+    },
 };
 
 use crate::{
@@ -70,7 +73,9 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
     detach()?;
     match &handover {
         Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(taking_over())?,
-        None => guardian::part().map_err(KeeperError::system("start the keeper beside its guardian"))?,
+        None => {
+            guardian::part().map_err(KeeperError::system("start the keeper beside its guardian"))?
+        }
     }
     descriptors::raise_limit(handover.as_ref().and_then(|(saved, _)| saved.open_files));
     let shared = Arc::new(Shared::new(ProcessTable::new(), Cgroups::find())?);
@@ -80,13 +85,20 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
         Some((saved, files)) => (
             files.take(saved.listener_fd).map_err(taking_over())?.into(),
             files.take(saved.guests_fd).map_err(taking_over())?.into(),
-            shared.lock().restore(&shared, saved, &files).map_err(taking_over())?,
+            shared
+                .lock()
+                .restore(&shared, saved, &files)
+                .map_err(taking_over())?,
         ),
         None => (listen(socket::AGENT)?, listen(socket::EXEC)?, Vec::new()),
     };
-    listener.set_nonblocking(true).map_err(file(directory, "keeper.sock"))?;
+    listener
+        .set_nonblocking(true)
+        .map_err(file(directory, "keeper.sock"))?;
 
-    let spawners = thread::available_parallelism().map_or(2, usize::from).clamp(2, MAX_SPAWNERS);
+    let spawners = thread::available_parallelism()
+        .map_or(2, usize::from)
+        .clamp(2, MAX_SPAWNERS);
     for _ in 0..spawners {
         let shared = shared.clone();
         let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
@@ -103,16 +115,26 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
     start("memory", move || memory::run(&watched))?;
     let watched = shared.clone();
     start("disk", move || disk::run(&watched))?;
-    let (visited, accepting) = (shared.clone(), guests.try_clone().map_err(file(directory, socket::EXEC))?);
+    let (visited, accepting) = (
+        shared.clone(),
+        guests.try_clone().map_err(file(directory, socket::EXEC))?,
+    );
     start("guests", move || exec::run(&visited, &accepting))?;
 
     // This comes last, as the sign that the keeper is there.
     if is_new {
         write_pid(directory)?;
     }
-    let result =
-        Keeper { shared: &shared, lock: &lock, listener, guests, connection: None, timer: timer()?, due_ms: None }
-            .serve();
+    let result = Keeper {
+        shared: &shared,
+        lock: &lock,
+        listener,
+        guests,
+        connection: None,
+        timer: timer()?,
+        due_ms: None,
+    }
+    .serve();
     // The socket goes first, so that nobody connects to a keeper that is about to end.
     let _ = socket::remove(directory, socket::AGENT);
     let _ = socket::remove(directory, socket::EXEC);
@@ -166,26 +188,42 @@ impl Keeper<'_> {
                     }
                 }
                 let servers_due = servers_due.filter(|due| *due > now.boot_ms);
-                (table.core.next_due_ms().into_iter().chain(end_by).chain(servers_due).min(), table.upgrade.take())
+                (
+                    table
+                        .core
+                        .next_due_ms()
+                        .into_iter()
+                        .chain(end_by)
+                        .chain(servers_due)
+                        .min(),
+                    table.upgrade.take(),
+                )
             };
-            let upgrade_due = upgrade.and_then(|(order, asked_ms)| self.upgrade(order, asked_ms, now.boot_ms));
+            let upgrade_due =
+                upgrade.and_then(|(order, asked_ms)| self.upgrade(order, asked_ms, now.boot_ms));
             let due = due.into_iter().chain(upgrade_due).min();
             self.send();
-            self.set_timer(due).map_err(KeeperError::system("set a timer"))?;
-            self.wait().map_err(KeeperError::system("wait for events"))?;
+            self.set_timer(due)
+                .map_err(KeeperError::system("set a timer"))?;
+            self.wait()
+                .map_err(KeeperError::system("wait for events"))?;
         }
     }
 
     /// Returns only if the keeper is still this program: with the time of the next try, if there is one.
     fn upgrade(&self, order: Upgrade, asked_ms: u64, now_ms: u64) -> Option<u64> {
-        let Err(obstacle) = upgrade::execute(self.shared, &order, self.lock, &self.listener, &self.guests);
+        let Err(obstacle) =
+            upgrade::execute(self.shared, &order, self.lock, &self.listener, &self.guests);
         let mut table = self.shared.lock();
         if matches!(obstacle, Obstacle::Busy) && now_ms < asked_ms + UPGRADE_TIMEOUT_MS {
             table.upgrade = Some((order, asked_ms));
             return Some(now_ms + UPGRADE_POLL_INTERVAL_MS);
         }
         let when_idle = !matches!(obstacle, Obstacle::System(_));
-        table.send(from_keeper::Message::NotUpgraded(NotUpgraded { reason: obstacle.to_string(), when_idle }));
+        table.send(from_keeper::Message::NotUpgraded(NotUpgraded {
+            reason: obstacle.to_string(),
+            when_idle,
+        }));
         None
     }
 
@@ -196,15 +234,28 @@ impl Keeper<'_> {
         self.due_ms = due_ms;
         // Zero would disarm; and what lies centuries ahead is as good as never.
         let due_ms = due_ms.map_or(0, |due| due.clamp(1, u64::MAX >> 8));
-        let due = Timespec { tv_sec: (due_ms / 1_000) as i64, tv_nsec: (due_ms % 1_000 * 1_000_000) as i64 };
-        let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: due };
+        let due = Timespec {
+            tv_sec: (due_ms / 1_000) as i64,
+            tv_nsec: (due_ms % 1_000 * 1_000_000) as i64,
+        };
+        let once = Itimerspec {
+            it_interval: Timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            },
+            it_value: due,
+        };
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once)?;
         Ok(())
     }
 
     /// Waits for any event and handles it.
     fn wait(&mut self) -> io::Result<()> {
-        let (wake, soon, lent) = (self.shared.wake_fd(), self.shared.soon_fd(), self.shared.lent_fd());
+        let (wake, soon, lent) = (
+            self.shared.wake_fd(),
+            self.shared.soon_fd(),
+            self.shared.lent_fd(),
+        );
         let rooms = &*self.shared.rooms;
         let mut files = vec![
             PollFd::new(&wake, PollFlags::IN),
@@ -215,14 +266,22 @@ impl Keeper<'_> {
             PollFd::new(rooms, PollFlags::IN),
         ];
         if let Some(connection) = &self.connection {
-            let writable = if connection.is_sending() { PollFlags::OUT } else { PollFlags::empty() };
+            let writable = if connection.is_sending() {
+                PollFlags::OUT
+            } else {
+                PollFlags::empty()
+            };
             files.push(PollFd::new(&connection.stream, PollFlags::IN | writable));
         }
         match poll(&mut files, None) {
             Err(error) if error != rustix::io::Errno::INTR => return Err(error.into()),
             _ => {}
         }
-        let came = |number: usize| files.get(number).is_some_and(|file| !file.revents().is_empty());
+        let came = |number: usize| {
+            files
+                .get(number)
+                .is_some_and(|file| !file.revents().is_empty())
+        };
         let (woken, connecting, woken_soon, saying) = (came(0), came(2), came(3), came(4));
         let (has_room, talking) = (came(5), came(6));
         drop(files);
@@ -253,16 +312,25 @@ impl Keeper<'_> {
         let heard = self.shared.heard();
         let now = boottime_ms();
         let mut table = self.shared.lock();
-        let over: Vec<EndingTask> = heard.into_iter().filter_map(|pid| table.hear(pid, now)).collect();
+        let over: Vec<EndingTask> = heard
+            .into_iter()
+            .filter_map(|pid| table.hear(pid, now))
+            .collect();
         drop(table);
-        self.shared.tell(over, |orders| self.shared.wake_spawners(orders));
+        self.shared
+            .tell(over, |orders| self.shared.wake_spawners(orders));
     }
 
     /// The newest connection is the agent; what an older one sent but was not read is lost, as it would be had
     /// it died earlier.
     fn connect(&mut self, stream: UnixStream) -> io::Result<()> {
         stream.set_nonblocking(true)?;
-        self.connection = Some(Connection { stream, frames: Frames::default(), sending: Vec::new(), sent: 0 });
+        self.connection = Some(Connection {
+            stream,
+            frames: Frames::default(),
+            sending: Vec::new(),
+            sent: 0,
+        });
         self.shared.lock().welcome();
         Ok(())
     }
@@ -274,7 +342,9 @@ impl Keeper<'_> {
 
     /// Reads and handles the agent's pending messages. Fails when the connection is of no further use.
     fn listen(&mut self) -> io::Result<()> {
-        let Some(connection) = &mut self.connection else { return Ok(()) };
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
         let mut chunk = [MaybeUninit::<u8>::uninit(); CHUNK];
         loop {
             match rustix::io::read(&connection.stream, &mut chunk) {
@@ -286,7 +356,9 @@ impl Keeper<'_> {
             }
             let now = now();
             let mut table = self.shared.lock();
-            while let Some(FromAgent { message }) = connection.frames.take().map_err(io::Error::other)? {
+            while let Some(FromAgent { message }) =
+                connection.frames.take().map_err(io::Error::other)?
+            {
                 // `None` is an unknown message from a newer agent.
                 if let Some(message) = message {
                     table.handle_agent_message(message, now);
@@ -299,19 +371,26 @@ impl Keeper<'_> {
     }
 
     fn send(&mut self) {
-        let Some(connection) = &mut self.connection else { return };
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
         loop {
             if !connection.is_sending() {
                 let mut emptied = std::mem::take(&mut connection.sending);
                 emptied.clear();
                 emptied.shrink_to(4 * CHUNK);
-                let Some(unsent) = self.shared.lock().take_unsent(emptied) else { return self.disconnect() };
+                let Some(unsent) = self.shared.lock().take_unsent(emptied) else {
+                    return self.disconnect();
+                };
                 (connection.sending, connection.sent) = (unsent, 0);
             }
             if !connection.is_sending() {
                 return;
             }
-            match connection.stream.write(&connection.sending[connection.sent..]) {
+            match connection
+                .stream
+                .write(&connection.sending[connection.sent..])
+            {
                 Ok(length) => connection.sent += length,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -346,7 +425,9 @@ fn lock(directory: &Path) -> Result<File, KeeperError> {
                 thread::sleep(Duration::from_millis(10));
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(KeeperError::AlreadyRunning { directory: directory.to_owned() });
+                return Err(KeeperError::AlreadyRunning {
+                    directory: directory.to_owned(),
+                });
             }
             Err(error) => return Err(file_failure()(error.into())),
         }
@@ -369,8 +450,11 @@ fn detach() -> Result<(), KeeperError> {
 }
 
 fn timer() -> Result<OwnedFd, KeeperError> {
-    timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
-        .map_err(KeeperError::system("make a timer"))
+    timerfd_create(
+        TimerfdClockId::Boottime,
+        TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
+    )
+    .map_err(KeeperError::system("make a timer"))
 }
 
 fn write_pid(directory: &Path) -> Result<(), KeeperError> {
@@ -384,8 +468,13 @@ fn start<R>(name: &str, run: impl FnOnce() -> R + Send + 'static) -> Result<(), 
     let body = move || {
         run();
     };
-    let thread = thread::Builder::new().name(name.into()).stack_size(STACK_LEN).spawn(body);
-    thread.map(drop).map_err(KeeperError::system("start a thread"))
+    let thread = thread::Builder::new()
+        .name(name.into())
+        .stack_size(STACK_LEN)
+        .spawn(body);
+    thread
+        .map(drop)
+        .map_err(KeeperError::system("start a thread"))
 }
 
 fn file(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> KeeperError {

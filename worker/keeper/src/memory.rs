@@ -27,17 +27,39 @@ pub(crate) fn run(shared: &Shared) -> ! {
                 if !watched.is_empty() {
                     break watched;
                 }
-                table = shared.to_watch.wait(table).expect("a panic ends the process");
+                table = shared
+                    .to_watch
+                    .wait(table)
+                    .expect("a panic ends the process");
             }
         };
-        let (limited, watched): (Vec<_>, Vec<_>) = watched.into_iter().partition(|task| task.quarters.slot.is_some());
+        let (limited, watched): (Vec<_>, Vec<_>) = watched
+            .into_iter()
+            .partition(|task| task.quarters.slot.is_some());
         for task in limited {
-            if task.quarters.slot.is_some_and(|slot| slot.is_out_of_memory()) {
+            if task
+                .quarters
+                .slot
+                .is_some_and(|slot| slot.is_out_of_memory())
+            {
                 shared.lock().out_of_memory(task.main, task.key, 0, now());
             }
         }
-        let members = if watched.is_empty() { Vec::new() } else { members(&watched) };
-        for (Watched { main, key, limit_mib, .. }, members) in watched.into_iter().zip(members) {
+        let members = if watched.is_empty() {
+            Vec::new()
+        } else {
+            members(&watched)
+        };
+        for (
+            Watched {
+                main,
+                key,
+                limit_mib,
+                ..
+            },
+            members,
+        ) in watched.into_iter().zip(members)
+        {
             if let Some(used_kib) = use_above(&members, limit_mib.saturating_mul(1024)) {
                 shared.lock().out_of_memory(main, key, used_kib, now());
             }
@@ -57,16 +79,24 @@ pub(crate) fn readings(shared: &Shared) -> Readings {
         cpu_ms: process_tree::cpu_ms_of(members.iter().map(|(pid, _)| *pid)),
         memory_kib: match members.as_slice() {
             [(_, only)] => only.resident_kib(),
-            several => several.iter().map(|(pid, stat)| share_kib(*pid, stat.parent)).sum(),
+            several => several
+                .iter()
+                .map(|(pid, stat)| share_kib(*pid, stat.parent))
+                .sum(),
         },
     };
-    Readings { tasks: tasks.iter().zip(members(&tasks)).map(reading).collect() }
+    Readings {
+        tasks: tasks.iter().zip(members(&tasks)).map(reading).collect(),
+    }
 }
 
 /// The memory that these processes use together, if it is more than the limit.
 fn use_above(members: &[(i32, Stat)], limit_kib: u64) -> Option<u64> {
     // Resident pages are cheap to read, but count shared ones several times.
-    let mut sizes: Vec<u64> = members.iter().map(|(_, stat)| stat.resident_kib()).collect();
+    let mut sizes: Vec<u64> = members
+        .iter()
+        .map(|(_, stat)| stat.resident_kib())
+        .collect();
     // A process that exits between two readings passes its share on to those that are read after it. The second round
     // finds it gone, so each process's smallest reading counts no page twice.
     for _ in 0..2 {
@@ -85,15 +115,20 @@ fn share_kib(pid: i32, parent: i32) -> u64 {
     if process::share_address_space(pid, parent) {
         return 0;
     }
-    proportional_kib(pid).or_else(|| Stat::of(pid).map(|stat| stat.resident_kib())).unwrap_or(0)
+    proportional_kib(pid)
+        .or_else(|| Stat::of(pid).map(|stat| stat.resident_kib()))
+        .unwrap_or(0)
 }
 
 /// The processes of each of these tasks.
 pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
     let (all, keeper) = (process_tree::all(), std::process::id() as i32);
     let mut members = vec![Vec::new(); watched.len()];
-    let mut owners: HashMap<i32, Option<usize>> =
-        watched.iter().enumerate().map(|(number, task)| (task.main, Some(number))).collect();
+    let mut owners: HashMap<i32, Option<usize>> = watched
+        .iter()
+        .enumerate()
+        .map(|(number, task)| (task.main, Some(number)))
+        .collect();
     for (number, task) in watched.iter().enumerate() {
         owners.extend(task.orphans().into_iter().map(|pid| (pid, Some(number))));
     }
@@ -104,7 +139,10 @@ pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
         }) else {
             continue;
         };
-        let marked = || TaskTag::of(top).and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)));
+        let marked = || {
+            TaskTag::of(top)
+                .and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)))
+        };
         if let Some(number) = *owners.entry(top).or_insert_with(marked) {
             members[number].push((*pid, *stat));
         }
@@ -116,7 +154,9 @@ pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
 fn ancestor(all: &HashMap<i32, Stat>, pid: i32, is_meant: impl Fn(i32) -> bool) -> Option<i32> {
     let parent = |pid: &i32| all.get(pid).map(|stat| stat.parent);
     // The process table was not read atomically, so it may contain a cycle.
-    std::iter::successors(Some(pid), parent).take(all.len()).find(|pid| is_meant(*pid))
+    std::iter::successors(Some(pid), parent)
+        .take(all.len())
+        .find(|pid| is_meant(*pid))
 }
 
 /// Each page shared by n processes counts one n-th.
@@ -124,7 +164,9 @@ fn proportional_kib(pid: i32) -> Option<u64> {
     let path = format!("/proc/{pid}/smaps_rollup");
     match fs::read_to_string(&path) {
         // Root in a container lacks `CAP_SYS_PTRACE`.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => proportional(&read_as_owner(&path)?),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            proportional(&read_as_owner(&path)?)
+        }
         read => proportional(&read.ok()?),
     }
 }
@@ -141,7 +183,13 @@ fn read_as_owner(path: &str) -> Option<String> {
         }
         fs::read_to_string(path).ok()
     };
-    thread::scope(|scope| thread::Builder::new().spawn_scoped(scope, read).ok()?.join().ok()?)
+    thread::scope(|scope| {
+        thread::Builder::new()
+            .spawn_scoped(scope, read)
+            .ok()?
+            .join()
+            .ok()?
+    })
 }
 
 fn proportional(rollup: &str) -> Option<u64> {
@@ -166,8 +214,21 @@ mod tests {
     #[test]
     fn a_process_is_of_the_nearest_that_is_watched() {
         let parents = [(2, 1), (3, 2), (4, 3), (5, 4), (7, 8), (8, 7)];
-        let all = parents.map(|(pid, parent)| (pid, Stat { parent, resident_pages: 0 })).into();
+        let all = parents
+            .map(|(pid, parent)| {
+                (
+                    pid,
+                    Stat {
+                        parent,
+                        resident_pages: 0,
+                    },
+                )
+            })
+            .into();
         let of = |pid| ancestor(&all, pid, |pid| pid == 2 || pid == 4);
-        assert_eq!([of(5), of(4), of(3), of(2), of(1), of(7)], [Some(4), Some(4), Some(2), Some(2), None, None]);
+        assert_eq!(
+            [of(5), of(4), of(3), of(2), of(1), of(7)],
+            [Some(4), Some(4), Some(2), Some(2), None, None]
+        );
     }
 }

@@ -53,12 +53,18 @@ impl Strings {
             next = next.wrapping_add(string.len() + 1);
             start.cast()
         };
-        Some(Strings { pointers: strings().map(start).chain([ptr::null()]).collect(), owned })
+        Some(Strings {
+            pointers: strings().map(start).chain([ptr::null()]).collect(),
+            owned,
+        })
     }
 
     /// The first string, without its terminator; empty when there is none.
     pub fn first(&self) -> &[u8] {
-        self.owned.split(|byte| *byte == 0).next().unwrap_or_default()
+        self.owned
+            .split(|byte| *byte == 0)
+            .next()
+            .unwrap_or_default()
     }
 
     /// The array, null-terminated.
@@ -74,18 +80,29 @@ impl Prepared {
             return Err((End::CommandNotFound, "the command is empty".into()));
         };
         let room = Isolation::of(spawn.room.as_ref());
-        if spawn.sandbox().is_some_and(|sandbox| sandbox.root.is_empty()) && !room.is_apart() {
-            return Err((End::NotStarted, "a sandbox needs a user other than root".into()));
+        if spawn
+            .sandbox()
+            .is_some_and(|sandbox| sandbox.root.is_empty())
+            && !room.is_apart()
+        {
+            return Err((
+                End::NotStarted,
+                "a sandbox needs a user other than root".into(),
+            ));
         }
         Ok(Prepared {
             programs: programs(program, &spawn.env)?,
             arguments: Strings::new(&spawn.argv).ok_or_else(|| has_zero("an argument"))?,
-            environment: Strings::new(&spawn.env).ok_or_else(|| has_zero("an environment variable"))?,
+            environment: Strings::new(&spawn.env)
+                .ok_or_else(|| has_zero("an environment variable"))?,
             directory: string(spawn.directory.as_bytes(), "the directory")?,
             room,
             has_terminal: false,
             alias: Alias::of(spawn.room.as_ref()).map_err(|error| {
-                (End::NotStarted, format!("cannot make a user namespace for the image's user: {error}"))
+                (
+                    End::NotStarted,
+                    format!("cannot make a user namespace for the image's user: {error}"),
+                )
             })?,
         })
     }
@@ -101,11 +118,19 @@ fn programs(program: &[u8], environment: &[Bytes]) -> Result<Vec<CString>, (End,
     if program.contains(&b'/') {
         return Ok(vec![string(program, "the command")?]);
     }
-    let path = environment.iter().rev().find_map(|entry| entry.strip_prefix(b"PATH=")).unwrap_or(DEFAULT_PATH);
+    let path = environment
+        .iter()
+        .rev()
+        .find_map(|entry| entry.strip_prefix(b"PATH="))
+        .unwrap_or(DEFAULT_PATH);
     path.split(|byte| *byte == b':')
         .map(|directory| {
             // POSIX: an empty element is the working directory.
-            let directory = if directory.is_empty() { b"." } else { directory };
+            let directory = if directory.is_empty() {
+                b"."
+            } else {
+                directory
+            };
             string(&[directory, b"/", program].concat(), "the command")
         })
         .collect()
@@ -116,7 +141,10 @@ fn string(bytes: &[u8], what: &str) -> Result<CString, (End, String)> {
 }
 
 fn has_zero(what: &str) -> (End, String) {
-    (End::CommandNotExecutable, format!("{what} contains a zero byte"))
+    (
+        End::CommandNotExecutable,
+        format!("{what} contains a zero byte"),
+    )
 }
 
 #[cfg(test)]
@@ -126,9 +154,18 @@ mod tests {
     use super::*;
 
     fn check(program: &str, environment: &[&'static str], expected: &[&str]) {
-        let environment: Vec<Bytes> = environment.iter().map(|entry| Bytes::from_static(entry.as_bytes())).collect();
+        let environment: Vec<Bytes> = environment
+            .iter()
+            .map(|entry| Bytes::from_static(entry.as_bytes()))
+            .collect();
         let found = programs(program.as_bytes(), &environment).unwrap();
-        assert_eq!(found.iter().map(|path| path.to_str().unwrap()).collect::<Vec<_>>(), expected);
+        assert_eq!(
+            found
+                .iter()
+                .map(|path| path.to_str().unwrap())
+                .collect::<Vec<_>>(),
+            expected
+        );
     }
 
     #[test]
@@ -138,8 +175,16 @@ mod tests {
 
     #[test]
     fn a_program_is_looked_for_in_the_path_of_the_task() {
-        check("run", &["HOME=/", "PATH=/a::/b"], &["/a/run", "./run", "/b/run"]);
-        check("run", &[], &["/usr/local/bin/run", "/usr/bin/run", "/bin/run"]);
+        check(
+            "run",
+            &["HOME=/", "PATH=/a::/b"],
+            &["/a/run", "./run", "/b/run"],
+        );
+        check(
+            "run",
+            &[],
+            &["/usr/local/bin/run", "/usr/bin/run", "/bin/run"],
+        );
     }
 
     #[test]

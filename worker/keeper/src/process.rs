@@ -16,7 +16,10 @@ pub(crate) struct Reaped {
 
 impl Reaped {
     pub fn usage(self) -> Usage {
-        Usage { cpu_us: self.cpu_ms.saturating_mul(1_000), max_memory_kib: self.max_memory_kib }
+        Usage {
+            cpu_us: self.cpu_ms.saturating_mul(1_000),
+            max_memory_kib: self.max_memory_kib,
+        }
     }
 
     /// Adds the usage of other processes of the same task.
@@ -46,14 +49,20 @@ pub(crate) fn stopped_child() -> Option<i32> {
 /// Waits until a child may have ended, or this time is over. `SIGCHLD` must be blocked in every thread.
 #[allow(unsafe_code)]
 pub(crate) fn await_child(patience: Option<Duration>) {
-    let time = patience
-        .map(|time| libc::timespec { tv_sec: time.as_secs() as libc::time_t, tv_nsec: time.subsec_nanos().into() });
+    let time = patience.map(|time| libc::timespec {
+        tv_sec: time.as_secs() as libc::time_t,
+        tv_nsec: time.subsec_nanos().into(),
+    });
     // SAFETY: the set is initialised by sigemptyset; a null pointer means no limit. An interruption is as good as a child.
     unsafe {
         let mut child = mem::MaybeUninit::uninit();
         libc::sigemptyset(child.as_mut_ptr());
         libc::sigaddset(child.as_mut_ptr(), libc::SIGCHLD);
-        libc::sigtimedwait(child.as_ptr(), ptr::null_mut(), time.as_ref().map_or(ptr::null(), ptr::from_ref));
+        libc::sigtimedwait(
+            child.as_ptr(),
+            ptr::null_mut(),
+            time.as_ref().map_or(ptr::null(), ptr::from_ref),
+        );
     }
 }
 
@@ -86,7 +95,10 @@ pub(crate) fn reap(pid: i32) -> io::Result<Reaped> {
     // SAFETY: rusage is plain data; both pointers are valid for writing.
     let (reaped, usage) = unsafe {
         let mut usage: libc::rusage = mem::zeroed();
-        (libc::wait4(pid, &mut status, libc::WNOHANG, &mut usage), usage)
+        (
+            libc::wait4(pid, &mut status, libc::WNOHANG, &mut usage),
+            usage,
+        )
     };
     if reaped != pid {
         return Err(io::Error::last_os_error());
@@ -94,7 +106,11 @@ pub(crate) fn reap(pid: i32) -> io::Result<Reaped> {
     let usage = Usage::of(&usage);
     let signalled = libc::WIFSIGNALED(status);
     Ok(Reaped {
-        exit_code: if signalled { 0 } else { libc::WEXITSTATUS(status) },
+        exit_code: if signalled {
+            0
+        } else {
+            libc::WEXITSTATUS(status)
+        },
         signal: if signalled { libc::WTERMSIG(status) } else { 0 },
         cpu_ms: usage.cpu_ms(),
         max_memory_kib: usage.max_memory_kib,

@@ -36,13 +36,19 @@ impl Orphans {
 
     /// The children of another process, by its open file `children`.
     pub fn listed_in(file: File) -> Orphans {
-        Orphans { file: Some(file), text: vec![0; 4_096], adopted: Vec::new() }
+        Orphans {
+            file: Some(file),
+            text: vec![0; 4_096],
+            adopted: Vec::new(),
+        }
     }
 
     /// The current orphans, zombies included. Empty on kernels without `CONFIG_PROC_CHILDREN`, where the reaper finds
     /// them in its search for strays.
     pub fn look(&mut self) -> Vec<i32> {
-        let Some(file) = &self.file else { return Vec::new() };
+        let Some(file) = &self.file else {
+            return Vec::new();
+        };
         let mut length = file.read_at(&mut self.text, 0).unwrap_or(0);
         // The system gives a page at a time.
         while length > 0 {
@@ -82,7 +88,12 @@ pub(crate) fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
 pub(crate) fn tell(leader: i32, mark: Option<TaskTag>, adopted: Vec<i32>, signal: i32) {
     let left = children(std::process::id() as i32).into_iter();
     let orphans = left.filter(|pid| *pid != leader && mark.is_some() && TaskTag::of(*pid) == mark);
-    let all = with_descendants(std::iter::once(leader).chain(orphans).chain(adopted).collect());
+    let all = with_descendants(
+        std::iter::once(leader)
+            .chain(orphans)
+            .chain(adopted)
+            .collect(),
+    );
     // The group comes first: a script whose command died before the script's own signal would start the next command.
     process::signal_group(leader, signal);
     for pid in all {
@@ -107,7 +118,13 @@ pub(crate) fn kill(orphan: i32) {
 pub(crate) fn inner_pid(pid: i32) -> Option<i32> {
     let status = fs::read(format!("/proc/{pid}/status")).ok()?;
     let status = String::from_utf8_lossy(&status);
-    status.lines().find_map(|line| line.strip_prefix("NSpid:"))?.split_whitespace().last()?.parse().ok()
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("NSpid:"))?
+        .split_whitespace()
+        .last()?
+        .parse()
+        .ok()
 }
 
 /// The cpu time of these processes, of their descendants, and of all that they have reaped.
@@ -119,18 +136,24 @@ pub(crate) fn cpu_ms(pids: Vec<i32>) -> u64 {
 pub(crate) fn cpu_ms_of(pids: impl Iterator<Item = i32>) -> u64 {
     let ticks = |pid: i32| -> Option<u64> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        (14..=17).map(|number| field(&stat, number)?.parse::<u64>().ok()).sum()
+        (14..=17)
+            .map(|number| field(&stat, number)?.parse::<u64>().ok())
+            .sum()
     };
     pids.filter_map(ticks).sum::<u64>() * 1_000 / rustix::param::clock_ticks_per_second()
 }
 
 fn group(pid: i32) -> Option<i32> {
-    rustix::process::getpgid(rustix::process::Pid::from_raw(pid)).ok().map(|group| group.as_raw_nonzero().get())
+    rustix::process::getpgid(rustix::process::Pid::from_raw(pid))
+        .ok()
+        .map(|group| group.as_raw_nonzero().get())
 }
 
 /// The children of all of a process's threads.
 pub(crate) fn children(pid: i32) -> Vec<i32> {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return Vec::new() };
+    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else {
+        return Vec::new();
+    };
     let mut found = Vec::new();
     for thread in threads.flatten() {
         match fs::read(thread.path().join("children")) {
@@ -144,12 +167,18 @@ pub(crate) fn children(pid: i32) -> Vec<i32> {
 }
 
 fn pids(text: &[u8]) -> Vec<i32> {
-    let words = text.split(|byte| *byte == b' ').filter_map(|word| std::str::from_utf8(word).ok());
+    let words = text
+        .split(|byte| *byte == b' ')
+        .filter_map(|word| std::str::from_utf8(word).ok());
     words.filter_map(|word| word.trim().parse().ok()).collect()
 }
 
 fn scanned(parent: i32) -> Vec<i32> {
-    all().into_iter().filter(|(_, process)| process.parent == parent).map(|(pid, _)| pid).collect()
+    all()
+        .into_iter()
+        .filter(|(_, process)| process.parent == parent)
+        .map(|(pid, _)| pid)
+        .collect()
 }
 
 /// A process's entry in the process table.
@@ -180,7 +209,10 @@ pub(crate) fn all() -> HashMap<i32, Stat> {
 }
 
 fn parse(stat: &str) -> Option<Stat> {
-    Some(Stat { parent: field(stat, 4)?.parse().ok()?, resident_pages: field(stat, 24)?.parse().ok()? })
+    Some(Stat {
+        parent: field(stat, 4)?.parse().ok()?,
+        resident_pages: field(stat, 24)?.parse().ok()?,
+    })
 }
 
 /// A field of proc_pid_stat(5), behind the second one: that is a name in brackets, and may contain anything.
@@ -197,14 +229,29 @@ mod tests {
 
     #[test]
     fn a_name_with_brackets_and_blanks_does_not_confuse() {
-        let stat = "77 (a) b) R 1 75 3 0 -1 4194304 8 9 10 11 12 13 14 15 16 17 18 19 20 21 4321 22";
-        assert_eq!(parse(stat), Some(Stat { parent: 1, resident_pages: 4321 }));
+        let stat =
+            "77 (a) b) R 1 75 3 0 -1 4194304 8 9 10 11 12 13 14 15 16 17 18 19 20 21 4321 22";
+        assert_eq!(
+            parse(stat),
+            Some(Stat {
+                parent: 1,
+                resident_pages: 4321
+            })
+        );
     }
 
     #[test]
     fn no_child_is_taken_for_an_orphan_where_the_system_tells_of_none() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let found = Orphans { file: None, text: Vec::new(), adopted: Vec::new() }.look();
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        let found = Orphans {
+            file: None,
+            text: Vec::new(),
+            adopted: Vec::new(),
+        }
+        .look();
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(found, []);
@@ -212,7 +259,10 @@ mod tests {
 
     #[test]
     fn a_child_is_found_by_its_threads_and_by_the_table() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
         let (own, pid) = (std::process::id() as i32, child.id() as i32);
         assert!(children(own).contains(&pid) && scanned(own).contains(&pid));
         assert!(with_descendants(vec![own]).contains(&pid));

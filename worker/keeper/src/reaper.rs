@@ -45,7 +45,11 @@ pub(crate) fn run(shared: &Arc<Shared>, adopted: Vec<i32>) -> ! {
             Some(pid) => reaper.take(pid),
             None if !reaper.leaving.is_empty() => process::await_child(Some(POLL_INTERVAL)),
             None => {
-                process::await_child(reaper.strays_due.map(|due| due.saturating_duration_since(Instant::now())));
+                process::await_child(
+                    reaper
+                        .strays_due
+                        .map(|due| due.saturating_duration_since(Instant::now())),
+                );
                 if reaper.strays_due.is_none_or(|due| Instant::now() < due) {
                     continue;
                 }
@@ -113,7 +117,11 @@ impl<'a> Reaper<'a> {
             // A child may exit before its spawning thread has entered it in the table.
             let newest = table.newest_making();
             while !table.knows(pid) && !table.has_made(newest) {
-                table = self.shared.entered.wait(table).expect("a panic ends the process");
+                table = self
+                    .shared
+                    .entered
+                    .wait(table)
+                    .expect("a panic ends the process");
             }
         }
         let task = table.reap(pid, boottime_ms());
@@ -122,7 +130,8 @@ impl<'a> Reaper<'a> {
         match task {
             Some(task) => {
                 self.leaving.push((task, None));
-                self.strays_due.get_or_insert_with(|| Instant::now() + STRAYS);
+                self.strays_due
+                    .get_or_insert_with(|| Instant::now() + STRAYS);
             }
             None => self.shared.wake_servers(),
         }
@@ -130,10 +139,17 @@ impl<'a> Reaper<'a> {
 
     /// Reaps an orphan, and adds its resource usage to its task.
     fn take_orphan(&mut self, pid: i32) {
-        let mark = self.known.remove(&pid).map_or_else(|| TaskTag::of(pid), |orphan| orphan.mark);
+        let mark = self
+            .known
+            .remove(&pid)
+            .map_or_else(|| TaskTag::of(pid), |orphan| orphan.mark);
         let Ok(used) = process::reap(pid) else { return };
         let Some(mark) = mark else { return };
-        match self.leaving.iter_mut().find(|(task, _)| task.mark() == Some(mark)) {
+        match self
+            .leaving
+            .iter_mut()
+            .find(|(task, _)| task.mark() == Some(mark))
+        {
             Some((task, _)) => task.used.include(used.usage()),
             None => self.shared.lock().count_orphan(mark, used.usage()),
         }
@@ -144,7 +160,11 @@ impl<'a> Reaper<'a> {
         for pid in self.orphans.look() {
             self.known.entry(pid).or_insert_with(|| {
                 let newest = self.shared.lock().newest_making();
-                Orphan { mark: TaskTag::of(pid), newest, killed: false }
+                Orphan {
+                    mark: TaskTag::of(pid),
+                    newest,
+                    killed: false,
+                }
             });
         }
         if !self.known.is_empty() {
@@ -179,7 +199,12 @@ impl<'a> Reaper<'a> {
     }
 
     /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether none is left.
-    fn clear_sandbox(&self, task: &mut EndingTask, until_ms: &mut Option<u64>, now_ms: u64) -> bool {
+    fn clear_sandbox(
+        &self,
+        task: &mut EndingTask,
+        until_ms: &mut Option<u64>,
+        now_ms: u64,
+    ) -> bool {
         let Some(cell) = task.cell() else { return true };
         let mut left = cell.orphans(task.mark());
         if cell.tenant() == Tenant::Server && task.mark() != self.unmarked {
@@ -190,7 +215,11 @@ impl<'a> Reaper<'a> {
             return left.is_empty();
         }
         // Unless the init counts these, their cpu time is read while they live.
-        let cpu_ms = if until_ms.is_none() && !cell.counts_orphans() { process_tree::cpu_ms(left.clone()) } else { 0 };
+        let cpu_ms = if until_ms.is_none() && !cell.counts_orphans() {
+            process_tree::cpu_ms(left.clone())
+        } else {
+            0
+        };
         match cell.tenant() {
             Tenant::Task => cell.kill(),
             Tenant::Server => left.into_iter().for_each(process_tree::kill),
@@ -215,12 +244,20 @@ impl<'a> Reaper<'a> {
         for (pid, mark) in std::mem::take(&mut table.suspects) {
             // A different mark means that the process id was reused.
             if !table.knows(pid) && TaskTag::of(pid) == mark {
-                self.known.entry(pid).or_insert(Orphan { mark, newest: 0, killed: false });
+                self.known.entry(pid).or_insert(Orphan {
+                    mark,
+                    newest: 0,
+                    killed: false,
+                });
             }
         }
         for pid in process_tree::children(std::process::id() as i32) {
             let mark = TaskTag::of(pid);
-            if !table.knows(pid) && !self.known.contains_key(&pid) && mark.is_some() && mark != self.unmarked {
+            if !table.knows(pid)
+                && !self.known.contains_key(&pid)
+                && mark.is_some()
+                && mark != self.unmarked
+            {
                 table.suspects.insert(pid, mark);
             }
         }
@@ -232,18 +269,30 @@ impl<'a> Reaper<'a> {
     fn end_orphans(&mut self) {
         let table = self.shared.lock();
         let may_live = |orphan: &Orphan| {
-            let Some(mark) = orphan.mark else { return false };
-            match self.leaving.iter().find(|(task, _)| task.mark() == Some(mark)) {
+            let Some(mark) = orphan.mark else {
+                return false;
+            };
+            match self
+                .leaving
+                .iter()
+                .find(|(task, _)| task.mark() == Some(mark))
+            {
                 Some((task, _)) => table.has_grace(&task.key),
                 None => table.is_marked(&mark) || !table.has_made(orphan.newest),
             }
         };
-        let doomed: Vec<i32> =
-            self.known.iter().filter(|(_, orphan)| !orphan.killed && !may_live(orphan)).map(|(pid, _)| *pid).collect();
+        let doomed: Vec<i32> = self
+            .known
+            .iter()
+            .filter(|(_, orphan)| !orphan.killed && !may_live(orphan))
+            .map(|(pid, _)| *pid)
+            .collect();
         drop(table);
         for pid in doomed {
             process_tree::kill(pid);
-            self.known.entry(pid).and_modify(|orphan| orphan.killed = true);
+            self.known
+                .entry(pid)
+                .and_modify(|orphan| orphan.killed = true);
         }
     }
 }
@@ -271,7 +320,14 @@ mod tests {
         let (mut child, pid, mark) = marked(&shared);
         let newest = shared.lock().begin_making();
         let mut reaper = Reaper::new(&shared);
-        reaper.known.insert(pid, Orphan { mark, newest, killed: false });
+        reaper.known.insert(
+            pid,
+            Orphan {
+                mark,
+                newest,
+                killed: false,
+            },
+        );
         reaper.end_orphans();
         assert!(!reaper.known[&pid].killed);
         // The orphan can't belong to a spawn that begins later.
@@ -293,7 +349,9 @@ mod tests {
             reaper.find_strays();
             assert_eq!(reaper.known.contains_key(&pid), found);
             let next = shared.lock().begin_making();
-            shared.lock().end_making(std::mem::replace(&mut making, next));
+            shared
+                .lock()
+                .end_making(std::mem::replace(&mut making, next));
         }
         child.kill().unwrap();
         child.wait().unwrap();

@@ -17,7 +17,9 @@ use rustix::{
 
 /// Levels that are open at one time.
 const DEPTH: usize = 64;
-const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const FOLDER: OFlags = OFlags::DIRECTORY
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
 
 /// Removes a folder with all that is in it, or whatever stands in its place. No link is followed, and a missing path is no error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
@@ -26,7 +28,10 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         Err(Errno::NOTDIR | Errno::LOOP) => return fs::remove_file(path),
         opened => opened?,
     };
-    let mut removal = Removal { top: top.as_fd(), lifted: 0 };
+    let mut removal = Removal {
+        top: top.as_fd(),
+        lifted: 0,
+    };
     loop {
         let before = removal.lifted;
         removal.empty(Dir::read_from(&top)?, 0)?;
@@ -52,7 +57,10 @@ impl Removal<'_> {
             match unlinkat(parent, name, AtFlags::empty()) {
                 Err(Errno::ISDIR) if depth == DEPTH => self.lift(parent, name)?,
                 Err(Errno::ISDIR) => {
-                    self.empty(Dir::new(openat(parent, name, FOLDER, Mode::empty())?)?, depth + 1)?;
+                    self.empty(
+                        Dir::new(openat(parent, name, FOLDER, Mode::empty())?)?,
+                        depth + 1,
+                    )?;
                     unlinkat(parent, name, AtFlags::REMOVEDIR)?;
                 }
                 Err(Errno::NOENT) => {}
@@ -93,11 +101,21 @@ mod tests {
             folder = openat(&folder, "deep-1", FOLDER, Mode::empty()).unwrap();
         }
         drop(folder);
-        let (thread, path) = (std::thread::Builder::new().stack_size(256 << 10), tree.clone());
-        thread.spawn(move || remove_tree(&path)).unwrap().join().unwrap().unwrap();
+        let (thread, path) = (
+            std::thread::Builder::new().stack_size(256 << 10),
+            tree.clone(),
+        );
+        thread
+            .spawn(move || remove_tree(&path))
+            .unwrap()
+            .join()
+            .unwrap()
+            .unwrap();
         assert!(!tree.exists());
         std::os::unix::fs::symlink(&other, &tree).unwrap();
-        remove_tree(&tree).and_then(|()| remove_tree(&tree)).unwrap();
+        remove_tree(&tree)
+            .and_then(|()| remove_tree(&tree))
+            .unwrap();
         assert!(!tree.exists() && other.join("kept").exists());
     }
 }

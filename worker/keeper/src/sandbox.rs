@@ -71,7 +71,9 @@ impl protocol::Sandbox {
 
     /// Whether a task can leave something here that [`Sandbox::is_clean`] would miss.
     fn is_of_one_task(&self) -> bool {
-        self.has_writable_root() || self.shm_mib > 0 || self.mounts.iter().any(|mount| mount.writable)
+        self.has_writable_root()
+            || self.shm_mib > 0
+            || self.mounts.iter().any(|mount| mount.writable)
     }
 }
 
@@ -87,7 +89,11 @@ pub(crate) struct Sandboxes {
 
 impl Sandboxes {
     /// An empty cell. All signals must be blocked in the calling thread.
-    pub fn take(&self, sandbox: &protocol::Sandbox, occupant: Occupant) -> io::Result<Arc<Sandbox>> {
+    pub fn take(
+        &self,
+        sandbox: &protocol::Sandbox,
+        occupant: Occupant,
+    ) -> io::Result<Arc<Sandbox>> {
         while occupant.tenant == Tenant::Task
             && let Some(cell) = self.take_idle(sandbox)
         {
@@ -97,52 +103,78 @@ impl Sandboxes {
         }
         let built = Sandbox::build(sandbox, &occupant, self.firewall(sandbox)?).map(Arc::new);
         if occupant.shares_overlay(sandbox) {
-            self.server_overlays().push((built.as_ref().map(Arc::downgrade).unwrap_or_default(), occupant.overlay));
+            self.server_overlays().push((
+                built.as_ref().map(Arc::downgrade).unwrap_or_default(),
+                occupant.overlay,
+            ));
         }
         built
     }
 
     /// Whether a task could get this sandbox now, without a new cell.
     pub fn has_idle(&self, sandbox: &protocol::Sandbox) -> bool {
-        self.idle().iter().any(|(cell, _)| cell.sandbox() == sandbox)
+        self.idle()
+            .iter()
+            .any(|(cell, _)| cell.sandbox() == sandbox)
     }
 
     /// Cells of other images stay for their own tasks.
     fn take_idle(&self, sandbox: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
         let mut idle = self.idle();
-        let newest = idle.iter().rposition(|(cell, _)| cell.sandbox() == sandbox)?;
+        let newest = idle
+            .iter()
+            .rposition(|(cell, _)| cell.sandbox() == sandbox)?;
         Some(idle.remove(newest).0)
     }
 
     /// Keeps the cell of a task that has ended, unless the next task could find something in it.
     /// `overlay` is the task's `Spawn.overlay`.
     pub fn give_back(&self, cell: Arc<Sandbox>, overlay: &Path) {
-        if cell.server_overlay().is_some_and(|lent| !lent.release(Some(overlay))) {
+        if cell
+            .server_overlay()
+            .is_some_and(|lent| !lent.release(Some(overlay)))
+        {
             cell.kill();
-        } else if cell.tenant() == Tenant::Task && !cell.sandbox().is_of_one_task() && cell.is_clean() {
+        } else if cell.tenant() == Tenant::Task
+            && !cell.sandbox().is_of_one_task()
+            && cell.is_clean()
+        {
             self.idle().push((cell, Instant::now()));
         }
     }
 
     /// Removes the cells that have waited too long, and the overlays of fork servers that have ended.
     pub fn expire(&self) {
-        self.idle().retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
-        let ended: Vec<_> = self.server_overlays().extract_if(.., |(cell, _)| cell.strong_count() == 0).collect();
+        self.idle()
+            .retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
+        let ended: Vec<_> = self
+            .server_overlays()
+            .extract_if(.., |(cell, _)| cell.strong_count() == 0)
+            .collect();
         for (_, directory) in ended {
             // The next agent removes what is left.
             let _ = remove_tree(&directory);
         }
         // A server must not write between tasks, when no task's limit applies.
-        let cells: Vec<_> = self.server_overlays().iter().filter_map(|(cell, _)| cell.upgrade()).collect();
+        let cells: Vec<_> = self
+            .server_overlays()
+            .iter()
+            .filter_map(|(cell, _)| cell.upgrade())
+            .collect();
         for cell in cells {
-            if cell.server_overlay().is_some_and(|overlay| overlay.claim() && !overlay.release(None)) {
+            if cell
+                .server_overlay()
+                .is_some_and(|overlay| overlay.claim() && !overlay.release(None))
+            {
                 cell.kill();
             }
         }
     }
 
     fn server_overlays(&self) -> MutexGuard<'_, Vec<(Weak<Sandbox>, PathBuf)>> {
-        self.server_overlays.lock().expect("a panic ends the process")
+        self.server_overlays
+            .lock()
+            .expect("a panic ends the process")
     }
 
     fn firewall(&self, sandbox: &protocol::Sandbox) -> io::Result<Option<Arc<Firewall>>> {

@@ -165,8 +165,11 @@ impl Drop for Process {
 }
 
 fn max_spares() -> usize {
-    static COUNT: LazyLock<usize> =
-        LazyLock::new(|| thread::available_parallelism().map_or(2, usize::from).clamp(2, MAX_SPARES));
+    static COUNT: LazyLock<usize> = LazyLock::new(|| {
+        thread::available_parallelism()
+            .map_or(2, usize::from)
+            .clamp(2, MAX_SPARES)
+    });
     *COUNT
 }
 
@@ -174,30 +177,62 @@ impl Servers {
     /// Takes note of a server; nothing is started before it is wanted.
     pub fn set(&mut self, definition: SetForkServer, now_ms: u64) {
         // An agent that was restarted with another configuration names the same server with another room.
-        let stays = |known: &Server| known.definition.room == definition.room || matches!(known.state, State::Starting);
+        let stays = |known: &Server| {
+            known.definition.room == definition.room || matches!(known.state, State::Starting)
+        };
         if self.all.get(&definition.id).is_some_and(stays) || definition.argv.is_empty() {
             return;
         }
         self.forget(&definition.id);
-        let firsts = || self.all.iter().filter(|(key, server)| **key == server.definition.id);
-        let oldest = firsts().min_by_key(|(_, server)| server.used_ms).filter(|_| firsts().count() >= MAX_SERVERS);
+        let firsts = || {
+            self.all
+                .iter()
+                .filter(|(key, server)| **key == server.definition.id)
+        };
+        let oldest = firsts()
+            .min_by_key(|(_, server)| server.used_ms)
+            .filter(|_| firsts().count() >= MAX_SERVERS);
         if let Some(id) = oldest.map(|(id, _)| id.clone()) {
             self.forget(&id);
         }
-        self.all.insert(definition.id.clone(), Server::new(definition, now_ms));
+        self.all
+            .insert(definition.id.clone(), Server::new(definition, now_ms));
     }
 
     /// Takes a spare of the order's server. The caller must pass it to [`Self::lend`] or [`Self::given_up`].
     pub fn take_spare(&mut self, spawn: &Spawn, now_ms: u64) -> Offer {
-        let Spawn { group, room, fork_server, .. } = spawn;
-        let server = self.free_instance(fork_server, now_ms).and_then(|key| self.all.get_mut(&key));
+        let Spawn {
+            group,
+            room,
+            fork_server,
+            ..
+        } = spawn;
+        let server = self
+            .free_instance(fork_server, now_ms)
+            .and_then(|key| self.all.get_mut(&key));
         // A spare can't move to another user or sandbox.
-        let Some(server) = server.filter(|server| server.definition.room == *room) else { return Offer::None };
+        let Some(server) = server.filter(|server| server.definition.room == *room) else {
+            return Offer::None;
+        };
         (server.used_ms, server.wanted) = (now_ms, true);
-        let State::Up { process, spares, wanted_ms, warm, .. } = &mut server.state else { return Offer::None };
+        let State::Up {
+            process,
+            spares,
+            wanted_ms,
+            warm,
+            ..
+        } = &mut server.state
+        else {
+            return Offer::None;
+        };
         let of = |group: &[u8]| spares.iter().rposition(|spare| spare.group == group);
         let found = of(group).or_else(|| of(&[]));
-        if found.is_some() && !process.quarters.server_overlay().is_none_or(ServerOverlay::claim) {
+        if found.is_some()
+            && !process
+                .quarters
+                .server_overlay()
+                .is_none_or(ServerOverlay::claim)
+        {
             return Offer::None;
         }
         match found.map(|at| spares.remove(at)) {
@@ -232,15 +267,25 @@ impl Servers {
 
     /// Reads the message of a spare that became a task's process.
     pub fn hear(&self, pid: i32) -> TaskMessage {
-        self.lent.get(&pid).map_or(TaskMessage::Nothing, AssignedSpare::hear)
+        self.lent
+            .get(&pid)
+            .map_or(TaskMessage::Nothing, AssignedSpare::hear)
     }
 
     /// Makes the process of a finished task a spare again, if it may be reused; returns whether it did.
     pub fn take_back(&mut self, pid: i32, used: Reaped, now_ms: u64) -> bool {
-        let Some(lent) = self.lent.get(&pid).filter(|lent| lent.may_return()) else { return false };
-        let Some(server) = self.all.get_mut(lent.server()) else { return false };
-        let State::Up { spares, .. } = &mut server.state else { return false };
-        let Some(lent) = self.lent.remove(&pid) else { return false };
+        let Some(lent) = self.lent.get(&pid).filter(|lent| lent.may_return()) else {
+            return false;
+        };
+        let Some(server) = self.all.get_mut(lent.server()) else {
+            return false;
+        };
+        let State::Up { spares, .. } = &mut server.state else {
+            return false;
+        };
+        let Some(lent) = self.lent.remove(&pid) else {
+            return false;
+        };
         self.pids.insert(pid, lent.server().clone());
         spares.push(lent.back(used, now_ms));
         if spares.iter().filter(|spare| !spare.is_new()).count() > max_spares() {
@@ -276,8 +321,15 @@ impl Servers {
             }
             return self.strangers.push(pid);
         };
-        let Some(server) = self.all.get_mut(&id) else { return };
-        let State::Up { process, spares, .. } = &mut server.state else { return };
+        let Some(server) = self.all.get_mut(&id) else {
+            return;
+        };
+        let State::Up {
+            process, spares, ..
+        } = &mut server.state
+        else {
+            return;
+        };
         if process.pid == pid {
             process.reaped = true;
             server.fail(now_ms);
@@ -300,12 +352,20 @@ impl Servers {
                 State::Up { .. } if server.used_ms + IDLE_MS <= now_ms => {
                     (server.state, server.wanted) = (State::Down { until_ms: 0 }, false);
                 }
-                State::Up { coming: Some(PendingSpare { until_ms, .. }), .. } if *until_ms <= now_ms => {
-                    server.fail(now_ms)
-                }
-                State::Up { coming, spares, wanted_ms, .. } => {
-                    spares.retain(|spare| spare.is_new() || now_ms < spare.since_ms + IDLE_SPARE_MS);
-                    if coming.is_none() && *wanted_ms <= now_ms && !spares.iter().any(Spare::is_new) {
+                State::Up {
+                    coming: Some(PendingSpare { until_ms, .. }),
+                    ..
+                } if *until_ms <= now_ms => server.fail(now_ms),
+                State::Up {
+                    coming,
+                    spares,
+                    wanted_ms,
+                    ..
+                } => {
+                    spares
+                        .retain(|spare| spare.is_new() || now_ms < spare.since_ms + IDLE_SPARE_MS);
+                    if coming.is_none() && *wanted_ms <= now_ms && !spares.iter().any(Spare::is_new)
+                    {
                         deeds.push(Effect::Fork(id.clone()));
                     }
                 }
@@ -319,12 +379,17 @@ impl Servers {
     /// Kills dismissed servers and spares that have not exited in time.
     fn end_leaving(&mut self, now_ms: u64) {
         let wanted = |server: &Server, pid: i32| match &server.state {
-            State::Up { process, spares, .. } => process.pid == pid || spares.iter().any(|spare| spare.pid == pid),
+            State::Up {
+                process, spares, ..
+            } => process.pid == pid || spares.iter().any(|spare| spare.pid == pid),
             State::Down { .. } | State::Starting => false,
         };
         let (all, pids) = (&self.all, &self.pids);
         self.leaving.retain(|pid, _| pids.contains_key(pid));
-        for (pid, _) in pids.iter().filter(|(pid, id)| !all.get(*id).is_some_and(|server| wanted(server, **pid))) {
+        for (pid, _) in pids
+            .iter()
+            .filter(|(pid, id)| !all.get(*id).is_some_and(|server| wanted(server, **pid)))
+        {
             let due_ms = *self.leaving.entry(*pid).or_insert(now_ms + EXIT_TIMEOUT_MS);
             if due_ms <= now_ms {
                 // A process in `pids` is not reaped yet, so its id can't have been reused.
@@ -339,14 +404,26 @@ impl Servers {
         let due = |server: &Server| match &server.state {
             State::Down { until_ms } => server.wanted.then_some(*until_ms),
             State::Starting => None,
-            State::Up { coming: Some(PendingSpare { until_ms, .. }), .. } => Some(*until_ms),
-            State::Up { spares, wanted_ms, .. } => {
-                let idle = spares.iter().filter(|spare| !spare.is_new()).map(|spare| spare.since_ms + IDLE_SPARE_MS);
+            State::Up {
+                coming: Some(PendingSpare { until_ms, .. }),
+                ..
+            } => Some(*until_ms),
+            State::Up {
+                spares, wanted_ms, ..
+            } => {
+                let idle = spares
+                    .iter()
+                    .filter(|spare| !spare.is_new())
+                    .map(|spare| spare.since_ms + IDLE_SPARE_MS);
                 let wanted = (!spares.iter().any(Spare::is_new)).then_some(*wanted_ms);
                 idle.chain(wanted).chain([server.used_ms + IDLE_MS]).min()
             }
         };
-        self.all.values().filter_map(due).chain(self.leaving.values().copied().filter(|due| *due < u64::MAX)).min()
+        self.all
+            .values()
+            .filter_map(due)
+            .chain(self.leaving.values().copied().filter(|due| *due < u64::MAX))
+            .min()
     }
 
     /// The definition from which a server is started.
@@ -365,23 +442,46 @@ impl Servers {
 
     /// The sandbox of a server that runs.
     pub fn cell(&self, id: &Bytes) -> Option<Arc<Sandbox>> {
-        let State::Up { process, .. } = &self.all.get(id)?.state else { return None };
+        let State::Up { process, .. } = &self.all.get(id)?.state else {
+            return None;
+        };
         process.quarters.cell.clone()
     }
 
     /// Records the result of starting a server's program.
-    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Confinement, Arc<File>)>, now_ms: u64) {
+    pub fn started(
+        &mut self,
+        id: &Bytes,
+        started: io::Result<(i32, UnixStream, Confinement, Arc<File>)>,
+        now_ms: u64,
+    ) {
         match (started, self.all.get_mut(id)) {
             (Ok((pid, control, quarters, log)), Some(server)) => {
                 self.pids.insert(pid, id.clone());
-                let process = Process { pid, reaped: false, quarters, log };
-                server.state =
-                    State::Up { process, control, coming: None, spares: Vec::new(), wanted_ms: now_ms, warm: false };
+                let process = Process {
+                    pid,
+                    reaped: false,
+                    quarters,
+                    log,
+                };
+                server.state = State::Up {
+                    process,
+                    control,
+                    coming: None,
+                    spares: Vec::new(),
+                    wanted_ms: now_ms,
+                    warm: false,
+                };
             }
             // The server was forgotten meanwhile.
             (Ok((pid, _, quarters, log)), None) => {
                 self.pids.insert(pid, Bytes::new());
-                drop(Process { pid, reaped: false, quarters, log });
+                drop(Process {
+                    pid,
+                    reaped: false,
+                    quarters,
+                    log,
+                });
             }
             (Err(_), Some(server)) => server.fail(now_ms),
             (Err(_), None) => {}
@@ -390,11 +490,30 @@ impl Servers {
 
     /// Asks for a spare.
     pub fn fork(&mut self, id: &Bytes, now_ms: u64) {
-        let Some(server) = self.all.get_mut(id) else { return };
-        let State::Up { control, coming: coming @ None, warm, .. } = &mut server.state else { return };
-        let patience = if *warm { FORK_TIMEOUT_MS } else { START_TIMEOUT_MS };
+        let Some(server) = self.all.get_mut(id) else {
+            return;
+        };
+        let State::Up {
+            control,
+            coming: coming @ None,
+            warm,
+            ..
+        } = &mut server.state
+        else {
+            return;
+        };
+        let patience = if *warm {
+            FORK_TIMEOUT_MS
+        } else {
+            START_TIMEOUT_MS
+        };
         match spares::ask(control) {
-            Ok(stream) => *coming = Some(PendingSpare { stream, until_ms: now_ms + patience }),
+            Ok(stream) => {
+                *coming = Some(PendingSpare {
+                    stream,
+                    until_ms: now_ms + patience,
+                })
+            }
             Err(_) => server.fail(now_ms),
         }
     }
@@ -402,19 +521,39 @@ impl Servers {
     /// The streams on which spares will say their ids.
     pub fn coming(&self) -> Vec<(Bytes, OwnedFd)> {
         let stream = |(id, server): (&Bytes, &Server)| match &server.state {
-            State::Up { coming: Some(PendingSpare { stream, .. }), .. } => {
-                Some((id.clone(), stream.as_fd().try_clone_to_owned().ok()?))
-            }
+            State::Up {
+                coming: Some(PendingSpare { stream, .. }),
+                ..
+            } => Some((id.clone(), stream.as_fd().try_clone_to_owned().ok()?)),
             _ => None,
         };
         self.all.iter().filter_map(stream).collect()
     }
 
     /// Records a new spare's report; `born` is `None` if the report was invalid, which fails the server.
-    pub fn came(&mut self, id: &Bytes, born: Option<ForkedProcess>, mark: Option<TaskTag>, now_ms: u64) {
-        let Some(server) = self.all.get_mut(id) else { return };
-        let State::Up { process, coming, spares, warm, .. } = &mut server.state else { return };
-        let Some(PendingSpare { stream, .. }) = coming.take() else { return };
+    pub fn came(
+        &mut self,
+        id: &Bytes,
+        born: Option<ForkedProcess>,
+        mark: Option<TaskTag>,
+        now_ms: u64,
+    ) {
+        let Some(server) = self.all.get_mut(id) else {
+            return;
+        };
+        let State::Up {
+            process,
+            coming,
+            spares,
+            warm,
+            ..
+        } = &mut server.state
+        else {
+            return;
+        };
+        let Some(PendingSpare { stream, .. }) = coming.take() else {
+            return;
+        };
         match born {
             Some(ForkedProcess { pid, .. }) if self.strangers.contains(&pid) => {
                 self.strangers.retain(|stranger| *stranger != pid);
@@ -422,7 +561,14 @@ impl Servers {
             Some(born) if born.is_child && !self.pids.contains_key(&born.pid) => {
                 mark.map(|mark| mark.put_on(born.pid));
                 self.pids.insert(born.pid, id.clone());
-                spares.push(Spare::new(born.pid, mark, id.clone(), process.quarters.cell.clone(), stream, now_ms));
+                spares.push(Spare::new(
+                    born.pid,
+                    mark,
+                    id.clone(),
+                    process.quarters.cell.clone(),
+                    stream,
+                    now_ms,
+                ));
                 *warm = true;
             }
             Some(_) | None => server.fail(now_ms),
@@ -432,14 +578,25 @@ impl Servers {
 
 impl Server {
     fn new(definition: SetForkServer, now_ms: u64) -> Self {
-        Self { definition, state: State::Down { until_ms: 0 }, wanted: false, used_ms: now_ms }
+        Self {
+            definition,
+            state: State::Down { until_ms: 0 },
+            wanted: false,
+            used_ms: now_ms,
+        }
     }
 
     /// Kills the server and schedules its restart. Its spares exit, since their streams are closed.
     fn fail(&mut self, now_ms: u64) {
         // A server that has produced spares is likely to work again.
-        let pause = if matches!(self.state, State::Up { warm: true, .. }) { PAUSE_MS } else { BACKOFF_MS };
-        self.state = State::Down { until_ms: now_ms + pause };
+        let pause = if matches!(self.state, State::Up { warm: true, .. }) {
+            PAUSE_MS
+        } else {
+            BACKOFF_MS
+        };
+        self.state = State::Down {
+            until_ms: now_ms + pause,
+        };
     }
 }
 
@@ -464,7 +621,11 @@ pub(crate) fn spare(shared: &Shared, spawn: &Spawn) -> Option<Spare> {
                 if left.is_zero() {
                     break None;
                 }
-                table = shared.forked.wait_timeout(table, left).expect("a panic ends the process").0;
+                table = shared
+                    .forked
+                    .wait_timeout(table, left)
+                    .expect("a panic ends the process")
+                    .0;
             }
         }
     };

@@ -12,7 +12,10 @@ use std::{
 use rustix::{
     buffer::spare_capacity,
     event::{EventfdFlags, epoll, eventfd},
-    time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime},
+    time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+        timerfd_settime,
+    },
 };
 
 use crate::{
@@ -61,23 +64,31 @@ pub(crate) struct Shared {
 
 /// The longest delay of messages that are not urgent. A short process's start is thus sent with its end, which wakes
 /// the main thread and the agent once instead of twice.
-const MAX_SEND_DELAY: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+const MAX_SEND_DELAY: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 20_000_000,
+};
 /// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
 const SHORT_CHAIN: usize = 4;
 
 impl Shared {
     pub fn new(table: ProcessTable, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, KeeperError> {
         let event = || {
-            eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(KeeperError::system("make an eventfd"))
+            eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
+                .map_err(KeeperError::system("make an eventfd"))
         };
         let (wake, servers) = (event()?, event()?);
-        let soon = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
-            .map_err(KeeperError::system("make a timer"))?;
+        let soon = timerfd_create(
+            TimerfdClockId::Monotonic,
+            TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
+        )
+        .map_err(KeeperError::system("make a timer"))?;
         Ok(Shared {
             table: Mutex::new(table),
             streams: Streams::new()?,
             rooms: Arc::new(
-                epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))?,
+                epoll::create(epoll::CreateFlags::CLOEXEC)
+                    .map_err(KeeperError::system("make an epoll set"))?,
             ),
             marks: TagAllocator::new(),
             cells: Sandboxes::default(),
@@ -91,7 +102,8 @@ impl Shared {
             soon,
             soon_set: AtomicBool::new(false),
             servers,
-            lent: epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))?,
+            lent: epoll::create(epoll::CreateFlags::CLOEXEC)
+                .map_err(KeeperError::system("make an epoll set"))?,
         })
     }
 
@@ -117,29 +129,52 @@ impl Shared {
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
     pub fn quarters(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
         let user = spawn.room.as_ref().map_or(0, |room| room.user);
-        let occupant = Occupant { tenant, user, overlay: spawn.overlay.as_str().into() };
-        let cell = spawn.sandbox().map(|sandbox| self.cells.take(sandbox, occupant)).transpose()?;
-        Ok(Confinement { cell, slot: self.slot(Limits::of(spawn))? })
+        let occupant = Occupant {
+            tenant,
+            user,
+            overlay: spawn.overlay.as_str().into(),
+        };
+        let cell = spawn
+            .sandbox()
+            .map(|sandbox| self.cells.take(sandbox, occupant))
+            .transpose()?;
+        Ok(Confinement {
+            cell,
+            slot: self.slot(Limits::of(spawn))?,
+        })
     }
 
     /// An empty cgroup with these limits, where they are enforced by one.
     pub fn slot(&self, limits: Limits) -> io::Result<Option<Arc<Slot>>> {
-        let slot = self.cgroups.as_ref().map_or(Ok(None), |cgroups| cgroups.slot(limits));
+        let slot = self
+            .cgroups
+            .as_ref()
+            .map_or(Ok(None), |cgroups| cgroups.slot(limits));
         slot.map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
     }
 
     /// Reports the ends of tasks whose processes are gone, and calls `spawn` with the number of orders that wait then.
     pub fn tell(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
-        let left: Vec<EndedTask> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
+        let left: Vec<EndedTask> = tasks
+            .into_iter()
+            .map(|task| task.settle(&self.streams, &self.cells))
+            .collect();
         let mut table = self.lock();
         let now = now();
-        let can_wait = left.iter().all(|left| table.core.has_chain(left.key, SHORT_CHAIN)) && !left.is_empty();
+        let can_wait = left
+            .iter()
+            .all(|left| table.core.has_chain(left.key, SHORT_CHAIN))
+            && !left.is_empty();
         left.into_iter().for_each(|left| table.ended(left, now));
         let orders = table.core.orders();
         drop(table);
         // Spawning comes first: a processor without a task is worse than an end that is told a little later.
         spawn(orders);
-        if can_wait { self.wake_soon() } else { self.wake() }
+        if can_wait {
+            self.wake_soon()
+        } else {
+            self.wake()
+        }
     }
 
     /// A descriptor that is readable after [`Shared::wake`].
@@ -163,8 +198,15 @@ impl Shared {
     /// Makes the main thread look at the table within [`MAX_SEND_DELAY`].
     pub fn wake_soon(&self) {
         if !self.soon_set.swap(true, Ordering::SeqCst) {
-            let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: MAX_SEND_DELAY };
-            timerfd_settime(&self.soon, TimerfdTimerFlags::empty(), &once).expect("a timer that was made can be set");
+            let once = Itimerspec {
+                it_interval: Timespec {
+                    tv_sec: 0,
+                    tv_nsec: 0,
+                },
+                it_value: MAX_SEND_DELAY,
+            };
+            timerfd_settime(&self.soon, TimerfdTimerFlags::empty(), &once)
+                .expect("a timer that was made can be set");
         }
     }
 
@@ -184,8 +226,10 @@ impl Shared {
 
     /// Has [`Shared::heard`] tell, once, when there is something to read on this stream.
     pub fn listen_to(&self, lent: &AssignedSpare) -> rustix::io::Result<()> {
-        let (pid, once) =
-            (epoll::EventData::new_u64(lent.pid() as u64), epoll::EventFlags::IN | epoll::EventFlags::ONESHOT);
+        let (pid, once) = (
+            epoll::EventData::new_u64(lent.pid() as u64),
+            epoll::EventFlags::IN | epoll::EventFlags::ONESHOT,
+        );
         match epoll::modify(&self.lent, lent.stream(), pid, once) {
             // The stream is not registered yet: this is the process's first task.
             Err(rustix::io::Errno::NOENT) => epoll::add(&self.lent, lent.stream(), pid, once),
@@ -201,16 +245,29 @@ impl Shared {
     /// The processes on whose streams there is something to read.
     pub fn heard(&self) -> Vec<i32> {
         let mut events = Vec::with_capacity(64);
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let now = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         // An interruption is harmless: the next call returns the events.
         let _ = epoll::wait(&self.lent, spare_capacity(&mut events), Some(&now));
-        events.iter().map(|event: &epoll::Event| event.data.u64() as i32).collect()
+        events
+            .iter()
+            .map(|event: &epoll::Event| event.data.u64() as i32)
+            .collect()
     }
 
     /// Drains the events of [`Shared::rooms`]; each writable pipe fires once.
     pub fn found_room(&self) {
         let mut events: Vec<epoll::Event> = Vec::with_capacity(64);
-        let _ = epoll::wait(&*self.rooms, spare_capacity(&mut events), Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
+        let _ = epoll::wait(
+            &*self.rooms,
+            spare_capacity(&mut events),
+            Some(&Timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            }),
+        );
     }
 
     /// A descriptor that is readable after [`Shared::wake_servers`].

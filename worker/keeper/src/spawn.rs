@@ -36,9 +36,21 @@ impl Stack {
     pub fn new() -> io::Result<Stack> {
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_STACK;
         // SAFETY: a new private mapping, at an address of the system's choice.
-        let bottom =
-            unsafe { libc::mmap(ptr::null_mut(), STACK_LEN, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) };
-        if bottom == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(Stack { bottom }) }
+        let bottom = unsafe {
+            libc::mmap(
+                ptr::null_mut(),
+                STACK_LEN,
+                libc::PROT_READ | libc::PROT_WRITE,
+                flags,
+                -1,
+                0,
+            )
+        };
+        if bottom == libc::MAP_FAILED {
+            Err(io::Error::last_os_error())
+        } else {
+            Ok(Stack { bottom })
+        }
     }
 
     /// The initial stack pointer of a child.
@@ -78,7 +90,17 @@ pub(crate) fn spawn(
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
     let (parent, files) = (prepared.room.keeper(), descriptors::limit());
-    let mut birth = ChildSetup { prepared, inlet, outlets, mark, cgroups, control, parent, files, failed: None };
+    let mut birth = ChildSetup {
+        prepared,
+        inlet,
+        outlets,
+        mark,
+        cgroups,
+        control,
+        parent,
+        files,
+        failed: None,
+    };
     // SAFETY: the new process runs `be_born` on a stack of its own, in our memory, while this thread waits: so
     // `birth` outlives its use. `be_born` makes only system calls and touches nothing but `birth` and
     // its stack. CLONE_SIGHAND is absent: what it does to signals is its own.
@@ -170,7 +192,11 @@ unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (Step, c_int) {
         if !marked {
             return (Step::Mark, errno());
         }
-        if birth.cgroups.iter().any(|file| libc::write(*file, b"0".as_ptr().cast(), 1) != 1) {
+        if birth
+            .cgroups
+            .iter()
+            .any(|file| libc::write(*file, b"0".as_ptr().cast(), 1) != 1)
+        {
             return (Step::Cgroup, errno());
         }
         if let Some(inlet) = birth.inlet
@@ -199,7 +225,11 @@ unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (Step, c_int) {
         }
         // Closing descriptors at exec is too late: a directory or a program below `/proc/self/fd` would reach the keeper's
         // open folders, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
-        let last_own = if birth.control.is_some() { CONTROL } else { libc::STDERR_FILENO };
+        let last_own = if birth.control.is_some() {
+            CONTROL
+        } else {
+            libc::STDERR_FILENO
+        };
         libc::syscall(libc::SYS_close_range, last_own + 1, libc::c_uint::MAX, 0);
         if libc::chdir(prepared.directory.as_ptr()) != 0 {
             return (Step::Directory, errno());
@@ -227,12 +257,21 @@ unsafe fn bind_to(parent: c_int) -> bool {
 /// Gives the program a descriptor under this number.
 unsafe fn hand_down(file: c_int, number: c_int) -> bool {
     // SAFETY: plain numbers. A copy is not closed when the program is loaded; the descriptor itself would be.
-    unsafe { if file == number { libc::fcntl(file, libc::F_SETFD, 0) == 0 } else { libc::dup2(file, number) >= 0 } }
+    unsafe {
+        if file == number {
+            libc::fcntl(file, libc::F_SETFD, 0) == 0
+        } else {
+            libc::dup2(file, number) >= 0
+        }
+    }
 }
 
 /// Executes the first candidate that loads, as execvp does. Returns the error number if none does.
 unsafe fn execute(prepared: &Prepared) -> c_int {
-    let (arguments, environment) = (prepared.arguments.pointers(), prepared.environment.pointers());
+    let (arguments, environment) = (
+        prepared.arguments.pointers(),
+        prepared.environment.pointers(),
+    );
     let is_path = prepared.command().contains(&b'/');
     let mut forbidden = false;
     for program in &prepared.programs {
@@ -241,18 +280,28 @@ unsafe fn execute(prepared: &Prepared) -> c_int {
         match errno() {
             // A folder of the PATH that the task's user can't search holds no program, as in a shell.
             // SAFETY: a null-terminated path.
-            libc::EACCES => forbidden |= is_path || unsafe { libc::access(program.as_ptr(), libc::F_OK) } == 0,
+            libc::EACCES => {
+                forbidden |= is_path || unsafe { libc::access(program.as_ptr(), libc::F_OK) } == 0
+            }
             libc::ENOENT | libc::ENOTDIR | libc::ESTALE | libc::ENODEV | libc::ETIMEDOUT => {}
             // SAFETY: as this function.
             libc::ENOEXEC => return unsafe { execute_by_shell(program, arguments, environment) },
             other => return other,
         }
     }
-    if forbidden { libc::EACCES } else { libc::ENOENT }
+    if forbidden {
+        libc::EACCES
+    } else {
+        libc::ENOENT
+    }
 }
 
 /// An executable text without an interpreter line is a script of `/bin/sh`; anything else is not executable.
-unsafe fn execute_by_shell(program: &CStr, arguments: &[*const c_char], environment: &[*const c_char]) -> c_int {
+unsafe fn execute_by_shell(
+    program: &CStr,
+    arguments: &[*const c_char],
+    environment: &[*const c_char],
+) -> c_int {
     let mut start = [0u8; SNIFFED];
     // SAFETY: a valid path, and a buffer of the length given.
     let length = unsafe {
@@ -261,7 +310,10 @@ unsafe fn execute_by_shell(program: &CStr, arguments: &[*const c_char], environm
     };
     // Not readable but executable: the shell will say so. A zero byte within the first line: no text.
     let start = &start[..usize::try_from(length).unwrap_or(0)];
-    let line = start.iter().position(|byte| *byte == b'\n').unwrap_or(start.len());
+    let line = start
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .unwrap_or(start.len());
     if start[..line].contains(&0) || arguments.len() > MAX_SCRIPT_ARGUMENTS {
         return libc::ENOEXEC;
     }
@@ -284,17 +336,38 @@ fn errno() -> c_int {
 /// Turns a failed step into the end and the message that the agent gets.
 pub(crate) fn explain(command: &str, directory: &str, step: Step, errno: c_int) -> (End, String) {
     let reason = io::Error::from_raw_os_error(errno);
-    let of_machine = matches!(errno, libc::ENOMEM | libc::EAGAIN | libc::EMFILE | libc::ENFILE | libc::EIO);
+    let of_machine = matches!(
+        errno,
+        libc::ENOMEM | libc::EAGAIN | libc::EMFILE | libc::ENFILE | libc::EIO
+    );
     match step {
-        Step::Program if of_machine => (End::NotStarted, format!("cannot load `{command}`: {reason}")),
-        Step::Program if matches!(errno, libc::ENOENT | libc::ENOTDIR | libc::ELOOP | libc::ENAMETOOLONG) => {
+        Step::Program if of_machine => (
+            End::NotStarted,
+            format!("cannot load `{command}`: {reason}"),
+        ),
+        Step::Program
+            if matches!(
+                errno,
+                libc::ENOENT | libc::ENOTDIR | libc::ELOOP | libc::ENAMETOOLONG
+            ) =>
+        {
             let missing = interpreter::missing(command, directory);
-            (End::CommandNotFound, missing.unwrap_or_else(|| format!("`{command}` was not found")))
+            (
+                End::CommandNotFound,
+                missing.unwrap_or_else(|| format!("`{command}` was not found")),
+            )
         }
-        Step::Program => (End::CommandNotExecutable, format!("`{command}` cannot be executed: {reason}")),
-        Step::Directory if !of_machine => {
-            (End::CommandNotExecutable, format!("cannot change to directory `{directory}`: {reason}"))
-        }
-        step => (End::NotStarted, format!("cannot prepare the process ({step:?}): {reason}")),
+        Step::Program => (
+            End::CommandNotExecutable,
+            format!("`{command}` cannot be executed: {reason}"),
+        ),
+        Step::Directory if !of_machine => (
+            End::CommandNotExecutable,
+            format!("cannot change to directory `{directory}`: {reason}"),
+        ),
+        step => (
+            End::NotStarted,
+            format!("cannot prepare the process ({step:?}): {reason}"),
+        ),
     }
 }

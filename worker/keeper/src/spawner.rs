@@ -42,7 +42,10 @@ pub(crate) fn run(shared: &Arc<Shared>, mut stack: Stack) -> ! {
             if table.has_unsent() {
                 shared.wake_soon();
             }
-            table = shared.ordered.wait(table).expect("a panic ends the process");
+            table = shared
+                .ordered
+                .wait(table)
+                .expect("a panic ends the process");
             continue;
         }
         table = shared.lock();
@@ -56,10 +59,16 @@ pub(crate) fn dispatch(shared: &Arc<Shared>) {
         spawn.fork_server.is_empty()
             && !Limits::of(spawn).need_new_group()
             && spawn.room.as_ref().is_some_and(|room| room.alias.is_none())
-            && spawn.sandbox().is_some_and(|sandbox| shared.cells.has_idle(sandbox))
+            && spawn
+                .sandbox()
+                .is_some_and(|sandbox| shared.cells.has_idle(sandbox))
     };
     let mut table = shared.lock();
-    let quick = if table.core.peek_order().is_some_and(is_quick) { table.next_order(now()) } else { None };
+    let quick = if table.core.peek_order().is_some_and(is_quick) {
+        table.next_order(now())
+    } else {
+        None
+    };
     let others = table.core.orders();
     drop(table);
     if let Some(order) = quick {
@@ -69,24 +78,58 @@ pub(crate) fn dispatch(shared: &Arc<Shared>) {
 }
 
 /// `stack` is needed for an order without a sandbox.
-fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, SpawnRequest { key, spawn, number }: SpawnRequest) {
+fn make(
+    shared: &Arc<Shared>,
+    stack: Option<&mut Stack>,
+    SpawnRequest { key, spawn, number }: SpawnRequest,
+) {
     let (prepared, made, forked) = match prepare(shared, spawn) {
         Ok(ready) => ready,
         Err(failure) => return give_up(shared, key, number, failure),
     };
     if let Some(lent) = &forked {
-        let spawned = Ok(Spawned { pid: lent.pid(), failure: None });
-        return enter(shared, shared.lock(), SpawnResult { key, number, spawned, made }, forked);
+        let spawned = Ok(Spawned {
+            pid: lent.pid(),
+            failure: None,
+        });
+        return enter(
+            shared,
+            shared.lock(),
+            SpawnResult {
+                key,
+                number,
+                spawned,
+                made,
+            },
+            forked,
+        );
     }
     let inlet = made.input.as_ref().and_then(Input::descriptor);
-    let spawn = made.quarters.spawning(prepared, inlet, made.written.descriptors(), made.mark, None);
+    let spawn =
+        made.quarters
+            .spawning(prepared, inlet, made.written.descriptors(), made.mark, None);
     let Some(cell) = made.quarters.cell.clone() else {
         let spawned = spawn(stack.expect("only spawning threads take orders without a sandbox"));
-        return enter(shared, shared.lock(), SpawnResult { key, number, spawned, made }, None);
+        return enter(
+            shared,
+            shared.lock(),
+            SpawnResult {
+                key,
+                number,
+                spawned,
+                made,
+            },
+            None,
+        );
     };
     let shared = Arc::clone(shared);
     cell.begin(move |stack| {
-        let tried = SpawnResult { key, number, spawned: spawn(stack), made };
+        let tried = SpawnResult {
+            key,
+            number,
+            spawned: spawn(stack),
+            made,
+        };
         let mut table = shared.lock();
         // This thread sees the sandbox's files and `/proc`. Cleaning up and signalling need the machine's.
         if tried.spawned.is_err() || table.core.signal(&key).is_some() {
@@ -104,9 +147,16 @@ fn prepare(
     mut spawn: Spawn,
 ) -> Result<(Prepared, RunningProcess, Option<AssignedSpare>), (End, String)> {
     let prepared = Prepared::new(&spawn)?;
-    let input = spawn.takes_input.then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));
-    let input = input.transpose().map_err(|error| cannot_make("pipe", error))?;
-    let written = shared.streams.open(&spawn, &prepared.room).map_err(|error| cannot_make("pipe", error))?;
+    let input = spawn
+        .takes_input
+        .then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));
+    let input = input
+        .transpose()
+        .map_err(|error| cannot_make("pipe", error))?;
+    let written = shared
+        .streams
+        .open(&spawn, &prepared.room)
+        .map_err(|error| cannot_make("pipe", error))?;
     let forked = fork(shared, &spawn, &written);
     let (mark, quarters) = match &forked {
         Some(lent) => (lent.mark(), Ok(lent.quarters().clone())),
@@ -140,8 +190,18 @@ fn prepare(
 }
 
 /// Enters the outcome of a spawn in the table.
-fn enter(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, tried: SpawnResult, forked: Option<AssignedSpare>) {
-    let SpawnResult { key, number, spawned, made } = tried;
+fn enter(
+    shared: &Shared,
+    mut table: MutexGuard<'_, ProcessTable>,
+    tried: SpawnResult,
+    forked: Option<AssignedSpare>,
+) {
+    let SpawnResult {
+        key,
+        number,
+        spawned,
+        made,
+    } = tried;
     match spawned {
         Ok(spawned) => {
             if made.memory_mib > 0 {
@@ -184,8 +244,12 @@ fn cannot_make(what: &str, error: impl Display) -> (End, String) {
 /// The process from the fork server that the order names, if it has one.
 fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSpare> {
     let mut spare = servers::spare(shared, wanted)?;
-    let admitted = limit(shared, &mut spare, Limits::of(wanted))
-        .and_then(|()| spare.quarters.server_overlay().map_or(Ok(()), |overlay| overlay.lend(wanted.overlay.as_ref())));
+    let admitted = limit(shared, &mut spare, Limits::of(wanted)).and_then(|()| {
+        spare
+            .quarters
+            .server_overlay()
+            .map_or(Ok(()), |overlay| overlay.lend(wanted.overlay.as_ref()))
+    });
     // A spare that was killed earlier would be reported as a killed task.
     let spare = if process::has_ended(spare.pid) || admitted.is_err() {
         spare
@@ -197,7 +261,12 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSp
     };
     // The id is safe to signal: the spare is not reaped before this spawn has finished.
     process::signal_group(spare.pid, libc::SIGKILL);
-    if let Some(cell) = spare.quarters.cell.as_ref().filter(|cell| cell.server_overlay().is_some()) {
+    if let Some(cell) = spare
+        .quarters
+        .cell
+        .as_ref()
+        .filter(|cell| cell.server_overlay().is_some())
+    {
         // The overlay stays claimed, so the server has to start again.
         cell.kill();
     }
@@ -207,9 +276,18 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSp
 
 /// Moves a spare into a cgroup with these limits, unless it has one from its last task.
 fn limit(shared: &Shared, spare: &mut Spare, limits: Limits) -> io::Result<()> {
-    if spare.quarters.slot.as_ref().is_some_and(|slot| slot.limits() == limits) {
+    if spare
+        .quarters
+        .slot
+        .as_ref()
+        .is_some_and(|slot| slot.limits() == limits)
+    {
         return Ok(());
     }
     spare.quarters.slot = shared.slot(limits)?;
-    spare.quarters.slot.as_ref().map_or(Ok(()), |slot| slot.admit(spare.pid))
+    spare
+        .quarters
+        .slot
+        .as_ref()
+        .map_or(Ok(()), |slot| slot.admit(spare.pid))
 }

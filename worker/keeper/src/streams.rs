@@ -95,18 +95,32 @@ pub(crate) struct LostOutput {
 
 impl Streams {
     pub fn new() -> Result<Streams, KeeperError> {
-        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))?;
-        Ok(Streams { epoll, all: Mutex::default(), newest: AtomicU64::new(0) })
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)
+            .map_err(KeeperError::system("make an epoll set"))?;
+        Ok(Streams {
+            epoll,
+            all: Mutex::default(),
+            newest: AtomicU64::new(0),
+        })
     }
 
     /// Makes the pipes of a task.
     pub fn open(&self, spawn: &Spawn, room: &Isolation) -> io::Result<Written> {
-        let is_named = !spawn.fork_server.is_empty() && (room.is_apart() || spawn.sandbox().is_some());
-        let pipe = |path: &String| self.pipe(path, is_named.then(|| format!("{path}.pipe").into()), room);
-        Ok(Written { pipes: [pipe(&spawn.stdout_path)?, pipe(&spawn.stderr_path)?] })
+        let is_named =
+            !spawn.fork_server.is_empty() && (room.is_apart() || spawn.sandbox().is_some());
+        let pipe =
+            |path: &String| self.pipe(path, is_named.then(|| format!("{path}.pipe").into()), room);
+        Ok(Written {
+            pipes: [pipe(&spawn.stdout_path)?, pipe(&spawn.stderr_path)?],
+        })
     }
 
-    fn pipe(&self, path: &str, name: Option<PathBuf>, room: &Isolation) -> io::Result<(u64, Arc<Pipe>)> {
+    fn pipe(
+        &self,
+        path: &str,
+        name: Option<PathBuf>,
+        room: &Isolation,
+    ) -> io::Result<(u64, Arc<Pipe>)> {
         let (reader, writer) = match &name {
             Some(name) => named_pipe(name)?,
             None => pipe_with(PipeFlags::CLOEXEC)?,
@@ -115,9 +129,24 @@ impl Streams {
         // Only the read end is non-blocking: programs expect their writes to block.
         fcntl_setfl(&reader, OFlags::NONBLOCK)?;
         let number = self.newest.fetch_add(1, Ordering::Relaxed);
-        epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
-        let spool = Mutex::new(Spool { path: path.into(), file: None, lost: None, times: Default::default() });
-        let pipe = Arc::new(Pipe { name, reader, writer, spool });
+        epoll::add(
+            &self.epoll,
+            &reader,
+            epoll::EventData::new_u64(number),
+            epoll::EventFlags::IN,
+        )?;
+        let spool = Mutex::new(Spool {
+            path: path.into(),
+            file: None,
+            lost: None,
+            times: Default::default(),
+        });
+        let pipe = Arc::new(Pipe {
+            name,
+            reader,
+            writer,
+            spool,
+        });
         self.all().insert(number, Arc::clone(&pipe));
         Ok((number, pipe))
     }
@@ -156,7 +185,10 @@ impl Streams {
             pipe.empty(&mut buffer, MAX_LEFT);
             let spool = pipe.spool();
             lost = match (lost, spool.lost) {
-                (Some(one), Some(other)) => Some(LostOutput { bytes: one.bytes + other.bytes, ..one }),
+                (Some(one), Some(other)) => Some(LostOutput {
+                    bytes: one.bytes + other.bytes,
+                    ..one
+                }),
                 (one, other) => one.or(other),
             };
         }
@@ -171,14 +203,20 @@ impl Streams {
 impl Written {
     /// The pipe ends that a spawned process gets as its descriptors 1 and 2.
     pub fn descriptors(&self) -> [RawFd; 2] {
-        self.pipes.each_ref().map(|(_, pipe)| pipe.writer.as_raw_fd())
+        self.pipes
+            .each_ref()
+            .map(|(_, pipe)| pipe.writer.as_raw_fd())
     }
 
     /// The paths by which any other process of the task's user can open the pipes for writing.
     pub fn paths(&self) -> [String; 2] {
         self.pipes.each_ref().map(|(_, pipe)| match &pipe.name {
             Some(name) => name.to_string_lossy().into_owned(),
-            None => format!("/proc/{}/fd/{}", std::process::id(), pipe.writer.as_raw_fd()),
+            None => format!(
+                "/proc/{}/fd/{}",
+                std::process::id(),
+                pipe.writer.as_raw_fd()
+            ),
         })
     }
 }
@@ -219,7 +257,10 @@ impl Spool {
                 Ok(length) => data = &data[length..],
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.lost = Some(LostOutput { bytes: 0, errno: error.raw_os_error().unwrap_or(libc::EIO) })
+                    self.lost = Some(LostOutput {
+                        bytes: 0,
+                        errno: error.raw_os_error().unwrap_or(libc::EIO),
+                    })
                 }
             }
         }
@@ -244,7 +285,10 @@ impl Spool {
 fn named_pipe(name: &PathBuf) -> io::Result<(OwnedFd, OwnedFd)> {
     mkfifoat(CWD, name, Mode::RUSR | Mode::WUSR)?;
     // The reader first, and without waiting for a writer: then neither waits.
-    let reader = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(name)?;
+    let reader = File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(name)?;
     let writer = File::options().write(true).open(name)?;
     Ok((reader.into(), writer.into()))
 }
@@ -253,7 +297,12 @@ fn named_pipe(name: &PathBuf) -> io::Result<(OwnedFd, OwnedFd)> {
 /// name is written to.
 fn open(path: &PathBuf) -> io::Result<File> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let mut file = OpenOptions::new().write(true).create(true).mode(MODE).custom_flags(flags).open(path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .mode(MODE)
+        .custom_flags(flags)
+        .open(path)?;
     let facts = file.metadata()?;
     if !facts.is_file() || facts.nlink() != 1 {
         return Err(io::Error::from_raw_os_error(libc::ELOOP));

@@ -29,8 +29,9 @@ use crate::{
     input::Input,
     process, process_tree,
     protocol::{
-        Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Upgrade,
-        Welcome, Withdraw, from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
+        Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started,
+        Stop, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
+        from_keeper::Message as ToAgent,
     },
     servers::{ForkedProcess, Servers},
     spawn::Spawned,
@@ -97,7 +98,10 @@ pub(crate) struct RunningProcess {
 impl RunningProcess {
     /// The usage of the processes that the keeper has reaped beside the main one.
     fn usage_of_others(&self) -> Usage {
-        let guests = self.visits.as_ref().map(|usage| *usage.lock().expect("a panic ends the process"));
+        let guests = self
+            .visits
+            .as_ref()
+            .map(|usage| *usage.lock().expect("a panic ends the process"));
         self.reaped + guests.unwrap_or_default()
     }
 }
@@ -180,7 +184,11 @@ impl ProcessTable {
 
     /// Sends a new agent the whole state, and queues all further events for it.
     pub fn welcome(&mut self) {
-        let KeptSession { session, connection, deadline_ms } = self.core.standing().unwrap_or_default();
+        let KeptSession {
+            session,
+            connection,
+            deadline_ms,
+        } = self.core.standing().unwrap_or_default();
         let processes = self.core.processes().map(listed).collect();
         let keeper_pid = std::process::id();
         self.unsent = Some(Vec::new());
@@ -212,20 +220,44 @@ impl ProcessTable {
     /// Handles a message from the agent.
     pub fn handle_agent_message(&mut self, message: FromAgent, now: Now) {
         match message {
-            FromAgent::SetSession(SetSession { session, connection, deadline_ms }) => {
-                self.core.set_session(KeptSession { session, connection, deadline_ms }, now);
+            FromAgent::SetSession(SetSession {
+                session,
+                connection,
+                deadline_ms,
+            }) => {
+                self.core.set_session(
+                    KeptSession {
+                        session,
+                        connection,
+                        deadline_ms,
+                    },
+                    now,
+                );
             }
             FromAgent::Spawn(spawn) => self.order(spawn, now),
             FromAgent::Withdraw(Withdraw { key: Some(key) }) => self.core.withdraw(key.into()),
-            FromAgent::Stop(Stop { key: Some(key), immediately }) => {
-                let signal = if immediately { Signal::Kill } else { Signal::Ask };
+            FromAgent::Stop(Stop {
+                key: Some(key),
+                immediately,
+            }) => {
+                let signal = if immediately {
+                    Signal::Kill
+                } else {
+                    Signal::Ask
+                };
                 self.core.end(key.into(), End::Stopped, signal, now);
             }
-            FromAgent::LimitGrace(LimitGrace { key: Some(key), max_grace_ms }) => {
+            FromAgent::LimitGrace(LimitGrace {
+                key: Some(key),
+                max_grace_ms,
+            }) => {
                 self.core.limit_grace(key.into(), max_grace_ms, now);
             }
             FromAgent::Forget(forget) => self.core.forget(forget.keys.into_iter().map(Key::from)),
-            FromAgent::SetTimeLimit(SetTimeLimit { key: Some(key), time_limit_ms }) => {
+            FromAgent::SetTimeLimit(SetTimeLimit {
+                key: Some(key),
+                time_limit_ms,
+            }) => {
                 self.core.set_time_limit(key.into(), time_limit_ms);
             }
             FromAgent::SetForkServer(definition) => self.servers.set(definition, now.boot_ms),
@@ -233,7 +265,10 @@ impl ProcessTable {
             FromAgent::Upgrade(order) => self.upgrade = Some((order, now.boot_ms)),
             FromAgent::Shutdown(_) => self.core.end_all(now),
             // A message without a key is ignored.
-            FromAgent::Withdraw(_) | FromAgent::Stop(_) | FromAgent::LimitGrace(_) | FromAgent::SetTimeLimit(_) => {}
+            FromAgent::Withdraw(_)
+            | FromAgent::Stop(_)
+            | FromAgent::LimitGrace(_)
+            | FromAgent::SetTimeLimit(_) => {}
         }
         self.settle();
     }
@@ -261,7 +296,11 @@ impl ProcessTable {
         });
         self.settle();
         let (key, spawn) = order?;
-        Some(SpawnRequest { key, spawn, number: self.begin_making() })
+        Some(SpawnRequest {
+            key,
+            spawn,
+            number: self.begin_making(),
+        })
     }
 
     /// Registers a spawn; returns its number for [`Self::end_making`].
@@ -306,8 +345,16 @@ impl ProcessTable {
     }
 
     /// A process says that it is a spare of this server.
-    pub fn came(&mut self, server: &Bytes, born: Option<ForkedProcess>, mark: Option<TaskTag>, now_ms: u64) {
-        let born = born.filter(|born| !self.pids.contains_key(&born.pid) && !self.guests.contains_key(&born.pid));
+    pub fn came(
+        &mut self,
+        server: &Bytes,
+        born: Option<ForkedProcess>,
+        mark: Option<TaskTag>,
+        now_ms: u64,
+    ) {
+        let born = born.filter(|born| {
+            !self.pids.contains_key(&born.pid) && !self.guests.contains_key(&born.pid)
+        });
         self.servers.came(server, born, mark, now_ms);
     }
 
@@ -340,7 +387,11 @@ impl ProcessTable {
 
     /// Kills a task for a reason that its end will give, if `pid` is still its process.
     pub fn over_limit(&mut self, pid: i32, key: Key, reason: String, now: Now) {
-        if let Some(main) = self.pids.get_mut(&pid).filter(|main| main.key == key && !process::has_ended(pid)) {
+        if let Some(main) = self
+            .pids
+            .get_mut(&pid)
+            .filter(|main| main.key == key && !process::has_ended(pid))
+        {
             main.made.verdict.get_or_insert(reason);
             self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
         }
@@ -358,16 +409,31 @@ impl ProcessTable {
 
     /// Whether there is something for [`ProcessTable::take_unsent`].
     pub fn has_unsent(&self) -> bool {
-        self.unsent.as_ref().is_some_and(|unsent| !unsent.is_empty())
+        self.unsent
+            .as_ref()
+            .is_some_and(|unsent| !unsent.is_empty())
     }
 
     /// Carries out the core's deeds.
     fn settle(&mut self) {
         while let Some(deed) = self.core.next_deed() {
             match deed {
-                Effect::Signal { key, process, signal, first } => self.signal(key, process as i32, signal, first),
-                Effect::Started { key, process: pid, start_time_ms } => {
-                    self.send(ToAgent::Started(Started { key: Some(key.into()), pid, start_time_ms }));
+                Effect::Signal {
+                    key,
+                    process,
+                    signal,
+                    first,
+                } => self.signal(key, process as i32, signal, first),
+                Effect::Started {
+                    key,
+                    process: pid,
+                    start_time_ms,
+                } => {
+                    self.send(ToAgent::Started(Started {
+                        key: Some(key.into()),
+                        pid,
+                        start_time_ms,
+                    }));
                 }
                 Effect::Exited(key, exit) => self.send(ToAgent::Exited(exited(key, exit))),
                 Effect::Expired => self.send(ToAgent::Expired(Expired {})),
@@ -385,7 +451,9 @@ impl ProcessTable {
             }
             Signal::Ask => {
                 let made = self.pids.get(&pid).map(|main| &main.made);
-                let adopted = made.map(|made| made.quarters.orphans(made.mark)).unwrap_or_default();
+                let adopted = made
+                    .map(|made| made.quarters.orphans(made.mark))
+                    .unwrap_or_default();
                 process_tree::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
             }
             // Once the process has ended, the reaping thread kills its descendants.
@@ -400,7 +468,12 @@ impl ProcessTable {
     pub fn send(&mut self, message: ToAgent) {
         if let Some(unsent) = &mut self.unsent {
             // The bounds on what is kept and on texts make every message fit a frame.
-            let framed = frames::encode(&FromKeeper { message: Some(message) }, unsent);
+            let framed = frames::encode(
+                &FromKeeper {
+                    message: Some(message),
+                },
+                unsent,
+            );
             debug_assert!(framed.is_ok());
         }
     }

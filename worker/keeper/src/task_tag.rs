@@ -26,7 +26,9 @@ impl TagAllocator {
     /// None where the system has no such limit.
     pub fn new() -> Option<TagAllocator> {
         let highest = limit(0)?.min(HIGHEST);
-        TaskTag(highest).put_on(0).then(|| TagAllocator { last: AtomicU64::new(highest) })
+        TaskTag(highest).put_on(0).then(|| TagAllocator {
+            last: AtomicU64::new(highest),
+        })
     }
 
     /// Gives out none of the marks that the keeper has used before its upgrade.
@@ -47,7 +49,10 @@ impl TaskTag {
 
     /// Marks a process (0: the caller) and its future children. Makes only a system call, so it is safe before exec.
     pub fn put_on(self, pid: i32) -> bool {
-        let limit = libc::rlimit { rlim_cur: self.0, rlim_max: self.0 };
+        let limit = libc::rlimit {
+            rlim_cur: self.0,
+            rlim_max: self.0,
+        };
         // SAFETY: `limit` is valid for reading.
         unsafe { libc::prlimit(pid, libc::RLIMIT_RTTIME, &limit, ptr::null_mut()) == 0 }
     }
@@ -57,7 +62,8 @@ fn limit(pid: i32) -> Option<u64> {
     // SAFETY: zeroes are a valid rlimit, and it is valid for writing.
     let found = unsafe {
         let mut limit: libc::rlimit = mem::zeroed();
-        (libc::prlimit(pid, libc::RLIMIT_RTTIME, ptr::null(), &mut limit) == 0).then_some(limit.rlim_max)
+        (libc::prlimit(pid, libc::RLIMIT_RTTIME, ptr::null(), &mut limit) == 0)
+            .then_some(limit.rlim_max)
     };
     found.or_else(|| written_limit(pid))
 }
@@ -65,7 +71,9 @@ fn limit(pid: i32) -> Option<u64> {
 /// Reads the limit from `/proc`: in many containers even root may not call `prlimit` on another user's process.
 fn written_limit(pid: i32) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max realtime timeout"))?;
+    let line = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max realtime timeout"))?;
     // The soft limit comes first.
     line.split_whitespace().nth(1)?.parse().ok()
 }
@@ -80,17 +88,26 @@ mod tests {
 
     #[test]
     fn a_mark_is_inherited_and_can_be_followed_by_the_next() {
-        let marks = TagAllocator { last: AtomicU64::new(HIGHEST) };
+        let marks = TagAllocator {
+            last: AtomicU64::new(HIGHEST),
+        };
         let mut command = Command::new("sh");
         command.args(["-c", "read line; setsid sleep 60 & echo $!; wait"]);
-        let mut child =
-            command.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .stdin(std::process::Stdio::piped())
+            .stdout(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
         let pid = child.id() as i32;
         let (first, second) = (marks.next(), marks.next());
         assert!(first.put_on(pid) && second.put_on(pid) && first != second);
         drop(child.stdin.take());
         let mut told = String::new();
-        std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut told).unwrap();
+        std::io::BufRead::read_line(
+            &mut std::io::BufReader::new(child.stdout.take().unwrap()),
+            &mut told,
+        )
+        .unwrap();
         let grandchild = told.trim().parse().unwrap();
         let found = (TaskTag::of(pid), TaskTag::of(grandchild));
         assert_eq!(written_limit(grandchild).map(TaskTag), found.1);

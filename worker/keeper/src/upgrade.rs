@@ -121,7 +121,10 @@ pub(crate) fn execute(
         guardian: parent_id(),
         open_files: descriptors::limit().map(|limit| limit.rlim_cur),
         last_mark: shared.next_mark().map(|mark| mark.0),
-        next_cgroup: shared.cgroups.as_ref().map_or(0, |cgroups| cgroups.next_number()),
+        next_cgroup: shared
+            .cgroups
+            .as_ref()
+            .map_or(0, |cgroups| cgroups.next_number()),
         ..saved
     };
     let Err(error) = replace(&order.path, &handover, passed, has_tasks);
@@ -138,18 +141,32 @@ fn replace(
     file.write_all(&handover.encode_to_vec())?;
     file.rewind()?;
     let own = (VARIABLE.into(), passed.add(&file).to_string().into());
-    let variables = env::vars_os().filter(|(name, _)| name != VARIABLE).chain([own]);
-    let entries: Vec<_> = variables.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat()).collect();
+    let variables = env::vars_os()
+        .filter(|(name, _)| name != VARIABLE)
+        .chain([own]);
+    let entries: Vec<_> = variables
+        .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat())
+        .collect();
     let environment = Strings::new(&entries).ok_or(io::ErrorKind::InvalidInput)?;
-    let arguments = env::args_os().skip(1).map(|argument| argument.as_bytes().to_vec());
+    let arguments = env::args_os()
+        .skip(1)
+        .map(|argument| argument.as_bytes().to_vec());
     let arguments: Vec<_> = [path.to_vec()].into_iter().chain(arguments).collect();
     let arguments = Strings::new(&arguments).ok_or(io::ErrorKind::InvalidInput)?;
     let path = CString::new(path)?;
 
-    let _powerless = has_tasks.then(threads::UnprivilegedThreads::begin).transpose()?;
+    let _powerless = has_tasks
+        .then(threads::UnprivilegedThreads::begin)
+        .transpose()?;
     passed.set_flags(0);
     // SAFETY: null-terminated arrays of null-terminated strings.
-    unsafe { libc::execve(path.as_ptr(), arguments.pointers().as_ptr(), environment.pointers().as_ptr()) };
+    unsafe {
+        libc::execve(
+            path.as_ptr(),
+            arguments.pointers().as_ptr(),
+            environment.pointers().as_ptr(),
+        )
+    };
     let error = io::Error::last_os_error();
     passed.set_flags(libc::FD_CLOEXEC);
     Err(error)
@@ -157,7 +174,9 @@ fn replace(
 
 /// The state that the previous program has handed over; none if this is a new keeper. To be called once.
 pub(crate) fn handover() -> io::Result<Option<(Handover, Inherited)>> {
-    let Ok(number) = env::var(VARIABLE) else { return Ok(None) };
+    let Ok(number) = env::var(VARIABLE) else {
+        return Ok(None);
+    };
     // SAFETY: the previous program has left these descriptors open, and nothing else here knows them.
     let own = |number: &RawFd| unsafe { OwnedFd::from_raw_fd(*number) };
     let mut bytes = Vec::new();
@@ -165,6 +184,12 @@ pub(crate) fn handover() -> io::Result<Option<(Handover, Inherited)>> {
     let mut handover = Handover::decode(&bytes[..])?;
     handover.fds.sort_unstable();
     handover.fds.dedup();
-    let inherited = Inherited(RefCell::new(handover.fds.iter().map(|number| (*number, own(number))).collect()));
+    let inherited = Inherited(RefCell::new(
+        handover
+            .fds
+            .iter()
+            .map(|number| (*number, own(number)))
+            .collect(),
+    ));
     Ok(Some((handover, inherited)))
 }

@@ -15,7 +15,10 @@ pub(crate) struct Usage {
 impl Usage {
     pub fn of(usage: &libc::rusage) -> Usage {
         let micros = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
-        Usage { cpu_us: micros(usage.ru_utime) + micros(usage.ru_stime), max_memory_kib: usage.ru_maxrss as u64 }
+        Usage {
+            cpu_us: micros(usage.ru_utime) + micros(usage.ru_stime),
+            max_memory_kib: usage.ru_maxrss as u64,
+        }
     }
 
     pub fn cpu_ms(self) -> u64 {

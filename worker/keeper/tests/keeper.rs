@@ -42,15 +42,30 @@ fn check_spawn(keeper: &mut Keeper, spawn: Spawn, end: End, code: i32) -> Exited
     let key = spawn.key.unwrap();
     keeper.send([Message::Spawn(spawn)]);
     let exited = keeper.exited(key);
-    let found = if exited.signal > 0 { exited.signal } else { exited.exit_code };
+    let found = if exited.signal > 0 {
+        exited.signal
+    } else {
+        exited.exit_code
+    };
     assert_eq!((exited.end(), found), (end, code), "{exited:?}");
     exited
 }
 
 #[test]
 fn an_exit_code_is_reported_with_its_times() {
-    let exited = check(&["sh", "-c", "i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done; exit 7"], End::ExitCode, 7);
-    assert!(exited.cpu_ms > 0 && exited.max_memory_kib > 100, "{exited:?}");
+    let exited = check(
+        &[
+            "sh",
+            "-c",
+            "i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done; exit 7",
+        ],
+        End::ExitCode,
+        7,
+    );
+    assert!(
+        exited.cpu_ms > 0 && exited.max_memory_kib > 100,
+        "{exited:?}"
+    );
     assert!(exited.end_time_ms >= exited.start_time_ms && exited.start_time_ms > 0);
     check(&["true"], End::ExitCode, 0);
 }
@@ -83,7 +98,10 @@ fn what_may_not_be_executed_is_not_executable() {
 #[test]
 fn a_directory_that_cannot_be_entered_is_named() {
     let mut keeper = Keeper::start();
-    let spawn = Spawn { directory: "/no/such".into(), ..spawn(&keeper, 1, &["true"]) };
+    let spawn = Spawn {
+        directory: "/no/such".into(),
+        ..spawn(&keeper, 1, &["true"])
+    };
     let exited = check_spawn(&mut keeper, spawn, End::CommandNotExecutable, 0);
     assert!(exited.detail.contains("`/no/such`"), "{exited:?}");
 }
@@ -95,7 +113,10 @@ fn a_text_without_an_interpreter_line_is_a_script() {
     executable(&script, b"echo \"$0 $1\"; exit 5\n");
     let spawn = spawn(&keeper, 1, &[script.to_str().unwrap(), "one"]);
     check_spawn(&mut keeper, spawn.clone(), End::ExitCode, 5);
-    assert_eq!(fs::read_to_string(&spawn.stdout_path).unwrap(), format!("{} one\n", script.display()));
+    assert_eq!(
+        fs::read_to_string(&spawn.stdout_path).unwrap(),
+        format!("{} one\n", script.display())
+    );
 }
 
 fn executable(path: &Path, content: &[u8]) {
@@ -110,7 +131,12 @@ fn a_missing_interpreter_is_named() {
     executable(&script, b"#!/no/such/python3\n");
     let spawn = spawn(&keeper, 1, &[script.to_str().unwrap()]);
     let exited = check_spawn(&mut keeper, spawn, End::CommandNotFound, 0);
-    assert!(exited.detail.starts_with("`/no/such/python3` was not found"), "{exited:?}");
+    assert!(
+        exited
+            .detail
+            .starts_with("`/no/such/python3` was not found"),
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -122,8 +148,10 @@ fn a_process_finds_what_it_was_given_and_nothing_else() {
                   echo err >&2";
     let spawn = spawn(&keeper, 1, &["/bin/sh", "-c", script]);
     check_spawn(&mut keeper, spawn.clone(), End::ExitCode, 0);
-    let expected =
-        format!("{}\nA=b c\nPATH=/usr/local/bin:/usr/bin:/bin\n0\n1\n2\nSigBlk: 0000000000000000\n", spawn.directory);
+    let expected = format!(
+        "{}\nA=b c\nPATH=/usr/local/bin:/usr/bin:/bin\n0\n1\n2\nSigBlk: 0000000000000000\n",
+        spawn.directory
+    );
     assert_eq!(fs::read_to_string(&spawn.stdout_path).unwrap(), expected);
     assert_eq!(fs::read_to_string(&spawn.stderr_path).unwrap(), "err\n");
 }
@@ -142,12 +170,20 @@ fn no_signal_stays_ignored_in_a_process() {
 #[test]
 fn the_time_limit_is_a_sigterm_and_then_a_sigkill() {
     let mut keeper = Keeper::start();
-    let gentle = Spawn { time_limit_ms: 100, grace_ms: 60_000, ..spawn(&keeper, 1, &["sleep", "100"]) };
+    let gentle = Spawn {
+        time_limit_ms: 100,
+        grace_ms: 60_000,
+        ..spawn(&keeper, 1, &["sleep", "100"])
+    };
     let exited = check_spawn(&mut keeper, gentle, End::TimeLimit, libc::SIGTERM);
     assert!((100..5_000).contains(&exited.run_ms), "{exited:?}");
 
     let script = "trap '' TERM; echo ready; while :; do sleep 0.01; done";
-    let stubborn = Spawn { time_limit_ms: 300, grace_ms: 200, ..spawn(&keeper, 2, &["sh", "-c", script]) };
+    let stubborn = Spawn {
+        time_limit_ms: 300,
+        grace_ms: 200,
+        ..spawn(&keeper, 2, &["sh", "-c", script])
+    };
     let exited = check_spawn(&mut keeper, stubborn, End::TimeLimit, libc::SIGKILL);
     assert!((500..5_000).contains(&exited.run_ms), "{exited:?}");
 }
@@ -155,22 +191,40 @@ fn the_time_limit_is_a_sigterm_and_then_a_sigkill() {
 #[test]
 fn a_running_process_is_given_another_time_limit() {
     let mut keeper = Keeper::start();
-    let limit = |job, time_limit_ms| Message::SetTimeLimit(SetTimeLimit { key: Some(key(job)), time_limit_ms });
+    let limit = |job, time_limit_ms| {
+        Message::SetTimeLimit(SetTimeLimit {
+            key: Some(key(job)),
+            time_limit_ms,
+        })
+    };
     let late = ["sh", "-c", "sleep 1.5; exit 5"];
-    for (job, argv, time_limit_ms) in [(1, &late[..], 1_000), (2, &late, 1_000), (3, &["sleep", "1000"], 0)] {
-        let spawn = Spawn { time_limit_ms, ..spawn(&keeper, job, argv) };
+    for (job, argv, time_limit_ms) in [
+        (1, &late[..], 1_000),
+        (2, &late, 1_000),
+        (3, &["sleep", "1000"], 0),
+    ] {
+        let spawn = Spawn {
+            time_limit_ms,
+            ..spawn(&keeper, job, argv)
+        };
         keeper.send([Message::Spawn(spawn)]);
         keeper.started(key(job));
     }
     // One limit is extended, one lifted, one already exceeded, and one is for an unknown process.
     keeper.send([limit(1, 60_000), limit(2, 0), limit(3, 1), limit(4, 1)]);
     let shortened = keeper.exited(key(3));
-    assert_eq!((shortened.end(), shortened.signal), (End::TimeLimit, libc::SIGTERM), "{shortened:?}");
+    assert_eq!(
+        (shortened.end(), shortened.signal),
+        (End::TimeLimit, libc::SIGTERM),
+        "{shortened:?}"
+    );
     assert!(shortened.run_ms < 5_000, "{shortened:?}");
     let mut codes = [0; 2];
     for job in [1, 2] {
         // The processes end together, in any order.
-        let from_keeper::Message::Exited(exited) = keeper.receive() else { panic!("expected the end of {job}") };
+        let from_keeper::Message::Exited(exited) = keeper.receive() else {
+            panic!("expected the end of {job}")
+        };
         codes[exited.key.unwrap().job_id as usize - 1] = exited.exit_code;
     }
     assert_eq!(codes, [5, 5]);
@@ -180,7 +234,12 @@ fn a_running_process_is_given_another_time_limit() {
 fn a_new_time_limit_holds_when_no_agent_is_there_and_changes_no_grace() {
     let mut keeper = Keeper::start();
     let pid = keeper.spawn_sleeping(1);
-    let limit = |job, time_limit_ms| Message::SetTimeLimit(SetTimeLimit { key: Some(key(job)), time_limit_ms });
+    let limit = |job, time_limit_ms| {
+        Message::SetTimeLimit(SetTimeLimit {
+            key: Some(key(job)),
+            time_limit_ms,
+        })
+    };
     keeper.send([limit(1, 700)]);
     keeper.settle();
     keeper.disconnect();
@@ -190,12 +249,27 @@ fn a_new_time_limit_holds_when_no_agent_is_there_and_changes_no_grace() {
     assert!((700..5_000).contains(&exited.run_ms), "{exited:?}");
 
     let script = "trap '' TERM; echo ready; while :; do sleep 0.01; done";
-    let stubborn = Spawn { grace_ms: 200, ..spawn(&keeper, 2, &["sh", "-c", script]) };
+    let stubborn = Spawn {
+        grace_ms: 200,
+        ..spawn(&keeper, 2, &["sh", "-c", script])
+    };
     keeper.send([Message::Spawn(stubborn.clone())]);
-    until("the trap is set", || fs::read_to_string(&stubborn.stdout_path).is_ok_and(|text| text == "ready\n"));
-    keeper.send([Message::Stop(Stop { key: stubborn.key, immediately: false }), limit(2, 0)]);
+    until("the trap is set", || {
+        fs::read_to_string(&stubborn.stdout_path).is_ok_and(|text| text == "ready\n")
+    });
+    keeper.send([
+        Message::Stop(Stop {
+            key: stubborn.key,
+            immediately: false,
+        }),
+        limit(2, 0),
+    ]);
     let exited = keeper.exited(key(2));
-    assert_eq!((exited.end(), exited.signal), (End::Stopped, libc::SIGKILL), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.signal),
+        (End::Stopped, libc::SIGKILL),
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -203,12 +277,24 @@ fn a_stopped_process_gets_its_grace_unless_it_is_to_be_immediate() {
     let mut keeper = Keeper::start();
     let script = "trap 'exit 9' TERM; echo ready; while :; do sleep 0.01; done";
     for (job, immediately, end) in [(1, false, 9), (2, true, libc::SIGKILL)] {
-        let spawn = Spawn { grace_ms: 60_000, ..spawn(&keeper, job, &["sh", "-c", script]) };
+        let spawn = Spawn {
+            grace_ms: 60_000,
+            ..spawn(&keeper, job, &["sh", "-c", script])
+        };
         keeper.send([Message::Spawn(spawn.clone())]);
-        until("the trap is set", || fs::read_to_string(&spawn.stdout_path).is_ok_and(|text| text == "ready\n"));
-        keeper.send([Message::Stop(Stop { key: spawn.key, immediately })]);
+        until("the trap is set", || {
+            fs::read_to_string(&spawn.stdout_path).is_ok_and(|text| text == "ready\n")
+        });
+        keeper.send([Message::Stop(Stop {
+            key: spawn.key,
+            immediately,
+        })]);
         let exited = keeper.exited(key(job));
-        assert_eq!((exited.end(), exited.exit_code + exited.signal), (End::Stopped, end), "{exited:?}");
+        assert_eq!(
+            (exited.end(), exited.exit_code + exited.signal),
+            (End::Stopped, end),
+            "{exited:?}"
+        );
     }
 }
 
@@ -217,7 +303,11 @@ fn what_a_process_leaves_in_its_group_dies_with_it() {
     let mut keeper = Keeper::start();
     let spawn = spawn(&keeper, 1, &["sh", "-c", "sleep 100 & echo $!; exit 3"]);
     check_spawn(&mut keeper, spawn.clone(), End::ExitCode, 3);
-    let child: u32 = fs::read_to_string(&spawn.stdout_path).unwrap().trim().parse().unwrap();
+    let child: u32 = fs::read_to_string(&spawn.stdout_path)
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap();
     until("the child is dead", || !exists(child));
 }
 
@@ -226,17 +316,23 @@ fn a_process_that_takes_more_memory_than_it_asked_for_is_out_of_memory() {
     let mut keeper = Keeper::start();
     // 64 MiB in the shell's own variable; a read-only limit of 16.
     let script = "x=$(head -c 67108864 /dev/zero | tr '\\0' x); sleep 100";
-    let spawn = Spawn { memory_mib: 16, ..spawn(&keeper, 1, &["sh", "-c", script]) };
+    let spawn = Spawn {
+        memory_mib: 16,
+        ..spawn(&keeper, 1, &["sh", "-c", script])
+    };
     check_spawn(&mut keeper, spawn, End::OutOfMemory, libc::SIGKILL);
 }
 
 #[test]
 fn processes_that_share_memory_and_come_and_go_are_not_out_of_memory() {
     let mut keeper = Keeper::start();
-    let script =
-        "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do for i in 1 2 3 4 5 6 7 8 9; do : & done; wait; done";
-    let spawn =
-        Spawn { memory_mib: 128, time_limit_ms: 3_000, grace_ms: 60_000, ..spawn(&keeper, 1, &["sh", "-c", script]) };
+    let script = "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do for i in 1 2 3 4 5 6 7 8 9; do : & done; wait; done";
+    let spawn = Spawn {
+        memory_mib: 128,
+        time_limit_ms: 3_000,
+        grace_ms: 60_000,
+        ..spawn(&keeper, 1, &["sh", "-c", script])
+    };
     check_spawn(&mut keeper, spawn, End::TimeLimit, libc::SIGTERM);
 }
 
@@ -281,7 +377,10 @@ fn another_session_ends_the_processes_of_the_one_before() {
 fn a_returning_agent_finds_everything_until_it_forgets() {
     let mut keeper = Keeper::start();
     let pid = keeper.spawn_sleeping(1);
-    let ended = Spawn { memo: "memo".into(), ..spawn(&keeper, 2, &["sh", "-c", "exit 4"]) };
+    let ended = Spawn {
+        memo: "memo".into(),
+        ..spawn(&keeper, 2, &["sh", "-c", "exit 4"])
+    };
     check_spawn(&mut keeper, ended, End::ExitCode, 4);
     keeper.disconnect();
 
@@ -289,15 +388,27 @@ fn a_returning_agent_finds_everything_until_it_forgets() {
     assert_eq!((welcome.session, welcome.connection), (1, 1));
     welcome.processes.sort_by_key(|process| process.key);
     let [running, ended] = welcome.processes.try_into().unwrap();
-    assert_eq!((running.key, running.pid, running.exited), (Some(key(1)), pid, None));
+    assert_eq!(
+        (running.key, running.pid, running.exited),
+        (Some(key(1)), pid, None)
+    );
     assert_eq!((ended.key, &ended.memo[..]), (Some(key(2)), &b"memo"[..]));
     assert_eq!(ended.exited.unwrap().exit_code, 4);
 
     // Only ended processes can be forgotten.
-    keeper.send([Message::Forget(Forget { keys: vec![key(1), key(2), key(3)] })]);
+    keeper.send([Message::Forget(Forget {
+        keys: vec![key(1), key(2), key(3)],
+    })]);
     keeper.settle();
     let welcome = keeper.connect();
-    assert_eq!(welcome.processes.iter().map(|process| process.key.unwrap()).collect::<Vec<_>>(), [key(1)]);
+    assert_eq!(
+        welcome
+            .processes
+            .iter()
+            .map(|process| process.key.unwrap())
+            .collect::<Vec<_>>(),
+        [key(1)]
+    );
     assert!(exists(pid));
 }
 
@@ -314,9 +425,14 @@ fn a_repeated_order_starts_nothing_and_is_answered_again() {
 fn the_newest_connection_wins() {
     let mut keeper = Keeper::start();
     let (mut newer, _) = Client::connect(keeper.directory()).unwrap();
-    let closed = keeper.client().receive(Duration::from_secs(10)).unwrap_err();
+    let closed = keeper
+        .client()
+        .receive(Duration::from_secs(10))
+        .unwrap_err();
     assert_eq!(closed.kind(), std::io::ErrorKind::UnexpectedEof);
-    newer.send([Message::Spawn(spawn(&keeper, 1, &["true"]))]).unwrap();
+    newer
+        .send([Message::Spawn(spawn(&keeper, 1, &["true"]))])
+        .unwrap();
     assert!(newer.receive(Duration::from_secs(10)).unwrap().is_some());
 }
 
@@ -335,12 +451,18 @@ fn garbage_costs_its_sender_the_connection_and_nobody_else_anything() {
 #[test]
 fn a_killed_keeper_takes_its_tasks_and_their_children_along() {
     let mut keeper = Keeper::start();
-    let script = "sleep 100 & echo $!; timeout 900 sleep 99 & echo $!; setsid sleep 98 & echo $!; wait";
+    let script =
+        "sleep 100 & echo $!; timeout 900 sleep 99 & echo $!; setsid sleep 98 & echo $!; wait";
     let spawn = spawn(&keeper, 1, &["sh", "-c", script]);
     keeper.send([Message::Spawn(spawn.clone())]);
     let task = keeper.started(key(1));
-    until("the children are there", || grid::stdout(&keeper, 1).lines().count() == 3);
-    let children: Vec<u32> = grid::stdout(&keeper, 1).lines().map(|pid| pid.parse().unwrap()).collect();
+    until("the children are there", || {
+        grid::stdout(&keeper, 1).lines().count() == 3
+    });
+    let children: Vec<u32> = grid::stdout(&keeper, 1)
+        .lines()
+        .map(|pid| pid.parse().unwrap())
+        .collect();
     keeper.kill();
     // A successor in the same directory has the lock only when nothing of the old one is left.
     keeper.restart();
@@ -360,7 +482,10 @@ fn sigterm_and_shutdown_leave_no_process_and_no_socket() {
         }
         assert_eq!(keeper.wait(), Some(0));
         assert!(!exists(pid));
-        assert!(!keeper.directory().join("keeper.sock").exists() && !keeper.directory().join("keeper.pid").exists());
+        assert!(
+            !keeper.directory().join("keeper.sock").exists()
+                && !keeper.directory().join("keeper.pid").exists()
+        );
     }
 }
 
@@ -384,7 +509,10 @@ fn a_guardian_ends_with_its_keeper() {
 fn there_is_one_keeper_per_directory() {
     let keeper = Keeper::start();
     let failure = worker_keeper::run(keeper.directory()).unwrap_err();
-    assert!(matches!(failure, worker_keeper::KeeperError::AlreadyRunning { .. }), "{failure}");
+    assert!(
+        matches!(failure, worker_keeper::KeeperError::AlreadyRunning { .. }),
+        "{failure}"
+    );
 }
 
 #[test]
@@ -401,18 +529,33 @@ fn a_hangup_does_not_reach_the_tasks_or_end_the_keeper() {
 #[test]
 fn a_thousand_quick_processes_end_each_once() {
     let mut keeper = Keeper::start();
-    keeper.send((1..=1000).map(|job| Message::Spawn(spawn(&keeper, job, &["/bin/true"]))).collect::<Vec<_>>());
+    keeper.send(
+        (1..=1000)
+            .map(|job| Message::Spawn(spawn(&keeper, job, &["/bin/true"])))
+            .collect::<Vec<_>>(),
+    );
     let mut ended = std::collections::BTreeSet::new();
     let start = Instant::now();
     while ended.len() < 1000 {
-        assert!(start.elapsed() < Duration::from_secs(60), "{} ended", ended.len());
+        assert!(
+            start.elapsed() < Duration::from_secs(60),
+            "{} ended",
+            ended.len()
+        );
         if let from_keeper::Message::Exited(exited) = keeper.receive() {
-            assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+            assert_eq!(
+                (exited.end(), exited.exit_code),
+                (End::ExitCode, 0),
+                "{exited:?}"
+            );
             assert!(ended.insert(exited.key.unwrap()), "twice: {exited:?}");
         }
     }
     let status = fs::read_to_string(format!("/proc/{}/status", keeper.pid())).unwrap();
-    let resident = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
+    let resident = status
+        .lines()
+        .find(|line| line.starts_with("VmRSS"))
+        .unwrap();
     println!("keeper after 1000 unforgotten processes: {resident}");
 }
 
@@ -430,7 +573,9 @@ fn keeper_process() {
 #[allow(unsafe_code)]
 fn keeper_command(directory: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "keeper_process", "--ignored", "--nocapture"]).env("KEEPER_DIRECTORY", directory);
+    command
+        .args(["--exact", "keeper_process", "--ignored", "--nocapture"])
+        .env("KEEPER_DIRECTORY", directory);
     // The keeper gets a group of its own, as when the agent starts it.
     command.process_group(0);
     let ignore_children = || {

@@ -33,17 +33,29 @@ pub struct Grid<'a> {
 impl<'a> Grid<'a> {
     /// Starts three coordinators, two workers and an S3 endpoint on free ports.
     pub fn start(millgrid: PathBuf, interrupt: &'a Interrupt) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new().prefix("millgrid-demo-").tempdir().context("can't make a folder")?;
-        let mut grid = Self { millgrid, folder, environment: Vec::new(), interrupt, down: false };
+        let folder = tempfile::Builder::new()
+            .prefix("millgrid-demo-")
+            .tempdir()
+            .context("can't make a folder")?;
+        let mut grid = Self {
+            millgrid,
+            folder,
+            environment: Vec::new(),
+            interrupt,
+            down: false,
+        };
         if let Err(error) = grid.dev(&["--detach", "--workers", "2"]) {
             grid.show_logs();
             return Err(error);
         }
         let environment = grid.dev(&["env"])?.stdout;
         for line in environment.lines().filter(|line| !line.is_empty()) {
-            let pair = line.strip_prefix("export ").and_then(|line| line.split_once('='));
+            let pair = line
+                .strip_prefix("export ")
+                .and_then(|line| line.split_once('='));
             let (name, value) = pair.with_context(|| format!("`dev env` says `{line}`"))?;
-            grid.environment.push((name.to_owned(), value.trim_matches('\'').to_owned()));
+            grid.environment
+                .push((name.to_owned(), value.trim_matches('\'').to_owned()));
         }
         Ok(grid)
     }
@@ -56,14 +68,20 @@ impl<'a> Grid<'a> {
     /// `millgrid ARGUMENTS`, which must succeed.
     pub fn millgrid(&self, arguments: &[&str]) -> anyhow::Result<Captured> {
         let mut command = self.command();
-        command.args(arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command
+            .args(arguments)
+            .envs(self.environment.iter().map(|(name, value)| (name, value)));
         self.succeed(&mut command, arguments)
     }
 
     /// `millgrid dev ARGUMENTS` on this grid, which must succeed.
     pub fn dev(&self, arguments: &[&str]) -> anyhow::Result<Captured> {
         let mut command = self.command();
-        command.arg("dev").args(arguments).arg("--state").arg(self.state());
+        command
+            .arg("dev")
+            .args(arguments)
+            .arg("--state")
+            .arg(self.state());
         self.succeed(&mut command, arguments)
     }
 
@@ -75,16 +93,28 @@ impl<'a> Grid<'a> {
 
     /// The leader's name.
     pub fn leader(&self) -> anyhow::Result<String> {
-        let status = self.millgrid(&["cluster", "status", "-o", "json"])?.json()?;
-        status["leader"].as_str().map(str::to_owned).context("there is no leader")
+        let status = self
+            .millgrid(&["cluster", "status", "-o", "json"])?
+            .json()?;
+        status["leader"]
+            .as_str()
+            .map(str::to_owned)
+            .context("there is no leader")
     }
 
     /// Waits until `enough` tasks of a job have succeeded, and returns the count. Some tasks must be left to run.
-    pub fn wait_for_progress(&self, job: &str, enough: u64, limit: Duration) -> anyhow::Result<u64> {
+    pub fn wait_for_progress(
+        &self,
+        job: &str,
+        enough: u64,
+        limit: Duration,
+    ) -> anyhow::Result<u64> {
         let start = Instant::now();
         loop {
             let shown = self.millgrid(&["show", job, "-o", "json"])?.json()?;
-            let done = shown["tasks"]["succeeded"].as_u64().context("the job has no counts")?;
+            let done = shown["tasks"]["succeeded"]
+                .as_u64()
+                .context("the job has no counts")?;
             if done >= enough.max(1) {
                 ensure!(
                     Some(done) < shown["task_count"].as_u64(),
@@ -92,7 +122,10 @@ impl<'a> Grid<'a> {
                 );
                 return Ok(done);
             }
-            ensure!(start.elapsed() < limit, "only {done} tasks in {limit:?}: {shown}");
+            ensure!(
+                start.elapsed() < limit,
+                "only {done} tasks in {limit:?}: {shown}"
+            );
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -101,8 +134,13 @@ impl<'a> Grid<'a> {
     pub fn attempts(&self, jobs: &[&str]) -> anyhow::Result<(u64, u64)> {
         let (mut tasks, mut attempts) = (0, 0);
         for job in jobs {
-            let shown = self.millgrid(&["show", job, "--tasks", "-o", "json"])?.json()?;
-            for task in shown["task_list"].as_array().context("the job has no tasks")? {
+            let shown = self
+                .millgrid(&["show", job, "--tasks", "-o", "json"])?
+                .json()?;
+            for task in shown["task_list"]
+                .as_array()
+                .context("the job has no tasks")?
+            {
                 tasks += 1;
                 attempts += task["attempt"].as_u64().unwrap_or_default();
             }
@@ -117,13 +155,24 @@ impl<'a> Grid<'a> {
 
     /// The last lines of what the processes logged.
     pub fn show_logs(&self) {
-        for entry in walkdir::WalkDir::new(self.state()).sort_by_file_name().into_iter().flatten() {
-            if entry.path().extension().is_some_and(|extension| extension == "log") {
+        for entry in walkdir::WalkDir::new(self.state())
+            .sort_by_file_name()
+            .into_iter()
+            .flatten()
+        {
+            if entry
+                .path()
+                .extension()
+                .is_some_and(|extension| extension == "log")
+            {
                 let text = fs::read(entry.path()).unwrap_or_default();
                 let text = String::from_utf8_lossy(&text);
                 let lines: Vec<&str> = text.lines().collect();
                 eprintln!("--- {}", entry.path().display());
-                lines.iter().skip(lines.len().saturating_sub(LAST_LINES)).for_each(|line| eprintln!("{line}"));
+                lines
+                    .iter()
+                    .skip(lines.len().saturating_sub(LAST_LINES))
+                    .for_each(|line| eprintln!("{line}"));
             }
         }
     }
@@ -132,10 +181,17 @@ impl<'a> Grid<'a> {
         self.down = true;
         let mut command = self.command();
         // `Self::dev` is not used, because this must run after Ctrl-C too.
-        let output = command.args(["dev", "down", "--state"]).arg(self.state()).output();
+        let output = command
+            .args(["dev", "down", "--state"])
+            .arg(self.state())
+            .output();
         let left = leftovers::kill(self.folder.path())?;
         let output = output.context("can't run `millgrid dev down`")?;
-        ensure!(output.status.success(), "`dev down`: {}", String::from_utf8_lossy(&output.stderr).trim());
+        ensure!(
+            output.status.success(),
+            "`dev down`: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
         Ok(left)
     }
 
@@ -151,7 +207,9 @@ impl<'a> Grid<'a> {
             }
         }
         // Neither the user's configuration nor a project's has a say here.
-        command.env("HOME", self.folder.path()).current_dir(self.folder.path());
+        command
+            .env("HOME", self.folder.path())
+            .current_dir(self.folder.path());
         command
     }
 
@@ -159,8 +217,15 @@ impl<'a> Grid<'a> {
         let captured = process::capture(command, self.interrupt)?;
         if captured.code != Some(0) {
             let words: Vec<&str> = arguments.iter().copied().take(4).collect();
-            let code = captured.code.map_or_else(|| "a signal".to_owned(), |code| format!("exit code {code}"));
-            bail!("`millgrid {} ...` ended with {code}\n{}{}", words.join(" "), captured.stdout, captured.stderr);
+            let code = captured
+                .code
+                .map_or_else(|| "a signal".to_owned(), |code| format!("exit code {code}"));
+            bail!(
+                "`millgrid {} ...` ended with {code}\n{}{}",
+                words.join(" "),
+                captured.stdout,
+                captured.stderr
+            );
         }
         Ok(captured)
     }

@@ -11,7 +11,10 @@ pub struct Counts(BTreeMap<String, u64>);
 impl Counts {
     /// Counts a text.
     pub fn add(&mut self, text: &[u8]) {
-        for word in text.split(|byte| !byte.is_ascii_alphabetic()).filter(|word| !word.is_empty()) {
+        for word in text
+            .split(|byte| !byte.is_ascii_alphabetic())
+            .filter(|word| !word.is_empty())
+        {
             let word = String::from_utf8_lossy(word).to_lowercase();
             *self.0.entry(word).or_default() += 1;
         }
@@ -23,7 +26,9 @@ impl Counts {
             let (count, word) = line.split_once(' ')?;
             Some((word.to_owned(), count.parse().ok()?))
         };
-        let lines = table.lines().map(|text| line(text).with_context(|| format!("`{text}` is no count and word")));
+        let lines = table
+            .lines()
+            .map(|text| line(text).with_context(|| format!("`{text}` is no count and word")));
         lines.collect::<anyhow::Result<_>>().map(Self)
     }
 
@@ -42,7 +47,13 @@ impl Counts {
         let count = |counts: &Self, word: &str| counts.0.get(word).copied().unwrap_or_default();
         let words = self.0.keys().chain(expected.0.keys());
         let mut different = words.filter(|word| count(self, word) != count(expected, word));
-        different.next().map(|word| format!("`{word}`: {} there, {} here", count(self, word), count(expected, word)))
+        different.next().map(|word| {
+            format!(
+                "`{word}`: {} there, {} here",
+                count(self, word),
+                count(expected, word)
+            )
+        })
     }
 }
 

@@ -25,10 +25,18 @@ pub struct Layout<'a> {
 
 impl Layout<'_> {
     /// Packs an image with a layer for each of `trees`, and returns the archive. The same files give the same bytes.
-    pub fn archive(&self, name: &str, architecture: &str, process: &Value, trees: &[&Path]) -> anyhow::Result<PathBuf> {
+    pub fn archive(
+        &self,
+        name: &str,
+        architecture: &str,
+        process: &Value,
+        trees: &[&Path],
+    ) -> anyhow::Result<PathBuf> {
         fs::create_dir_all(self.directory.join("blobs/sha256"))?;
-        let layers: Vec<Value> =
-            trees.iter().map(|tree| self.add(LAYER, &self.tar(tree)?)).collect::<Result<_, _>>()?;
+        let layers: Vec<Value> = trees
+            .iter()
+            .map(|tree| self.add(LAYER, &self.tar(tree)?))
+            .collect::<Result<_, _>>()?;
         let digests: Vec<&Value> = layers.iter().map(|layer| &layer["digest"]).collect();
         let config = json!({
             "os": "linux",
@@ -46,9 +54,15 @@ impl Layout<'_> {
         let files: Vec<String> = layers.iter().map(blob_path).collect();
         for (file, content) in [
             ("oci-layout", json!({ "imageLayoutVersion": "1.0.0" })),
-            ("index.json", json!({ "schemaVersion": 2, "manifests": [manifest] })),
+            (
+                "index.json",
+                json!({ "schemaVersion": 2, "manifests": [manifest] }),
+            ),
             // Docker's own archive format has this in place of the index.
-            ("manifest.json", json!([{ "Config": blob_path(&config), "RepoTags": [name], "Layers": files }])),
+            (
+                "manifest.json",
+                json!([{ "Config": blob_path(&config), "RepoTags": [name], "Layers": files }]),
+            ),
         ] {
             fs::write(self.directory.join(file), content.to_string())?;
         }
@@ -57,7 +71,15 @@ impl Layout<'_> {
 
     fn tar(&self, tree: &Path) -> anyhow::Result<PathBuf> {
         let (archive, mut tar) = (self.directory.with_extension("tar"), Command::new("tar"));
-        tar.args(["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "-cf"]).arg(&archive);
+        tar.args([
+            "--sort=name",
+            "--mtime=@0",
+            "--owner=0",
+            "--group=0",
+            "--numeric-owner",
+            "-cf",
+        ])
+        .arg(&archive);
         process::output(tar.arg(".").current_dir(tree), self.interrupt).map(|_| archive)
     }
 
@@ -69,14 +91,27 @@ impl Layout<'_> {
 
     /// Moves a file among the blobs, and returns its descriptor.
     fn add(&self, media_type: &str, file: &Path) -> anyhow::Result<Value> {
-        let sum = process::output(Command::new("sha256sum").arg("--zero").arg(file), self.interrupt)?;
-        let digest = format!("sha256:{}", sum.get(..64).context("`sha256sum` printed no checksum")?);
-        let descriptor = json!({ "mediaType": media_type, "digest": digest, "size": fs::metadata(file)?.len() });
+        let sum = process::output(
+            Command::new("sha256sum").arg("--zero").arg(file),
+            self.interrupt,
+        )?;
+        let digest = format!(
+            "sha256:{}",
+            sum.get(..64).context("`sha256sum` printed no checksum")?
+        );
+        let descriptor =
+            json!({ "mediaType": media_type, "digest": digest, "size": fs::metadata(file)?.len() });
         fs::rename(file, self.directory.join(blob_path(&descriptor)))?;
         Ok(descriptor)
     }
 }
 
 fn blob_path(descriptor: &Value) -> String {
-    format!("blobs/{}", descriptor["digest"].as_str().unwrap_or_default().replace(':', "/"))
+    format!(
+        "blobs/{}",
+        descriptor["digest"]
+            .as_str()
+            .unwrap_or_default()
+            .replace(':', "/")
+    )
 }

@@ -27,23 +27,49 @@ pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     for engine in ENGINES {
         install(surroundings, engine)?;
     }
-    Environment::with_package(surroundings.workspace, "batch-millgrid", &[], surroundings.interrupt)?;
-    pytest::run(surroundings, &mut command(surroundings)?, &["-q", "-m", "soak"])
+    Environment::with_package(
+        surroundings.workspace,
+        "batch-millgrid",
+        &[],
+        surroundings.interrupt,
+    )?;
+    pytest::run(
+        surroundings,
+        &mut command(surroundings)?,
+        &["-q", "-m", "soak"],
+    )
 }
 
 fn command(surroundings: &StepContext) -> anyhow::Result<Command> {
     let environment = install(surroundings, "clients")?;
     let mut python = Command::new(environment.join("bin/python"));
     python.current_dir(surroundings.workspace.root.join(SOURCES));
-    python.env("PYTHONPYCACHEPREFIX", environment.join("bytecode")).env_remove("PYTHONDONTWRITEBYTECODE");
+    python
+        .env("PYTHONPYCACHEPREFIX", environment.join("bytecode"))
+        .env_remove("PYTHONDONTWRITEBYTECODE");
     Ok(python)
 }
 
 /// Installs `requirements/NAME.txt`, and returns the directory of its environment.
 fn install(surroundings: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
-    let requirements = workspace.root.join(format!("{SOURCES}/requirements/{name}.txt"));
-    python::cached(workspace.cache(&format!("batch-{name}")), &fs::read_to_string(&requirements)?, |directory| {
-        tools::script(directory, INSTALL, &[&e2e::uv(surroundings)?, &requirements], interrupt)
-    })
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
+    let requirements = workspace
+        .root
+        .join(format!("{SOURCES}/requirements/{name}.txt"));
+    python::cached(
+        workspace.cache(&format!("batch-{name}")),
+        &fs::read_to_string(&requirements)?,
+        |directory| {
+            tools::script(
+                directory,
+                INSTALL,
+                &[&e2e::uv(surroundings)?, &requirements],
+                interrupt,
+            )
+        },
+    )
 }

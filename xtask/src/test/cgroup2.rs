@@ -53,7 +53,10 @@ const FILES: [(&str, &str); 8] = [
     ("etc/systemd/system/millgrid-prepare.service", NOTHING),
     ("etc/systemd/system/millgrid-metadata.service", NOTHING),
     ("etc/systemd/system/sysinit.target", "[Unit]\n"),
-    ("etc/systemd/system/service.d/console.conf", "[Service]\nStandardOutput=append:/dev/console\n"),
+    (
+        "etc/systemd/system/service.d/console.conf",
+        "[Service]\nStandardOutput=append:/dev/console\n",
+    ),
     ("etc/millgrid/worker.toml", WORKER),
     ("etc/passwd", "root:x:0:0::/:/bin/sh\n"),
     ("etc/machine-id", "00000000000000000000000000000001\n"),
@@ -68,17 +71,26 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
         return Ok(surroundings.skip(error));
     }
     if on_path("apt-get").is_none() || !Path::new(SYSTEMD).exists() {
-        return Ok(surroundings.skip(format!("the virtual machine is built from Debian's packages and {SYSTEMD}")));
+        return Ok(surroundings.skip(format!(
+            "the virtual machine is built from Debian's packages and {SYSTEMD}"
+        )));
     }
     let unpack = format!("{}\n{DEBIAN}", tools::UPDATE_LISTS);
-    let debian = tools::cached(surroundings.workspace.cache("cgroup2"), &unpack, |directory| {
-        tools::script(directory, &unpack, &[], surroundings.interrupt)
-    })?;
-    let folder = tempfile::Builder::new().prefix("millgrid-cgroup2-").tempdir()?;
+    let debian = tools::cached(
+        surroundings.workspace.cache("cgroup2"),
+        &unpack,
+        |directory| tools::script(directory, &unpack, &[], surroundings.interrupt),
+    )?;
+    let folder = tempfile::Builder::new()
+        .prefix("millgrid-cgroup2-")
+        .tempdir()?;
     let root = folder.path().join("root");
     fill(surroundings, &root, &debian.join("busybox"))?;
     let pack = "chmod -R a+rX .; chmod 1777 tmp; find . | bin/busybox cpio -o -H newc -R 0:0 > ../initramfs";
-    process::output(Command::new("sh").args(["-ec", pack]).current_dir(&root), surroundings.interrupt)?;
+    process::output(
+        Command::new("sh").args(["-ec", pack]).current_dir(&root),
+        surroundings.interrupt,
+    )?;
 
     // The step runs at a low priority, so CPU time tells better than a timeout whether the machine hangs.
     let mut qemu = Command::new("sh");
@@ -86,10 +98,15 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     qemu.args("-accel tcg -m 1G -nodefaults -display none -serial stdio -no-reboot".split(' '));
     // The guest's clock counts instructions, so a busy host makes no test miss its time limit.
     qemu.args(["-icount", "shift=1,sleep=off"]);
-    qemu.arg("-kernel").arg(debian.join("vmlinuz")).arg("-initrd").arg(folder.path().join("initramfs"));
+    qemu.arg("-kernel")
+        .arg(debian.join("vmlinuz"))
+        .arg("-initrd")
+        .arg(folder.path().join("initramfs"));
     // The kernel's check of its timer fails when the host is busy.
     let options = "console=ttyS0 quiet loglevel=1 panic=-1 no_timer_check mitigations=off systemd.log_target=console";
-    qemu.arg("-append").arg(format!("{options} rdinit={SYSTEMD} systemd.log_level=warning systemd.unit=tests.service"));
+    qemu.arg("-append").arg(format!(
+        "{options} rdinit={SYSTEMD} systemd.log_level=warning systemd.unit=tests.service"
+    ));
     surroundings.tests("cgroup2", &mut qemu, libtest::read)
 }
 
@@ -97,41 +114,81 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 fn fill(surroundings: &StepContext, root: &Path, busybox: &Path) -> anyhow::Result<()> {
     let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
     let place = |path: &str| crate::package::place(root, path.trim_start_matches('/'));
-    let copy =
-        |from: &Path, to: &str| fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()));
+    let copy = |from: &Path, to: &str| {
+        fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()))
+    };
     let mut programs = vec![
         (busybox.to_owned(), "/bin/busybox"),
-        (surroundings.build()?.test("worker/keeper", "keeper")?.path.clone(), "/bin/keeper-tests"),
-        (workspace.program("millgrid-worker"), "/usr/local/bin/millgrid-worker"),
+        (
+            surroundings
+                .build()?
+                .test("worker/keeper", "keeper")?
+                .path
+                .clone(),
+            "/bin/keeper-tests",
+        ),
+        (
+            workspace.program("millgrid-worker"),
+            "/usr/local/bin/millgrid-worker",
+        ),
     ];
     // The last program came with systemd 255.
-    let of_host = [SYSTEMD, "/bin/sh", "/bin/systemctl", "/bin/systemd-run", "/usr/lib/systemd/systemd-executor"];
-    programs.extend(of_host.map(|path| (PathBuf::from(path), path)).into_iter().filter(|(path, _)| path.exists()));
+    let of_host = [
+        SYSTEMD,
+        "/bin/sh",
+        "/bin/systemctl",
+        "/bin/systemd-run",
+        "/usr/lib/systemd/systemd-executor",
+    ];
+    programs.extend(
+        of_host
+            .map(|path| (PathBuf::from(path), path))
+            .into_iter()
+            .filter(|(path, _)| path.exists()),
+    );
     for (program, path) in programs {
         copy(&program, path)?;
         let libraries = process::output(Command::new("ldd").arg(program), interrupt)?;
-        for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
+        for library in libraries
+            .split_whitespace()
+            .filter(|word| word.starts_with('/'))
+        {
             copy(library.as_ref(), library)?;
         }
     }
     // The files live in the guest's memory, and the symbols of unoptimised programs are large.
     let mut strip = Command::new("strip");
-    process::output(strip.args(["bin/keeper-tests", "usr/local/bin/millgrid-worker"]).current_dir(root), interrupt)?;
+    process::output(
+        strip
+            .args(["bin/keeper-tests", "usr/local/bin/millgrid-worker"])
+            .current_dir(root),
+        interrupt,
+    )?;
     for name in process::output(Command::new(busybox).arg("--list"), interrupt)?.lines() {
         if !["busybox", "sh"].contains(&name) {
             symlink("busybox", root.join("bin").join(name))?;
         }
     }
     symlink("../bin", place("usr/bin")?)?;
-    ["dev", "proc", "run", "sys", "tmp"].iter().try_for_each(|name| fs::create_dir(root.join(name)))?;
+    ["dev", "proc", "run", "sys", "tmp"]
+        .iter()
+        .try_for_each(|name| fs::create_dir(root.join(name)))?;
     for (path, text) in FILES {
         fs::write(place(path)?, text)?;
     }
     let unit = "etc/systemd/system/millgrid-worker.service";
     copy(&workspace.root.join("packer/files").join(unit), unit)?;
-    for words in ["cluster init-ca --out .", "cluster issue-cert --ca . --role worker --name guest --out ."] {
+    for words in [
+        "cluster init-ca --out .",
+        "cluster issue-cert --ca . --role worker --name guest --out .",
+    ] {
         let mut millgrid = Command::new(workspace.program("millgrid"));
-        process::output(millgrid.args(words.split(' ')).current_dir(root.join("etc/millgrid")), interrupt)?;
+        process::output(
+            millgrid
+                .args(words.split(' '))
+                .current_dir(root.join("etc/millgrid")),
+            interrupt,
+        )?;
     }
     Ok(())
 }

@@ -17,7 +17,11 @@ const DIRECTORY: &str = "tests/compat";
 /// Compares the built programs and the sources with the committed listing.
 pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let mut python = interpreter(surroundings.workspace, surroundings.interrupt)?;
-    pytest::run(surroundings, python.current_dir(&surroundings.workspace.root), &["-q", "--tb=short", DIRECTORY])
+    pytest::run(
+        surroundings,
+        python.current_dir(&surroundings.workspace.root),
+        &["-q", "--tb=short", DIRECTORY],
+    )
 }
 
 /// `cargo xtask record-interface`: rewrites the listing from a checkout of a release and its programs.
@@ -28,11 +32,16 @@ pub fn record(
     programs: &Path,
 ) -> anyhow::Result<ExitCode> {
     let mut record = interpreter(workspace, interrupt)?;
-    record.arg(workspace.root.join(DIRECTORY).join("interface.py")).args([checkout, programs]);
+    record
+        .arg(workspace.root.join(DIRECTORY).join("interface.py"))
+        .args([checkout, programs]);
     process::replace(record)
 }
 
 fn interpreter(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
     let requirements = include_str!("../../../tests/compat/requirements.txt");
-    Ok(Environment::with_requirements(workspace, "compat", requirements, interrupt)?.command(["-B"]))
+    Ok(
+        Environment::with_requirements(workspace, "compat", requirements, interrupt)?
+            .command(["-B"]),
+    )
 }

@@ -60,12 +60,25 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
         Err(error) => return Ok(surroundings.skip(error)),
     };
     let (workspace, folder) = (surroundings.workspace, tempfile::tempdir()?);
-    let deny = Deny { surroundings, program, metadata: folder.path().join("metadata.json") };
-    let metadata =
-        workspace.output(&["metadata", "--locked", "--format-version", "1", "--filter-platform", PLATFORM])?;
+    let deny = Deny {
+        surroundings,
+        program,
+        metadata: folder.path().join("metadata.json"),
+    };
+    let metadata = workspace.output(&[
+        "metadata",
+        "--locked",
+        "--format-version",
+        "1",
+        "--filter-platform",
+        PLATFORM,
+    ])?;
     fs::write(&deny.metadata, metadata)?;
 
-    let (config, mut checks) = (workspace.root.join("deny.toml"), vec!["licenses", "sources"]);
+    let (config, mut checks) = (
+        workspace.root.join("deny.toml"),
+        vec!["licenses", "sources"],
+    );
     if on_path("git").is_none() {
         let skipped = surroundings.skip("advisories, because git is not installed");
         return Ok(skipped + surroundings.check("deny", &mut deny.check(&config, &checks))?);
@@ -74,7 +87,8 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if deny.fetch(&config, &[])? {
         checks.push("advisories");
     } else {
-        tally += surroundings.skip_even_in_ci(format!("advisories, because {DATABASE} can't be reached"));
+        tally += surroundings
+            .skip_even_in_ci(format!("advisories, because {DATABASE} can't be reached"));
     }
     tally += surroundings.check("deny", &mut deny.check(&config, &checks))?;
     tally += deny.planted(&fs::read_to_string(config)?, folder.path())?;
@@ -83,36 +97,82 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 
 fn program(surroundings: &StepContext) -> anyhow::Result<PathBuf> {
     if on_path("micromamba").is_none() {
-        let compile = || tools::cargo(surroundings.workspace, "cargo-deny", VERSION, surroundings.interrupt);
+        let compile = || {
+            tools::cargo(
+                surroundings.workspace,
+                "cargo-deny",
+                VERSION,
+                surroundings.interrupt,
+            )
+        };
         return on_path("cargo-deny").map_or_else(compile, Ok);
     }
     let package = format!("cargo-deny={VERSION}");
-    Ok(tools::conda(surroundings.workspace, "deny", &package, surroundings.interrupt)?.join("bin/cargo-deny"))
+    Ok(tools::conda(
+        surroundings.workspace,
+        "deny",
+        &package,
+        surroundings.interrupt,
+    )?
+    .join("bin/cargo-deny"))
 }
 
 impl Deny<'_> {
     /// Updates the advisories; false if their server doesn't answer. Any other failure is an error.
     fn fetch(&self, config: &Path, environment: &[(&str, &str)]) -> anyhow::Result<bool> {
-        let StepContext { logs, interrupt, workspace, .. } = self.surroundings;
+        let StepContext {
+            logs,
+            interrupt,
+            workspace,
+            ..
+        } = self.surroundings;
         let mut ask = Command::new("git");
-        ask.args(["ls-remote", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0").envs(environment.iter().copied());
-        if process::run_into(&mut ask, &logs.join("deny-database.log"), DATABASE_TIMEOUT, interrupt)?.0
-            != Ended::Success
+        ask.args(["ls-remote", DATABASE, "HEAD"])
+            .env("GIT_TERMINAL_PROMPT", "0")
+            .envs(environment.iter().copied());
+        if process::run_into(
+            &mut ask,
+            &logs.join("deny-database.log"),
+            DATABASE_TIMEOUT,
+            interrupt,
+        )?
+        .0 != Ended::Success
         {
             return Ok(false);
         }
         let mut fetch = Command::new(&self.program);
-        fetch.current_dir(&workspace.root).args(["fetch", "db", "--config"]).arg(config);
-        let (ended, output) = self.surroundings.logged("deny-database", fetch.envs(environment.iter().copied()))?;
-        ensure!(ended == Ended::Success, "the advisories can't be fetched: {output}");
+        fetch
+            .current_dir(&workspace.root)
+            .args(["fetch", "db", "--config"])
+            .arg(config);
+        let (ended, output) = self
+            .surroundings
+            .logged("deny-database", fetch.envs(environment.iter().copied()))?;
+        ensure!(
+            ended == Ended::Success,
+            "the advisories can't be fetched: {output}"
+        );
         Ok(true)
     }
 
     fn check(&self, config: &Path, checks: &[&str]) -> Command {
         let mut check = Command::new(&self.program);
         check.current_dir(&self.surroundings.workspace.root);
-        check.args(["--workspace", "--frozen", "--color", "never", "check", "--hide-inclusion-graph"]).args(checks);
-        check.arg("--config").arg(config).arg("--metadata-path").arg(&self.metadata);
+        check
+            .args([
+                "--workspace",
+                "--frozen",
+                "--color",
+                "never",
+                "check",
+                "--hide-inclusion-graph",
+            ])
+            .args(checks);
+        check
+            .arg("--config")
+            .arg(config)
+            .arg("--metadata-path")
+            .arg(&self.metadata);
         check
     }
 
@@ -122,20 +182,39 @@ impl Deny<'_> {
         fs::create_dir(&database)?;
         tools::script(&database, PLANT, &[], self.surroundings.interrupt)?;
         let stricter = config
-            .replace("[advisories]\n", &format!("[advisories]\ndb-path = {:?}\n", folder.join("fetched")))
+            .replace(
+                "[advisories]\n",
+                &format!("[advisories]\ndb-path = {:?}\n", folder.join("fetched")),
+            )
             .replace("\"ISC\",", "")
             .replace("[sources]\n", "[sources]\nallow-registry = []\n");
-        let (config, key) = (folder.join("deny.toml"), format!("url.{}.insteadOf", database.display()));
+        let (config, key) = (
+            folder.join("deny.toml"),
+            format!("url.{}.insteadOf", database.display()),
+        );
         fs::write(&config, stricter)?;
-        let redirect = [("GIT_CONFIG_COUNT", "1"), ("GIT_CONFIG_KEY_0", &key), ("GIT_CONFIG_VALUE_0", DATABASE)];
-        ensure!(self.fetch(&config, &redirect)?, "the planted database can't be read");
+        let redirect = [
+            ("GIT_CONFIG_COUNT", "1"),
+            ("GIT_CONFIG_KEY_0", &key),
+            ("GIT_CONFIG_VALUE_0", DATABASE),
+        ];
+        ensure!(
+            self.fetch(&config, &redirect)?,
+            "the planted database can't be read"
+        );
         let mut check = self.check(&config, &["advisories", "licenses", "sources"]);
         let (ended, output) = self.surroundings.logged("deny-planted", &mut check)?;
-        let faults = ["error[vulnerability]: Planted", "error[rejected]", "error[source-not-allowed]"];
+        let faults = [
+            "error[vulnerability]: Planted",
+            "error[rejected]",
+            "error[source-not-allowed]",
+        ];
         if ended != Ended::Success && faults.iter().all(|fault| output.contains(fault)) {
             return Ok(Tally::PASSED);
         }
-        self.surroundings.say(format!("a planted fault was not found; expected are {faults:?}"));
+        self.surroundings.say(format!(
+            "a planted fault was not found; expected are {faults:?}"
+        ));
         self.surroundings.show("deny-planted", ended, &output);
         Ok(Tally::FAILED)
     }

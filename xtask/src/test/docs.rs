@@ -5,5 +5,9 @@ use crate::docs;
 
 /// Runs the tests in `xtask/docs`, which change no file of the repository.
 pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    pytest::run(surroundings, &mut docs::python(surroundings.workspace, surroundings.interrupt)?, &["-q", "xtask/docs"])
+    pytest::run(
+        surroundings,
+        &mut docs::python(surroundings.workspace, surroundings.interrupt)?,
+        &["-q", "xtask/docs"],
+    )
 }

@@ -17,20 +17,36 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     surroundings.build()?;
     let mut python = command(surroundings)?;
-    let image = surroundings.optional(image::for_tests(surroundings.workspace, surroundings.interrupt));
+    let image = surroundings.optional(image::for_tests(
+        surroundings.workspace,
+        surroundings.interrupt,
+    ));
     python.envs(image.map(|archive| ("MILLGRID_IMAGE", archive)));
     pytest::run(surroundings, &mut python, &["-q", "-m", "soak"])
 }
 
 fn command(surroundings: &StepContext) -> anyhow::Result<Command> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     let environment = infrastructure::environment(surroundings)?;
-    let kubernetes = surroundings.optional(tools::conda(workspace, "kubernetes", PACKAGES, interrupt));
-    let programs = [&environment].into_iter().chain(&kubernetes).map(|prefix| prefix.join("bin"));
+    let kubernetes =
+        surroundings.optional(tools::conda(workspace, "kubernetes", PACKAGES, interrupt));
+    let programs = [&environment]
+        .into_iter()
+        .chain(&kubernetes)
+        .map(|prefix| prefix.join("bin"));
     let mut python = Command::new(environment.join("bin/python"));
     python
         .current_dir(workspace.root.join("tests/kubernetes"))
-        .env("PATH", env::join_paths(programs.chain(env::split_paths(&env::var_os("PATH").unwrap_or_default())))?)
+        .env(
+            "PATH",
+            env::join_paths(
+                programs.chain(env::split_paths(&env::var_os("PATH").unwrap_or_default())),
+            )?,
+        )
         .env("PYTHONPYCACHEPREFIX", environment.join("bytecode"))
         .env_remove("PYTHONDONTWRITEBYTECODE");
     Ok(python)

@@ -32,14 +32,24 @@ fn find(root: &Path) -> anyhow::Result<Vec<(Pid, String)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").context("can't list the processes")? {
         let entry = entry?;
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
+        let Some(pid) = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse::<i32>().ok())
+        else {
+            continue;
+        };
         // A process that ended meanwhile has nothing to read.
-        let Ok(command) = fs::read(entry.path().join("cmdline")) else { continue };
+        let Ok(command) = fs::read(entry.path().join("cmdline")) else {
+            continue;
+        };
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
         let environment = fs::read(entry.path().join("environ")).unwrap_or_default();
         let root_text = root.to_string_lossy();
-        let named = command.contains(&*root_text) || String::from_utf8_lossy(&environment).contains(&*root_text);
-        let works_there = fs::read_link(entry.path().join("cwd")).is_ok_and(|folder| folder.starts_with(root));
+        let named = command.contains(&*root_text)
+            || String::from_utf8_lossy(&environment).contains(&*root_text);
+        let works_there =
+            fs::read_link(entry.path().join("cwd")).is_ok_and(|folder| folder.starts_with(root));
         if !works_there && !named {
             continue;
         }

@@ -22,7 +22,10 @@ pub fn read(output: &str, has_succeeded: bool) -> Report {
             (Section::Other, _) => rest.extend([line, "\n"]),
             (Section::Outputs, "successes:") => section = Section::Names,
             (Section::Outputs, _) => {
-                if let Some(name) = line.strip_prefix("---- ").and_then(|line| line.strip_suffix(" stdout ----")) {
+                if let Some(name) = line
+                    .strip_prefix("---- ")
+                    .and_then(|line| line.strip_suffix(" stdout ----"))
+                {
                     test = Some(name);
                 } else if line.starts_with("SKIPPED") {
                     skipped.extend(test.take().map(|name| format!("{name}: {line}")));
@@ -37,16 +40,27 @@ pub fn read(output: &str, has_succeeded: bool) -> Report {
     tally.skipped = skipped.len() as u64;
     // A test program may have died before it could count.
     tally.failed = tally.failed.max(u64::from(!has_succeeded));
-    Report { tally, skipped, rest }
+    Report {
+        tally,
+        skipped,
+        rest,
+    }
 }
 
 /// Adds up what libtest prints at the end of each test program.
 fn count(output: &str) -> Tally {
     let mut tally = Tally::default();
     for line in output.lines() {
-        let Some((_, counts)) = line.split_once("test result: ") else { continue };
-        for (number, word) in counts.split([';', '.']).filter_map(|part| part.trim().split_once(' ')) {
-            let Ok(number) = number.parse::<u64>() else { continue };
+        let Some((_, counts)) = line.split_once("test result: ") else {
+            continue;
+        };
+        for (number, word) in counts
+            .split([';', '.'])
+            .filter_map(|part| part.trim().split_once(' '))
+        {
+            let Ok(number) = number.parse::<u64>() else {
+                continue;
+            };
             match word {
                 "passed" => tally.passed += number,
                 "failed" => tally.failed += number,
@@ -69,7 +83,14 @@ test result: ok. 12 passed; 0 failed; 0 ignored; 0 measured; 3 filtered out; fin
 junk
 test result: FAILED. 3 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s
 ";
-        assert_eq!(read(output, false).tally, Tally { passed: 15, failed: 2, skipped: 0 });
+        assert_eq!(
+            read(output, false).tally,
+            Tally {
+                passed: 15,
+                failed: 2,
+                skipped: 0
+            }
+        );
     }
 
     #[test]
@@ -92,7 +113,14 @@ successes:
 test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.10s
 ";
         let report = read(output, true);
-        assert_eq!(report.tally, Tally { passed: 1, failed: 0, skipped: 1 });
+        assert_eq!(
+            report.tally,
+            Tally {
+                passed: 1,
+                failed: 0,
+                skipped: 1
+            }
+        );
         assert_eq!(report.skipped, ["a: SKIPPED: it needs root"]);
         assert_eq!(report.rest.lines().count(), 1);
     }

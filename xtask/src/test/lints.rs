@@ -17,19 +17,34 @@ pub fn tidy(surroundings: &StepContext) -> anyhow::Result<Tally> {
             return Tally::PASSED;
         }
         surroundings.say(format!("broken: {}", finding.rule));
-        finding.broken.iter().for_each(|broken| surroundings.say(format!("  {broken}")));
+        finding
+            .broken
+            .iter()
+            .for_each(|broken| surroundings.say(format!("  {broken}")));
         Tally::FAILED
     };
-    Ok(tidy::check(surroundings.workspace)?.into_iter().map(count).sum())
+    Ok(tidy::check(surroundings.workspace)?
+        .into_iter()
+        .map(count)
+        .sum())
 }
 
 /// The sources are formatted.
 pub fn fmt(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     if process::output(&mut workspace.cargo(["fmt", "--version"]), interrupt).is_err() {
-        return Ok(surroundings.skip("rustfmt is not installed; run `rustup component add rustfmt`"));
+        return Ok(
+            surroundings.skip("rustfmt is not installed; run `rustup component add rustfmt`")
+        );
     }
-    judge(surroundings, surroundings.check("fmt", &mut workspace.cargo(["fmt", "--all", "--check"]))?)
+    judge(
+        surroundings,
+        surroundings.check("fmt", &mut workspace.cargo(["fmt", "--all", "--check"]))?,
+    )
 }
 
 /// The build, for which clippy was the compiler, has no warning.
@@ -38,8 +53,17 @@ pub fn clippy(surroundings: &StepContext) -> anyhow::Result<Tally> {
         return Ok(surroundings.skip("clippy is not installed; run `rustup component add clippy`"));
     }
     let warnings = &surroundings.build()?.warnings;
-    warnings.iter().for_each(|warning| surroundings.say(warning));
-    judge(surroundings, if warnings.is_empty() { Tally::PASSED } else { Tally::FAILED })
+    warnings
+        .iter()
+        .for_each(|warning| surroundings.say(warning));
+    judge(
+        surroundings,
+        if warnings.is_empty() {
+            Tally::PASSED
+        } else {
+            Tally::FAILED
+        },
+    )
 }
 
 /// `cargo doc` has no warning, and the examples in doc comments compile.
@@ -47,16 +71,33 @@ pub fn doc(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if !surroundings.selects("doc") {
         return Ok(Tally::EMPTY);
     }
-    let mut doc = surroundings.workspace.cargo(["doc", "--workspace", "--locked", "--no-deps", "--keep-going"]);
-    let warnings = judge(surroundings, surroundings.check("doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?)?;
-    let mut examples = surroundings.workspace.cargo(["test", "--workspace", "--locked", "--doc"]);
+    let mut doc = surroundings.workspace.cargo([
+        "doc",
+        "--workspace",
+        "--locked",
+        "--no-deps",
+        "--keep-going",
+    ]);
+    let warnings = judge(
+        surroundings,
+        surroundings.check("doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?,
+    )?;
+    let mut examples = surroundings
+        .workspace
+        .cargo(["test", "--workspace", "--locked", "--doc"]);
     Ok(warnings + surroundings.tests("doc-tests", &mut examples, super::libtest::read)?)
 }
 
 fn judge(surroundings: &StepContext, tally: Tally) -> anyhow::Result<Tally> {
-    let version = process::output(Command::new("rustc").arg("--version"), surroundings.interrupt)?;
+    let version = process::output(
+        Command::new("rustc").arg("--version"),
+        surroundings.interrupt,
+    )?;
     if tally.failed == 0 || version.starts_with(&format!("rustc {RUST_VERSION}.")) {
         return Ok(tally);
     }
-    Ok(surroundings.skip(format!("these findings are from {}, and only Rust {RUST_VERSION}'s count", version.trim())))
+    Ok(surroundings.skip(format!(
+        "these findings are from {}, and only Rust {RUST_VERSION}'s count",
+        version.trim()
+    )))
 }

@@ -5,19 +5,44 @@ use std::process::Command;
 use super::{StepContext, Tally, step_context::Report};
 
 /// Runs pytest with `python`, in its working directory, against the built programs.
-pub fn run(surroundings: &StepContext, python: &mut Command, arguments: &[&str]) -> anyhow::Result<Tally> {
-    python.args(["-m", "pytest", "-p", "no:cacheprovider", "-rfEs", "--color=no", "--durations=30"]).args(arguments);
-    python.args(surroundings.filter.map(|filter| format!("-k={filter}"))).env_remove("PYTEST_ADDOPTS");
+pub fn run(
+    surroundings: &StepContext,
+    python: &mut Command,
+    arguments: &[&str],
+) -> anyhow::Result<Tally> {
+    python
+        .args([
+            "-m",
+            "pytest",
+            "-p",
+            "no:cacheprovider",
+            "-rfEs",
+            "--color=no",
+            "--durations=30",
+        ])
+        .args(arguments);
+    python
+        .args(surroundings.filter.map(|filter| format!("-k={filter}")))
+        .env_remove("PYTEST_ADDOPTS");
     python.env("MILLGRID_PROGRAMS", surroundings.workspace.programs());
     surroundings.tests(surroundings.step, python, read)
 }
 
 fn read(output: &str, has_succeeded: bool) -> Report {
-    let is_summary = |line: &&str| line.rsplit_once(" in ").is_some_and(|(_, time)| time.starts_with(char::is_numeric));
-    let summary = output.lines().rfind(is_summary).unwrap_or_default().trim_start_matches(['=', ' ']);
+    let is_summary = |line: &&str| {
+        line.rsplit_once(" in ")
+            .is_some_and(|(_, time)| time.starts_with(char::is_numeric))
+    };
+    let summary = output
+        .lines()
+        .rfind(is_summary)
+        .unwrap_or_default()
+        .trim_start_matches(['=', ' ']);
     let (mut tally, mut has_deselected) = (Tally::EMPTY, summary.starts_with("no tests ran"));
     for (number, words) in summary.split(", ").filter_map(|part| part.split_once(' ')) {
-        let Ok(number) = number.parse::<u64>() else { continue };
+        let Ok(number) = number.parse::<u64>() else {
+            continue;
+        };
         match words.split_whitespace().next() {
             Some("passed") => tally.passed += number,
             Some("skipped" | "xfailed") => tally.skipped += number,
@@ -31,8 +56,16 @@ fn read(output: &str, has_succeeded: bool) -> Report {
     if !has_succeeded && !has_run_nothing {
         tally.failed = tally.failed.max(1);
     }
-    let skipped = output.lines().filter(|line| line.starts_with("SKIPPED")).map(str::to_owned).collect();
-    Report { tally, skipped, rest: output.to_owned() }
+    let skipped = output
+        .lines()
+        .filter(|line| line.starts_with("SKIPPED"))
+        .map(str::to_owned)
+        .collect();
+    Report {
+        tally,
+        skipped,
+        rest: output.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -43,15 +76,47 @@ mod tests {
     fn the_last_line_of_pytest_is_counted() {
         let table = [
             ("....\n90 passed in 38.76s\n", true, 90, 0, 0),
-            ("F\n=== short test summary info ===\n1 failed, 90 passed, 2 skipped in 38.76s\n", false, 90, 1, 2),
-            ("==== 2 passed, 1 error in 61.00s (0:01:01) ====\n", false, 2, 1, 0),
-            ("Interrupted\n2 passed, 3 deselected in 1.00s\n", false, 2, 1, 0),
+            (
+                "F\n=== short test summary info ===\n1 failed, 90 passed, 2 skipped in 38.76s\n",
+                false,
+                90,
+                1,
+                2,
+            ),
+            (
+                "==== 2 passed, 1 error in 61.00s (0:01:01) ====\n",
+                false,
+                2,
+                1,
+                0,
+            ),
+            (
+                "Interrupted\n2 passed, 3 deselected in 1.00s\n",
+                false,
+                2,
+                1,
+                0,
+            ),
             ("no tests ran in 0.01s\n", false, 0, 0, 0),
             ("7 deselected in 0.01s\n", false, 0, 0, 0),
-            ("Timeout (0:07:30)!\n  File \"a.py\", line 3 in wait\n", false, 0, 1, 0),
+            (
+                "Timeout (0:07:30)!\n  File \"a.py\", line 3 in wait\n",
+                false,
+                0,
+                1,
+                0,
+            ),
         ];
         for (output, has_succeeded, passed, failed, skipped) in table {
-            assert_eq!(read(output, has_succeeded).tally, Tally { passed, failed, skipped }, "{output}");
+            assert_eq!(
+                read(output, has_succeeded).tally,
+                Tally {
+                    passed,
+                    failed,
+                    skipped
+                },
+                "{output}"
+            );
         }
     }
 }

@@ -26,19 +26,36 @@ const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-re
 /// Runs mypy and pyright.
 pub fn types(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, _) = install(surroundings)?;
-    let (mut mypy, mut pyright) = (python(surroundings, &environment), python(surroundings, &environment));
-    mypy.args(["-m", "mypy", "--cache-dir"]).arg(surroundings.workspace.cache("python/mypy"));
-    pyright.args(["-m", "pyright", "--pythonpath"]).arg(&environment.python);
-    Ok(surroundings.check("python-mypy", &mut mypy)? + surroundings.check("python-pyright", &mut pyright)?)
+    let (mut mypy, mut pyright) = (
+        python(surroundings, &environment),
+        python(surroundings, &environment),
+    );
+    mypy.args(["-m", "mypy", "--cache-dir"])
+        .arg(surroundings.workspace.cache("python/mypy"));
+    pyright
+        .args(["-m", "pyright", "--pythonpath"])
+        .arg(&environment.python);
+    Ok(surroundings.check("python-mypy", &mut mypy)?
+        + surroundings.check("python-pyright", &mut pyright)?)
 }
 
 /// Runs the tests with the newest Python, and one call and one job with each of the others.
 pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, wheel) = install(surroundings)?;
-    let mut total = pytest::run(surroundings, &mut python(surroundings, &environment), IN_PARALLEL)?;
-    let mut version = environment.command(["-c", "import sys; print('python%d.%d' % sys.version_info[:2])"]);
+    let mut total = pytest::run(
+        surroundings,
+        &mut python(surroundings, &environment),
+        IN_PARALLEL,
+    )?;
+    let mut version = environment.command([
+        "-c",
+        "import sys; print('python%d.%d' % sys.version_info[:2])",
+    ]);
     let tested = process::output(&mut version, surroundings.interrupt)?;
-    for name in INTERPRETERS.into_iter().filter(|name| name.contains('.') && *name != tested.trim()) {
+    for name in INTERPRETERS
+        .into_iter()
+        .filter(|name| name.contains('.') && *name != tested.trim())
+    {
         if surroundings.selects(&format!("{name}-smoke")) {
             total += smoke(surroundings, name, &wheel)?;
         }
@@ -49,33 +66,63 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 /// Runs the tests that are marked `soak`, one at a time.
 pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, _) = install(surroundings)?;
-    pytest::run(surroundings, python(surroundings, &environment).envs(torch(surroundings)), &["-m", "soak"])
+    pytest::run(
+        surroundings,
+        python(surroundings, &environment).envs(torch(surroundings)),
+        &["-m", "soak"],
+    )
 }
 
 /// The variable that names a Python with PyTorch, apart from the environment whose packages the tests send to workers.
 pub fn torch(surroundings: &StepContext) -> Option<(&'static str, PathBuf)> {
     let install = || {
-        let prefix = tools::conda(surroundings.workspace, "torch", TORCH, surroundings.interrupt);
+        let prefix = tools::conda(
+            surroundings.workspace,
+            "torch",
+            TORCH,
+            surroundings.interrupt,
+        );
         Some(surroundings.optional(prefix)?.join("bin/python"))
     };
-    Some((TORCH_PYTHON, env::var_os(TORCH_PYTHON).map(PathBuf::from).or_else(install)?))
+    Some((
+        TORCH_PYTHON,
+        env::var_os(TORCH_PYTHON)
+            .map(PathBuf::from)
+            .or_else(install)?,
+    ))
 }
 
 fn python(surroundings: &StepContext, environment: &Environment) -> Command {
     let mut python = environment.command([]);
     python.current_dir(surroundings.workspace.root.join("python"));
-    python.env("MILLGRID_PROGRAM", surroundings.workspace.program("millgrid"));
+    python.env(
+        "MILLGRID_PROGRAM",
+        surroundings.workspace.program("millgrid"),
+    );
     python
 }
 
 /// Builds the package's wheel and installs it with the tools of its tests. Returns the environment and the wheel.
 fn install(surroundings: &StepContext) -> anyhow::Result<(Environment, PathBuf)> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     let directory = environment_directory(surroundings, "python")?;
-    let (environment, wheels) = (Environment::open(&directory, interrupt)?, directory.join("wheel"));
+    let (environment, wheels) = (
+        Environment::open(&directory, interrupt)?,
+        directory.join("wheel"),
+    );
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
-    process::output(build.arg(&wheels).arg(workspace.root.join("python")), interrupt)?;
-    let wheel = fs::read_dir(&wheels)?.next().context("pip built no wheel")??.path();
+    process::output(
+        build.arg(&wheels).arg(workspace.root.join("python")),
+        interrupt,
+    )?;
+    let wheel = fs::read_dir(&wheels)?
+        .next()
+        .context("pip built no wheel")??
+        .path();
     environment.install_package(&wheel, "[test]", interrupt)?;
     Ok((environment, wheel))
 }
@@ -84,15 +131,22 @@ fn install(surroundings: &StepContext) -> anyhow::Result<(Environment, PathBuf)>
 fn smoke(surroundings: &StepContext, name: &str, wheel: &Path) -> anyhow::Result<Tally> {
     let directory = environment_directory(surroundings, name)?;
     let Ok(Some(environment)) = Environment::of(&directory, name, surroundings.interrupt) else {
-        return Ok(
-            surroundings.skip_even_in_ci(format!("{name} is not installed, or can't create a virtual environment"))
-        );
+        return Ok(surroundings.skip_even_in_ci(format!(
+            "{name} is not installed, or can't create a virtual environment"
+        )));
     };
     environment.install_package(wheel, "", surroundings.interrupt)?;
-    surroundings.check(&format!("{name}-smoke"), python(surroundings, &environment).arg("tests/smoke.py"))
+    surroundings.check(
+        &format!("{name}-smoke"),
+        python(surroundings, &environment).arg("tests/smoke.py"),
+    )
 }
 
 /// A directory that is emptied when `pyproject.toml` changes, so that a dependency that was dropped is really gone.
 fn environment_directory(surroundings: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
-    tools::cached(surroundings.workspace.cache(name), include_str!("../../../python/pyproject.toml"), |_| Ok(()))
+    tools::cached(
+        surroundings.workspace.cache(name),
+        include_str!("../../../python/pyproject.toml"),
+        |_| Ok(()),
+    )
 }

@@ -32,7 +32,10 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 /// Checks a whole release, the ways to install it, and the other platforms.
 pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let mut tally = Tally::EMPTY;
-    for (name, case) in SOAK.into_iter().filter(|(name, _)| surroundings.selects(name)) {
+    for (name, case) in SOAK
+        .into_iter()
+        .filter(|(name, _)| surroundings.selects(name))
+    {
         surroundings.interrupt.check()?;
         surroundings.say(name);
         tally += case(surroundings).unwrap_or_else(|error| {
@@ -44,48 +47,79 @@ pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
 }
 
 /// Runs a build in a target directory of this name, which it returns, so that the other steps' programs stay as they are.
-fn build_apart(surroundings: &StepContext, cargo: &mut Command, name: &str) -> anyhow::Result<PathBuf> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+fn build_apart(
+    surroundings: &StepContext,
+    cargo: &mut Command,
+    name: &str,
+) -> anyhow::Result<PathBuf> {
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     let manifest: toml::Table = fs::read_to_string(workspace.root.join("Cargo.toml"))?.parse()?;
     // Level 1 is for tests with thousands of tasks. These builds run a few, so it would cost more time than it saves.
-    for (package, settings) in
-        manifest["profile"]["dev"]["package"].as_table().context("the profile has no packages")?
+    for (package, settings) in manifest["profile"]["dev"]["package"]
+        .as_table()
+        .context("the profile has no packages")?
     {
         if settings.get("opt-level") == Some(&1.into()) {
-            cargo.args(["--config", &format!("profile.dev.package.{package:?}.opt-level=0")]);
+            cargo.args([
+                "--config",
+                &format!("profile.dev.package.{package:?}.opt-level=0"),
+            ]);
         }
     }
     let directory = workspace.cache(name);
-    cargo.env("CARGO_TARGET_DIR", &directory).env("CARGO_INCREMENTAL", "0").env_remove("RUSTC_WORKSPACE_WRAPPER");
-    ensure!(process::run_cargo_with_lines(cargo.arg("--keep-going"), interrupt)?, "the build failed");
+    cargo
+        .env("CARGO_TARGET_DIR", &directory)
+        .env("CARGO_INCREMENTAL", "0")
+        .env_remove("RUSTC_WORKSPACE_WRAPPER");
+    ensure!(
+        process::run_cargo_with_lines(cargo.arg("--keep-going"), interrupt)?,
+        "the build failed"
+    );
     Ok(directory)
 }
 
 /// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
 fn check(surroundings: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     let folder = tempfile::tempdir_in(surroundings.logs)?;
     let release = package::make(workspace, interrupt, folder.path(), with_bill)?;
     let call = |program: &str, arguments: &[&str]| {
-        process::output(Command::new(program).args(arguments).current_dir(&folder), interrupt)
+        process::output(
+            Command::new(program).args(arguments).current_dir(&folder),
+            interrupt,
+        )
     };
     call("sha256sum", &["--check", "SHA256SUMS"])?;
     fs::remove_dir_all(folder.path().join(&release.name))?;
     let mut tally = Tally::PASSED;
     if with_bill {
-        check_bill(&fs::read_to_string(folder.path().join(format!("{}.cdx.json", release.name)))?)?;
+        check_bill(&fs::read_to_string(
+            folder.path().join(format!("{}.cdx.json", release.name)),
+        )?)?;
         tally.passed += 1;
     }
     if PORTABLE_BUILDERS.contains(&call("getconf", &["GNU_LIBC_VERSION"])?.trim()) {
         package::check_portable(&release)?;
         tally.passed += 1;
     } else {
-        tally += surroundings.skip_even_in_ci("portability, which needs a build on Debian 12 or Ubuntu 22.04");
+        tally += surroundings
+            .skip_even_in_ci("portability, which needs a build on Debian 12 or Ubuntu 22.04");
     }
     if !release.files.iter().any(|file| file.ends_with(".deb")) {
         tally += surroundings.skip("the Debian package, because `dpkg-deb` is not installed");
     }
-    ensure!(release.files.iter().any(|file| file.ends_with(".tar.gz")), "the release has no tarball");
+    ensure!(
+        release.files.iter().any(|file| file.ends_with(".tar.gz")),
+        "the release has no tarball"
+    );
     for file in &release.files {
         let prefix = folder.path().join(match file.rsplit('.').next() {
             Some("gz") => call("tar", &["-xzf", file]).map(|_| release.name.as_str())?,
@@ -93,10 +127,19 @@ fn check(surroundings: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
             _ => continue,
         });
         for program in package::programs() {
-            let said = process::output(Command::new(prefix.join("bin").join(program)).arg("--version"), interrupt)?;
-            ensure!(said.contains(env!("CARGO_PKG_VERSION")), "`{program}` of {file} is of another release: {said}");
+            let said = process::output(
+                Command::new(prefix.join("bin").join(program)).arg("--version"),
+                interrupt,
+            )?;
+            ensure!(
+                said.contains(env!("CARGO_PKG_VERSION")),
+                "`{program}` of {file} is of another release: {said}"
+            );
         }
-        ensure!(prefix.join("share/man/man1/millgrid.1").is_file(), "{file} has no manual");
+        ensure!(
+            prefix.join("share/man/man1/millgrid.1").is_file(),
+            "{file} has no manual"
+        );
         tally.passed += 1;
     }
     Ok(tally)
@@ -105,10 +148,23 @@ fn check(surroundings: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
 /// The bill of materials has a dependency of each program, and none that only tests use.
 fn check_bill(text: &str) -> anyhow::Result<()> {
     let bill: serde_json::Value = serde_json::from_str(text)?;
-    let has = |name: &str| bill["components"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name));
-    for name in ["ratatui", "raft", "landlock", "aws-sdk-autoscaling", "preact"] {
+    let has = |name: &str| {
+        bill["components"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|one| one["name"] == name))
+    };
+    for name in [
+        "ratatui",
+        "raft",
+        "landlock",
+        "aws-sdk-autoscaling",
+        "preact",
+    ] {
         ensure!(has(name), "the bill of materials lacks `{name}`");
     }
-    ensure!(!has("proptest"), "the bill of materials lists `proptest`, which only tests use");
+    ensure!(
+        !has("proptest"),
+        "the bill of materials lists `proptest`, which only tests use"
+    );
     Ok(())
 }

@@ -16,11 +16,17 @@ const PACKAGE: [&str; 3] = ["python/src", "python/tests", "python/bench"];
 
 /// Runs `ruff check` and `ruff format --check`, and mypy on the scripts outside the Python package, except tests.
 pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     let environment = environment(workspace, interrupt)?;
     let python = |arguments: &str| {
         let mut command = environment.command(["-m"]);
-        command.args(arguments.split(' ')).current_dir(&workspace.root);
+        command
+            .args(arguments.split(' '))
+            .current_dir(&workspace.root);
         command
     };
     let mut tally = surroundings.check("ruff-check", &mut python("ruff check --no-cache"))?;
@@ -30,13 +36,20 @@ pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let files = process::output(&mut python("ruff check --no-cache --show-files"), interrupt)?;
     let mut directories: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     for file in files.lines().map(Path::new) {
-        let is_test = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("test_"));
-        if !is_test && !PACKAGE.iter().any(|directory| file.starts_with(workspace.root.join(directory))) {
+        let is_test = file
+            .file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with("test_"));
+        if !is_test
+            && !PACKAGE
+                .iter()
+                .any(|directory| file.starts_with(workspace.root.join(directory)))
+        {
             directories.entry(file.parent()).or_default().push(file);
         }
     }
     for (index, files) in directories.values().enumerate() {
-        let mut mypy = python("mypy --check-untyped-defs --ignore-missing-imports --follow-imports=silent");
+        let mut mypy =
+            python("mypy --check-untyped-defs --ignore-missing-imports --follow-imports=silent");
         mypy.arg("--disable-error-code=import-untyped")
             .arg("--cache-dir")
             .arg(workspace.cache("ruff/mypy"))

@@ -25,16 +25,47 @@ pub fn run(
 ) -> anyhow::Result<ExitCode> {
     let (start, logs) = (Instant::now(), workspace.cache("logs").join(command));
     fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
-    let surroundings = StepContext { workspace, interrupt, step: "build", logs: &logs, filter, build: None };
+    let surroundings = StepContext {
+        workspace,
+        interrupt,
+        step: "build",
+        logs: &logs,
+        filter,
+        build: None,
+    };
     let run_lane = |lane: Lane, build: Option<&Build>| -> Vec<(&str, Tally)> {
-        let steps = steps.iter().filter(|step| step.lane == lane && interrupt.check().is_ok());
-        steps.map(|step| (step.name, run_step(step, &StepContext { step: step.name, build, ..surroundings }))).collect()
+        let steps = steps
+            .iter()
+            .filter(|step| step.lane == lane && interrupt.check().is_ok());
+        steps
+            .map(|step| {
+                (
+                    step.name,
+                    run_step(
+                        step,
+                        &StepContext {
+                            step: step.name,
+                            build,
+                            ..surroundings
+                        },
+                    ),
+                )
+            })
+            .collect()
     };
 
     let sources = || {
         let results = run_lane(Lane::Sources, None);
-        let packages: Vec<_> = steps.iter().flat_map(|step| step.packages).copied().collect();
-        StepContext { step: "tools", ..surroundings }.optional(tools::apt(&packages, interrupt));
+        let packages: Vec<_> = steps
+            .iter()
+            .flat_map(|step| step.packages)
+            .copied()
+            .collect();
+        StepContext {
+            step: "tools",
+            ..surroundings
+        }
+        .optional(tools::apt(&packages, interrupt));
         results
     };
     let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
@@ -43,7 +74,9 @@ pub fn run(
         None => {}
         // The programs of an earlier build may still be there, and their tests would prove nothing.
         Some(Err(error)) => {
-            surroundings.say(format!("error: {error:#}; the steps that need the programs don't run"));
+            surroundings.say(format!(
+                "error: {error:#}; the steps that need the programs don't run"
+            ));
             results.push(("build", Tally::FAILED));
         }
         Some(Ok(build)) => {
@@ -52,14 +85,19 @@ pub fn run(
                 let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
                 run_lane(Lane::Background, Some(&build))
             };
-            let (foreground, background) = both(|| run_lane(Lane::Foreground, Some(&build)), background);
+            let (foreground, background) =
+                both(|| run_lane(Lane::Foreground, Some(&build)), background);
             results.extend([foreground, background, run_lane(Lane::Alone, Some(&build))].concat());
         }
     }
     interrupt.check()?;
 
     println!("all steps in {}", seconds(start.elapsed()));
-    let failed: Vec<&str> = results.iter().filter(|(_, tally)| tally.failed > 0).map(|(name, _)| *name).collect();
+    let failed: Vec<&str> = results
+        .iter()
+        .filter(|(_, tally)| tally.failed > 0)
+        .map(|(name, _)| *name)
+        .collect();
     let total: Tally = results.iter().map(|(_, tally)| *tally).sum();
     if !failed.is_empty() {
         println!("failed steps: {}", failed.join(", "));
@@ -69,7 +107,11 @@ pub fn run(
         println!("none of these checks can run here");
     }
     println!("{total}");
-    Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if total.failed == 0 && total.passed > 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 fn run_step(step: &Step, surroundings: &StepContext) -> Tally {
@@ -105,7 +147,11 @@ pub fn two_at_a_time<T>(
 ) -> anyhow::Result<Tally> {
     let items = Mutex::new(items);
     let next = || items.lock().expect("steps don't panic").next();
-    let work = || std::iter::from_fn(next).map(&check).sum::<anyhow::Result<Tally>>();
+    let work = || {
+        std::iter::from_fn(next)
+            .map(&check)
+            .sum::<anyhow::Result<Tally>>()
+    };
     let (first, second) = both(work, work);
     Ok(first? + second?)
 }

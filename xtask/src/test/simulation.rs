@@ -71,9 +71,17 @@ pub struct Simulator<'a> {
 impl Simulator<'_> {
     /// Runs the simulator, which must exit with `code`, and returns its output.
     pub fn run(&self, arguments: &[&str], code: i32) -> anyhow::Result<String> {
-        let run = process::capture(Command::new(self.workspace.program("simulation")).args(arguments), self.interrupt)?;
+        let run = process::capture(
+            Command::new(self.workspace.program("simulation")).args(arguments),
+            self.interrupt,
+        )?;
         let command = format!("cargo xtask simulate {}", arguments.join(" "));
-        ensure!(run.code == Some(code), "`{command}` didn't exit with {code}\n{}{}", run.stdout, run.stderr);
+        ensure!(
+            run.code == Some(code),
+            "`{command}` didn't exit with {code}\n{}{}",
+            run.stdout,
+            run.stderr
+        );
         Ok(run.stdout)
     }
 
@@ -88,10 +96,27 @@ impl Simulator<'_> {
     pub fn find(&self, plant: &str) -> anyhow::Result<String> {
         let manual = fs::read_to_string(self.workspace.root.join(MANUAL))?;
         let paired = invariants(&manual, plant);
-        ensure!(!paired.is_empty(), "{MANUAL} pairs `{plant}` with no invariant");
-        let output = self.run(&["--plant", plant, "--until", &paired.join(","), "--minutes", PLANTED_MINUTES], 1)?;
-        let mut broken = output.lines().filter_map(|line| Some(line.strip_prefix("violated ")?.split_once(':')?.0));
-        let found = broken.find(|invariant| paired.contains(invariant)).map(str::to_owned);
+        ensure!(
+            !paired.is_empty(),
+            "{MANUAL} pairs `{plant}` with no invariant"
+        );
+        let output = self.run(
+            &[
+                "--plant",
+                plant,
+                "--until",
+                &paired.join(","),
+                "--minutes",
+                PLANTED_MINUTES,
+            ],
+            1,
+        )?;
+        let mut broken = output
+            .lines()
+            .filter_map(|line| Some(line.strip_prefix("violated ")?.split_once(':')?.0));
+        let found = broken
+            .find(|invariant| paired.contains(invariant))
+            .map(str::to_owned);
         found.with_context(|| format!("`{plant}` broke none of {paired:?}\n{output}"))
     }
 }
@@ -101,40 +126,68 @@ pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let mut tally = check(surroundings, "random seeds", |simulator| {
         let figures = simulator.run(&["--minutes", MINUTES], 0)?;
         for name in EXERCISED {
-            ensure!(figure(&figures, name) > Some(0), "the figure `{name}` is zero or missing\n{figures}");
+            ensure!(
+                figure(&figures, name) > Some(0),
+                "the figure `{name}` is zero or missing\n{figures}"
+            );
         }
         Ok(figures)
     });
     // In this seed, node 0 finishes a job before the other node has started.
-    tally += check(surroundings, "one seed twice", |simulator| holds(simulator, &["--seed", "21", "--twice"]));
-    tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| Ok(play(surroundings, name, length)))?;
-    Ok(tally + two_at_a_time(PLANTS_IN_CI.into_iter(), |plant| Ok(find(surroundings, plant)))?)
+    tally += check(surroundings, "one seed twice", |simulator| {
+        holds(simulator, &["--seed", "21", "--twice"])
+    });
+    tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| {
+        Ok(play(surroundings, name, length))
+    })?;
+    Ok(tally
+        + two_at_a_time(PLANTS_IN_CI.into_iter(), |plant| {
+            Ok(find(surroundings, plant))
+        })?)
 }
 
 /// Plays the scenarios at full length, and checks that every planted bug is found: a simulator that misses one proves nothing.
 pub(super) fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let plants = Simulator { workspace: surroundings.workspace, interrupt: surroundings.interrupt }.plants()?;
+    let plants = Simulator {
+        workspace: surroundings.workspace,
+        interrupt: surroundings.interrupt,
+    }
+    .plants()?;
     let tally = two_at_a_time(plants.iter(), |plant| Ok(find(surroundings, plant)))?;
-    Ok(tally + two_at_a_time(SCENARIOS.into_iter(), |(name, _, length)| Ok(play(surroundings, name, length)))?)
+    Ok(tally
+        + two_at_a_time(SCENARIOS.into_iter(), |(name, _, length)| {
+            Ok(play(surroundings, name, length))
+        })?)
 }
 
 fn play(surroundings: &StepContext, name: &str, [flag, count]: [&str; 2]) -> Tally {
-    check(surroundings, &format!("scenario {name}"), |simulator| holds(simulator, &["--scenario", name, flag, count]))
+    check(surroundings, &format!("scenario {name}"), |simulator| {
+        holds(simulator, &["--scenario", name, flag, count])
+    })
 }
 
 fn find(surroundings: &StepContext, plant: &str) -> Tally {
-    check(surroundings, &format!("planted {plant}"), |simulator| Ok(format!("breaks {}", simulator.find(plant)?)))
+    check(surroundings, &format!("planted {plant}"), |simulator| {
+        Ok(format!("breaks {}", simulator.find(plant)?))
+    })
 }
 
 fn holds(simulator: &Simulator, arguments: &[&str]) -> anyhow::Result<String> {
     simulator.run(arguments, 0).map(|_| "holds".to_owned())
 }
 
-fn check(surroundings: &StepContext, name: &str, run: impl FnOnce(&Simulator) -> anyhow::Result<String>) -> Tally {
+fn check(
+    surroundings: &StepContext,
+    name: &str,
+    run: impl FnOnce(&Simulator) -> anyhow::Result<String>,
+) -> Tally {
     if !surroundings.selects(name) {
         return Tally::EMPTY;
     }
-    let (tally, text) = match run(&Simulator { workspace: surroundings.workspace, interrupt: surroundings.interrupt }) {
+    let (tally, text) = match run(&Simulator {
+        workspace: surroundings.workspace,
+        interrupt: surroundings.interrupt,
+    }) {
         Ok(result) => (Tally::PASSED, result),
         Err(error) => (Tally::FAILED, format!("FAILED: {error:#}")),
     };
@@ -153,7 +206,9 @@ fn invariants<'a>(manual: &'a str, plant: &str) -> Vec<&'a str> {
 
 /// The number before `name` in the simulator's line of figures.
 fn figure(figures: &str, name: &str) -> Option<u64> {
-    let mut parts = figures.split([',', ';']).filter_map(|part| part.trim().split_once(' '));
+    let mut parts = figures
+        .split([',', ';'])
+        .filter_map(|part| part.trim().split_once(' '));
     parts.find_map(|(number, words)| number.parse().ok().filter(|_| words.starts_with(name)))
 }
 
@@ -163,8 +218,10 @@ mod tests {
 
     #[test]
     fn a_figure_is_a_number_or_missing() {
-        let figures = "3 seeds, 12 faults of 1 kinds (pause 12); 0 minutes fair; 10 evictions, 7 slots run\n";
-        let found = ["faults", "minutes fair", "evictions", "slots run", "grants"].map(|name| figure(figures, name));
+        let figures =
+            "3 seeds, 12 faults of 1 kinds (pause 12); 0 minutes fair; 10 evictions, 7 slots run\n";
+        let found = ["faults", "minutes fair", "evictions", "slots run", "grants"]
+            .map(|name| figure(figures, name));
         assert_eq!(found, [Some(12), Some(0), Some(10), Some(7), None]);
     }
 

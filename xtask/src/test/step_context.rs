@@ -53,7 +53,10 @@ pub struct Report {
 impl StepContext<'_> {
     /// Prints each line after the step's name, since steps run side by side.
     pub fn say(&self, text: impl Display) {
-        let lines: String = format!("{text:#}").lines().map(|line| format!("{:>14}  {line}\n", self.step)).collect();
+        let lines: String = format!("{text:#}")
+            .lines()
+            .map(|line| format!("{:>14}  {line}\n", self.step))
+            .collect();
         print!("{lines}");
     }
 
@@ -64,7 +67,8 @@ impl StepContext<'_> {
 
     /// The finished build.
     pub fn build(&self) -> anyhow::Result<&Build> {
-        self.build.context("this step needs the build, and is listed among those that run beside it")
+        self.build
+            .context("this step needs the build, and is listed among those that run beside it")
     }
 
     /// One check that can't run here. It fails in CI, which must run everything.
@@ -83,7 +87,11 @@ impl StepContext<'_> {
             return tally;
         }
         self.say("under CI=true, a skipped check counts as failed");
-        Tally { failed: tally.failed + tally.skipped, skipped: 0, ..tally }
+        Tally {
+            failed: tally.failed + tally.skipped,
+            skipped: 0,
+            ..tally
+        }
     }
 
     /// A tool that only some tests need. If it couldn't be installed, this prints why, and those tests skip themselves.
@@ -94,8 +102,16 @@ impl StepContext<'_> {
     /// One check: the command's exit code.
     pub fn check(&self, name: &str, command: &mut Command) -> anyhow::Result<Tally> {
         self.tests(name, command, |output, has_succeeded| {
-            let tally = if has_succeeded { Tally::PASSED } else { Tally::FAILED };
-            Report { tally, skipped: Vec::new(), rest: output.to_owned() }
+            let tally = if has_succeeded {
+                Tally::PASSED
+            } else {
+                Tally::FAILED
+            };
+            Report {
+                tally,
+                skipped: Vec::new(),
+                rest: output.to_owned(),
+            }
         })
     }
 
@@ -110,13 +126,23 @@ impl StepContext<'_> {
     ) -> anyhow::Result<Tally> {
         // Tasks that run as other users must reach their directories.
         let permissions = fs::Permissions::from_mode(0o755);
-        let root = tempfile::Builder::new().prefix("millgrid-").permissions(permissions).tempdir()?;
-        command.env("TMPDIR", root.path()).env_remove("PYTHONPATH").env("UV_PYTHON_DOWNLOADS", "never");
+        let root = tempfile::Builder::new()
+            .prefix("millgrid-")
+            .permissions(permissions)
+            .tempdir()?;
+        command
+            .env("TMPDIR", root.path())
+            .env_remove("PYTHONPATH")
+            .env("UV_PYTHON_DOWNLOADS", "never");
         command.env("AWS_EC2_METADATA_DISABLED", "true");
         let ran = self.logged(name, command);
         let left = leftovers::kill(root.path())?;
         let (ended, output) = ran?;
-        let Report { mut tally, skipped, rest } = read(&output, ended == Ended::Success);
+        let Report {
+            mut tally,
+            skipped,
+            rest,
+        } = read(&output, ended == Ended::Success);
         skipped.iter().for_each(|reason| self.say(reason));
         if tally == Tally::EMPTY && self.filter.is_none() {
             self.say(format!("`{name}` ran no test"));
@@ -126,7 +152,10 @@ impl StepContext<'_> {
             self.show(name, ended, &rest);
         }
         if !left.is_empty() {
-            self.say(format!("`{name}` left these processes behind, which are now killed:\n{}", left.join("\n")));
+            self.say(format!(
+                "`{name}` left these processes behind, which are now killed:\n{}",
+                left.join("\n")
+            ));
             tally += Tally::FAILED;
         }
         Ok(self.forbid_skips_in_ci(tally))
@@ -142,8 +171,15 @@ impl StepContext<'_> {
         let has_passed = |line: &&str| line.starts_with("test ") && line.ends_with("... ok");
         let lines: Vec<&str> = output.lines().filter(|line| !has_passed(line)).collect();
         let end = lines[lines.len().saturating_sub(MAX_LINES)..].join("\n| ");
-        let how = if ended == Ended::TimeLimit { "timed out and was killed" } else { "failed" };
-        self.say(format!("| {end}\n`{name}` {how}; its log is {}", self.log(name).display()));
+        let how = if ended == Ended::TimeLimit {
+            "timed out and was killed"
+        } else {
+            "failed"
+        };
+        self.say(format!(
+            "| {end}\n`{name}` {how}; its log is {}",
+            self.log(name).display()
+        ));
     }
 
     fn log(&self, name: &str) -> PathBuf {
@@ -158,7 +194,8 @@ mod tests {
 
     const PASSES: &str = "echo 'test result: ok. 1 passed; 0 failed'";
     const FINDS_NOTHING: &str = "echo 'test result: ok. 0 passed; 0 failed'";
-    const SKIPS: &str = r"printf 'successes:\n---- a stdout ----\nSKIPPED: no tool\nsuccesses:\n\n'";
+    const SKIPS: &str =
+        r"printf 'successes:\n---- a stdout ----\nSKIPPED: no tool\nsuccesses:\n\n'";
 
     #[test]
     fn a_run_fails_if_it_dies_finds_no_test_leaks_a_process_or_skips_in_ci() -> anyhow::Result<()> {
@@ -166,18 +203,39 @@ mod tests {
         let mut workspace = Workspace::open(Profile::Dev)?;
         for (script, filter, is_ci, expected) in [
             (PASSES.to_owned(), None, true, Tally::PASSED),
-            (format!("{PASSES}; exit 1"), None, false, Tally::PASSED + Tally::FAILED),
+            (
+                format!("{PASSES}; exit 1"),
+                None,
+                false,
+                Tally::PASSED + Tally::FAILED,
+            ),
             ("exit 1".to_owned(), Some("a"), false, Tally::FAILED),
             (FINDS_NOTHING.to_owned(), None, false, Tally::FAILED),
             (FINDS_NOTHING.to_owned(), Some("a"), false, Tally::EMPTY),
-            (format!("cd $TMPDIR; sleep 600 & {PASSES}"), None, false, Tally::PASSED + Tally::FAILED),
+            (
+                format!("cd $TMPDIR; sleep 600 & {PASSES}"),
+                None,
+                false,
+                Tally::PASSED + Tally::FAILED,
+            ),
             (format!("{SKIPS}; {PASSES}"), None, false, Tally::SKIPPED),
             (format!("{SKIPS}; {PASSES}"), None, true, Tally::FAILED),
         ] {
             workspace.is_ci = is_ci;
             let (workspace, interrupt, logs) = (&workspace, &interrupt, logs.path());
-            let surroundings = StepContext { workspace, interrupt, step: "test", logs, filter, build: None };
-            let tally = surroundings.tests("script", Command::new("sh").args(["-c", &script]), libtest::read)?;
+            let surroundings = StepContext {
+                workspace,
+                interrupt,
+                step: "test",
+                logs,
+                filter,
+                build: None,
+            };
+            let tally = surroundings.tests(
+                "script",
+                Command::new("sh").args(["-c", &script]),
+                libtest::read,
+            )?;
             assert_eq!(tally, expected, "{script}");
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! The steps of `cargo xtask test` and `cargo xtask soak`. `CONTRIBUTING.md` describes each.
 
 use super::{
-    StepContext, Tally, batch, cgroup2, compat, deny, docs, e2e, infrastructure, kubernetes, lints, python, release,
-    ruff, simulation, ui, units, workflows,
+    StepContext, Tally, batch, cgroup2, compat, deny, docs, e2e, infrastructure, kubernetes, lints,
+    python, release, ruff, simulation, ui, units, workflows,
 };
 
 /// A step.
@@ -100,10 +100,30 @@ pub const SOAK: &[Step] = &[
     tests("doc", Lane::Background, lints::doc),
 ];
 
-const fn checks(name: &'static str, lane: Lane, run: fn(&StepContext) -> anyhow::Result<Tally>) -> Step {
-    Step { name, lane, run, takes_filter: false, packages: &[] }
+const fn checks(
+    name: &'static str,
+    lane: Lane,
+    run: fn(&StepContext) -> anyhow::Result<Tally>,
+) -> Step {
+    Step {
+        name,
+        lane,
+        run,
+        takes_filter: false,
+        packages: &[],
+    }
 }
 
-const fn tests(name: &'static str, lane: Lane, run: fn(&StepContext) -> anyhow::Result<Tally>) -> Step {
-    Step { name, lane, run, takes_filter: true, packages: &[] }
+const fn tests(
+    name: &'static str,
+    lane: Lane,
+    run: fn(&StepContext) -> anyhow::Result<Tally>,
+) -> Step {
+    Step {
+        name,
+        lane,
+        run,
+        takes_filter: true,
+        packages: &[],
+    }
 }

@@ -20,13 +20,26 @@ pub struct Tally {
 
 impl Tally {
     /// Nothing was checked.
-    pub const EMPTY: Self = Self { passed: 0, failed: 0, skipped: 0 };
+    pub const EMPTY: Self = Self {
+        passed: 0,
+        failed: 0,
+        skipped: 0,
+    };
     /// One check that held.
-    pub const PASSED: Self = Self { passed: 1, ..Self::EMPTY };
+    pub const PASSED: Self = Self {
+        passed: 1,
+        ..Self::EMPTY
+    };
     /// One check that failed.
-    pub const FAILED: Self = Self { failed: 1, ..Self::EMPTY };
+    pub const FAILED: Self = Self {
+        failed: 1,
+        ..Self::EMPTY
+    };
     /// One check that can't run.
-    pub const SKIPPED: Self = Self { skipped: 1, ..Self::EMPTY };
+    pub const SKIPPED: Self = Self {
+        skipped: 1,
+        ..Self::EMPTY
+    };
 }
 
 impl Add for Tally {
@@ -70,6 +83,9 @@ mod tests {
     #[test]
     fn the_last_line_counts_skipped_checks_only_if_there_are_any() {
         assert_eq!(Tally::PASSED.to_string(), "1 passed, 0 failed");
-        assert_eq!((Tally::PASSED + Tally::SKIPPED).to_string(), "1 passed, 0 failed, 1 skipped");
+        assert_eq!(
+            (Tally::PASSED + Tally::SKIPPED).to_string(),
+            "1 passed, 0 failed, 1 skipped"
+        );
     }
 }

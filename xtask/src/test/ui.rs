@@ -16,7 +16,13 @@ pub const PACKAGES: &[(&str, &str)] = &[("chromium", "chromium")];
 
 /// Runs the tests in Chromium.
 pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, logs, filter, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        logs,
+        filter,
+        ..
+    } = surroundings;
     if let Err(error) = ui::check_node(interrupt).and_then(|()| tools::apt(PACKAGES, interrupt)) {
         return Ok(surroundings.skip(error));
     }
@@ -24,17 +30,30 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let report = tempfile::NamedTempFile::new_in(logs)?;
     let mut playwright = npm(workspace, &["test", "--", "--reporter=list,json"]);
     playwright.args(filter.map(|filter| format!("--grep={filter}")));
-    playwright.env("MILLGRID_PROGRAM", workspace.program("millgrid")).env("PLAYWRIGHT_JSON_OUTPUT_FILE", report.path());
+    playwright
+        .env("MILLGRID_PROGRAM", workspace.program("millgrid"))
+        .env("PLAYWRIGHT_JSON_OUTPUT_FILE", report.path());
     surroundings.tests("ui", &mut playwright, |output, has_succeeded| {
         // Without a report, Playwright died before it could count.
-        let report: Value = serde_json::from_slice(&fs::read(&report).unwrap_or_default()).unwrap_or_default();
+        let report: Value =
+            serde_json::from_slice(&fs::read(&report).unwrap_or_default()).unwrap_or_default();
         let count = |name: &str| report["stats"][name].as_u64().unwrap_or_default();
         // A filter that selects nothing may be meant for another step.
-        let has_run_nothing =
-            report["errors"][0]["message"].as_str().is_some_and(|text| text.contains("No tests found"));
-        let failed = (count("unexpected") + count("flaky")).max(u64::from(!has_succeeded && !has_run_nothing));
-        let tally = Tally { passed: count("expected"), failed, skipped: count("skipped") };
-        Report { tally, skipped: Vec::new(), rest: output.to_owned() }
+        let has_run_nothing = report["errors"][0]["message"]
+            .as_str()
+            .is_some_and(|text| text.contains("No tests found"));
+        let failed = (count("unexpected") + count("flaky"))
+            .max(u64::from(!has_succeeded && !has_run_nothing));
+        let tally = Tally {
+            passed: count("expected"),
+            failed,
+            skipped: count("skipped"),
+        };
+        Report {
+            tally,
+            skipped: Vec::new(),
+            rest: output.to_owned(),
+        }
     })
 }
 
@@ -47,28 +66,45 @@ pub fn check_sources(surroundings: &StepContext) -> anyhow::Result<Tally> {
     // The build generates the types that the other checks need.
     let mut tally = check_build(surroundings)?;
     for script in ["types", "lint"] {
-        tally += surroundings.check(&format!("ui-{script}"), &mut npm(surroundings.workspace, &["run", script]))?;
+        tally += surroundings.check(
+            &format!("ui-{script}"),
+            &mut npm(surroundings.workspace, &["run", script]),
+        )?;
     }
     Ok(tally)
 }
 
 /// A fresh build equals the committed one, byte for byte.
 fn check_build(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, logs, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        logs,
+        ..
+    } = surroundings;
     let fresh = tempfile::tempdir_in(logs)?;
-    process::output(npm(workspace, &["run", "build", "--", "--outDir"]).arg(fresh.path()), interrupt)?;
+    process::output(
+        npm(workspace, &["run", "build", "--", "--outDir"]).arg(fresh.path()),
+        interrupt,
+    )?;
     if files(fresh.path())? == files(&workspace.root.join(ui::DIST))? {
         return Ok(Tally::PASSED);
     }
-    surroundings.say(format!("{} is not what its sources build; run `cargo xtask ui` and commit the result", ui::DIST));
+    surroundings.say(format!(
+        "{} is not what its sources build; run `cargo xtask ui` and commit the result",
+        ui::DIST
+    ));
     Ok(Tally::FAILED)
 }
 
 fn files(directory: &Path) -> anyhow::Result<BTreeMap<OsString, Vec<u8>>> {
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(directory).with_context(|| format!("can't list {}", directory.display()))? {
+    for entry in
+        fs::read_dir(directory).with_context(|| format!("can't list {}", directory.display()))?
+    {
         let entry = entry?;
-        let content = fs::read(entry.path()).with_context(|| format!("can't read {}", entry.path().display()))?;
+        let content = fs::read(entry.path())
+            .with_context(|| format!("can't read {}", entry.path().display()))?;
         files.insert(entry.file_name(), content);
     }
     Ok(files)

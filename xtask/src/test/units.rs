@@ -5,8 +5,15 @@ use std::env;
 use super::{StepContext, Tally, build::TestProgram, e2e, libtest, schedule::two_at_a_time};
 
 /// The crates whose integration tests start processes or servers.
-const WITH_PROCESSES: [&str; 7] =
-    ["cli/dev-s3", "coordinator/server", "lib/client", "machine", "tests/proof", "worker/agent", "worker/keeper"];
+const WITH_PROCESSES: [&str; 7] = [
+    "cli/dev-s3",
+    "coordinator/server",
+    "lib/client",
+    "machine",
+    "tests/proof",
+    "worker/agent",
+    "worker/keeper",
+];
 
 /// The test programs that try thousands of random cases: the scheduler against its model, groups of replicas, the pools'
 /// forecasts and the fuzzers' targets.
@@ -14,7 +21,9 @@ const RANDOM: [&str; 4] = ["model", "group", "forecasts", "smoke"];
 
 /// Runs the unit tests and the transcripts: all programs that no other step runs.
 pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    run_programs(surroundings, |test| !starts_processes(test) && !is_random(test) && !e2e::runs(test))
+    run_programs(surroundings, |test| {
+        !starts_processes(test) && !is_random(test) && !e2e::runs(test)
+    })
 }
 
 /// Runs the tests that start one real program or server.
@@ -32,22 +41,42 @@ fn is_random(test: &TestProgram) -> bool {
 }
 
 fn starts_processes(test: &TestProgram) -> bool {
-    test.is_integration && WITH_PROCESSES.iter().any(|directory| test.directory.ends_with(directory))
+    test.is_integration
+        && WITH_PROCESSES
+            .iter()
+            .any(|directory| test.directory.ends_with(directory))
 }
 
-fn run_programs(surroundings: &StepContext, is_chosen: fn(&TestProgram) -> bool) -> anyhow::Result<Tally> {
-    two_at_a_time(surroundings.build()?.tests.iter().filter(|test| is_chosen(test)), |test| {
-        let mut command = test.command(surroundings.filter);
-        // This test needs the virtual machine of the step `cgroup2`, which runs it.
-        command.args(["--skip", "systemd_restarts_and_upgrades_the_worker"]);
-        // One change, one verdict: random tests start from one seed unless the caller names another.
-        command.env("PROPTEST_RNG_SEED", env::var_os("PROPTEST_RNG_SEED").unwrap_or_else(|| "20261122".into()));
-        // A library or a program needn't have tests of its own, and a filter allows an empty run.
-        let filter = surroundings.filter.or((!test.is_integration).then_some(""));
-        StepContext { filter, ..*surroundings }.tests(
-            &test.path.file_name().unwrap_or_default().to_string_lossy(),
-            &mut command,
-            libtest::read,
-        )
-    })
+fn run_programs(
+    surroundings: &StepContext,
+    is_chosen: fn(&TestProgram) -> bool,
+) -> anyhow::Result<Tally> {
+    two_at_a_time(
+        surroundings
+            .build()?
+            .tests
+            .iter()
+            .filter(|test| is_chosen(test)),
+        |test| {
+            let mut command = test.command(surroundings.filter);
+            // This test needs the virtual machine of the step `cgroup2`, which runs it.
+            command.args(["--skip", "systemd_restarts_and_upgrades_the_worker"]);
+            // One change, one verdict: random tests start from one seed unless the caller names another.
+            command.env(
+                "PROPTEST_RNG_SEED",
+                env::var_os("PROPTEST_RNG_SEED").unwrap_or_else(|| "20261122".into()),
+            );
+            // A library or a program needn't have tests of its own, and a filter allows an empty run.
+            let filter = surroundings.filter.or((!test.is_integration).then_some(""));
+            StepContext {
+                filter,
+                ..*surroundings
+            }
+            .tests(
+                &test.path.file_name().unwrap_or_default().to_string_lossy(),
+                &mut command,
+                libtest::read,
+            )
+        },
+    )
 }

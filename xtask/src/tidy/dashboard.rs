@@ -12,5 +12,8 @@ pub fn stale(root: &Path) -> anyhow::Result<Vec<Violation>> {
         return Ok(Vec::new());
     }
     let problem = "its sources, its lock file or a public proto changed; run `cargo xtask ui` and commit the result";
-    Ok(vec![Violation { place: ui::DIST.to_owned(), problem: problem.to_owned() }])
+    Ok(vec![Violation {
+        place: ui::DIST.to_owned(),
+        problem: problem.to_owned(),
+    }])
 }

@@ -7,7 +7,13 @@ use crate::workspace::Workspace;
 pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Violation>> {
     let of = |edges: &str| {
         let format = ["--prefix", "none", "--format", "{p} {f}"];
-        let tree = workspace.output(&[&["tree", "--locked", "--workspace", "--edges", edges][..], &format].concat())?;
+        let tree = workspace.output(
+            &[
+                &["tree", "--locked", "--workspace", "--edges", edges][..],
+                &format,
+            ]
+            .concat(),
+        )?;
         // Cargo marks a crate that it has listed before.
         anyhow::Ok(
             tree.lines()

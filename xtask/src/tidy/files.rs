@@ -9,28 +9,51 @@ const MAX_LINES: usize = 800;
 const LONG_FILES: [(&str, &str); 0] = [];
 
 /// The commands that a newcomer must find in the README.
-const COMMANDS: [&str; 5] =
-    ["cargo xtask demo", "cargo xtask test", "cargo xtask install", "millgrid dev", "millgrid submit"];
+const COMMANDS: [&str; 5] = [
+    "cargo xtask demo",
+    "cargo xtask test",
+    "cargo xtask install",
+    "millgrid dev",
+    "millgrid submit",
+];
 
 /// Source files with more than `MAX_LINES` lines.
 pub fn long(sources: &[Source]) -> Vec<Violation> {
-    let code =
-        |source: &&Source| [".rs", ".py", ".proto", ".ts", ".tsx"].iter().any(|ending| source.path.ends_with(ending));
+    let code = |source: &&Source| {
+        [".rs", ".py", ".proto", ".ts", ".tsx"]
+            .iter()
+            .any(|ending| source.path.ends_with(ending))
+    };
     let excused = |source: &Source| LONG_FILES.iter().any(|(path, _)| *path == source.path);
-    let too_long = sources.iter().filter(code).filter(|source| !excused(source)).filter_map(|source| {
-        let lines = source.text.lines().count();
-        let problem = format!("{lines} lines, at most {MAX_LINES}: find the seam");
-        (lines > MAX_LINES).then(|| Violation { place: source.path.clone(), problem })
-    });
+    let too_long = sources
+        .iter()
+        .filter(code)
+        .filter(|source| !excused(source))
+        .filter_map(|source| {
+            let lines = source.text.lines().count();
+            let problem = format!("{lines} lines, at most {MAX_LINES}: find the seam");
+            (lines > MAX_LINES).then(|| Violation {
+                place: source.path.clone(),
+                problem,
+            })
+        });
     too_long.collect()
 }
 
 /// Commands that the README doesn't tell.
 pub fn readme(sources: &[Source]) -> Vec<Violation> {
-    let text = sources.iter().find(|source| source.path == "README.md").map_or("", |source| &source.text);
-    let missing = COMMANDS.into_iter().filter(|command| !text.contains(command));
+    let text = sources
+        .iter()
+        .find(|source| source.path == "README.md")
+        .map_or("", |source| &source.text);
+    let missing = COMMANDS
+        .into_iter()
+        .filter(|command| !text.contains(command));
     missing
-        .map(|command| Violation { place: "README.md".to_owned(), problem: format!("it doesn't name `{command}`") })
+        .map(|command| Violation {
+            place: "README.md".to_owned(),
+            problem: format!("it doesn't name `{command}`"),
+        })
         .collect()
 }
 
@@ -43,10 +66,16 @@ pub fn blanks(sources: &[Source]) -> Vec<Violation> {
         let blank = |line: &str| checked && line.trim_end() != line;
         if let Some(index) = source.text.lines().position(blank) {
             let place = format!("{}:{}", source.path, index + 1);
-            broken.push(Violation { place, problem: "blanks at the end".to_owned() });
+            broken.push(Violation {
+                place,
+                problem: "blanks at the end".to_owned(),
+            });
         }
         if !source.text.is_empty() && !source.text.ends_with('\n') {
-            broken.push(Violation { place: source.path.clone(), problem: "no newline at the end".to_owned() });
+            broken.push(Violation {
+                place: source.path.clone(),
+                problem: "no newline at the end".to_owned(),
+            });
         }
     }
     broken
@@ -57,7 +86,10 @@ mod tests {
     use super::*;
 
     fn source(path: &str, text: &str) -> Vec<Source> {
-        vec![Source { path: path.to_owned(), text: text.to_owned() }]
+        vec![Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        }]
     }
 
     #[test]

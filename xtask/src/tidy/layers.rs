@@ -4,12 +4,31 @@ use super::Violation;
 use crate::workspace::{Dependency, Kind, Package};
 
 /// Small crates without I/O, which every pure crate may use.
-const PURE: [&str; 10] =
-    ["prost", "prost-types", "bytes", "imbl", "blake3", "crc32c", "lz4_flex", "thiserror", "hex", "rand_xoshiro"];
+const PURE: [&str; 10] = [
+    "prost",
+    "prost-types",
+    "bytes",
+    "imbl",
+    "blake3",
+    "crc32c",
+    "lz4_flex",
+    "thiserror",
+    "hex",
+    "rand_xoshiro",
+];
 
 /// Crates that bring the network, a runtime or the cloud along.
-const OUTSIDE: [&str; 9] =
-    ["tokio", "tokio-stream", "tonic", "hyper", "hyper-util", "rustls", "aws-config", "aws-sdk-s3", "tracing"];
+const OUTSIDE: [&str; 9] = [
+    "tokio",
+    "tokio-stream",
+    "tonic",
+    "hyper",
+    "hyper-util",
+    "rustls",
+    "aws-config",
+    "aws-sdk-s3",
+    "tracing",
+];
 
 /// One crate's allowed dependencies. A crate without a row has no place in the architecture yet.
 struct Layer {
@@ -28,9 +47,21 @@ enum ExternalCrates {
 }
 
 const LAYERS: [Layer; 24] = [
-    Layer { package: "proto", members: &[], others: ExternalCrates::Pure(&["tonic"]) },
-    Layer { package: "scheduler", members: &["proto"], others: ExternalCrates::Pure(&[]) },
-    Layer { package: "replication", members: &["proto"], others: ExternalCrates::Pure(&["raft", "slog", "rustix"]) },
+    Layer {
+        package: "proto",
+        members: &[],
+        others: ExternalCrates::Pure(&["tonic"]),
+    },
+    Layer {
+        package: "scheduler",
+        members: &["proto"],
+        others: ExternalCrates::Pure(&[]),
+    },
+    Layer {
+        package: "replication",
+        members: &["proto"],
+        others: ExternalCrates::Pure(&["raft", "slog", "rustix"]),
+    },
     // The calendar reads only the time zone database that is compiled in.
     Layer {
         package: "coordinator-core",
@@ -57,8 +88,16 @@ const LAYERS: [Layer; 24] = [
         ],
         others: ExternalCrates::Not(&[]),
     },
-    Layer { package: "worker-core", members: &["proto"], others: ExternalCrates::Pure(&["globset"]) },
-    Layer { package: "worker-keeper", members: &["worker-core"], others: ExternalCrates::Not(&OUTSIDE) },
+    Layer {
+        package: "worker-core",
+        members: &["proto"],
+        others: ExternalCrates::Pure(&["globset"]),
+    },
+    Layer {
+        package: "worker-keeper",
+        members: &["worker-core"],
+        others: ExternalCrates::Not(&OUTSIDE),
+    },
     // Staging is tested against the S3 endpoint of `dev`.
     Layer {
         package: "millgrid-worker",
@@ -80,19 +119,53 @@ const LAYERS: [Layer; 24] = [
         members: &["proto"],
         others: ExternalCrates::Not(&["raft", "aws-config", "aws-sdk-s3"]),
     },
-    Layer { package: "millgrid-aws", members: &[], others: ExternalCrates::Not(&["raft", "tonic"]) },
-    Layer { package: "millgrid-http", members: &[], others: ExternalCrates::Not(&["raft", "tonic"]) },
-    Layer { package: "millgrid-config", members: &[], others: ExternalCrates::Not(&OUTSIDE) },
-    Layer { package: "log-format", members: &["proto"], others: ExternalCrates::Pure(&["serde", "serde_json"]) },
+    Layer {
+        package: "millgrid-aws",
+        members: &[],
+        others: ExternalCrates::Not(&["raft", "tonic"]),
+    },
+    Layer {
+        package: "millgrid-http",
+        members: &[],
+        others: ExternalCrates::Not(&["raft", "tonic"]),
+    },
+    Layer {
+        package: "millgrid-config",
+        members: &[],
+        others: ExternalCrates::Not(&OUTSIDE),
+    },
+    Layer {
+        package: "log-format",
+        members: &["proto"],
+        others: ExternalCrates::Pure(&["serde", "serde_json"]),
+    },
     Layer {
         package: "millgrid",
-        members: &["proto", "client", "millgrid-http", "pool-sim", "millgrid-aws", "millgrid-config", "dev-s3"],
+        members: &[
+            "proto",
+            "client",
+            "millgrid-http",
+            "pool-sim",
+            "millgrid-aws",
+            "millgrid-config",
+            "dev-s3",
+        ],
         others: ExternalCrates::Not(&["raft"]),
     },
-    Layer { package: "dev-s3", members: &[], others: ExternalCrates::Not(&["raft", "tonic"]) },
+    Layer {
+        package: "dev-s3",
+        members: &[],
+        others: ExternalCrates::Not(&["raft", "tonic"]),
+    },
     Layer {
         package: "simulation",
-        members: &["proto", "scheduler", "replication", "coordinator-core", "worker-core"],
+        members: &[
+            "proto",
+            "scheduler",
+            "replication",
+            "coordinator-core",
+            "worker-core",
+        ],
         others: ExternalCrates::Pure(&["clap"]),
     },
     Layer {
@@ -102,7 +175,11 @@ const LAYERS: [Layer; 24] = [
     },
     // These crates drive the programs from outside and must not know what is inside; attacks speak to them as clients
     // and workers can.
-    Layer { package: "e2e", members: &["client", "proto"], others: ExternalCrates::Not(&["tokio", "tonic", "raft"]) },
+    Layer {
+        package: "e2e",
+        members: &["client", "proto"],
+        others: ExternalCrates::Not(&["tokio", "tonic", "raft"]),
+    },
     Layer {
         package: "fuzz",
         members: &[
@@ -119,31 +196,55 @@ const LAYERS: [Layer; 24] = [
     // The bench's load program speaks to the grid as clients and workers do.
     Layer {
         package: "bench",
-        members: &["client", "coordinator-core", "e2e", "millgrid-http", "proto", "scheduler"],
+        members: &[
+            "client",
+            "coordinator-core",
+            "e2e",
+            "millgrid-http",
+            "proto",
+            "scheduler",
+        ],
         others: ExternalCrates::Not(&["raft"]),
     },
-    Layer { package: "proof", members: &["client", "e2e", "proto"], others: ExternalCrates::Not(&["raft"]) },
+    Layer {
+        package: "proof",
+        members: &["client", "e2e", "proto"],
+        others: ExternalCrates::Not(&["raft"]),
+    },
     // This crate's tests run the other programs with what it wrote.
     Layer {
         package: "millgrid-machine",
         members: &["e2e", "millgrid-config", "millgrid-http", "millgrid-aws"],
         others: ExternalCrates::Not(&["raft", "tonic"]),
     },
-    Layer { package: "xtask", members: &[], others: ExternalCrates::Not(&["tokio", "tonic", "raft"]) },
+    Layer {
+        package: "xtask",
+        members: &[],
+        others: ExternalCrates::Not(&["tokio", "tonic", "raft"]),
+    },
 ];
 
 /// Every dependency that its layer forbids, and every crate without a layer.
 pub fn check(packages: &[Package]) -> Vec<Violation> {
-    let members: Vec<&str> = packages.iter().map(|package| package.name.as_str()).collect();
+    let members: Vec<&str> = packages
+        .iter()
+        .map(|package| package.name.as_str())
+        .collect();
     let mut broken = Vec::new();
     for package in packages {
         let Some(layer) = LAYERS.iter().find(|layer| layer.package == package.name) else {
-            broken.push(Violation { place: package.name.clone(), problem: "it has no layer".to_owned() });
+            broken.push(Violation {
+                place: package.name.clone(),
+                problem: "it has no layer".to_owned(),
+            });
             continue;
         };
         for dependency in &package.dependencies {
             if let Some(problem) = layer.refuses(dependency, &members) {
-                broken.push(Violation { place: package.name.clone(), problem });
+                broken.push(Violation {
+                    place: package.name.clone(),
+                    problem,
+                });
             }
         }
     }
@@ -159,7 +260,9 @@ impl Layer {
                 return Some(format!("it may not import `{name}`"));
             }
             if self.pure() && dependency.features.iter().any(|feature| feature == "grpc") {
-                return Some(format!("it may import the messages of `{name}`, not its feature `grpc`"));
+                return Some(format!(
+                    "it may import the messages of `{name}`, not its feature `grpc`"
+                ));
             }
             return None;
         }
@@ -194,8 +297,14 @@ mod tests {
             optional: false,
             features: features.iter().map(|&feature| feature.to_owned()).collect(),
         }];
-        let with = Package { name: package.to_owned(), dependencies };
-        let plain = |name: &str| Package { name: name.to_owned(), dependencies: Vec::new() };
+        let with = Package {
+            name: package.to_owned(),
+            dependencies,
+        };
+        let plain = |name: &str| Package {
+            name: name.to_owned(),
+            dependencies: Vec::new(),
+        };
         let found = check(&[with, plain("proto"), plain("scheduler"), plain("client")]);
         found.into_iter().map(|broken| broken.problem).collect()
     }
@@ -205,24 +314,42 @@ mod tests {
         assert!(check_one("scheduler", "proto", Kind::Normal, &[]).is_empty());
         assert!(check_one("scheduler", "imbl", Kind::Normal, &[]).is_empty());
         assert!(check_one("scheduler", "proptest", Kind::Dev, &[]).is_empty());
-        assert_eq!(check_one("scheduler", "tokio", Kind::Normal, &[]), ["it may not import `tokio`"]);
-        assert_eq!(check_one("scheduler", "proto", Kind::Normal, &["grpc"]).len(), 1);
+        assert_eq!(
+            check_one("scheduler", "tokio", Kind::Normal, &[]),
+            ["it may not import `tokio`"]
+        );
+        assert_eq!(
+            check_one("scheduler", "proto", Kind::Normal, &["grpc"]).len(),
+            1
+        );
     }
 
     #[test]
     fn layers_hold_in_tests_too() {
-        assert_eq!(check_one("replication", "scheduler", Kind::Normal, &[]).len(), 1);
-        assert_eq!(check_one("millgrid", "scheduler", Kind::Dev, &[]), ["it may not import `scheduler`"]);
+        assert_eq!(
+            check_one("replication", "scheduler", Kind::Normal, &[]).len(),
+            1
+        );
+        assert_eq!(
+            check_one("millgrid", "scheduler", Kind::Dev, &[]),
+            ["it may not import `scheduler`"]
+        );
         assert!(check_one("millgrid", "client", Kind::Normal, &[]).is_empty());
     }
 
     #[test]
     fn the_contract_needs_tonic_only_for_grpc() {
-        assert_eq!(check_one("proto", "tonic", Kind::Normal, &[]), ["`tonic` must be behind the feature `grpc`"]);
+        assert_eq!(
+            check_one("proto", "tonic", Kind::Normal, &[]),
+            ["`tonic` must be behind the feature `grpc`"]
+        );
     }
 
     #[test]
     fn a_new_crate_needs_a_place() {
-        assert_eq!(check_one("toolbox", "serde", Kind::Normal, &[]), ["it has no layer"]);
+        assert_eq!(
+            check_one("toolbox", "serde", Kind::Normal, &[]),
+            ["it has no layer"]
+        );
     }
 }

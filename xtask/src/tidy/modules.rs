@@ -57,13 +57,22 @@ struct Module<'a> {
 /// The files in an import cycle. Only a file and one of its own submodules may import each other.
 pub fn circles(sources: &[Source]) -> Vec<Violation> {
     let modules = modules(sources, CORE);
-    let reached: BTreeMap<&Name, BTreeSet<Name>> = modules.keys().map(|name| (name, reach(&modules, name))).collect();
+    let reached: BTreeMap<&Name, BTreeSet<Name>> = modules
+        .keys()
+        .map(|name| (name, reach(&modules, name)))
+        .collect();
     let mut broken = Vec::new();
     for (name, module) in &modules {
-        let circle: Vec<&Name> = reached[&name].iter().filter(|other| reached[other].contains(name)).collect();
+        let circle: Vec<&Name> = reached[&name]
+            .iter()
+            .filter(|other| reached[other].contains(name))
+            .collect();
         if circle.len() > 2 || (circle.len() == 2 && !circle[1].starts_with(circle[0])) {
             let problem = "it imports others in a circle: pass in what it needs, or return what is to be done";
-            broken.push(Violation { place: module.path.to_owned(), problem: problem.to_owned() });
+            broken.push(Violation {
+                place: module.path.to_owned(),
+                problem: problem.to_owned(),
+            });
         }
     }
     broken
@@ -73,18 +82,38 @@ pub fn circles(sources: &[Source]) -> Vec<Violation> {
 pub fn cli_layers(sources: &[Source]) -> Vec<Violation> {
     let modules = modules(sources, CLI);
     // `lib.rs` has the parser and the runtime, which the commands share.
-    let directory = |name: &Name| name.first().map_or("commands".to_owned(), ToString::to_string);
-    let layer = |name: &Name| CLI_LAYERS.iter().position(|layer| layer.contains(&directory(name).as_str()));
+    let directory = |name: &Name| {
+        name.first()
+            .map_or("commands".to_owned(), ToString::to_string)
+    };
+    let layer = |name: &Name| {
+        CLI_LAYERS
+            .iter()
+            .position(|layer| layer.contains(&directory(name).as_str()))
+    };
     let mut broken = Vec::new();
-    for (name, module) in modules.iter().filter(|(name, _)| !name.is_empty() && !name.contains(&"tests")) {
-        let mut report = |problem: String| broken.push(Violation { place: module.path.to_owned(), problem });
+    for (name, module) in modules
+        .iter()
+        .filter(|(name, _)| !name.is_empty() && !name.contains(&"tests"))
+    {
+        let mut report = |problem: String| {
+            broken.push(Violation {
+                place: module.path.to_owned(),
+                problem,
+            })
+        };
         if layer(name).is_none() {
             report("it belongs to no layer: move it into one of the CLI's directories".to_owned());
         }
-        for import in
-            module.imports.iter().filter(|import| directory(import) != directory(name) && layer(import) >= layer(name))
+        for import in module
+            .imports
+            .iter()
+            .filter(|import| directory(import) != directory(name) && layer(import) >= layer(name))
         {
-            report(format!("it imports {}: move the shared code to a lower layer", modules[import].path));
+            report(format!(
+                "it imports {}: move the shared code to a lower layer",
+                modules[import].path
+            ));
         }
     }
     broken
@@ -95,14 +124,29 @@ pub fn fields(sources: &[Source]) -> Vec<Violation> {
     let modules = modules(sources, CORE);
     let mut broken = Vec::new();
     for (name, module) in &modules {
-        let mut report = |problem: String| broken.push(Violation { place: module.path.to_owned(), problem });
+        let mut report = |problem: String| {
+            broken.push(Violation {
+                place: module.path.to_owned(),
+                problem,
+            })
+        };
         for item in module.tokens.split(|token| *token == "struct").skip(1) {
             if has_public_field(item) && !RECORDS.contains(&item[0]) {
-                report(format!("`{}` has a public field: give it a method, or list it as a record", item[0]));
+                report(format!(
+                    "`{}` has a public field: give it a method, or list it as a record",
+                    item[0]
+                ));
             }
         }
-        let is_test = module.tokens.windows(3).any(|three| three == ["#", "[", "test"]);
-        for above in module.imports.iter().filter(|import| *import != name && name.starts_with(import)) {
+        let is_test = module
+            .tokens
+            .windows(3)
+            .any(|three| three == ["#", "[", "test"]);
+        for above in module
+            .imports
+            .iter()
+            .filter(|import| *import != name && name.starts_with(import))
+        {
             if !is_test && modules[above].tokens.contains(&"struct") {
                 report(format!(
                     "it imports {}, whose fields are open to it: pass in what it needs",
@@ -132,8 +176,15 @@ fn has_public_field(item: &[&str]) -> bool {
 fn modules<'a>(sources: &'a [Source], folder: &str) -> BTreeMap<Name<'a>, Module<'a>> {
     let mut files: BTreeMap<Name, &Source> = BTreeMap::new();
     for source in sources {
-        if let Some(file) = source.path.strip_prefix(folder).and_then(|file| file.strip_suffix(".rs")) {
-            files.insert(file.split('/').filter(|part| *part != "lib").collect(), source);
+        if let Some(file) = source
+            .path
+            .strip_prefix(folder)
+            .and_then(|file| file.strip_suffix(".rs"))
+        {
+            files.insert(
+                file.split('/').filter(|part| *part != "lib").collect(),
+                source,
+            );
         }
     }
     let mut modules = BTreeMap::new();
@@ -144,20 +195,35 @@ fn modules<'a>(sources: &'a [Source], folder: &str) -> BTreeMap<Name<'a>, Module
             .iter()
             .filter_map(|path| files.keys().rfind(|file| path.starts_with(file)).cloned())
             .collect();
-        modules.insert(name.clone(), Module { path: &source.path, tokens, imports });
+        modules.insert(
+            name.clone(),
+            Module {
+                path: &source.path,
+                tokens,
+                imports,
+            },
+        );
     }
     modules
 }
 
 fn tokens(text: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
-    for line in
-        text.lines().take_while(|line| *line != "mod tests {").filter(|line| !line.trim_start().starts_with("//"))
+    for line in text
+        .lines()
+        .take_while(|line| *line != "mod tests {")
+        .filter(|line| !line.trim_start().starts_with("//"))
     {
         let mut rest = line.trim_start();
         while let Some(first) = rest.chars().next() {
-            let word = rest.find(|letter: char| !letter.is_alphanumeric() && letter != '_').unwrap_or(rest.len());
-            let (token, behind) = rest.split_at(if rest.starts_with("::") { 2 } else { word.max(first.len_utf8()) });
+            let word = rest
+                .find(|letter: char| !letter.is_alphanumeric() && letter != '_')
+                .unwrap_or(rest.len());
+            let (token, behind) = rest.split_at(if rest.starts_with("::") {
+                2
+            } else {
+                word.max(first.len_utf8())
+            });
             tokens.push(token);
             rest = behind.trim_start();
         }
@@ -215,21 +281,46 @@ mod tests {
         check_in(CORE, rule, files, expected);
     }
 
-    fn check_in(folder: &str, rule: fn(&[Source]) -> Vec<Violation>, files: &[(&str, &str)], expected: &[&str]) {
+    fn check_in(
+        folder: &str,
+        rule: fn(&[Source]) -> Vec<Violation>,
+        files: &[(&str, &str)],
+        expected: &[&str],
+    ) {
         let path = |name: &str| format!("{folder}{name}.rs");
-        let sources: Vec<Source> =
-            files.iter().map(|&(name, text)| Source { path: path(name), text: text.to_owned() }).collect();
-        let places: Vec<String> = rule(&sources).into_iter().map(|broken| broken.place).collect();
-        assert_eq!(places, expected.iter().copied().map(path).collect::<Vec<_>>());
+        let sources: Vec<Source> = files
+            .iter()
+            .map(|&(name, text)| Source {
+                path: path(name),
+                text: text.to_owned(),
+            })
+            .collect();
+        let places: Vec<String> = rule(&sources)
+            .into_iter()
+            .map(|broken| broken.place)
+            .collect();
+        assert_eq!(
+            places,
+            expected.iter().copied().map(path).collect::<Vec<_>>()
+        );
     }
 
     #[test]
     fn a_circle_is_found_and_what_hangs_on_it_is_not_blamed() {
         let files = [
-            ("core", "use crate::{\n    CallId,\n    logs::{self, Logs},\n    watches::Watches,\n};"),
+            (
+                "core",
+                "use crate::{\n    CallId,\n    logs::{self, Logs},\n    watches::Watches,\n};",
+            ),
             ("core/desk", "use crate::limits;"),
-            ("logs", "use crate::{core::desk::Desk, limits, watches::{Watches, sent}};"),
-            ("watches", "use crate::CallId;\nfn wake(logs: &mut crate::logs::Logs) {}"),
+            (
+                "logs",
+                "use crate::{core::desk::Desk, limits, watches::{Watches, sent}};",
+            ),
+            (
+                "watches",
+                "use crate::CallId;\nfn wake(logs: &mut crate::logs::Logs) {}",
+            ),
             ("limits", "use super::nothing;"),
         ];
         check(circles, &files, &["logs", "watches"]);
@@ -237,13 +328,26 @@ mod tests {
 
     #[test]
     fn relative_paths_and_the_root_count_and_comments_and_tests_do_not() {
-        let files =
-            [("a", "use self::b::B;\nfn f() { c::g() }"), ("a/b", "use super::A;"), ("a/c", "use super::{b::B};")];
+        let files = [
+            ("a", "use self::b::B;\nfn f() { c::g() }"),
+            ("a/b", "use super::A;"),
+            ("a/c", "use super::{b::B};"),
+        ];
         check(circles, &files, &["a", "a/b", "a/c"]);
         check(circles, &files[..2], &[]);
-        let root = |b| [("lib", "pub use a::A;"), ("a", "use crate::b::B;"), ("b", b)];
+        let root = |b| {
+            [
+                ("lib", "pub use a::A;"),
+                ("a", "use crate::b::B;"),
+                ("b", b),
+            ]
+        };
         check(circles, &root("use crate::Effect;"), &["lib", "a", "b"]);
-        check(circles, &root("/// See [`crate::A`].\nmod tests {\n    use super::*;\n}"), &[]);
+        check(
+            circles,
+            &root("/// See [`crate::A`].\nmod tests {\n    use super::*;\n}"),
+            &[],
+        );
     }
 
     #[test]
@@ -258,14 +362,25 @@ mod tests {
             ("view", "use crate::commands::run::Args;"),
             ("view/tests", "use crate::slurm;"),
         ];
-        check_in(CLI, cli_layers, &files, &["local", "loose", "terminal", "view"]);
+        check_in(
+            CLI,
+            cli_layers,
+            &files,
+            &["local", "loose", "terminal", "view"],
+        );
     }
 
     #[test]
     fn fields_are_open_only_in_records() {
         let files = [
-            ("a", "struct Desk { hash: [u8; 32], pub(super) now_ms: u64 }"),
-            ("b", "struct CallOrigin { pub call: u64 }\nstruct Held(u32);\npub fn held() {}"),
+            (
+                "a",
+                "struct Desk { hash: [u8; 32], pub(super) now_ms: u64 }",
+            ),
+            (
+                "b",
+                "struct CallOrigin { pub call: u64 }\nstruct Held(u32);\npub fn held() {}",
+            ),
             ("b/c", "impl super::Held {}"),
         ];
         check(fields, &files, &["a", "b/c"]);

@@ -8,7 +8,10 @@ const PURE: [Pure; 6] = [
     Pure {
         folder: "coordinator/scheduler/src/",
         files: &[],
-        floats: &["coordinator/scheduler/src/plan", "coordinator/scheduler/src/view"],
+        floats: &[
+            "coordinator/scheduler/src/plan",
+            "coordinator/scheduler/src/view",
+        ],
     },
     // The log and the snapshot store are the only ones here that know files.
     Pure {
@@ -20,8 +23,16 @@ const PURE: [Pure; 6] = [
         ],
         floats: &["coordinator/replication/src/"],
     },
-    Pure { folder: "coordinator/core/src/", files: &[], floats: &["coordinator/core/src/"] },
-    Pure { folder: "worker/core/src/", files: &[], floats: &["worker/core/src/"] },
+    Pure {
+        folder: "coordinator/core/src/",
+        files: &[],
+        floats: &["coordinator/core/src/"],
+    },
+    Pure {
+        folder: "worker/core/src/",
+        files: &[],
+        floats: &["worker/core/src/"],
+    },
     // The simulator's `main` prints, and measures its speed against real time.
     Pure {
         folder: "tests/simulation/src/",
@@ -76,17 +87,29 @@ pub fn directories() -> impl Iterator<Item = &'static str> {
 /// The uses of forbidden words in pure crates.
 pub fn impure(sources: &[Source]) -> Vec<Violation> {
     let mut broken = Vec::new();
-    for source in sources.iter().filter(|source| source.path.ends_with(".rs") && !source.path.ends_with("/tests.rs")) {
-        let Some(pure) = PURE.iter().find(|pure| source.path.starts_with(pure.folder)) else { continue };
+    for source in sources
+        .iter()
+        .filter(|source| source.path.ends_with(".rs") && !source.path.ends_with("/tests.rs"))
+    {
+        let Some(pure) = PURE
+            .iter()
+            .find(|pure| source.path.starts_with(pure.folder))
+        else {
+            continue;
+        };
         let is_in = |places: &[&str]| places.iter().any(|place| source.path.starts_with(place));
         for (number, line) in product_lines(&source.text) {
             let mut report = |word: &str, why: &str| {
                 let place = format!("{}:{number}", source.path);
-                broken.push(Violation { place, problem: format!("`{word}` in a pure crate: {why}") });
+                broken.push(Violation {
+                    place,
+                    problem: format!("`{word}` in a pure crate: {why}"),
+                });
             };
             if !is_in(pure.files) {
-                for (word, why) in
-                    IMPURE.into_iter().filter(|(word, _)| has_word(line, word) || uses_module(line, word))
+                for (word, why) in IMPURE
+                    .into_iter()
+                    .filter(|(word, _)| has_word(line, word) || uses_module(line, word))
                 {
                     report(word, why);
                 }
@@ -107,7 +130,12 @@ const HELPER_PROCESS: &str = concat!("#[ig", "nore = \"helper process\"]");
 /// Notes to oneself and tests that don't run.
 pub fn unfinished(sources: &[Source]) -> Vec<Violation> {
     // The words are written in two halves, since this file is checked as well.
-    let words = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX"), concat!("#[ig", "nore")];
+    let words = [
+        concat!("TO", "DO"),
+        concat!("FIX", "ME"),
+        concat!("X", "XX"),
+        concat!("#[ig", "nore"),
+    ];
     let mut broken = Vec::new();
     for source in sources {
         for (index, line) in source.text.lines().enumerate() {
@@ -116,7 +144,10 @@ pub fn unfinished(sources: &[Source]) -> Vec<Violation> {
             }
             for word in words.into_iter().filter(|word| has_word(line, word)) {
                 let place = format!("{}:{}", source.path, index + 1);
-                broken.push(Violation { place, problem: format!("`{word}` is left") });
+                broken.push(Violation {
+                    place,
+                    problem: format!("`{word}` is left"),
+                });
             }
         }
     }
@@ -125,14 +156,19 @@ pub fn unfinished(sources: &[Source]) -> Vec<Violation> {
 
 /// Lines with their numbers, without comments and without the tests at the end of a file.
 fn product_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text.lines().enumerate().take_while(|(_, line)| !line.starts_with("mod tests {"));
+    let lines = text
+        .lines()
+        .enumerate()
+        .take_while(|(_, line)| !line.starts_with("mod tests {"));
     lines.map(|(index, line)| (index + 1, line.split("//").next().unwrap_or_default()))
 }
 
 /// Whether a path begins with a module of `std`, as it does in and after `use std::{fs::File, thread}`.
 fn uses_module(line: &str, module: &str) -> bool {
     let paths = line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
-    paths.filter_map(|path| path.split_once("::")).any(|(first, _)| module.strip_prefix("std::") == Some(first))
+    paths
+        .filter_map(|path| path.split_once("::"))
+        .any(|(first, _)| module.strip_prefix("std::") == Some(first))
 }
 
 /// Whether the word stands alone there.
@@ -150,8 +186,14 @@ mod tests {
     use super::*;
 
     fn check(path: &str, text: &str, expected: &[&str]) {
-        let source = Source { path: path.to_owned(), text: text.to_owned() };
-        let found: Vec<String> = impure(&[source]).into_iter().map(|broken| broken.place).collect();
+        let source = Source {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        };
+        let found: Vec<String> = impure(&[source])
+            .into_iter()
+            .map(|broken| broken.place)
+            .collect();
         assert_eq!(found, expected, "{path}: {text}");
     }
 
@@ -162,7 +204,11 @@ mod tests {
             "use std::time::Instant;\n",
             &["coordinator/scheduler/src/state.rs:1"],
         );
-        check("worker/core/src/lib.rs", "\nlet m: HashMap<u8, u8>;\n", &["worker/core/src/lib.rs:2"]);
+        check(
+            "worker/core/src/lib.rs",
+            "\nlet m: HashMap<u8, u8>;\n",
+            &["worker/core/src/lib.rs:2"],
+        );
         check(
             "coordinator/scheduler/src/apply.rs",
             "fn weight() -> f64 {\n",
@@ -173,21 +219,46 @@ mod tests {
     #[test]
     fn code_after_a_test_import_and_grouped_imports_are_checked() {
         let text = "#[cfg(test)]\nmod tests;\nuse std::{fs::File, thread};\nthread::yield_now();\n";
-        check("worker/core/src/lib.rs", text, &["worker/core/src/lib.rs:3", "worker/core/src/lib.rs:4"]);
+        check(
+            "worker/core/src/lib.rs",
+            text,
+            &["worker/core/src/lib.rs:3", "worker/core/src/lib.rs:4"],
+        );
     }
 
     #[test]
     fn comments_tests_and_other_crates_are_free() {
-        check("coordinator/scheduler/src/state.rs", "// Instant would be wrong here\nfn instantly() {}\n", &[]);
-        check("coordinator/scheduler/src/state.rs", "fn a() {}\n#[cfg(test)]\nmod tests { use std::fs; }\n", &[]);
-        check("coordinator/scheduler/src/plan.rs", "let share: f64 = 0.5;\n", &[]);
+        check(
+            "coordinator/scheduler/src/state.rs",
+            "// Instant would be wrong here\nfn instantly() {}\n",
+            &[],
+        );
+        check(
+            "coordinator/scheduler/src/state.rs",
+            "fn a() {}\n#[cfg(test)]\nmod tests { use std::fs; }\n",
+            &[],
+        );
+        check(
+            "coordinator/scheduler/src/plan.rs",
+            "let share: f64 = 0.5;\n",
+            &[],
+        );
         check("lib/client/src/lib.rs", "use std::time::Instant;\n", &[]);
-        check("coordinator/replication/src/volume/file.rs", "use std::fs::File;\n", &[]);
+        check(
+            "coordinator/replication/src/volume/file.rs",
+            "use std::fs::File;\n",
+            &[],
+        );
     }
 
     #[test]
     fn notes_to_oneself_are_found_as_whole_words() {
-        let source = |text: &str| vec![Source { path: "a.md".to_owned(), text: text.to_owned() }];
+        let source = |text: &str| {
+            vec![Source {
+                path: "a.md".to_owned(),
+                text: text.to_owned(),
+            }]
+        };
         assert_eq!(unfinished(&source(concat!("x\n// TO", "DO: y\n"))).len(), 1);
         assert_eq!(unfinished(&source(concat!("#[ig", "nore]\n"))).len(), 1);
         assert!(unfinished(&source("XXXL\n")).is_empty());

@@ -45,19 +45,28 @@ impl Expected {
         algorithm: Option<String>,
     ) -> Self {
         let announced = request.headers.get_all("x-amz-trailer").iter();
-        let announced = announced.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
+        let announced = announced
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(','));
         Self {
             content_md5,
             checksums,
             algorithm,
-            announced: announced.filter_map(|name| algorithm_of(name.trim())).collect(),
+            announced: announced
+                .filter_map(|name| algorithm_of(name.trim()))
+                .collect(),
             trailers: request.trailing_headers.clone(),
         }
     }
 
     /// A digester for the declared checksums; `always` names the endpoint's default algorithm.
     fn digester(&self, always: Option<&str>) -> Digester {
-        let said = |name: &str| self.checksums.each().iter().any(|(other, value)| *other == name && value.is_some());
+        let said = |name: &str| {
+            self.checksums
+                .each()
+                .iter()
+                .any(|(other, value)| *other == name && value.is_some())
+        };
         Digester::new(|name| {
             said(name)
                 || self.announced.iter().any(|other| other == name)
@@ -68,9 +77,13 @@ impl Expected {
 
     /// Reads the checksums from the trailers, once the body has ended.
     fn take_trailers(&mut self) {
-        let Some(headers) = self.trailers.take().and_then(|trailers| trailers.take()) else { return };
+        let Some(headers) = self.trailers.take().and_then(|trailers| trailers.take()) else {
+            return;
+        };
         for (name, value) in &headers {
-            let Some(algorithm) = algorithm_of(name.as_str()) else { continue };
+            let Some(algorithm) = algorithm_of(name.as_str()) else {
+                continue;
+            };
             if let (Some(slot), Ok(value)) = (self.checksums.slot(&algorithm), value.to_str()) {
                 *slot = Some(value.to_owned());
             }
@@ -78,7 +91,11 @@ impl Expected {
     }
 
     pub fn verify(&self, digests: &Digests) -> Result<(), Error> {
-        if self.content_md5.as_ref().is_some_and(|said| *said != digest::base64(&digests.md5)) {
+        if self
+            .content_md5
+            .as_ref()
+            .is_some_and(|said| *said != digest::base64(&digests.md5))
+        {
             return Err(Error::Digest("Content-MD5"));
         }
         match digests.checksums.mismatch(&self.checksums) {
@@ -91,7 +108,8 @@ impl Expected {
 /// The algorithm of a header such as `x-amz-checksum-crc32`, by its name in the API.
 fn algorithm_of(header: &str) -> Option<String> {
     let name = header.to_ascii_lowercase();
-    name.strip_prefix("x-amz-checksum-").map(str::to_ascii_uppercase)
+    name.strip_prefix("x-amz-checksum-")
+        .map(str::to_ascii_uppercase)
 }
 
 /// Writes a whole body to a spool. A body that breaks off leaves nothing.
@@ -110,7 +128,9 @@ pub async fn receive(
         Ok(spool)
     });
     let feeder = async move {
-        let Some(mut body) = body else { return Ok::<(), S3Error>(()) };
+        let Some(mut body) = body else {
+            return Ok::<(), S3Error>(());
+        };
         while let Some(bytes) = body.next().await {
             let bytes = bytes.map_err(broken_off)?;
             // A closed channel means that the writer failed; its error is returned below.
@@ -131,8 +151,10 @@ fn broken_off(error: StdError) -> S3Error {
     match error.downcast::<S3Error>() {
         Ok(error) => *error,
         Err(error) => {
-            let mut refused =
-                S3Error::with_message(S3ErrorCode::IncompleteBody, format!("the body broke off: {error}"));
+            let mut refused = S3Error::with_message(
+                S3ErrorCode::IncompleteBody,
+                format!("the body broke off: {error}"),
+            );
             refused.set_source(error);
             refused
         }
@@ -154,7 +176,10 @@ pub fn send(file: std::fs::File, range: Range<u64>) -> StreamingBlob {
         });
         read.await.map_err(io::Error::other)?
     });
-    StreamingBlob::new(Measured { stream: Box::pin(stream), remaining })
+    StreamingBlob::new(Measured {
+        stream: Box::pin(stream),
+        remaining,
+    })
 }
 
 fn read_at(file: &mut std::fs::File, range: &Range<u64>) -> io::Result<Bytes> {

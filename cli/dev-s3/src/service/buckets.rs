@@ -15,14 +15,23 @@ impl Endpoint {
             creation_date: Some(created.into()),
             name: Some(name),
         });
-        Ok(ListBucketsOutput { buckets: Some(buckets.collect()), ..Default::default() })
+        Ok(ListBucketsOutput {
+            buckets: Some(buckets.collect()),
+            ..Default::default()
+        })
     }
 
-    pub(super) async fn list_objects_v2(&self, input: ListObjectsV2Input) -> S3Result<ListObjectsV2Output> {
+    pub(super) async fn list_objects_v2(
+        &self,
+        input: ListObjectsV2Input,
+    ) -> S3Result<ListObjectsV2Output> {
         let limit = limit(input.max_keys)?;
         let mut query = Query {
             prefix: input.prefix.clone().unwrap_or_default(),
-            delimiter: input.delimiter.clone().filter(|delimiter| !delimiter.is_empty()),
+            delimiter: input
+                .delimiter
+                .clone()
+                .filter(|delimiter| !delimiter.is_empty()),
             after: input.start_after.clone(),
             after_prefix: None,
             limit,
@@ -33,7 +42,11 @@ impl Endpoint {
         let bucket = input.bucket.clone();
         let listing = self.run(move |store| store.list(&bucket, &query)).await?;
         let key_count = Some(listing.entries.len() as i32);
-        let next = listing.entries.last().filter(|_| listing.truncated).map(token_after);
+        let next = listing
+            .entries
+            .last()
+            .filter(|_| listing.truncated)
+            .map(token_after);
         let truncated = listing.truncated;
         let (contents, prefixes) = page(listing, input.encoding_type.as_ref());
         Ok(ListObjectsV2Output {
@@ -53,12 +66,22 @@ impl Endpoint {
         })
     }
 
-    pub(super) async fn list_objects(&self, input: ListObjectsInput) -> S3Result<ListObjectsOutput> {
+    pub(super) async fn list_objects(
+        &self,
+        input: ListObjectsInput,
+    ) -> S3Result<ListObjectsOutput> {
         let limit = limit(input.max_keys)?;
-        let delimiter = input.delimiter.clone().filter(|delimiter| !delimiter.is_empty());
+        let delimiter = input
+            .delimiter
+            .clone()
+            .filter(|delimiter| !delimiter.is_empty());
         let marker = input.marker.clone().filter(|marker| !marker.is_empty());
         // A marker that is a common prefix of the page before stands for everything below it.
-        let is_prefix = |marker: &String| delimiter.as_ref().is_some_and(|end| marker.ends_with(end.as_str()));
+        let is_prefix = |marker: &String| {
+            delimiter
+                .as_ref()
+                .is_some_and(|end| marker.ends_with(end.as_str()))
+        };
         let query = Query {
             prefix: input.prefix.clone().unwrap_or_default(),
             after_prefix: marker.clone().filter(is_prefix),
@@ -68,7 +91,11 @@ impl Endpoint {
         };
         let bucket = input.bucket.clone();
         let listing = self.run(move |store| store.list(&bucket, &query)).await?;
-        let next_marker = listing.entries.last().filter(|_| listing.truncated).map(|entry| entry.text().to_owned());
+        let next_marker = listing
+            .entries
+            .last()
+            .filter(|_| listing.truncated)
+            .map(|entry| entry.text().to_owned());
         let truncated = listing.truncated;
         let (contents, prefixes) = page(listing, input.encoding_type.as_ref());
         Ok(ListObjectsOutput {
@@ -89,8 +116,12 @@ impl Endpoint {
 
 fn limit(max_keys: Option<i32>) -> S3Result<usize> {
     let limit = max_keys.unwrap_or(MAX_KEYS).min(MAX_KEYS);
-    usize::try_from(limit)
-        .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, "max-keys must not be negative"))
+    usize::try_from(limit).map_err(|_| {
+        S3Error::with_message(
+            S3ErrorCode::InvalidArgument,
+            "max-keys must not be negative",
+        )
+    })
 }
 
 fn page(listing: Listing, encoding: Option<&EncodingType>) -> (Vec<Object>, Vec<CommonPrefix>) {
@@ -101,13 +132,17 @@ fn page(listing: Listing, encoding: Option<&EncodingType>) -> (Vec<Object>, Vec<
     let (mut contents, mut prefixes) = (Vec::new(), Vec::new());
     for entry in listing.entries {
         match entry {
-            Entry::Prefix(prefix) => prefixes.push(CommonPrefix { prefix: Some(encode(prefix)) }),
+            Entry::Prefix(prefix) => prefixes.push(CommonPrefix {
+                prefix: Some(encode(prefix)),
+            }),
             Entry::Object { key, record } => contents.push(Object {
                 key: Some(encode(key)),
                 e_tag: Some(ETag::Strong(record.etag.clone())),
                 last_modified: Some(record.modified().into()),
                 size: Some(record.size as i64),
-                storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
+                storage_class: Some(ObjectStorageClass::from_static(
+                    ObjectStorageClass::STANDARD,
+                )),
                 ..Default::default()
             }),
         }
@@ -125,9 +160,16 @@ fn token_after(last: &Entry) -> String {
 }
 
 fn resume(query: &mut Query, token: &str) -> S3Result<()> {
-    let refused = || S3Error::with_message(S3ErrorCode::InvalidArgument, "the continuation token is none of ours");
-    let text =
-        token.get(1..).and_then(|digits| hex::decode(digits).ok()).and_then(|bytes| String::from_utf8(bytes).ok());
+    let refused = || {
+        S3Error::with_message(
+            S3ErrorCode::InvalidArgument,
+            "the continuation token is none of ours",
+        )
+    };
+    let text = token
+        .get(1..)
+        .and_then(|digits| hex::decode(digits).ok())
+        .and_then(|bytes| String::from_utf8(bytes).ok());
     let text = text.ok_or_else(refused)?;
     match token.chars().next() {
         Some('k') => query.after = Some(text),
@@ -139,6 +181,11 @@ fn resume(query: &mut Query, token: &str) -> S3Result<()> {
 
 /// Percent-encodes what XML or a URL can't carry.
 pub fn url_encode(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~')
+        .remove(b'/');
     utf8_percent_encode(text, ESCAPED).to_string()
 }

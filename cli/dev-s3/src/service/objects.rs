@@ -1,9 +1,10 @@
 use std::{ops::Range, time::UNIX_EPOCH};
 
 use s3s::dto::{
-    CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, DeleteObjectInput, DeleteObjectOutput,
-    DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETag, ETagCondition, GetObjectInput, GetObjectOutput,
-    HeadObjectInput, HeadObjectOutput, MetadataDirective, PutObjectInput, PutObjectOutput, Timestamp,
+    CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, DeleteObjectInput,
+    DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETag,
+    ETagCondition, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput,
+    MetadataDirective, PutObjectInput, PutObjectOutput, Timestamp,
 };
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto};
 
@@ -34,7 +35,11 @@ macro_rules! described {
         let range = check_range($input.range.as_ref(), $record.size)?;
         let shown = range.clone().unwrap_or(0..$record.size);
         let has_checksums = range.is_none() && $input.checksum_mode.is_some();
-        let checksums = if has_checksums { $record.checksums.clone() } else { Checksums::default() };
+        let checksums = if has_checksums {
+            $record.checksums.clone()
+        } else {
+            Checksums::default()
+        };
         let output = $output {
             accept_ranges: Some("bytes".into()),
             content_length: Some((shown.end - shown.start) as i64),
@@ -56,7 +61,10 @@ macro_rules! described {
 }
 
 impl Endpoint {
-    pub(super) async fn put_object(&self, mut request: S3Request<PutObjectInput>) -> S3Result<PutObjectOutput> {
+    pub(super) async fn put_object(
+        &self,
+        mut request: S3Request<PutObjectInput>,
+    ) -> S3Result<PutObjectOutput> {
         let key = Key::parse(&request.input.key).map_err(Error::from)?;
         let bucket = request.input.bucket.clone();
         self.run({
@@ -67,7 +75,10 @@ impl Endpoint {
         let body = request.input.body.take();
         let input = &request.input;
         let checksums = checksums_of!(input);
-        let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
+        let algorithm = input
+            .checksum_algorithm
+            .as_ref()
+            .map(|algorithm| algorithm.as_str().to_owned());
         let mut expected = Expected::new(&request, input.content_md5.clone(), checksums, algorithm);
         let input = request.input;
         let condition = condition(input.if_match, input.if_none_match)?;
@@ -81,11 +92,17 @@ impl Endpoint {
         };
         let spool = body::receive(&self.store, body, &mut expected, Some(DEFAULT_CHECKSUM)).await?;
         let record = self
-            .run(move |store| store.put(&bucket, &key, spool, headers, &condition, |digests| expected.verify(digests)))
+            .run(move |store| {
+                store.put(&bucket, &key, spool, headers, &condition, |digests| {
+                    expected.verify(digests)
+                })
+            })
             .await?;
         Ok(PutObjectOutput {
             e_tag: Some(ETag::Strong(record.etag)),
-            checksum_type: Some(dto::ChecksumType::from_static(dto::ChecksumType::FULL_OBJECT)),
+            checksum_type: Some(dto::ChecksumType::from_static(
+                dto::ChecksumType::FULL_OBJECT,
+            )),
             ..with_checksums!(PutObjectOutput, record.checksums)
         })
     }
@@ -96,7 +113,9 @@ impl Endpoint {
         Ok(GetObjectOutput {
             body: Some(body::send(file, shown)),
             cache_control: input.response_cache_control.or(head.cache_control),
-            content_disposition: input.response_content_disposition.or(head.content_disposition),
+            content_disposition: input
+                .response_content_disposition
+                .or(head.content_disposition),
             content_encoding: input.response_content_encoding.or(head.content_encoding),
             content_language: input.response_content_language.or(head.content_language),
             content_type: input.response_content_type.or(head.content_type),
@@ -110,8 +129,15 @@ impl Endpoint {
     }
 
     pub(super) async fn copy_object(&self, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
-        let CopySource::Bucket { bucket, key: from, version_id: None } = input.copy_source else {
-            return Err(not_implemented("objects are copied from buckets, without versions"));
+        let CopySource::Bucket {
+            bucket,
+            key: from,
+            version_id: None,
+        } = input.copy_source
+        else {
+            return Err(not_implemented(
+                "objects are copied from buckets, without versions",
+            ));
         };
         let source = self.open(bucket.into(), from.into()).await?;
         let asked = Preconditions {
@@ -124,7 +150,9 @@ impl Endpoint {
             Error::NotModified => Error::Precondition,
             error => error,
         })?;
-        let replace = input.metadata_directive.is_some_and(|one| one.as_str() == MetadataDirective::REPLACE);
+        let replace = input
+            .metadata_directive
+            .is_some_and(|one| one.as_str() == MetadataDirective::REPLACE);
         let headers = if replace {
             Headers {
                 content_type: input.content_type,
@@ -138,20 +166,33 @@ impl Endpoint {
             source.record.headers.clone()
         };
         let key = Key::parse(&input.key).map_err(Error::from)?;
-        let chosen = input.checksum_algorithm.map_or(DEFAULT_CHECKSUM.to_owned(), |one| one.as_str().to_owned());
-        let record =
-            self.run(move |store| store.copy(source, &input.bucket, &key, headers, |name| name == chosen)).await?;
+        let chosen = input
+            .checksum_algorithm
+            .map_or(DEFAULT_CHECKSUM.to_owned(), |one| one.as_str().to_owned());
+        let record = self
+            .run(move |store| {
+                store.copy(source, &input.bucket, &key, headers, |name| name == chosen)
+            })
+            .await?;
         let result = CopyObjectResult {
             last_modified: Some(record.modified().into()),
             e_tag: Some(ETag::Strong(record.etag)),
             ..with_checksums!(CopyObjectResult, record.checksums)
         };
-        Ok(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+        Ok(CopyObjectOutput {
+            copy_object_result: Some(result),
+            ..Default::default()
+        })
     }
 
-    pub(super) async fn delete_object(&self, input: DeleteObjectInput) -> S3Result<DeleteObjectOutput> {
+    pub(super) async fn delete_object(
+        &self,
+        input: DeleteObjectInput,
+    ) -> S3Result<DeleteObjectOutput> {
         if input.if_match.is_some() || input.version_id.is_some() {
-            return Err(not_implemented("objects are deleted without conditions or versions"));
+            return Err(not_implemented(
+                "objects are deleted without conditions or versions",
+            ));
         }
         self.run(move |store| match existing_key(&input.key) {
             Err(Error::NoSuchKey(_)) => store.check_bucket(&input.bucket),
@@ -161,13 +202,23 @@ impl Endpoint {
         Ok(DeleteObjectOutput::default())
     }
 
-    pub(super) async fn delete_objects(&self, input: DeleteObjectsInput) -> S3Result<DeleteObjectsOutput> {
+    pub(super) async fn delete_objects(
+        &self,
+        input: DeleteObjectsInput,
+    ) -> S3Result<DeleteObjectsOutput> {
         let quiet = input.delete.quiet.unwrap_or(false);
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
         for object in input.delete.objects {
-            let one = DeleteObjectInput { bucket: input.bucket.clone(), key: object.key.clone(), ..Default::default() };
+            let one = DeleteObjectInput {
+                bucket: input.bucket.clone(),
+                key: object.key.clone(),
+                ..Default::default()
+            };
             match self.delete_object(one).await {
-                Ok(_) => deleted.push(DeletedObject { key: Some(object.key), ..Default::default() }),
+                Ok(_) => deleted.push(DeletedObject {
+                    key: Some(object.key),
+                    ..Default::default()
+                }),
                 // A missing bucket fails the whole request.
                 Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => return Err(error),
                 Err(error) => errors.push(dto::Error {
@@ -178,7 +229,11 @@ impl Endpoint {
                 }),
             }
         }
-        Ok(DeleteObjectsOutput { deleted: (!quiet).then_some(deleted), errors: Some(errors), ..Default::default() })
+        Ok(DeleteObjectsOutput {
+            deleted: (!quiet).then_some(deleted),
+            errors: Some(errors),
+            ..Default::default()
+        })
     }
 
     async fn open(&self, bucket: String, key: String) -> S3Result<Opened> {
@@ -201,9 +256,17 @@ struct Preconditions {
 impl Preconditions {
     /// Checks in the order of RFC 9110, section 13.2.2: a condition on the ETag overrules one on the time.
     fn check(&self, record: &Record) -> Result<(), Error> {
-        let matches = |condition: &ETagCondition| condition.as_etag().is_none_or(|etag| etag.value() == record.etag);
+        let matches = |condition: &ETagCondition| {
+            condition
+                .as_etag()
+                .is_none_or(|etag| etag.value() == record.etag)
+        };
         // HTTP's times have whole seconds.
-        let seconds = record.modified().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let seconds = record
+            .modified()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         let modified = Timestamp::from(UNIX_EPOCH + std::time::Duration::from_secs(seconds));
         let held = match (&self.if_match, &self.if_unmodified_since) {
             (Some(condition), _) => matches(condition),
@@ -218,29 +281,51 @@ impl Preconditions {
             (None, Some(time)) => modified <= *time,
             (None, None) => false,
         };
-        if known { Err(Error::NotModified) } else { Ok(()) }
+        if known {
+            Err(Error::NotModified)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// The condition of a write.
-pub fn condition(if_match: Option<ETagCondition>, if_none_match: Option<ETagCondition>) -> S3Result<Condition> {
-    if if_none_match.as_ref().is_some_and(|condition| !condition.is_any()) {
+pub fn condition(
+    if_match: Option<ETagCondition>,
+    if_none_match: Option<ETagCondition>,
+) -> S3Result<Condition> {
+    if if_none_match
+        .as_ref()
+        .is_some_and(|condition| !condition.is_any())
+    {
         return Err(not_implemented("If-None-Match of a write is `*` or absent"));
     }
-    let etag = if_match.map(|condition| condition.into_etag().map_or(String::new(), ETag::into_value));
-    Ok(Condition { absent: if_none_match.is_some(), etag })
+    let etag = if_match.map(|condition| {
+        condition
+            .into_etag()
+            .map_or(String::new(), ETag::into_value)
+    });
+    Ok(Condition {
+        absent: if_none_match.is_some(),
+        etag,
+    })
 }
 
 /// Removes `aws-chunked`, which describes the transfer and not the content.
 pub fn without_chunking(encoding: Option<String>) -> Option<String> {
     let encoding = encoding?;
-    let kept: Vec<&str> =
-        encoding.split(',').map(str::trim).filter(|one| !one.is_empty() && *one != "aws-chunked").collect();
+    let kept: Vec<&str> = encoding
+        .split(',')
+        .map(str::trim)
+        .filter(|one| !one.is_empty() && *one != "aws-chunked")
+        .collect();
     (!kept.is_empty()).then(|| kept.join(","))
 }
 
 fn check_range(range: Option<&dto::Range>, size: u64) -> Result<Option<Range<u64>>, Error> {
-    range.map(|range| range.check(size).map_err(|_| Error::Range(size))).transpose()
+    range
+        .map(|range| range.check(size).map_err(|_| Error::Range(size)))
+        .transpose()
 }
 
 /// Objects are read by ranges; by the number of a part only where there is one.
@@ -248,8 +333,13 @@ fn check_part(number: Option<i32>, record: &Record) -> S3Result<bool> {
     match number {
         None => Ok(false),
         Some(1) if record.parts <= 1 => Ok(true),
-        Some(_) if record.parts > 1 => Err(not_implemented("an object is read by ranges, not by its parts")),
-        Some(_) => Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "the object has no part of that number")),
+        Some(_) if record.parts > 1 => Err(not_implemented(
+            "an object is read by ranges, not by its parts",
+        )),
+        Some(_) => Err(S3Error::with_message(
+            S3ErrorCode::InvalidArgument,
+            "the object has no part of that number",
+        )),
     }
 }
 
@@ -259,7 +349,11 @@ fn content_range(range: &Range<u64>, size: u64) -> String {
 
 fn checksum_type(record: &Record, shown: &Checksums) -> Option<dto::ChecksumType> {
     use dto::ChecksumType as Type;
-    let kind = if record.composite { Type::COMPOSITE } else { Type::FULL_OBJECT };
+    let kind = if record.composite {
+        Type::COMPOSITE
+    } else {
+        Type::FULL_OBJECT
+    };
     (!shown.is_empty()).then(|| Type::from_static(kind))
 }
 

@@ -36,8 +36,14 @@ impl Endpoint {
                 cache_control: input.cache_control,
                 metadata: input.metadata.unwrap_or_default().into_iter().collect(),
             },
-            checksum_algorithm: input.checksum_algorithm.as_ref().map(|one| one.as_str().to_owned()),
-            checksum_type: input.checksum_type.as_ref().map(|one| one.as_str().to_owned()),
+            checksum_algorithm: input
+                .checksum_algorithm
+                .as_ref()
+                .map(|one| one.as_str().to_owned()),
+            checksum_type: input
+                .checksum_type
+                .as_ref()
+                .map(|one| one.as_str().to_owned()),
         };
         let id = self.run(move |store| store.create_upload(upload)).await?;
         Ok(CreateMultipartUploadOutput {
@@ -50,22 +56,40 @@ impl Endpoint {
         })
     }
 
-    pub(super) async fn upload_part(&self, mut request: S3Request<UploadPartInput>) -> S3Result<UploadPartOutput> {
+    pub(super) async fn upload_part(
+        &self,
+        mut request: S3Request<UploadPartInput>,
+    ) -> S3Result<UploadPartOutput> {
         let number = request.input.part_number;
         if !(1..=MAX_PART).contains(&number) {
-            return Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "part numbers are 1 to 10000"));
+            return Err(S3Error::with_message(
+                S3ErrorCode::InvalidArgument,
+                "part numbers are 1 to 10000",
+            ));
         }
         let body = request.input.body.take();
         let input = &request.input;
-        let (bucket, key, id) = (input.bucket.clone(), input.key.clone(), input.upload_id.clone());
-        let upload = self.run(move |store| store.upload(&bucket, &key, &id)).await?;
+        let (bucket, key, id) = (
+            input.bucket.clone(),
+            input.key.clone(),
+            input.upload_id.clone(),
+        );
+        let upload = self
+            .run(move |store| store.upload(&bucket, &key, &id))
+            .await?;
         let checksums = checksums_of!(input);
-        let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
+        let algorithm = input
+            .checksum_algorithm
+            .as_ref()
+            .map(|algorithm| algorithm.as_str().to_owned());
         let mut expected = Expected::new(&request, input.content_md5.clone(), checksums, algorithm);
         let always = upload.checksum_algorithm.clone();
         let spool = body::receive(&self.store, body, &mut expected, always.as_deref()).await?;
-        let part =
-            self.run(move |store| store.put_part(&upload, number, spool, |digests| expected.verify(digests))).await?;
+        let part = self
+            .run(move |store| {
+                store.put_part(&upload, number, spool, |digests| expected.verify(digests))
+            })
+            .await?;
         Ok(UploadPartOutput {
             e_tag: Some(ETag::Strong(part.etag)),
             ..with_checksums!(UploadPartOutput, part.checksums)
@@ -73,18 +97,31 @@ impl Endpoint {
     }
 
     /// Reads a range of an object, and uploads it as a part.
-    pub(super) async fn copy_part(&self, request: S3Request<UploadPartCopyInput>) -> S3Result<UploadPartCopyOutput> {
+    pub(super) async fn copy_part(
+        &self,
+        request: S3Request<UploadPartCopyInput>,
+    ) -> S3Result<UploadPartCopyOutput> {
         let input = request.input.clone();
-        let CopySource::Bucket { bucket, key, version_id: None } = input.copy_source else {
+        let CopySource::Bucket {
+            bucket,
+            key,
+            version_id: None,
+        } = input.copy_source
+        else {
             let message = "parts are copied from buckets, without versions";
             return Err(S3Error::with_message(S3ErrorCode::NotImplemented, message));
         };
-        let range = input.copy_source_range.as_deref().map(Range::parse).transpose();
+        let range = input
+            .copy_source_range
+            .as_deref()
+            .map(Range::parse)
+            .transpose();
         let source = self.get_object(GetObjectInput {
             bucket: bucket.into(),
             key: key.into(),
-            range: range
-                .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, "write `bytes=FIRST-LAST`"))?,
+            range: range.map_err(|_| {
+                S3Error::with_message(S3ErrorCode::InvalidArgument, "write `bytes=FIRST-LAST`")
+            })?,
             if_match: input.copy_source_if_match,
             if_none_match: input.copy_source_if_none_match,
             if_modified_since: input.copy_source_if_modified_since,
@@ -92,9 +129,24 @@ impl Endpoint {
             ..Default::default()
         });
         let body = source.await?.body;
-        let request = request.map_input(|UploadPartCopyInput { bucket, key, upload_id, part_number, .. }| {
-            UploadPartInput { bucket, key, upload_id, part_number, body, ..Default::default() }
-        });
+        let request = request.map_input(
+            |UploadPartCopyInput {
+                 bucket,
+                 key,
+                 upload_id,
+                 part_number,
+                 ..
+             }| {
+                UploadPartInput {
+                    bucket,
+                    key,
+                    upload_id,
+                    part_number,
+                    body,
+                    ..Default::default()
+                }
+            },
+        );
         let part = self.upload_part(request).await?;
         let result = CopyPartResult {
             e_tag: part.e_tag,
@@ -105,7 +157,10 @@ impl Endpoint {
             checksum_sha256: part.checksum_sha256,
             ..Default::default()
         };
-        Ok(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() })
+        Ok(UploadPartCopyOutput {
+            copy_part_result: Some(result),
+            ..Default::default()
+        })
     }
 
     pub(super) async fn complete_upload(
@@ -114,9 +169,16 @@ impl Endpoint {
     ) -> S3Result<CompleteMultipartUploadOutput> {
         let key = Key::parse(&input.key).map_err(Error::from)?;
         let mut parts = Vec::new();
-        for part in input.multipart_upload.and_then(|list| list.parts).unwrap_or_default() {
+        for part in input
+            .multipart_upload
+            .and_then(|list| list.parts)
+            .unwrap_or_default()
+        {
             let (Some(number), Some(etag)) = (part.part_number, part.e_tag) else {
-                return Err(S3Error::with_message(S3ErrorCode::MalformedXML, "a part lacks its number or its ETag"));
+                return Err(S3Error::with_message(
+                    S3ErrorCode::MalformedXML,
+                    "a part lacks its number or its ETag",
+                ));
             };
             let checksums = checksums_of!(part);
             parts.push((number, etag.into_value(), checksums));
@@ -124,18 +186,27 @@ impl Endpoint {
         let completion = Completion {
             parts,
             expected: checksums_of!(input),
-            size: input.mpu_object_size.and_then(|size| u64::try_from(size).ok()),
+            size: input
+                .mpu_object_size
+                .and_then(|size| u64::try_from(size).ok()),
             condition: condition(input.if_match, input.if_none_match)?,
         };
         let (bucket, id) = (input.bucket.clone(), input.upload_id);
-        let completed = self.run(move |store| store.complete(&bucket, &key, &id, &completion)).await?;
-        let kind = if completed.composite { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT };
+        let completed = self
+            .run(move |store| store.complete(&bucket, &key, &id, &completion))
+            .await?;
+        let kind = if completed.composite {
+            ChecksumType::COMPOSITE
+        } else {
+            ChecksumType::FULL_OBJECT
+        };
         Ok(CompleteMultipartUploadOutput {
             location: Some(format!("/{}/{}", input.bucket, url_encode(&input.key))),
             bucket: Some(input.bucket),
             key: Some(input.key),
             e_tag: Some(ETag::Strong(completed.etag)),
-            checksum_type: (!completed.checksums.is_empty()).then(|| ChecksumType::from_static(kind)),
+            checksum_type: (!completed.checksums.is_empty())
+                .then(|| ChecksumType::from_static(kind)),
             ..with_checksums!(CompleteMultipartUploadOutput, completed.checksums)
         })
     }
@@ -143,7 +214,11 @@ impl Endpoint {
     pub(super) async fn list_parts(&self, input: ListPartsInput) -> S3Result<ListPartsOutput> {
         let limit = input.max_parts.unwrap_or(MAX_PAGE).clamp(0, MAX_PAGE);
         let after = input.part_number_marker.unwrap_or(0);
-        let (bucket, key, id) = (input.bucket.clone(), input.key.clone(), input.upload_id.clone());
+        let (bucket, key, id) = (
+            input.bucket.clone(),
+            input.key.clone(),
+            input.upload_id.clone(),
+        );
         let (upload, parts) = self
             .run(move |store| {
                 let upload = store.upload(&bucket, &key, &id)?;
@@ -151,9 +226,16 @@ impl Endpoint {
                 Ok((upload, parts))
             })
             .await?;
-        let behind: Vec<_> = parts.into_iter().filter(|part| part.number > after).collect();
+        let behind: Vec<_> = parts
+            .into_iter()
+            .filter(|part| part.number > after)
+            .collect();
         let truncated = limit > 0 && behind.len() > limit as usize;
-        let parts: Vec<Part> = behind.into_iter().take(limit as usize).map(shown_part).collect();
+        let parts: Vec<Part> = behind
+            .into_iter()
+            .take(limit as usize)
+            .map(shown_part)
+            .collect();
         Ok(ListPartsOutput {
             bucket: Some(input.bucket),
             key: Some(input.key),
@@ -171,19 +253,33 @@ impl Endpoint {
     }
 
     /// Pages are cut behind (key, upload); a delimiter is not supported.
-    pub(super) async fn list_uploads(&self, input: ListMultipartUploadsInput) -> S3Result<ListMultipartUploadsOutput> {
-        if input.delimiter.as_ref().is_some_and(|delimiter| !delimiter.is_empty()) {
-            return Err(super::not_implemented("uploads are listed without a delimiter"));
+    pub(super) async fn list_uploads(
+        &self,
+        input: ListMultipartUploadsInput,
+    ) -> S3Result<ListMultipartUploadsOutput> {
+        if input
+            .delimiter
+            .as_ref()
+            .is_some_and(|delimiter| !delimiter.is_empty())
+        {
+            return Err(super::not_implemented(
+                "uploads are listed without a delimiter",
+            ));
         }
         let limit = input.max_uploads.unwrap_or(MAX_PAGE).clamp(0, MAX_PAGE) as usize;
         let prefix = input.prefix.clone().unwrap_or_default();
         let key_marker = input.key_marker.clone().filter(|marker| !marker.is_empty());
-        let id_marker = input.upload_id_marker.clone().filter(|marker| !marker.is_empty());
+        let id_marker = input
+            .upload_id_marker
+            .clone()
+            .filter(|marker| !marker.is_empty());
         let bucket = input.bucket.clone();
         let mut uploads = self.run(move |store| store.uploads(&bucket)).await?;
         if let Some(marker) = key_marker {
             // Uploads of the marker's key are listed only after the upload marker; without that marker, none are.
-            let behind = uploads.iter().position(|one| one.key == marker && Some(&one.id) == id_marker.as_ref());
+            let behind = uploads
+                .iter()
+                .position(|one| one.key == marker && Some(&one.id) == id_marker.as_ref());
             let mut index = 0;
             uploads.retain(|one| {
                 index += 1;
@@ -201,7 +297,12 @@ impl Endpoint {
         Ok(ListMultipartUploadsOutput {
             next_key_marker: last.map(|upload| encode(&upload.key)),
             next_upload_id_marker: last.map(|upload| upload.id.clone()),
-            uploads: Some(uploads.iter().map(|upload| shown_upload(upload, encode(&upload.key))).collect()),
+            uploads: Some(
+                uploads
+                    .iter()
+                    .map(|upload| shown_upload(upload, encode(&upload.key)))
+                    .collect(),
+            ),
             bucket: Some(input.bucket),
             prefix: input.prefix,
             key_marker: input.key_marker,
@@ -229,7 +330,10 @@ fn shown_upload(upload: &Upload, key: String) -> MultipartUpload {
         initiated: Some(upload.initiated().into()),
         key: Some(key),
         upload_id: Some(upload.id.clone()),
-        checksum_algorithm: upload.checksum_algorithm.clone().map(ChecksumAlgorithm::from),
+        checksum_algorithm: upload
+            .checksum_algorithm
+            .clone()
+            .map(ChecksumAlgorithm::from),
         checksum_type: upload.checksum_type.clone().map(ChecksumType::from),
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         ..Default::default()

@@ -74,7 +74,9 @@ impl From<Error> for S3Error {
             Error::Precondition => S3ErrorCode::PreconditionFailed,
             Error::NotModified => S3ErrorCode::NotModified,
             Error::Range(_) => S3ErrorCode::InvalidRange,
-            Error::Io(source) if source.kind() == io::ErrorKind::PermissionDenied => S3ErrorCode::AccessDenied,
+            Error::Io(source) if source.kind() == io::ErrorKind::PermissionDenied => {
+                S3ErrorCode::AccessDenied
+            }
             Error::Io(source) => {
                 tracing::error!(error = %source, "the S3 directory failed");
                 S3ErrorCode::InternalError

@@ -5,13 +5,17 @@ pub struct Key(String);
 /// The reason why a key can't be a path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    #[error("the key `{0}` has a part `.` or `..`, which this endpoint refuses: it keeps objects as plain files")]
+    #[error(
+        "the key `{0}` has a part `.` or `..`, which this endpoint refuses: it keeps objects as plain files"
+    )]
     Dots(String),
     #[error(
         "the key `{0}` begins or ends with `/` or has `//`, which this endpoint refuses: it keeps objects as plain files"
     )]
     Slashes(String),
-    #[error("a key holds a zero byte, which this endpoint refuses: it keeps objects as plain files")]
+    #[error(
+        "a key holds a zero byte, which this endpoint refuses: it keeps objects as plain files"
+    )]
     Zero,
     #[error("the key is empty or longer than 1,024 bytes, or a part of it is longer than 255")]
     Length,
@@ -68,7 +72,10 @@ mod tests {
     #[test]
     fn dots_within_a_name_are_just_letters() {
         for text in ["...", "a..b", ".hidden/x.", "…", "a b/é"] {
-            assert_eq!(Key::parse(text).map(|key| key.as_str().to_owned()), Ok(text.to_owned()));
+            assert_eq!(
+                Key::parse(text).map(|key| key.as_str().to_owned()),
+                Ok(text.to_owned())
+            );
         }
     }
 }

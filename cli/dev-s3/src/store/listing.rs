@@ -50,22 +50,33 @@ impl Store {
         while let Some(found) = walk.next()? {
             let FoundEntry { key, folder, name } = found;
             if entries.len() == query.limit {
-                return Ok(Listing { entries, truncated: query.limit > 0 });
+                return Ok(Listing {
+                    entries,
+                    truncated: query.limit > 0,
+                });
             }
-            let common = query.delimiter.as_deref().and_then(|delimiter| common_prefix(&key, &query.prefix, delimiter));
+            let common = query
+                .delimiter
+                .as_deref()
+                .and_then(|delimiter| common_prefix(&key, &query.prefix, delimiter));
             if let Some(prefix) = common {
                 walk.skip = Some(prefix.to_owned());
                 entries.push(Entry::Prefix(prefix.to_owned()));
                 continue;
             }
             // A file that was deleted since its folder was read is skipped.
-            let Ok(stat) = rustix::fs::statat(&folder, &name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+            let Ok(stat) = rustix::fs::statat(&folder, &name, AtFlags::SYMLINK_NOFOLLOW) else {
+                continue;
+            };
             if is_file(&stat) {
                 let record = Box::new(self.record(bucket, &key, &stat));
                 entries.push(Entry::Object { key, record });
             }
         }
-        Ok(Listing { entries, truncated: false })
+        Ok(Listing {
+            entries,
+            truncated: false,
+        })
     }
 }
 
@@ -102,8 +113,16 @@ struct FoundEntry {
 
 impl<'a> Walk<'a> {
     fn new(bucket: OwnedFd, query: &'a Query) -> Result<Self> {
-        let top = Level { names: names(&bucket)?, folder: bucket.into(), path: String::new() };
-        Ok(Self { query, stack: vec![top], skip: query.after_prefix.clone() })
+        let top = Level {
+            names: names(&bucket)?,
+            folder: bucket.into(),
+            path: String::new(),
+        };
+        Ok(Self {
+            query,
+            stack: vec![top],
+            skip: query.after_prefix.clone(),
+        })
     }
 
     fn next(&mut self) -> Result<Option<FoundEntry>> {
@@ -115,13 +134,23 @@ impl<'a> Walk<'a> {
             let path = format!("{}{name}", level.path);
             let folder = level.folder.clone();
             match name.strip_suffix('/') {
-                None if self.wants_key(&path) => return Ok(Some(FoundEntry { key: path, folder, name })),
+                None if self.wants_key(&path) => {
+                    return Ok(Some(FoundEntry {
+                        key: path,
+                        folder,
+                        name,
+                    }));
+                }
                 Some(inner) if self.may_hold(&path) => {
                     use rustix::io::Errno;
                     match open_folder(&folder, inner) {
                         Ok(opened) => {
                             let names = names(&opened)?;
-                            self.stack.push(Level { names, folder: opened.into(), path });
+                            self.stack.push(Level {
+                                names,
+                                folder: opened.into(),
+                                path,
+                            });
                         }
                         // The folder was removed or replaced since its name was read.
                         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
@@ -137,15 +166,25 @@ impl<'a> Walk<'a> {
     fn wants_key(&self, key: &str) -> bool {
         key.starts_with(&self.query.prefix)
             && self.query.after.as_deref().is_none_or(|after| key > after)
-            && self.skip.as_deref().is_none_or(|skip| !key.starts_with(skip))
+            && self
+                .skip
+                .as_deref()
+                .is_none_or(|skip| !key.starts_with(skip))
     }
 
     /// Whether a key that begins with `path` may be wanted.
     fn may_hold(&self, path: &str) -> bool {
         let prefix = self.query.prefix.as_str();
         (path.starts_with(prefix) || prefix.starts_with(path))
-            && self.query.after.as_deref().is_none_or(|after| path > after || after.starts_with(path))
-            && self.skip.as_deref().is_none_or(|skip| !path.starts_with(skip))
+            && self
+                .query
+                .after
+                .as_deref()
+                .is_none_or(|after| path > after || after.starts_with(path))
+            && self
+                .skip
+                .as_deref()
+                .is_none_or(|skip| !path.starts_with(skip))
     }
 }
 
@@ -154,15 +193,19 @@ fn names(folder: &OwnedFd) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {
         let entry = entry?;
-        let Ok(name) = entry.file_name().to_str() else { continue };
+        let Ok(name) = entry.file_name().to_str() else {
+            continue;
+        };
         if name == "." || name == ".." {
             continue;
         }
         let kind = match entry.file_type() {
-            FileType::Unknown => match rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) {
-                Ok(stat) => FileType::from_raw_mode(stat.st_mode),
-                Err(_) => continue,
-            },
+            FileType::Unknown => {
+                match rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) {
+                    Ok(stat) => FileType::from_raw_mode(stat.st_mode),
+                    Err(_) => continue,
+                }
+            }
             kind => kind,
         };
         match kind {

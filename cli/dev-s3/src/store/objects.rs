@@ -6,7 +6,8 @@ use rustix::{
 };
 
 use super::{
-    Error, Headers, Key, RESOLVE_IN_BUCKET, Record, Result, Spool, Store, open_folder, remove_file, spool::Spooled,
+    Error, Headers, Key, RESOLVE_IN_BUCKET, Record, Result, Spool, Store, open_folder, remove_file,
+    spool::Spooled,
 };
 use crate::digest::{self, Digester};
 
@@ -33,7 +34,13 @@ impl Store {
         let folder = self.bucket(bucket)?;
         // A named pipe in the folder must not block us: it is no object.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = match rustix::fs::openat2(&folder, key.as_str(), flags, Mode::empty(), RESOLVE_IN_BUCKET) {
+        let file = match rustix::fs::openat2(
+            &folder,
+            key.as_str(),
+            flags,
+            Mode::empty(),
+            RESOLVE_IN_BUCKET,
+        ) {
             Ok(file) => file,
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::NXIO) => {
                 return Err(Error::NoSuchKey(key.as_str().to_owned()));
@@ -44,7 +51,10 @@ impl Store {
         if !is_file(&stat) {
             return Err(Error::NoSuchKey(key.as_str().to_owned()));
         }
-        Ok(Opened { file: file.into(), record: self.record(bucket, key.as_str(), &stat) })
+        Ok(Opened {
+            file: file.into(),
+            record: self.record(bucket, key.as_str(), &stat),
+        })
     }
 
     /// Stores a body as the object of `key`. The object is durable when this returns.
@@ -83,7 +93,9 @@ impl Store {
         let mut spool = Spool::new(self, Digester::new(wanted))?;
         let mut file = source.file;
         spool.append_digested(&mut file)?;
-        self.put(bucket, key, spool, headers, &Condition::default(), |_| Ok(()))
+        self.put(bucket, key, spool, headers, &Condition::default(), |_| {
+            Ok(())
+        })
     }
 
     /// Removes the object; one that isn't there is removed already.
@@ -96,7 +108,9 @@ impl Store {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
-        let Some(stat) = stat_file(&parent, name)? else { return Ok(()) };
+        let Some(stat) = stat_file(&parent, name)? else {
+            return Ok(());
+        };
         remove_file(&parent, name)?;
         self.remove_record(bucket, key, stat.st_ino);
         remove_folders(&folder, folders);
@@ -139,19 +153,36 @@ impl Store {
         Ok(())
     }
 
-    fn check(&self, bucket: &str, key: &Key, before: Option<&Stat>, condition: &Condition) -> Result<()> {
+    fn check(
+        &self,
+        bucket: &str,
+        key: &Key,
+        before: Option<&Stat>,
+        condition: &Condition,
+    ) -> Result<()> {
         let holds = match (before, &condition.etag) {
             (Some(_), _) if condition.absent => false,
             (_, None) => true,
             (None, Some(_)) => return Err(Error::NoSuchKey(key.as_str().to_owned())),
-            (Some(stat), Some(etag)) => etag.is_empty() || self.record(bucket, key.as_str(), stat).etag == *etag,
+            (Some(stat), Some(etag)) => {
+                etag.is_empty() || self.record(bucket, key.as_str(), stat).etag == *etag
+            }
         };
-        if holds { Ok(()) } else { Err(Error::Precondition) }
+        if holds {
+            Ok(())
+        } else {
+            Err(Error::Precondition)
+        }
     }
 }
 
 /// Renames the file to its place, making folders as needed, and syncs every folder that changed.
-fn place(bucket: &OwnedFd, folders: Option<&str>, name: &str, spooled: &mut Spooled) -> rustix::io::Result<()> {
+fn place(
+    bucket: &OwnedFd,
+    folders: Option<&str>,
+    name: &str,
+    spooled: &mut Spooled,
+) -> rustix::io::Result<()> {
     let mut last = Errno::NOENT;
     for _ in 0..ATTEMPTS {
         let placed = make_folders(bucket, folders).and_then(|parent| {
@@ -178,7 +209,9 @@ fn make_folders(bucket: &OwnedFd, folders: Option<&str>) -> rustix::io::Result<O
         Err(Errno::NOENT) => {}
         other => return other,
     }
-    let mut parent = bucket.try_clone().map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
+    let mut parent = bucket
+        .try_clone()
+        .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?;
     for part in folders.into_iter().flat_map(|folders| folders.split('/')) {
         match rustix::fs::mkdirat(&parent, part, Mode::from_raw_mode(0o777)) {
             Ok(()) => rustix::fs::fsync(&parent)?,
@@ -198,7 +231,9 @@ fn remove_folders(bucket: &OwnedFd, folders: Option<&str>) {
             Some((above, name)) => (Some(above), name),
             None => (None, path),
         };
-        let Ok(parent) = open_parent(bucket, above) else { return };
+        let Ok(parent) = open_parent(bucket, above) else {
+            return;
+        };
         if rustix::fs::unlinkat(&parent, name, AtFlags::REMOVEDIR).is_err() {
             return;
         }

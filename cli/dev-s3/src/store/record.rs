@@ -68,8 +68,10 @@ impl Record {
             parts: 0,
             upload: None,
         };
-        let identity =
-            format!("{} {} {} {} {}", record.inode, record.size, record.modified_ns, stat.st_ctime, stat.st_ctime_nsec);
+        let identity = format!(
+            "{} {} {} {} {}",
+            record.inode, record.size, record.modified_ns, stat.st_ctime, stat.st_ctime_nsec
+        );
         // The ending tells clients that it is no MD5 of the content.
         record.etag = format!("{}-1", hex::encode(digest::md5(identity.as_bytes())));
         record
@@ -77,7 +79,9 @@ impl Record {
 
     /// Whether the record describes the file as it is now.
     fn matches(&self, stat: &Stat) -> bool {
-        self.inode == stat.st_ino && self.size == stat.st_size as u64 && self.modified_ns == modified_ns(stat)
+        self.inode == stat.st_ino
+            && self.size == stat.st_size as u64
+            && self.modified_ns == modified_ns(stat)
     }
 
     pub fn modified(&self) -> SystemTime {
@@ -90,8 +94,12 @@ impl Store {
     /// The record of a file, made up when it has none.
     pub(super) fn record(&self, bucket: &str, key: &str, stat: &Stat) -> Record {
         let path = self.record_path(bucket, key, stat.st_ino);
-        let written = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-        let Some(record) = written.filter(|record| record.matches(stat)) else { return Record::by_hand(stat) };
+        let written = fs::read(&path)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+        let Some(record) = written.filter(|record| record.matches(stat)) else {
+            return Record::by_hand(stat);
+        };
         if fs::metadata(&path).and_then(|file| file.modified()).ok() != Some(changed(stat)) {
             match self.has_content(bucket, key, &record) {
                 Some(true) => self.confirm_record(bucket, key, stat),
@@ -108,8 +116,8 @@ impl Store {
 
     /// Notes that the record describes the file's content as of `stat`. A failure only costs a later comparison.
     pub(super) fn confirm_record(&self, bucket: &str, key: &str, stat: &Stat) {
-        let _ =
-            File::open(self.record_path(bucket, key, stat.st_ino)).and_then(|file| file.set_modified(changed(stat)));
+        let _ = File::open(self.record_path(bucket, key, stat.st_ino))
+            .and_then(|file| file.set_modified(changed(stat)));
     }
 
     /// Compares a file with its record's digests. `None` if it is gone, or if no digest covers all of it.
@@ -118,11 +126,24 @@ impl Store {
             return None;
         }
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let mut file =
-            File::from(openat2(self.bucket(bucket).ok()?, key, flags, Mode::empty(), RESOLVE_IN_BUCKET).ok()?);
+        let mut file = File::from(
+            openat2(
+                self.bucket(bucket).ok()?,
+                key,
+                flags,
+                Mode::empty(),
+                RESOLVE_IN_BUCKET,
+            )
+            .ok()?,
+        );
         fstat(&file).ok().filter(|stat| record.matches(stat))?;
-        let is_recorded =
-            |wanted: &str| record.checksums.each().iter().any(|(name, sum)| *name == wanted && sum.is_some());
+        let is_recorded = |wanted: &str| {
+            record
+                .checksums
+                .each()
+                .iter()
+                .any(|(name, sum)| *name == wanted && sum.is_some())
+        };
         let (mut digester, mut buffer) = (Digester::new(is_recorded), vec![0; 256 << 10]);
         while let length @ 1.. = file.read(&mut buffer).ok()? {
             digester.update(&buffer[..length]);
@@ -136,15 +157,25 @@ impl Store {
     }
 
     fn record_path(&self, bucket: &str, key: &str, inode: u64) -> PathBuf {
-        self.private("records").join(bucket).join(record_name(key, inode))
+        self.private("records")
+            .join(bucket)
+            .join(record_name(key, inode))
     }
 
     /// Writes the record. This precedes the file's rename, so that no reader finds the object without it. Records are
     /// named after the inode, so the old file keeps its record until it is replaced.
-    pub(super) fn write_record(&self, bucket: &str, key: &Key, record: &Record) -> std::io::Result<()> {
+    pub(super) fn write_record(
+        &self,
+        bucket: &str,
+        key: &Key,
+        record: &Record,
+    ) -> std::io::Result<()> {
         let folder = self.private("records").join(bucket);
         fs::create_dir_all(&folder)?;
-        self.write_private(&folder.join(record_name(key.as_str(), record.inode)), &serde_json::to_vec(record)?)
+        self.write_private(
+            &folder.join(record_name(key.as_str(), record.inode)),
+            &serde_json::to_vec(record)?,
+        )
     }
 
     pub(super) fn remove_record(&self, bucket: &str, key: &Key, inode: u64) {
@@ -162,5 +193,9 @@ pub fn modified_ns(stat: &Stat) -> i128 {
 }
 
 fn changed(stat: &Stat) -> SystemTime {
-    UNIX_EPOCH + Duration::new(stat.st_ctime.try_into().unwrap_or(0), stat.st_ctime_nsec as u32)
+    UNIX_EPOCH
+        + Duration::new(
+            stat.st_ctime.try_into().unwrap_or(0),
+            stat.st_ctime_nsec as u32,
+        )
 }

@@ -30,8 +30,18 @@ impl Spool {
     pub fn new(store: &Arc<Store>, digester: Digester) -> io::Result<Self> {
         let name = store.temporary_name();
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
-        let file = rustix::fs::openat(&store.temporary_directory, &name, flags, Mode::from_raw_mode(0o666))?;
-        Ok(Self { store: Arc::clone(store), name: Some(name), file: file.into(), digester })
+        let file = rustix::fs::openat(
+            &store.temporary_directory,
+            &name,
+            flags,
+            Mode::from_raw_mode(0o666),
+        )?;
+        Ok(Self {
+            store: Arc::clone(store),
+            name: Some(name),
+            file: file.into(),
+            digester,
+        })
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

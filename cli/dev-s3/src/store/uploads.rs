@@ -83,7 +83,10 @@ impl Store {
     pub fn create_upload(&self, mut upload: Upload) -> Result<String> {
         self.check_bucket(&upload.bucket)?;
         upload.id = random_id()?;
-        upload.initiated_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        upload.initiated_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as u64;
         let folder = self.private("uploads").join(&upload.id);
         fs::create_dir(&folder)?;
         self.write_private(&folder.join("upload.json"), &to_json(&upload)?)?;
@@ -92,8 +95,13 @@ impl Store {
 
     /// The upload `id`, if it is one of that key.
     pub fn upload(&self, bucket: &str, key: &str, id: &str) -> Result<Upload> {
-        let upload: Upload = read_json(&self.upload_folder(id)?.join("upload.json"))?.ok_or(Error::NoSuchUpload)?;
-        if upload.bucket == bucket && upload.key == key { Ok(upload) } else { Err(Error::NoSuchUpload) }
+        let upload: Upload =
+            read_json(&self.upload_folder(id)?.join("upload.json"))?.ok_or(Error::NoSuchUpload)?;
+        if upload.bucket == bucket && upload.key == key {
+            Ok(upload)
+        } else {
+            Err(Error::NoSuchUpload)
+        }
     }
 
     /// Every unfinished upload of a bucket, in the order of keys, then of time.
@@ -165,7 +173,13 @@ impl Store {
 
     /// Joins the parts to the object. A completion that is repeated, be it after a crash of either side, gets the
     /// first one's answer.
-    pub fn complete(self: &Arc<Self>, bucket: &str, key: &Key, id: &str, completion: &Completion) -> Result<Completed> {
+    pub fn complete(
+        self: &Arc<Self>,
+        bucket: &str,
+        key: &Key,
+        id: &str,
+        completion: &Completion,
+    ) -> Result<Completed> {
         self.check_bucket(bucket)?;
         let folder = self.upload_folder(id)?;
         let _guard = self.lock_upload(id);
@@ -205,9 +219,15 @@ impl Store {
 
     /// Removes what is remembered of uploads that were completed long ago.
     pub(super) fn forget_old_completions(&self) {
-        let Ok(entries) = fs::read_dir(self.private("completed")) else { return };
+        let Ok(entries) = fs::read_dir(self.private("completed")) else {
+            return;
+        };
         for entry in entries.flatten() {
-            let age = entry.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|at| at.elapsed().ok());
+            let age = entry
+                .metadata()
+                .and_then(|metadata| metadata.modified())
+                .ok()
+                .and_then(|at| at.elapsed().ok());
             if age.is_some_and(|age| age > COMPLETION_RETENTION) {
                 // A failed removal is retried at the next start.
                 let _ = fs::remove_file(entry.path());
@@ -215,31 +235,50 @@ impl Store {
         }
     }
 
-    fn join(self: &Arc<Self>, upload: &Upload, key: &Key, completion: &Completion) -> Result<Record> {
+    fn join(
+        self: &Arc<Self>,
+        upload: &Upload,
+        key: &Key,
+        completion: &Completion,
+    ) -> Result<Record> {
         let parts = self.chosen_parts(upload, completion)?;
         let full = &completion.expected;
         let composite = upload.checksum_type.as_deref() != Some("FULL_OBJECT");
         // Joining takes a second pass over the bytes only where someone wants a checksum of the whole.
-        let wanted =
-            |name: &str| !composite && (upload.checksum_algorithm.as_deref() == Some(name) || said(full, name));
-        let digested = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"].into_iter().any(wanted);
+        let wanted = |name: &str| {
+            !composite && (upload.checksum_algorithm.as_deref() == Some(name) || said(full, name))
+        };
+        let digested = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256"]
+            .into_iter()
+            .any(wanted);
         let folder = self.upload_folder(&upload.id)?;
         let mut spool = Spool::new(self, Digester::new(wanted))?;
         for part in &parts {
             let mut file = File::open(folder.join(&part.file))?;
-            let length = if digested { spool.append_digested(&mut file)? } else { spool.append(&mut file)? };
+            let length = if digested {
+                spool.append_digested(&mut file)?
+            } else {
+                spool.append(&mut file)?
+            };
             if length != part.size {
                 return Err(Error::InvalidPart(part.number));
             }
         }
         let spooled = spool.finish()?;
         let stat = rustix::fs::fstat(&spooled.file)?;
-        let checksums = if composite { composites(&parts) } else { spooled.digests.checksums.clone() };
+        let checksums = if composite {
+            composites(&parts)
+        } else {
+            spooled.digests.checksums.clone()
+        };
         if let Some(algorithm) = checksums.mismatch(&completion.expected) {
             return Err(Error::Digest(algorithm));
         }
         if let Some(said) = completion.size.filter(|said| *said != stat.st_size as u64) {
-            return Err(Error::Size { said, actual: stat.st_size as u64 });
+            return Err(Error::Size {
+                said,
+                actual: stat.st_size as u64,
+            });
         }
         let record = Record {
             etag: joined_etag(&parts),
@@ -259,13 +298,18 @@ impl Store {
         if completion.parts.is_empty() {
             return Err(Error::NoParts);
         }
-        if !completion.parts.is_sorted_by(|(one, ..), (other, ..)| one < other) {
+        if !completion
+            .parts
+            .is_sorted_by(|(one, ..), (other, ..)| one < other)
+        {
             return Err(Error::PartOrder);
         }
         let mut present = self.parts(upload)?.into_iter();
         let mut chosen: Vec<Part> = Vec::with_capacity(completion.parts.len());
         for (number, etag, checksums) in &completion.parts {
-            let part = present.find(|part| part.number == *number).ok_or(Error::InvalidPart(*number))?;
+            let part = present
+                .find(|part| part.number == *number)
+                .ok_or(Error::InvalidPart(*number))?;
             if part.etag != *etag || part.checksums.mismatch(checksums).is_some() {
                 return Err(Error::InvalidPart(*number));
             }
@@ -287,7 +331,11 @@ impl Store {
     /// The folder of an upload. Callers choose the text, so that it must not be able to be another path.
     fn upload_folder(&self, id: &str) -> Result<PathBuf> {
         let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_id { Ok(self.private("uploads").join(id)) } else { Err(Error::NoSuchUpload) }
+        if is_id {
+            Ok(self.private("uploads").join(id))
+        } else {
+            Err(Error::NoSuchUpload)
+        }
     }
 
     fn completed_path(&self, id: &str) -> PathBuf {
@@ -297,7 +345,10 @@ impl Store {
 
 /// The ETag of a multipart object, as on S3: the MD5 of the parts' MD5s, and their number.
 fn joined_etag(parts: &[Part]) -> String {
-    let sums: Vec<u8> = parts.iter().flat_map(|part| hex::decode(&part.etag).unwrap_or_default()).collect();
+    let sums: Vec<u8> = parts
+        .iter()
+        .flat_map(|part| hex::decode(&part.etag).unwrap_or_default())
+        .collect();
     format!("{}-{}", hex::encode(digest::md5(&sums)), parts.len())
 }
 
@@ -313,7 +364,10 @@ fn composites(parts: &[Part]) -> Checksums {
 }
 
 fn said(checksums: &Checksums, algorithm: &str) -> bool {
-    checksums.each().into_iter().any(|(name, value)| name == algorithm && value.is_some())
+    checksums
+        .each()
+        .into_iter()
+        .any(|(name, value)| name == algorithm && value.is_some())
 }
 
 fn random_id() -> io::Result<String> {

@@ -34,8 +34,16 @@ impl Endpoint {
         let address = listener.local_addr().unwrap();
         let path = root.path().to_owned();
         std::fs::create_dir(path.join(BUCKET)).unwrap();
-        tokio::spawn(async move { serve(listener, path, credentials(), std::future::pending()).await.unwrap() });
-        Self { client: client(address, SECRET_KEY), address, root }
+        tokio::spawn(async move {
+            serve(listener, path, credentials(), std::future::pending())
+                .await
+                .unwrap()
+        });
+        Self {
+            client: client(address, SECRET_KEY),
+            address,
+            root,
+        }
     }
 
     pub fn client_with_another_secret(&self) -> Client {
@@ -66,8 +74,13 @@ impl Victim {
             .spawn()
             .unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let address = lines.map_while(Result::ok).find_map(|line| line.split("serving ").nth(1)?.parse().ok());
-        Self { process, client: client(address.unwrap(), SECRET_KEY) }
+        let address = lines
+            .map_while(Result::ok)
+            .find_map(|line| line.split("serving ").nth(1)?.parse().ok());
+        Self {
+            process,
+            client: client(address.unwrap(), SECRET_KEY),
+        }
     }
 
     /// Kills the process with SIGKILL.
@@ -80,14 +93,21 @@ impl Victim {
 /// Runs in the victim process: serves the folder that the parent test names.
 pub async fn serve_root_of_parent() {
     // The variable is missing when ignored tests are run by hand.
-    let Some(root) = std::env::var_os(ROOT_VARIABLE).map(PathBuf::from) else { return };
+    let Some(root) = std::env::var_os(ROOT_VARIABLE).map(PathBuf::from) else {
+        return;
+    };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     println!("serving {}", listener.local_addr().unwrap());
-    serve(listener, root, credentials(), std::future::pending()).await.unwrap();
+    serve(listener, root, credentials(), std::future::pending())
+        .await
+        .unwrap();
 }
 
 fn credentials() -> dev_s3::Credentials {
-    dev_s3::Credentials { access_key: ACCESS_KEY.into(), secret_key: SECRET_KEY.into() }
+    dev_s3::Credentials {
+        access_key: ACCESS_KEY.into(),
+        secret_key: SECRET_KEY.into(),
+    }
 }
 
 fn client(address: SocketAddr, secret: &str) -> Client {

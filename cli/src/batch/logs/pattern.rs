@@ -18,11 +18,25 @@ pub struct Pattern {
 impl Pattern {
     pub fn parse(text: &str) -> ApiResult<Self> {
         let (mut pattern, mut rest) = (Self::default(), text.trim());
-        ensure(text.chars().count() <= 1_024, FIELD, "must have at most 1024 characters")?;
-        ensure(!rest.starts_with(['{', '[']), FIELD, "can't select by JSON or by columns; use terms or %REGEX%")?;
-        if let Some(regex) = rest.strip_prefix('%').and_then(|rest| rest.strip_suffix('%')) {
-            let regex = Regex::builder().syntax(syntax::Config::new().unicode(false).utf8(false)).build(regex);
-            pattern.regex = Some(regex.map_err(|_| invalid(FIELD, "has an invalid regular expression"))?);
+        ensure(
+            text.chars().count() <= 1_024,
+            FIELD,
+            "must have at most 1024 characters",
+        )?;
+        ensure(
+            !rest.starts_with(['{', '[']),
+            FIELD,
+            "can't select by JSON or by columns; use terms or %REGEX%",
+        )?;
+        if let Some(regex) = rest
+            .strip_prefix('%')
+            .and_then(|rest| rest.strip_suffix('%'))
+        {
+            let regex = Regex::builder()
+                .syntax(syntax::Config::new().unicode(false).utf8(false))
+                .build(regex);
+            pattern.regex =
+                Some(regex.map_err(|_| invalid(FIELD, "has an invalid regular expression"))?);
             return Ok(pattern);
         }
         while !rest.is_empty() {
@@ -31,7 +45,8 @@ impl Pattern {
                 Some(("?", text)) => (&mut pattern.alternatives, text),
                 _ => (&mut pattern.required, rest),
             };
-            let (term, after) = split_term(text.trim_start()).ok_or_else(|| invalid(FIELD, "lacks a closing quote"))?;
+            let (term, after) = split_term(text.trim_start())
+                .ok_or_else(|| invalid(FIELD, "lacks a closing quote"))?;
             terms.extend(Some(term).filter(|term| !term.trim().is_empty()));
             rest = after.trim_start();
         }

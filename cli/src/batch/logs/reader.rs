@@ -20,23 +20,40 @@ pub struct Cursor {
 
 impl Cursor {
     pub fn start(is_forward: bool) -> Self {
-        Self { is_forward, offsets: [if is_forward { 0 } else { END }; 2] }
+        Self {
+            is_forward,
+            offsets: [if is_forward { 0 } else { END }; 2],
+        }
     }
 
     pub fn parse(token: &str) -> Option<Self> {
-        let (direction, offsets) = token.split_once('/').filter(|(direction, _)| ["f", "b"].contains(direction))?;
+        let (direction, offsets) = token
+            .split_once('/')
+            .filter(|(direction, _)| ["f", "b"].contains(direction))?;
         let offsets: [u64; 2] = numbers(offsets)?;
-        offsets.iter().all(|offset| *offset < END).then_some(Self { is_forward: direction == "f", offsets })
+        offsets.iter().all(|offset| *offset < END).then_some(Self {
+            is_forward: direction == "f",
+            offsets,
+        })
     }
 
     pub fn reversed(self) -> Self {
-        Self { is_forward: !self.is_forward, ..self }
+        Self {
+            is_forward: !self.is_forward,
+            ..self
+        }
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}-{}", if self.is_forward { 'f' } else { 'b' }, self.offsets[0], self.offsets[1])
+        write!(
+            f,
+            "{}/{}-{}",
+            if self.is_forward { 'f' } else { 'b' },
+            self.offsets[0],
+            self.offsets[1]
+        )
     }
 }
 
@@ -59,17 +76,39 @@ struct Output {
 
 impl<'a> Reader<'a> {
     /// A forward reader may skip the lines from before `since_ms`.
-    pub async fn open(call: &'a Call, stream: &'a Stream, cursor: Cursor, since_ms: u64) -> ApiResult<Self> {
-        let output = |kind, offset| Output { kind, offset, lines: VecDeque::new(), has_more: true };
-        let outputs = [output(LogStream::Stdout, cursor.offsets[0]), output(LogStream::Stderr, cursor.offsets[1])];
-        let mut reader = Self { call, stream, since_ms, is_forward: cursor.is_forward, outputs };
+    pub async fn open(
+        call: &'a Call,
+        stream: &'a Stream,
+        cursor: Cursor,
+        since_ms: u64,
+    ) -> ApiResult<Self> {
+        let output = |kind, offset| Output {
+            kind,
+            offset,
+            lines: VecDeque::new(),
+            has_more: true,
+        };
+        let outputs = [
+            output(LogStream::Stdout, cursor.offsets[0]),
+            output(LogStream::Stderr, cursor.offsets[1]),
+        ];
+        let mut reader = Self {
+            call,
+            stream,
+            since_ms,
+            is_forward: cursor.is_forward,
+            outputs,
+        };
         reader.fill().await?;
         Ok(reader)
     }
 
     /// The place before the next line.
     pub fn cursor(&self) -> Cursor {
-        Cursor { is_forward: self.is_forward, offsets: self.outputs.each_ref().map(|output| output.offset) }
+        Cursor {
+            is_forward: self.is_forward,
+            offsets: self.outputs.each_ref().map(|output| output.offset),
+        }
     }
 
     pub async fn peek(&mut self) -> ApiResult<Option<&Line>> {
@@ -81,7 +120,11 @@ impl<'a> Reader<'a> {
     pub fn advance(&mut self) {
         let (is_forward, output) = (self.is_forward, self.next_output());
         if let Some(line) = output.lines.pop_front() {
-            output.offset = if is_forward { line.bytes.end } else { line.bytes.start };
+            output.offset = if is_forward {
+                line.bytes.end
+            } else {
+                line.bytes.start
+            };
         }
     }
 
@@ -131,7 +174,9 @@ impl Output {
             self.offset = window.end();
         }
         window.drop_partial_start();
-        window.lines(stream, self.kind).for_each(|line| self.lines.push_front(line));
+        window
+            .lines(stream, self.kind)
+            .for_each(|line| self.lines.push_front(line));
         self.has_more = self.lines.back().is_some_and(|line| line.bytes.start > 0);
         Ok(())
     }

@@ -32,12 +32,24 @@ pub struct Stream {
 impl Stream {
     pub async fn named(call: &Call, group: &str, name: &str) -> ApiResult<Self> {
         let missing = || {
-            let message = format!("log group `{group}` has no stream `{name}`; use a job's `logStreamName`");
+            let message =
+                format!("log group `{group}` has no stream `{name}`; use a job's `logStreamName`");
             ApiError::new(ErrorKind::NotFound, message)
         };
-        let [job, index, _] = name.rsplit('/').next().and_then(numbers).ok_or_else(missing)?;
-        let job = BatchJob::fetch(call, &[JobId::whole(job)]).await?.pop().ok_or_else(missing)?;
-        let ranges = vec![v1::IndexRange { first: index, last: index, step: 1 }];
+        let [job, index, _] = name
+            .rsplit('/')
+            .next()
+            .and_then(numbers)
+            .ok_or_else(missing)?;
+        let job = BatchJob::fetch(call, &[JobId::whole(job)])
+            .await?
+            .pop()
+            .ok_or_else(missing)?;
+        let ranges = vec![v1::IndexRange {
+            first: index,
+            last: index,
+            step: 1,
+        }];
         Self::of_job(call, &job, group, ranges)
             .await?
             .into_iter()
@@ -47,22 +59,39 @@ impl Stream {
 
     /// The streams with these names, of which at least one must exist.
     pub async fn all_named(call: &Call, group: &str, names: &[String]) -> ApiResult<Vec<Self>> {
-        let mut found = futures::future::join_all(names.iter().map(|name| Self::named(call, group, name))).await;
+        let mut found =
+            futures::future::join_all(names.iter().map(|name| Self::named(call, group, name)))
+                .await;
         if found.iter().any(Result::is_ok) {
-            found.retain(|result| !result.as_ref().is_err_and(|error| error.kind == ErrorKind::NotFound));
+            found.retain(|result| {
+                !result
+                    .as_ref()
+                    .is_err_and(|error| error.kind == ErrorKind::NotFound)
+            });
         }
         found.into_iter().collect()
     }
 
     /// The streams whose name begins with `prefix`, except those that ended before `since_ms`.
-    pub async fn with_prefix(call: &Call, group: &str, prefix: &str, since_ms: u64) -> ApiResult<Vec<Self>> {
+    pub async fn with_prefix(
+        call: &Call,
+        group: &str,
+        prefix: &str,
+        since_ms: u64,
+    ) -> ApiResult<Vec<Self>> {
         let mut streams = Vec::new();
-        for ids in jobs_to_search(call, prefix, since_ms).await?.chunks(limits::INSPECTED_JOBS) {
+        for ids in jobs_to_search(call, prefix, since_ms)
+            .await?
+            .chunks(limits::INSPECTED_JOBS)
+        {
             let mut jobs = BatchJob::fetch(call, ids).await?;
             jobs.retain(BatchJob::is_from_gateway);
             for job in &jobs {
                 let all = Self::of_job(call, job, group, Vec::new()).await?;
-                streams.extend(all.into_iter().filter(|one| one.name.starts_with(prefix) && one.last_ms >= since_ms));
+                streams.extend(
+                    all.into_iter()
+                        .filter(|one| one.name.starts_with(prefix) && one.last_ms >= since_ms),
+                );
                 ensure(
                     streams.len() <= MAX_STREAMS,
                     "logStreamNamePrefix",
@@ -78,14 +107,28 @@ impl Stream {
         self.name.rsplit('/').next().unwrap_or_default()
     }
 
-    async fn of_job(call: &Call, job: &BatchJob, group: &str, ranges: Vec<v1::IndexRange>) -> ApiResult<Vec<Self>> {
+    async fn of_job(
+        call: &Call,
+        job: &BatchJob,
+        group: &str,
+        ranges: Vec<v1::IndexRange>,
+    ) -> ApiResult<Vec<Self>> {
         if job.job.task_count == 1 {
             return Ok(Self::of_task(job, group));
         }
         let mut streams = Vec::new();
-        let request = v1::ListTasksRequest { job_id: job.id.job, ranges, attempts: true, ..Default::default() };
+        let request = v1::ListTasksRequest {
+            job_id: job.id.job,
+            ranges,
+            attempts: true,
+            ..Default::default()
+        };
         let add = |tasks: Vec<v1::Task>| {
-            streams.extend(tasks.into_iter().flat_map(|task| Self::of_task(&job.with_task(task), group)));
+            streams.extend(
+                tasks
+                    .into_iter()
+                    .flat_map(|task| Self::of_task(&job.with_task(task), group)),
+            );
             streams.len() <= MAX_STREAMS
         };
         call.grid.jobs().each_page_of_tasks(request, add).await?;
@@ -96,7 +139,8 @@ impl Stream {
         let is_in_group = group == DEFAULT_GROUP || job.log_option("awslogs-group") == Some(group);
         let stream = |attempt: &v1::Attempt| {
             let first_ms = epoch_ms(attempt.start_time.or(attempt.create_time)).unwrap_or(0);
-            let end_ms = epoch_ms(attempt.end_time).unwrap_or_else(|| jiff::Timestamp::now().as_millisecond() as u64);
+            let end_ms = epoch_ms(attempt.end_time)
+                .unwrap_or_else(|| jiff::Timestamp::now().as_millisecond() as u64);
             Self {
                 name: job.stream_name(attempt),
                 key: [job.id.job, job.task.index, attempt.number.into()],
@@ -105,17 +149,33 @@ impl Stream {
                 has_ended: attempt.end_time.is_some(),
             }
         };
-        job.task.attempts.iter().filter(|_| is_in_group).map(stream).collect()
+        job.task
+            .attempts
+            .iter()
+            .filter(|_| is_in_group)
+            .map(stream)
+            .collect()
     }
 }
 
 async fn jobs_to_search(call: &Call, prefix: &str, since_ms: u64) -> ApiResult<Vec<JobId>> {
-    let named = prefix.rsplit_once("/default/").and_then(|(_, id)| id.split_once('-')?.0.parse().ok());
+    let named = prefix
+        .rsplit_once("/default/")
+        .and_then(|(_, id)| id.split_once('-')?.0.parse().ok());
     if let Some(job) = named {
         return Ok(vec![JobId::whole(job)]);
     }
-    let request = v1::ListJobsRequest { states: Status::job_states(None), ..Default::default() };
-    let jobs = call.grid.jobs().list_up_to(request, Some(SEARCHED_JOBS)).await?;
-    let recent = jobs.iter().filter(|job| epoch_ms(job.end_time).is_none_or(|end_ms| end_ms >= since_ms));
+    let request = v1::ListJobsRequest {
+        states: Status::job_states(None),
+        ..Default::default()
+    };
+    let jobs = call
+        .grid
+        .jobs()
+        .list_up_to(request, Some(SEARCHED_JOBS))
+        .await?;
+    let recent = jobs
+        .iter()
+        .filter(|job| epoch_ms(job.end_time).is_none_or(|end_ms| end_ms >= since_ms));
     Ok(recent.map(|job| JobId::whole(job.id)).collect())
 }

@@ -33,13 +33,36 @@ pub struct Window {
 }
 
 impl Window {
-    pub async fn after(call: &Call, stream: &Stream, output: LogStream, offset: u64, since_ms: u64) -> ApiResult<Self> {
+    pub async fn after(
+        call: &Call,
+        stream: &Stream,
+        output: LogStream,
+        offset: u64,
+        since_ms: u64,
+    ) -> ApiResult<Self> {
         let request = request(stream, output, offset as i64);
-        Self::read(call, ReadLogsRequest { since_ms: if request.times { since_ms } else { 0 }, ..request }, END).await
+        Self::read(
+            call,
+            ReadLogsRequest {
+                since_ms: if request.times { since_ms } else { 0 },
+                ..request
+            },
+            END,
+        )
+        .await
     }
 
-    pub async fn before(call: &Call, stream: &Stream, output: LogStream, offset: u64) -> ApiResult<Self> {
-        let start = if offset == END { -(WINDOW_BYTES as i64) } else { (offset as i64 - WINDOW_BYTES as i64).max(0) };
+    pub async fn before(
+        call: &Call,
+        stream: &Stream,
+        output: LogStream,
+        offset: u64,
+    ) -> ApiResult<Self> {
+        let start = if offset == END {
+            -(WINDOW_BYTES as i64)
+        } else {
+            (offset as i64 - WINDOW_BYTES as i64).max(0)
+        };
         Self::read(call, request(stream, output, start), offset).await
     }
 
@@ -47,7 +70,9 @@ impl Window {
     async fn read(call: &Call, request: ReadLogsRequest, end: u64) -> ApiResult<Self> {
         let (mut window, mut logs) = (Self::default(), call.grid.jobs().logs(request));
         while !window.is_full() && window.end() < end {
-            let Some(piece) = logs.next().await? else { break };
+            let Some(piece) = logs.next().await? else {
+                break;
+            };
             if window.data.is_empty() {
                 window.start = piece.offset;
             } else if piece.offset != window.end() {
@@ -57,7 +82,9 @@ impl Window {
             window.data.extend_from_slice(&piece.data);
             window.times.extend(logs.times());
         }
-        window.data.truncate(end.saturating_sub(window.start).min(WINDOW_BYTES as u64) as usize);
+        window
+            .data
+            .truncate(end.saturating_sub(window.start).min(WINDOW_BYTES as u64) as usize);
         Ok(window)
     }
 
@@ -73,7 +100,9 @@ impl Window {
     pub fn drop_unfinished_line(&mut self) {
         let length = match self.data.iter().rposition(|byte| *byte == b'\n') {
             Some(newline) => newline + 1,
-            None if self.is_full() => self.data.len() - 1 - continuation_bytes(self.data.iter().rev()),
+            None if self.is_full() => {
+                self.data.len() - 1 - continuation_bytes(self.data.iter().rev())
+            }
             None => 0,
         };
         self.data.truncate(length);
@@ -81,9 +110,12 @@ impl Window {
 
     /// Starts the window at its second line, since the first may have begun earlier, or else at a whole character.
     pub fn drop_partial_start(&mut self) {
-        let Some((_, inner)) = self.data.split_last().filter(|_| self.start > 0) else { return };
+        let Some((_, inner)) = self.data.split_last().filter(|_| self.start > 0) else {
+            return;
+        };
         let newline = inner.iter().position(|byte| *byte == b'\n');
-        let length = newline.map_or_else(|| continuation_bytes(inner.iter()), |newline| newline + 1);
+        let length =
+            newline.map_or_else(|| continuation_bytes(inner.iter()), |newline| newline + 1);
         self.data.drain(..length);
         self.start += length as u64;
     }
@@ -91,13 +123,25 @@ impl Window {
     /// Each line has the first time by which it is known to have been written.
     pub fn lines(&self, stream: &Stream, output: LogStream) -> impl Iterator<Item = Line> {
         let mut offset = self.start;
-        self.data.split_inclusive(|byte| *byte == b'\n').map(move |line| {
-            let bytes = offset..offset + line.len() as u64;
-            offset = bytes.end;
-            let time_ms = self.times.range(offset..).next().map_or(stream.last_ms, |(_, time_ms)| *time_ms);
-            let text = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line)).into_owned();
-            Line { output, bytes, time_ms: time_ms.clamp(stream.first_ms, stream.last_ms), text }
-        })
+        self.data
+            .split_inclusive(|byte| *byte == b'\n')
+            .map(move |line| {
+                let bytes = offset..offset + line.len() as u64;
+                offset = bytes.end;
+                let time_ms = self
+                    .times
+                    .range(offset..)
+                    .next()
+                    .map_or(stream.last_ms, |(_, time_ms)| *time_ms);
+                let text =
+                    String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line)).into_owned();
+                Line {
+                    output,
+                    bytes,
+                    time_ms: time_ms.clamp(stream.first_ms, stream.last_ms),
+                    text,
+                }
+            })
     }
 }
 
@@ -118,5 +162,8 @@ fn request(stream: &Stream, output: LogStream, offset: i64) -> ReadLogsRequest {
 
 /// The number of leading bytes that are inside a UTF-8 character.
 fn continuation_bytes<'a>(bytes: impl Iterator<Item = &'a u8>) -> usize {
-    bytes.take(3).take_while(|byte| (0x80..0xC0).contains(*byte)).count()
+    bytes
+        .take(3)
+        .take_while(|byte| (0x80..0xC0).contains(*byte))
+        .count()
 }

@@ -25,7 +25,10 @@ const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// In the parent, this returns only if the gateway or the command can't be started.
 pub async fn run(command: &[OsString], context: &Context) -> Result<u8, Failure> {
-    let Some(parent) = env::var(PARENT_VARIABLE).ok().and_then(|id| id.parse().ok()) else {
+    let Some(parent) = env::var(PARENT_VARIABLE)
+        .ok()
+        .and_then(|id| id.parse().ok())
+    else {
         return become_command(command, context);
     };
     // A service manager signals every process, and the command still needs the gateway to cancel its jobs.
@@ -39,7 +42,9 @@ pub async fn run(command: &[OsString], context: &Context) -> Result<u8, Failure>
 }
 
 fn become_command(command: &[OsString], context: &Context) -> Result<u8, Failure> {
-    if env::var("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS").is_ok_and(|value| value.eq_ignore_ascii_case("true")) {
+    if env::var("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS")
+        .is_ok_and(|value| value.eq_ignore_ascii_case("true"))
+    {
         let message = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS is set, so the command's jobs would go to AWS Batch";
         return Err(Failure::usage("", message).hint("unset it"));
     }
@@ -56,11 +61,21 @@ fn become_command(command: &[OsString], context: &Context) -> Result<u8, Failure
         // The child has reported its failure.
         return Ok(gateway.wait()?.code().map_or(1, |code| code as u8));
     };
-    let error = Command::new(&command[0]).args(&command[1..]).envs(variables).exec();
+    let error = Command::new(&command[0])
+        .args(&command[1..])
+        .envs(variables)
+        .exec();
     Failure::local(format!("can't run `{}`: {error}", command[0].display()))
         .hint("name a program on your PATH, or give its path")
-        .report(output::is_json(context.config.output), "millgrid batch exec");
-    Ok(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 })
+        .report(
+            output::is_json(context.config.output),
+            "millgrid batch exec",
+        );
+    Ok(if error.kind() == io::ErrorKind::NotFound {
+        127
+    } else {
+        126
+    })
 }
 
 /// Starts the gateway, and sends the command's variables to the parent.

@@ -16,8 +16,13 @@ use crate::{
 
 /// Shows the audit log.
 pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> Result<(), Failure> {
-    let since = since.map(|span| SystemTime::now() - span).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let since = since.map(|since| prost_types::Timestamp { seconds: since.as_secs() as i64, nanos: 0 });
+    let since = since
+        .map(|span| SystemTime::now() - span)
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let since = since.map(|since| prost_types::Timestamp {
+        seconds: since.as_secs() as i64,
+        nanos: 0,
+    });
     let request = ReadAuditRequest { since, owner };
     let grid = context.grid()?;
     let open = |channel| {
@@ -25,13 +30,19 @@ pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> R
         async move { ClusterServiceClient::new(channel).read_audit(request).await }
     };
     let mut answers = grid.call(open).await?;
-    let in_parts = matches!(context.output.format(), Format::Jsonl | Format::Csv | Format::Id);
+    let in_parts = matches!(
+        context.output.format(),
+        Format::Jsonl | Format::Csv | Format::Id
+    );
     let (mut part, mut all) = (in_parts.then(|| PagedList::new(context.output)), Vec::new());
     loop {
         let refused = |status| client::Error::Refused(Box::new(Answer::from_status(&status, "")));
         let message = answers.message().await.map_err(refused)?;
         let Some(message) = message else { break };
-        let actions = message.lines.iter().filter_map(|line| serde_json::from_str(line).ok());
+        let actions = message
+            .lines
+            .iter()
+            .filter_map(|line| serde_json::from_str(line).ok());
         all.extend(actions.collect::<Vec<Action>>());
         if let Some(part) = &mut part {
             part.add(&std::mem::take(&mut all))?;

@@ -32,7 +32,10 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
             ));
         }
         (true, count @ 2..) => {
-            return Err(Failure::usage("single", format!("{count} endpoints are given")).hint("leave `--single` out"));
+            return Err(
+                Failure::usage("single", format!("{count} endpoints are given"))
+                    .hint("leave `--single` out"),
+            );
         }
         _ => {}
     }
@@ -44,15 +47,25 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
     }
     let cluster_id = cluster_of(&members)?.unwrap_or_else(client::request_id);
     let names = members.iter().map(|member| member.name.as_str()).collect();
-    let request = BootstrapRequest { cluster_id: cluster_id.clone(), members: members.clone(), single };
+    let request = BootstrapRequest {
+        cluster_id: cluster_id.clone(),
+        members: members.clone(),
+        single,
+    };
     for url in &settings.endpoints {
-        one(&settings, url, timeout)?.cluster().bootstrap(request.clone()).await?;
+        one(&settings, url, timeout)?
+            .cluster()
+            .bootstrap(request.clone())
+            .await?;
     }
     // The bootstrap has succeeded even if the cluster id can't be saved locally.
     if let Err(failure) = remember(&settings, &cluster_id) {
         context.note(&failure.to_string());
     }
-    let done = BootstrapReport { cluster_id: &cluster_id, members: names };
+    let done = BootstrapReport {
+        cluster_id: &cluster_id,
+        members: names,
+    };
     context.output.one(&done, &cluster_id, || {
         format!(
             "cluster {cluster_id}: {}; bootstrapped, and a leader will be elected within seconds",
@@ -75,8 +88,12 @@ pub async fn accept(context: &Context) -> Result<(), Failure> {
         "" => format!("`{}` is in none", member.name),
         id => format!("`{}` is in {id}", member.name),
     };
-    let clusters: BTreeSet<&str> = members.iter().map(|member| member.cluster_id.as_str()).collect();
-    let (Some(cluster_id), 1) = (clusters.first().filter(|id| !id.is_empty()), clusters.len()) else {
+    let clusters: BTreeSet<&str> = members
+        .iter()
+        .map(|member| member.cluster_id.as_str())
+        .collect();
+    let (Some(cluster_id), 1) = (clusters.first().filter(|id| !id.is_empty()), clusters.len())
+    else {
         let said: Vec<String> = members.iter().map(said).collect();
         return Err(Failure::conflict(format!("the coordinators are not in one cluster: {}", said.join(", "))).hint(
             "start the coordinators of the right cluster and stop the others; `millgrid doctor` checks each one",
@@ -84,18 +101,32 @@ pub async fn accept(context: &Context) -> Result<(), Failure> {
     };
     remember(&settings, cluster_id)?;
     let names = members.iter().map(|member| member.name.as_str()).collect();
-    let done = BootstrapReport { cluster_id, members: names };
-    context.output.one(&done, cluster_id, || format!("cluster {cluster_id}: {}", done.members.join(", ")))
+    let done = BootstrapReport {
+        cluster_id,
+        members: names,
+    };
+    context.output.one(&done, cluster_id, || {
+        format!("cluster {cluster_id}: {}", done.members.join(", "))
+    })
 }
 
 /// The cluster id of an earlier bootstrap with the same members; an error if a member belongs to another grid.
 fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
     let mut names = BTreeSet::new();
-    if let Some(twice) = members.iter().find(|member| !names.insert(member.name.as_str())) {
-        return Err(Failure::usage("endpoint", format!("two endpoints lead to the member `{}`", twice.name))
-            .hint("list each coordinator once, with its own address"));
+    if let Some(twice) = members
+        .iter()
+        .find(|member| !names.insert(member.name.as_str()))
+    {
+        return Err(Failure::usage(
+            "endpoint",
+            format!("two endpoints lead to the member `{}`", twice.name),
+        )
+        .hint("list each coordinator once, with its own address"));
     }
-    if let Some(lost) = members.iter().find(|member| !member.lost_cluster_id.is_empty()) {
+    if let Some(lost) = members
+        .iter()
+        .find(|member| !member.lost_cluster_id.is_empty())
+    {
         let message = format!(
             "`{}` has an empty disk, but `{}` still lists its previous disk as a member of cluster {}",
             lost.name, lost.lost_cluster_member, lost.lost_cluster_id
@@ -103,20 +134,33 @@ fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
         let hint = "let it rejoin by itself; if most disks are lost for good, run `millgrid-coordinator recover`";
         return Err(Failure::conflict(message).hint(hint));
     }
-    let ids = |members: &[Member]| members.iter().map(|member| member.id).collect::<BTreeSet<u64>>();
+    let ids = |members: &[Member]| {
+        members
+            .iter()
+            .map(|member| member.id)
+            .collect::<BTreeSet<u64>>()
+    };
     let mut known: Option<&Member> = None;
-    for member in members.iter().filter(|member| !member.cluster_id.is_empty()) {
+    for member in members
+        .iter()
+        .filter(|member| !member.cluster_id.is_empty())
+    {
         // An older release doesn't say who its members are.
         let same = member.members.is_empty() || ids(&member.members) == ids(members);
         if !same || known.is_some_and(|known| known.cluster_id != member.cluster_id) {
-            let theirs: Vec<&str> = member.members.iter().map(|member| member.name.as_str()).collect();
+            let theirs: Vec<&str> = member
+                .members
+                .iter()
+                .map(|member| member.name.as_str())
+                .collect();
             let message = format!(
                 "`{}` belongs to cluster {} already, whose members are {}, with other disks than these",
                 member.name,
                 member.cluster_id,
                 theirs.join(", ")
             );
-            return Err(Failure::conflict(message).hint("nothing was changed; see `millgrid cluster status`"));
+            return Err(Failure::conflict(message)
+                .hint("nothing was changed; see `millgrid cluster status`"));
         }
         known = Some(member);
     }
@@ -125,24 +169,44 @@ fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
 
 fn remember(settings: &client::Settings, cluster_id: &str) -> Result<(), Failure> {
     client::accept_cluster(settings, cluster_id).map_err(|error| {
-        Failure::local(format!("can't save the cluster id: {error}")).hint("check that your home directory is writable")
+        Failure::local(format!("can't save the cluster id: {error}"))
+            .hint("check that your home directory is writable")
     })
 }
 
 async fn members(settings: &client::Settings, timeout: Duration) -> Result<Vec<Member>, Failure> {
     let mut members = Vec::new();
     for url in &settings.endpoints {
-        members.push(one(settings, url, timeout)?.cluster().member(GetMemberRequest {}).await?);
+        members.push(
+            one(settings, url, timeout)?
+                .cluster()
+                .member(GetMemberRequest {})
+                .await?,
+        );
     }
     Ok(members)
 }
 
 /// The coordinators that answer; an error if none does within `timeout`.
-async fn answering(settings: &client::Settings, timeout: Duration, context: &Context) -> Result<Vec<Member>, Failure> {
-    let any = client::Settings { timeout, known_clusters: None, ..settings.clone() };
-    let first = client::Grid::connect(any)?.cluster().member(GetMemberRequest {}).await?;
+async fn answering(
+    settings: &client::Settings,
+    timeout: Duration,
+    context: &Context,
+) -> Result<Vec<Member>, Failure> {
+    let any = client::Settings {
+        timeout,
+        known_clusters: None,
+        ..settings.clone()
+    };
+    let first = client::Grid::connect(any)?
+        .cluster()
+        .member(GetMemberRequest {})
+        .await?;
     let ask = async |url: &str| -> Result<Member, Failure> {
-        Ok(one(settings, url, timeout.min(ACCEPT_TIMEOUT))?.cluster().member(GetMemberRequest {}).await?)
+        Ok(one(settings, url, timeout.min(ACCEPT_TIMEOUT))?
+            .cluster()
+            .member(GetMemberRequest {})
+            .await?)
     };
     let answers = join_all(settings.endpoints.iter().map(|url| ask(url))).await;
     let mut members = Vec::new();
@@ -152,13 +216,22 @@ async fn answering(settings: &client::Settings, timeout: Duration, context: &Con
             Err(failure) => context.note(&format!("skipping {url}: {failure}")),
         }
     }
-    Ok(if members.is_empty() { vec![first] } else { members })
+    Ok(if members.is_empty() {
+        vec![first]
+    } else {
+        members
+    })
 }
 
 /// A client for a single coordinator, which skips the check of the known cluster: these calls are never relayed.
 fn one(settings: &client::Settings, url: &str, timeout: Duration) -> Result<client::Grid, Failure> {
     let endpoints = vec![url.to_owned()];
-    let settings = client::Settings { endpoints, timeout, known_clusters: None, ..settings.clone() };
+    let settings = client::Settings {
+        endpoints,
+        timeout,
+        known_clusters: None,
+        ..settings.clone()
+    };
     Ok(client::Grid::connect(settings)?)
 }
 
@@ -167,9 +240,17 @@ mod tests {
     use super::*;
 
     fn member(id: u64, cluster_id: &str, members: &[u64]) -> Member {
-        let known = |id: &u64| Member { id: *id, name: format!("c{}", id % 10), ..Member::default() };
+        let known = |id: &u64| Member {
+            id: *id,
+            name: format!("c{}", id % 10),
+            ..Member::default()
+        };
         let members = members.iter().map(known).collect();
-        Member { cluster_id: cluster_id.to_owned(), members, ..known(&id) }
+        Member {
+            cluster_id: cluster_id.to_owned(),
+            members,
+            ..known(&id)
+        }
     }
 
     fn check(members: &[Member], expected: Result<Option<&str>, &str>) {
@@ -182,15 +263,34 @@ mod tests {
 
     #[test]
     fn a_member_of_a_grid_never_becomes_one_of_another() {
-        check(&[member(1, "", &[]), member(2, "", &[]), member(3, "", &[])], Ok(None));
+        check(
+            &[member(1, "", &[]), member(2, "", &[]), member(3, "", &[])],
+            Ok(None),
+        );
         // A bootstrap that was cut short goes on.
-        check(&[member(1, "x", &[1, 2]), member(2, "", &[])], Ok(Some("x")));
+        check(
+            &[member(1, "x", &[1, 2]), member(2, "", &[])],
+            Ok(Some("x")),
+        );
         check(&[member(1, "x", &[]), member(2, "", &[])], Ok(Some("x")));
         // The first member has a new disk, and the second still knows the old disk.
-        check(&[member(11, "", &[]), member(2, "x", &[1, 2, 3]), member(3, "x", &[1, 2, 3])], Err("already"));
+        check(
+            &[
+                member(11, "", &[]),
+                member(2, "x", &[1, 2, 3]),
+                member(3, "x", &[1, 2, 3]),
+            ],
+            Err("already"),
+        );
         check(&[member(1, "x", &[]), member(2, "y", &[])], Err("already"));
-        let lost = Member { lost_cluster_id: "x".to_owned(), ..member(1, "", &[]) };
+        let lost = Member {
+            lost_cluster_id: "x".to_owned(),
+            ..member(1, "", &[])
+        };
         check(&[lost, member(2, "", &[])], Err("empty disk"));
-        check(&[member(1, "", &[]), member(11, "", &[])], Err("two endpoints"));
+        check(
+            &[member(1, "", &[]), member(11, "", &[])],
+            Err("two endpoints"),
+        );
     }
 }

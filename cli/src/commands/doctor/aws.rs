@@ -19,15 +19,20 @@ use crate::{
 const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";
 const NOT_AWS: &str = "not asked, because the S3 endpoint isn't AWS";
-const NETWORK_HINT: &str = "check the network path to AWS: NAT gateway or VPC endpoints, security groups, DNS";
+const NETWORK_HINT: &str =
+    "check the network path to AWS: NAT gateway or VPC endpoints, security groups, DNS";
 
 /// One finding for each of the three. Below `prefix` an object is written, read and deleted.
 pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 3] {
     // Any region will do to read the endpoint, and with one the metadata service isn't asked.
-    let shared = millgrid_aws::load(Access { region: Some("us-east-1".to_owned()), ..Access::default() }).await;
+    let shared = millgrid_aws::load(Access {
+        region: Some("us-east-1".to_owned()),
+        ..Access::default()
+    })
+    .await;
     // The keys of another service must not be shown to AWS.
-    let is_aws =
-        !context.config.dev && configured_endpoint(&shared, "S3").is_none_or(|url| url.contains(".amazonaws.com"));
+    let is_aws = !context.config.dev
+        && configured_endpoint(&shared, "S3").is_none_or(|url| url.contains(".amazonaws.com"));
     let applies = |variable| is_aws || env::var_os(variable).is_some();
     let (metadata, identity, s3) = tokio::join!(
         timeout(CALL_TIMEOUT * 3, metadata(applies(IMDS_VARIABLE))),
@@ -35,9 +40,17 @@ pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 
         timeout(CALL_TIMEOUT * 3, s3(context, prefix.as_ref())),
     );
     let silent = |name| Finding::doubtful(name, "no answer", NETWORK_HINT);
-    let s3 =
-        s3.unwrap_or_else(|_| prefix.map_or_else(|| silent("S3"), |_| Finding::wrong("S3", "no answer", NETWORK_HINT)));
-    [metadata.unwrap_or_else(|_| silent("IMDS")), identity.unwrap_or_else(|_| silent("IAM")), s3]
+    let s3 = s3.unwrap_or_else(|_| {
+        prefix.map_or_else(
+            || silent("S3"),
+            |_| Finding::wrong("S3", "no answer", NETWORK_HINT),
+        )
+    });
+    [
+        metadata.unwrap_or_else(|_| silent("IMDS")),
+        identity.unwrap_or_else(|_| silent("IAM")),
+        s3,
+    ]
 }
 
 async fn metadata(applies: bool) -> Finding {
@@ -49,21 +62,44 @@ async fn metadata(applies: bool) -> Finding {
         return Finding::good(name, "not asked, since AWS_EC2_METADATA_DISABLED is set");
     }
     let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
-    let client = imds::Client::builder().configure(&config).max_attempts(2).operation_timeout(CALL_TIMEOUT).build();
+    let client = imds::Client::builder()
+        .configure(&config)
+        .max_attempts(2)
+        .operation_timeout(CALL_TIMEOUT)
+        .build();
     let is_expected = env::var_os(IMDS_VARIABLE).is_some()
-        || fs::read_to_string("/sys/class/dmi/id/sys_vendor").is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
+        || fs::read_to_string("/sys/class/dmi/id/sys_vendor")
+            .is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
     let instance = match client.get("/latest/meta-data/instance-id").await {
         Ok(instance) => String::from(instance),
-        Err(_) if !is_expected => return Finding::good(name, "not available: this machine isn't on EC2"),
+        Err(_) if !is_expected => {
+            return Finding::good(name, "not available: this machine isn't on EC2");
+        }
         Err(error) => {
-            let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
+            let cause =
+                std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
             let advice = "enable it in the launch template; containers need a hop limit of 2, tasks `tasks_use_role`";
-            return Finding::doubtful(name, format!("version 2 doesn't answer: {}", cause.unwrap_or(&error)), advice);
+            return Finding::doubtful(
+                name,
+                format!("version 2 doesn't answer: {}", cause.unwrap_or(&error)),
+                advice,
+            );
         }
     };
-    match client.get("/latest/meta-data/iam/security-credentials/").await.map(String::from) {
-        Ok(role) => Finding::good(name, format!("this is {instance:.64}, with the role {:.64}", role.trim())),
-        Err(_) => Finding::doubtful(name, format!("{instance:.64} has no role"), "give it an instance profile"),
+    match client
+        .get("/latest/meta-data/iam/security-credentials/")
+        .await
+        .map(String::from)
+    {
+        Ok(role) => Finding::good(
+            name,
+            format!("this is {instance:.64}, with the role {:.64}", role.trim()),
+        ),
+        Err(_) => Finding::doubtful(
+            name,
+            format!("{instance:.64} has no role"),
+            "give it an instance profile",
+        ),
     }
 }
 
@@ -72,24 +108,52 @@ async fn identity(applies: bool) -> Finding {
     if !applies {
         return Finding::good(name, NOT_AWS);
     }
-    let shared =
-        millgrid_aws::load(Access { attempts: 2, attempt_timeout: Some(CALL_TIMEOUT), ..Access::default() }).await;
+    let shared = millgrid_aws::load(Access {
+        attempts: 2,
+        attempt_timeout: Some(CALL_TIMEOUT),
+        ..Access::default()
+    })
+    .await;
     if let Some(provider) = shared.credentials_provider()
         && let Err(error) = provider.provide_credentials().await
     {
         let advice = "`cp` and `login --aws` need some: set AWS_PROFILE and sign in, or give the instance a profile";
         // Without any credentials, the SDK lists every source that it has tried.
         let why = root_cause(&error);
-        let why = why.split_once(". Attempted").map_or(why.as_str(), |(summary, _)| summary);
-        return Finding::doubtful(name, format!("there are no AWS credentials: {why:.300}"), advice);
+        let why = why
+            .split_once(". Attempted")
+            .map_or(why.as_str(), |(summary, _)| summary);
+        return Finding::doubtful(
+            name,
+            format!("there are no AWS credentials: {why:.300}"),
+            advice,
+        );
     }
-    match aws_sdk_sts::Client::new(&shared).get_caller_identity().send().await.map_err(CallError::from) {
-        Ok(caller) => Finding::good(name, format!("authenticated as {:.300}", caller.arn().unwrap_or_default())),
-        Err(CallError { code: Some(code), .. }) => {
+    match aws_sdk_sts::Client::new(&shared)
+        .get_caller_identity()
+        .send()
+        .await
+        .map_err(CallError::from)
+    {
+        Ok(caller) => Finding::good(
+            name,
+            format!("authenticated as {:.300}", caller.arn().unwrap_or_default()),
+        ),
+        Err(CallError {
+            code: Some(code), ..
+        }) => {
             let advice = "get new credentials, and check this machine's clock";
-            Finding::doubtful(name, format!("AWS refuses the credentials: {code:.300}"), advice)
+            Finding::doubtful(
+                name,
+                format!("AWS refuses the credentials: {code:.300}"),
+                advice,
+            )
         }
-        Err(error) => Finding::doubtful(name, format!("AWS STS can't be reached: {error}"), NETWORK_HINT),
+        Err(error) => Finding::doubtful(
+            name,
+            format!("AWS STS can't be reached: {error}"),
+            NETWORK_HINT,
+        ),
     }
 }
 
@@ -97,9 +161,13 @@ async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
     let (name, store) = ("S3", context.s3().await);
     let Some(prefix) = prefix else {
         return match store.greet().await {
-            Ok(()) => Finding::good(name, "it answers; `--s3 s3://BUCKET/PREFIX/` also tests your permissions"),
+            Ok(()) => Finding::good(
+                name,
+                "it answers; `--s3 s3://BUCKET/PREFIX/` also tests your permissions",
+            ),
             Err(failure) => {
-                let advice = "`cp` needs it: check the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
+                let advice =
+                    "`cp` needs it: check the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
                 Finding::doubtful(name, failure.to_string(), advice)
             }
         };
@@ -115,14 +183,19 @@ async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
     }
     match (store.read(&object).await, store.delete(&object).await) {
         (Err(failure), _) => wrong(failure),
-        (Ok(read), _) if read != id.as_bytes() => {
-            Finding::wrong(name, format!("{object} came back changed"), "check for a proxy between this machine and S3")
-        }
+        (Ok(read), _) if read != id.as_bytes() => Finding::wrong(
+            name,
+            format!("{object} came back changed"),
+            "check for a proxy between this machine and S3",
+        ),
         (Ok(_), Err(failure)) => Finding::doubtful(
             name,
             format!("written and read, but {failure}"),
             "this is expected on a worker; delete the object manually",
         ),
-        (Ok(_), Ok(())) => Finding::good(name, format!("an object below {prefix} was written, read and deleted")),
+        (Ok(_), Ok(())) => Finding::good(
+            name,
+            format!("an object below {prefix} was written, read and deleted"),
+        ),
     }
 }

@@ -22,27 +22,51 @@ const BACKUP_AGE_THRESHOLD: Duration = Duration::from_secs(3_600);
 
 /// The finding about backups; `None` if none is overdue and the caller may not list them.
 pub async fn finding(grid: &client::Grid, status: &ClusterStatus) -> Option<Finding> {
-    let listed = grid.until(Instant::now() + LIST_TIMEOUT).cluster().backups(ListBackupsRequest {}).await;
+    let listed = grid
+        .until(Instant::now() + LIST_TIMEOUT)
+        .cluster()
+        .backups(ListBackupsRequest {})
+        .await;
     match listed {
         Err(error) if error.has_reason(proto::ErrorReason::BackupFailed) => {
             Some(Finding::wrong(NAME, error.to_string(), error.hint()))
         }
         Err(error) if error.code() == Code::PermissionDenied => overdue(status),
-        Err(error) => overdue(status).or_else(|| Some(Finding::doubtful(NAME, error.to_string(), error.hint()))),
+        Err(error) => overdue(status)
+            .or_else(|| Some(Finding::doubtful(NAME, error.to_string(), error.hint()))),
         Ok(listed) => overdue(status).or_else(|| Some(newest(&listed))),
     }
 }
 
 fn overdue(status: &ClusterStatus) -> Option<Finding> {
     let member = status.members.iter().find(|member| member.backup_overdue)?;
-    let age = member.backup_age.and_then(|age| Duration::try_from(age).ok()).unwrap_or_default();
-    let detail = format!("overdue: {} has changes that have waited {} for a backup", member.name, duration::short(age));
-    Some(Finding::wrong(NAME, detail, "run `millgrid cluster backup now` to see the error, or read its log"))
+    let age = member
+        .backup_age
+        .and_then(|age| Duration::try_from(age).ok())
+        .unwrap_or_default();
+    let detail = format!(
+        "overdue: {} has changes that have waited {} for a backup",
+        member.name,
+        duration::short(age)
+    );
+    Some(Finding::wrong(
+        NAME,
+        detail,
+        "run `millgrid cluster backup now` to see the error, or read its log",
+    ))
 }
 
 fn newest(listed: &ListBackupsResponse) -> Finding {
-    let Some(made) = listed.backups.first().and_then(|backup| moment(backup.create_time)) else {
-        return Finding::doubtful(NAME, "there are none", "the first one is made a few minutes after a grid starts");
+    let Some(made) = listed
+        .backups
+        .first()
+        .and_then(|backup| moment(backup.create_time))
+    else {
+        return Finding::doubtful(
+            NAME,
+            "there are none",
+            "the first one is made a few minutes after a grid starts",
+        );
     };
     let age = times::between(made, jiff::Timestamp::now());
     let detail = format!("the newest is {} old", duration::short(age));
@@ -66,8 +90,15 @@ mod tests {
     #[test]
     fn one_coordinator_with_overdue_backups_fails_the_check() {
         let judge = |late: [bool; 2]| {
-            let members = late.map(|backup_overdue| MemberStatus { backup_overdue, ..MemberStatus::default() });
-            overdue(&ClusterStatus { members: members.into(), ..Default::default() }).map(|one| one.judgement)
+            let members = late.map(|backup_overdue| MemberStatus {
+                backup_overdue,
+                ..MemberStatus::default()
+            });
+            overdue(&ClusterStatus {
+                members: members.into(),
+                ..Default::default()
+            })
+            .map(|one| one.judgement)
         };
         assert_eq!(judge([false, true]), Some(Judgement::Wrong));
         assert_eq!(judge([false, false]), None);

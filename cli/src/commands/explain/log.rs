@@ -21,21 +21,44 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// The last lines of the last attempt that failed: standard output, then standard error. None when it wrote nothing,
 /// or when that can't be read now.
 pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<String> {
-    let failed = explanation.attempts.iter().filter(|one| one.state() == TaskState::Failed);
+    let failed = explanation
+        .attempts
+        .iter()
+        .filter(|one| one.state() == TaskState::Failed);
     // An attempt that never started has no log.
-    let last = failed.filter(|one| one.stdout_bytes + one.stderr_bytes > 0).max_by_key(|one| one.number)?;
+    let last = failed
+        .filter(|one| one.stdout_bytes + one.stderr_bytes > 0)
+        .max_by_key(|one| one.number)?;
     let request = ReadLogsRequest {
         copies: true,
         job_id: explanation.job_id,
-        index: explanation.attempts_index.or(explanation.index).unwrap_or_default(),
+        index: explanation
+            .attempts_index
+            .or(explanation.index)
+            .unwrap_or_default(),
         attempt: last.number,
         ..ReadLogsRequest::default()
     };
     let until = Instant::now() + LOG_TIMEOUT;
-    let grid = grid.until(grid.deadline().map_or(until, |deadline| deadline.min(until)));
-    let read = async |stream| Some(tail::read(&grid, &request, stream, LINES).await.ok()?.content);
-    let (mut stdout, stderr) = (read(LogStream::Stdout).await?, read(LogStream::Stderr).await?);
-    if let Some(function) = call_frames::function(&context::job(&grid, explanation.job_id).await.ok()?) {
+    let grid = grid.until(
+        grid.deadline()
+            .map_or(until, |deadline| deadline.min(until)),
+    );
+    let read = async |stream| {
+        Some(
+            tail::read(&grid, &request, stream, LINES)
+                .await
+                .ok()?
+                .content,
+        )
+    };
+    let (mut stdout, stderr) = (
+        read(LogStream::Stdout).await?,
+        read(LogStream::Stderr).await?,
+    );
+    if let Some(function) =
+        call_frames::function(&context::job(&grid, explanation.job_id).await.ok()?)
+    {
         let mut frames = FrameDecoder::new(&function);
         stdout = [frames.piece(&stdout), frames.finish()].concat();
     }
@@ -43,11 +66,22 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
 }
 
 fn joined(stdout: &[u8], stderr: &[u8]) -> String {
-    let (stdout, stderr) = (String::from_utf8_lossy(stdout), String::from_utf8_lossy(stderr));
-    let (stdout, stderr): (Vec<&str>, Vec<&str>) = (stdout.lines().collect(), stderr.lines().collect());
-    let of_stdout = stdout.len().min(LINES.saturating_sub(stderr.len()).max(MIN_STDOUT_LINES));
+    let (stdout, stderr) = (
+        String::from_utf8_lossy(stdout),
+        String::from_utf8_lossy(stderr),
+    );
+    let (stdout, stderr): (Vec<&str>, Vec<&str>) =
+        (stdout.lines().collect(), stderr.lines().collect());
+    let of_stdout = stdout
+        .len()
+        .min(LINES.saturating_sub(stderr.len()).max(MIN_STDOUT_LINES));
     let of_stderr = stderr.len().min(LINES - of_stdout);
-    [&stdout[stdout.len() - of_stdout..], &stderr[stderr.len() - of_stderr..]].concat().join("\n")
+    [
+        &stdout[stdout.len() - of_stdout..],
+        &stderr[stderr.len() - of_stderr..],
+    ]
+    .concat()
+    .join("\n")
 }
 
 #[cfg(test)]
@@ -56,7 +90,11 @@ mod tests {
 
     #[test]
     fn errors_have_most_of_the_lines_and_output_some() {
-        let lines = |name: &str, count: usize| (0..count).map(|at| format!("{name}{at}\n")).collect::<String>();
+        let lines = |name: &str, count: usize| {
+            (0..count)
+                .map(|at| format!("{name}{at}\n"))
+                .collect::<String>()
+        };
         let check = |stdout: usize, stderr: usize, expected: (usize, usize)| {
             let tail = joined(lines("o", stdout).as_bytes(), lines("e", stderr).as_bytes());
             let count = |letter| tail.lines().filter(|line| line.starts_with(letter)).count();

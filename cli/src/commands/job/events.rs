@@ -30,17 +30,35 @@ pub struct Args {
 }
 
 /// Lists the events of a job, oldest first.
-pub async fn run(Args { selector, watch }: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
-    let part = watch.then(|| PagedList::endless(context.output)).transpose()?;
+pub async fn run(
+    Args { selector, watch }: Args,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<u8, Failure> {
+    let part = watch
+        .then(|| PagedList::endless(context.output))
+        .transpose()?;
     let job = context::job(grid, context::job_id(grid, selector.job).await?).await?;
-    let sizes = selector.tasks.iter().map(|range| ((range.last - range.first) / range.step.max(1)).saturating_add(1));
-    if sizes.reduce(u64::saturating_add).unwrap_or(u64::MAX).min(job.task_count) > MAX_TASKS {
+    let sizes = selector
+        .tasks
+        .iter()
+        .map(|range| ((range.last - range.first) / range.step.max(1)).saturating_add(1));
+    if sizes
+        .reduce(u64::saturating_add)
+        .unwrap_or(u64::MAX)
+        .min(job.task_count)
+        > MAX_TASKS
+    {
         return Err(Failure::usage("", format!("`{selector}` has more than {MAX_TASKS} tasks")).hint(format!(
             "select some, e.g. `{0}.1-1000`; `millgrid show {0} --attempts -o jsonl` streams all attempts",
             job.id
         )));
     }
-    let mut reader = Reader { grid, job_id: job.id, told: BTreeMap::new() };
+    let mut reader = Reader {
+        grid,
+        job_id: job.id,
+        told: BTreeMap::new(),
+    };
     let mut events = vec![Event::submitted(&job)];
     let Some(mut part) = part else {
         events.extend(reader.news(selector.tasks).await?);
@@ -48,14 +66,32 @@ pub async fn run(Args { selector, watch }: Args, grid: &client::Grid, context: &
         context.output.rows(&events)?;
         return Ok(0);
     };
-    let mut watch = grid.jobs().watch(WatchJobsRequest { job_ids: vec![job.id], tasks: true, ..Default::default() });
-    let is_selected =
-        |index: &u64| selector.tasks.is_empty() || proto::ranges::ordinal_of(&selector.tasks, *index).is_some();
+    let mut watch = grid.jobs().watch(WatchJobsRequest {
+        job_ids: vec![job.id],
+        tasks: true,
+        ..Default::default()
+    });
+    let is_selected = |index: &u64| {
+        selector.tasks.is_empty() || proto::ranges::ordinal_of(&selector.tasks, *index).is_some()
+    };
     loop {
-        let message = watch.next().await.map_err(|error| live_list::ended_by_timeout(error.into(), grid))?;
+        let message = watch
+            .next()
+            .await
+            .map_err(|error| live_list::ended_by_timeout(error.into(), grid))?;
         // A watch joins changes; the records of the attempts have each step.
-        let changed = message.tasks.iter().map(|task| task.index).filter(is_selected);
-        let changed: Vec<_> = changed.map(|index| IndexRange { first: index, last: index, step: 1 }).collect();
+        let changed = message
+            .tasks
+            .iter()
+            .map(|task| task.index)
+            .filter(is_selected);
+        let changed: Vec<_> = changed
+            .map(|index| IndexRange {
+                first: index,
+                last: index,
+                step: 1,
+            })
+            .collect();
         if message.reset {
             events.extend(reader.news(selector.tasks.clone()).await?);
         } else if !changed.is_empty() {
@@ -80,7 +116,12 @@ struct Reader<'g> {
 impl Reader<'_> {
     /// The events of these tasks (none: all) that were not returned before, oldest first.
     async fn news(&mut self, ranges: Vec<IndexRange>) -> Result<Vec<Event>, Failure> {
-        let request = ListTasksRequest { job_id: self.job_id, ranges, attempts: true, ..Default::default() };
+        let request = ListTasksRequest {
+            job_id: self.job_id,
+            ranges,
+            attempts: true,
+            ..Default::default()
+        };
         let mut events = Vec::new();
         let listed = self.grid.jobs().each_page_of_tasks(request, |tasks| {
             for task in &tasks {

@@ -41,9 +41,29 @@ pub struct Args {
 /// Downloads outputs to the paths that they had in their task's directory.
 pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let job = context::job(grid, context::job_id(grid, args.selector.job).await?).await?;
-    let Args { selector, to, failed, requester_pays } = args;
-    let request = ListResultsRequest { job_id: job.id, ranges: selector.tasks, failed, page_token: String::new() };
-    let objects = fetch(Downloader { job: &job, to: &to, requester_pays, grid, context }, request).await?;
+    let Args {
+        selector,
+        to,
+        failed,
+        requester_pays,
+    } = args;
+    let request = ListResultsRequest {
+        job_id: job.id,
+        ranges: selector.tasks,
+        failed,
+        page_token: String::new(),
+    };
+    let objects = fetch(
+        Downloader {
+            job: &job,
+            to: &to,
+            requester_pays,
+            grid,
+            context,
+        },
+        request,
+    )
+    .await?;
     if context.output.asked().is_some() {
         context.output.rows(&objects)?;
     }
@@ -57,32 +77,81 @@ pub fn check(to: Option<&Path>, jobs: &[PreparedJob]) -> Result<(), Failure> {
         return Err(Failure::usage("fetch", "there are no outputs to download")
             .hint("name the files to keep, e.g. `--out results/`"));
     }
-    let existing = to.ancestors().find(|path| fs::symlink_metadata(path).is_ok()).unwrap_or(Path::new("."));
-    tempfile::tempfile_in(existing).map(drop).map_err(|error| Failure::file("write", to, &error).of_option("fetch"))
+    let existing = to
+        .ancestors()
+        .find(|path| fs::symlink_metadata(path).is_ok())
+        .unwrap_or(Path::new("."));
+    tempfile::tempfile_in(existing)
+        .map(drop)
+        .map_err(|error| Failure::file("write", to, &error).of_option("fetch"))
 }
 
 /// Does `--fetch` for a job that has ended with `code`, and returns the exit code: a failed job's stays what it is.
-pub async fn at_end(to: Option<&Path>, job: &Job, code: u8, context: &Context) -> Result<u8, Failure> {
-    let Some(to) = to.filter(|_| has_outputs(job)) else { return Ok(code) };
-    let request = ListResultsRequest { job_id: job.id, ..ListResultsRequest::default() };
-    match fetch(Downloader { job, to, requester_pays: false, grid: &context.grid()?, context }, request).await {
+pub async fn at_end(
+    to: Option<&Path>,
+    job: &Job,
+    code: u8,
+    context: &Context,
+) -> Result<u8, Failure> {
+    let Some(to) = to.filter(|_| has_outputs(job)) else {
+        return Ok(code);
+    };
+    let request = ListResultsRequest {
+        job_id: job.id,
+        ..ListResultsRequest::default()
+    };
+    match fetch(
+        Downloader {
+            job,
+            to,
+            requester_pays: false,
+            grid: &context.grid()?,
+            context,
+        },
+        request,
+    )
+    .await
+    {
         Ok(_) => Ok(code),
         Err(failure @ Failure::Interrupted { .. }) => Err(failure),
         Err(failure) => {
-            failure.report(output::is_json(context.output.asked()), "millgrid job fetch");
-            context.done(&format!("to repeat only the download, run `millgrid job fetch {} --to DIR`", job.id));
+            failure.report(
+                output::is_json(context.output.asked()),
+                "millgrid job fetch",
+            );
+            context.done(&format!(
+                "to repeat only the download, run `millgrid job fetch {} --to DIR`",
+                job.id
+            ));
             // Any lower code could pass for the task's own.
             Ok(if code == 0 { 125 } else { code })
         }
     }
 }
 
-async fn fetch(downloader: Downloader<'_>, request: ListResultsRequest) -> Result<Vec<Object>, Failure> {
-    let Downloader { job, to, grid, context, .. } = downloader;
+async fn fetch(
+    downloader: Downloader<'_>,
+    request: ListResultsRequest,
+) -> Result<Vec<Object>, Failure> {
+    let Downloader {
+        job,
+        to,
+        grid,
+        context,
+        ..
+    } = downloader;
     let all = async {
         let Fetched { objects, missing } = downloader.all(request.clone()).await?;
-        let unended = if job.end_time.is_none() { "; the job has not finished and may publish more" } else { "" };
-        context.note(&format!("{} -> {}{unended}", counted(objects.len() as u64 - missing, "file"), to.display()));
+        let unended = if job.end_time.is_none() {
+            "; the job has not finished and may publish more"
+        } else {
+            ""
+        };
+        context.note(&format!(
+            "{} -> {}{unended}",
+            counted(objects.len() as u64 - missing, "file"),
+            to.display()
+        ));
         if objects.len() as u64 > missing {
             account::write_rows(job, to, grid, context).await?;
         }
@@ -116,5 +185,7 @@ async fn fetch(downloader: Downloader<'_>, request: ListResultsRequest) -> Resul
 }
 
 fn has_outputs(job: &Job) -> bool {
-    job.spec.as_ref().is_none_or(|spec| !spec.outputs.is_empty())
+    job.spec
+        .as_ref()
+        .is_none_or(|spec| !spec.outputs.is_empty())
 }

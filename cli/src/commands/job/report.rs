@@ -27,14 +27,26 @@ pub struct Args {
 /// Writes the page.
 pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let job = context::job(grid, context::job_id(grid, args.job).await?).await?;
-    let request = ListTasksRequest { job_id: job.id, attempts: true, ..Default::default() };
-    let (review, tasks) = tokio::try_join!(details::gather(grid, &job), show::tasks(grid, request, report::MAX_BARS))?;
+    let request = ListTasksRequest {
+        job_id: job.id,
+        attempts: true,
+        ..Default::default()
+    };
+    let (review, tasks) = tokio::try_join!(
+        details::gather(grid, &job),
+        show::tasks(grid, request, report::MAX_BARS)
+    )?;
     let page = report::page(&job, &review, &tasks, jiff::Timestamp::now());
     if args.html.as_os_str() == "-" {
         output::document(&page)?;
     } else {
-        std::fs::write(&args.html, page + "\n").map_err(|error| Failure::file("write", &args.html, &error))?;
-        context.note(&format!("the report on job {} is in {}", job.id, args.html.display()));
+        std::fs::write(&args.html, page + "\n")
+            .map_err(|error| Failure::file("write", &args.html, &error))?;
+        context.note(&format!(
+            "the report on job {} is in {}",
+            job.id,
+            args.html.display()
+        ));
     }
     Ok(0)
 }

@@ -81,8 +81,15 @@ pub async fn set(set: Set, grid: &client::Grid, context: &Context) -> Result<u8,
 }
 
 /// Changes the priority alone.
-pub async fn reprioritize(args: Reprioritize, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
-    let request = SetJobRequest { priority: Some(args.priority), ..SetJobRequest::default() };
+pub async fn reprioritize(
+    args: Reprioritize,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<u8, Failure> {
+    let request = SetJobRequest {
+        priority: Some(args.priority),
+        ..SetJobRequest::default()
+    };
     change(&args.targets, request, grid, context).await
 }
 
@@ -94,15 +101,27 @@ async fn change(
 ) -> Result<u8, Failure> {
     super::whole_jobs(&targets.selectors, "changed")?;
     let set = async |job_id, _| {
-        let job = grid.jobs().set(SetJobRequest { job_id, ..request.clone() }).await?;
+        let job = grid
+            .jobs()
+            .set(SetJobRequest {
+                job_id,
+                ..request.clone()
+            })
+            .await?;
         context.done(&format!("job {job_id} was changed"));
         if (1..=job.cost_nanos()).contains(&request.max_cost_nanos()) {
             let spent = cost::money(cost::amount(job.cost_nanos()), &job.currency);
-            context.note(&format!("warning: job {job_id} has already cost {spent}, so this limit holds it"));
+            context.note(&format!(
+                "warning: job {job_id} has already cost {spent}, so this limit holds it"
+            ));
         }
         Ok(job)
     };
-    targets.choose("change", ACTIVE_STATES, grid, context).await?.change(context, set).await
+    targets
+        .choose("change", ACTIVE_STATES, grid, context)
+        .await?
+        .change(context, set)
+        .await
 }
 
 #[cfg(test)]
@@ -129,11 +148,17 @@ mod tests {
             max_failures: Some(3),
             ..SetJobRequest::default()
         };
-        let words = "42 --priority -5 --time 2h --queue-time none --max-running none --max-failures 3";
+        let words =
+            "42 --priority -5 --time 2h --queue-time none --max-running none --max-failures 3";
         assert_eq!(parse(words), Some(expected));
-        for wrong in
-            ["", "42 --time 2", "42 --max-cost 0", "42 --priority 1001", "42 --max-running -1", "fit --time 2h"]
-        {
+        for wrong in [
+            "",
+            "42 --time 2",
+            "42 --max-cost 0",
+            "42 --priority 1001",
+            "42 --max-running -1",
+            "fit --time 2h",
+        ] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

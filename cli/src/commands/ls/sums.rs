@@ -41,13 +41,19 @@ pub async fn run(request: ListJobsRequest, by: &GroupBy, context: &Context) -> R
     let mut pages = super::pages(grid, request.clone(), super::PAGE, usize::MAX);
     while let Some(jobs) = pages.recv().await.transpose()? {
         for job in &jobs {
-            sums.entry(by.name_of(job)).or_insert_with_key(|name| Sum::new(name.clone())).add(job);
+            sums.entry(by.name_of(job))
+                .or_insert_with_key(|name| Sum::new(name.clone()))
+                .add(job);
         }
     }
     let mut sums: Vec<Sum> = sums.into_values().collect();
     sums.sort_by_key(|sum| Reverse(sum.nanos));
     context.output.rows(&sums)?;
-    let more = if request.all { "" } else { "; `--all` includes finished jobs and other users' jobs" };
+    let more = if request.all {
+        ""
+    } else {
+        "; `--all` includes finished jobs and other users' jobs"
+    };
     context.note(&format!("estimated from pool prices{more}"));
     Ok(())
 }

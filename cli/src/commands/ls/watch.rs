@@ -29,7 +29,12 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 const REMEMBERED_JOBS: usize = 1_000_000;
 
 /// Lists jobs and follows their changes; only a failure or a signal ends it.
-pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, output: Formatter) -> Result<(), Failure> {
+pub async fn run(
+    grid: &client::Grid,
+    filter: ListJobsRequest,
+    limit: usize,
+    output: Formatter,
+) -> Result<(), Failure> {
     let part = PagedList::endless(output)?;
     // A grid that is missing at the start is an error; later it is waited for.
     probe(grid).await?;
@@ -53,15 +58,27 @@ pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, out
 }
 
 async fn probe(grid: &client::Grid) -> Result<(), client::Error> {
-    grid.jobs().list(ListJobsRequest { page_size: 1, ..Default::default() }).await.map(drop)
+    grid.jobs()
+        .list(ListJobsRequest {
+            page_size: 1,
+            ..Default::default()
+        })
+        .await
+        .map(drop)
 }
 
 /// Draws the table over itself. No mode of the terminal is changed, so any signal may end the process.
-async fn draw(board: &RefCell<LiveJobList>, heard: &Cell<Instant>, output: Formatter) -> Result<(), Failure> {
+async fn draw(
+    board: &RefCell<LiveJobList>,
+    heard: &Cell<Instant>,
+    output: Formatter,
+) -> Result<(), Failure> {
     let mut drawn = String::new();
     loop {
         sleep(REDRAW_INTERVAL).await;
-        let Some(size) = terminal::size() else { continue };
+        let Some(size) = terminal::size() else {
+            continue;
+        };
         let board = board.borrow();
         // The header, the last line and the cursor need a line each.
         let room = size.lines.saturating_sub(3);
@@ -72,9 +89,15 @@ async fn draw(board: &RefCell<LiveJobList>, heard: &Cell<Instant>, output: Forma
             false => "watching; Ctrl-C ends".to_owned(),
         });
         let status = terminal::cut(&status, size.columns);
-        let table = output.table(&rows).text(Some(size.columns), colour::on_stdout());
-        let frame: String =
-            table.lines().take(room + 1).chain([&*status]).flat_map(|line| ["\x1b[2K", line, "\n"]).collect();
+        let table = output
+            .table(&rows)
+            .text(Some(size.columns), colour::on_stdout());
+        let frame: String = table
+            .lines()
+            .take(room + 1)
+            .chain([&*status])
+            .flat_map(|line| ["\x1b[2K", line, "\n"])
+            .collect();
         if frame != drawn {
             // The screen's earlier content is scrolled away, not overwritten.
             let scroll = "\n".repeat(if drawn.is_empty() { size.lines } else { 0 });
@@ -96,7 +119,13 @@ async fn lines(
     let mut watch = live_list::watch(grid, filter);
     let mut written = PrintedJobs::default();
     let mut write = |written: &mut PrintedJobs, jobs: &[Job]| {
-        part.add(&jobs.iter().filter(|job| written.is_news(job, filter)).map(view::job::Job::from).collect::<Vec<_>>())
+        part.add(
+            &jobs
+                .iter()
+                .filter(|job| written.is_news(job, filter))
+                .map(view::job::Job::from)
+                .collect::<Vec<_>>(),
+        )
     };
     loop {
         let news = watch.next().await?;
@@ -112,9 +141,25 @@ async fn lines(
         }
         // These jobs left the list while changes were lost.
         for job_id in missing {
-            match grid.jobs().get(GetJobRequest { job_id, last: false }).await {
-                Err(error) if error.code() == tonic::Code::NotFound => _ = written.0.remove(&job_id),
-                job => write(&mut written, &[Job { spec: None, parent: None, ..job? }])?,
+            match grid
+                .jobs()
+                .get(GetJobRequest {
+                    job_id,
+                    last: false,
+                })
+                .await
+            {
+                Err(error) if error.code() == tonic::Code::NotFound => {
+                    _ = written.0.remove(&job_id)
+                }
+                job => write(
+                    &mut written,
+                    &[Job {
+                        spec: None,
+                        parent: None,
+                        ..job?
+                    }],
+                )?,
             }
         }
     }
@@ -135,12 +180,22 @@ impl PrintedJobs {
         }
         // Watches tell of failures and lists don't.
         let mut hasher = DefaultHasher::new();
-        hasher.write(&Job { failures: Vec::new(), ..job.clone() }.encode_to_vec());
+        hasher.write(
+            &Job {
+                failures: Vec::new(),
+                ..job.clone()
+            }
+            .encode_to_vec(),
+        );
         let now = (hasher.finish(), outcome::job_ended(job));
         self.0.insert(job.id, now) != Some(now)
     }
 
     fn unended(&self) -> BTreeSet<u64> {
-        self.0.iter().filter(|(_, (_, ended))| !ended).map(|(id, _)| *id).collect()
+        self.0
+            .iter()
+            .filter(|(_, (_, ended))| !ended)
+            .map(|(id, _)| *id)
+            .collect()
     }
 }

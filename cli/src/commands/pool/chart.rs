@@ -18,7 +18,12 @@ type Value = fn(&Moment) -> u64;
 
 /// Draws these outcomes above one another, each with its name.
 pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
-    let end_ms = outcomes.iter().map(|outcome| outcome.end_ms).max().unwrap_or_default().max(1);
+    let end_ms = outcomes
+        .iter()
+        .map(|outcome| outcome.end_ms)
+        .max()
+        .unwrap_or_default()
+        .max(1);
     let (width, height) = (LEFT + WIDTH as f64 + 20.0, TOP + 2.0 * (HEIGHT + GAP));
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
@@ -26,21 +31,40 @@ pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
     );
     for (place, (name, colour)) in names.iter().zip(COLOURS).enumerate() {
         let x = LEFT + 160.0 * place as f64;
-        let _ = writeln!(svg, "<text x=\"{x}\" y=\"16\" fill=\"{colour}\" font-weight=\"bold\">{name}</text>");
+        let _ = writeln!(
+            svg,
+            "<text x=\"{x}\" y=\"16\" fill=\"{colour}\" font-weight=\"bold\">{name}</text>"
+        );
     }
-    let parts: [(&str, Value); 2] =
-        [("machines", |moment| u64::from(moment.machines)), ("waiting tasks", |moment| moment.waiting)];
+    let parts: [(&str, Value); 2] = [
+        ("machines", |moment| u64::from(moment.machines)),
+        ("waiting tasks", |moment| moment.waiting),
+    ];
     for (place, (title, value)) in parts.into_iter().enumerate() {
         let top = TOP + place as f64 * (HEIGHT + GAP);
-        let lines: Vec<Vec<u64>> = outcomes.iter().map(|outcome| columns(&outcome.moments, end_ms, value)).collect();
-        let most = lines.iter().flatten().max().copied().unwrap_or_default().max(1);
+        let lines: Vec<Vec<u64>> = outcomes
+            .iter()
+            .map(|outcome| columns(&outcome.moments, end_ms, value))
+            .collect();
+        let most = lines
+            .iter()
+            .flatten()
+            .max()
+            .copied()
+            .unwrap_or_default()
+            .max(1);
         axes(&mut svg, top, title, most, end_ms);
         for (line, colour) in lines.iter().zip(COLOURS) {
             let y = |value: u64| top + HEIGHT * (1.0 - value as f64 / most as f64);
-            let points = line.iter().enumerate().map(|(x, value)| format!("{:.0},{:.1}", LEFT + x as f64, y(*value)));
+            let points = line
+                .iter()
+                .enumerate()
+                .map(|(x, value)| format!("{:.0},{:.1}", LEFT + x as f64, y(*value)));
             let points = points.collect::<Vec<_>>().join(" ");
-            let _ =
-                writeln!(svg, "<polyline fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\" points=\"{points}\"/>");
+            let _ = writeln!(
+                svg,
+                "<polyline fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\" points=\"{points}\"/>"
+            );
         }
     }
     svg.push_str("</svg>\n");
@@ -66,16 +90,31 @@ fn columns(moments: &[Moment], end_ms: u64, value: Value) -> Vec<u64> {
 fn axes(svg: &mut String, top: f64, title: &str, most: u64, end_ms: u64) {
     let (right, bottom) = (LEFT + WIDTH as f64, top + HEIGHT);
     let _ = writeln!(svg, "<text x=\"{LEFT}\" y=\"{}\">{title}</text>", top - 6.0);
-    let _ = writeln!(svg, "<path d=\"M{LEFT} {top}V{bottom}H{right}\" fill=\"none\" stroke=\"#495057\"/>");
+    let _ = writeln!(
+        svg,
+        "<path d=\"M{LEFT} {top}V{bottom}H{right}\" fill=\"none\" stroke=\"#495057\"/>"
+    );
     for (value, y) in [(most, top + 4.0), (0, bottom + 4.0)] {
-        let _ = writeln!(svg, "<text x=\"{}\" y=\"{y}\" text-anchor=\"end\">{value}</text>", LEFT - 6.0);
+        let _ = writeln!(
+            svg,
+            "<text x=\"{}\" y=\"{y}\" text-anchor=\"end\">{value}</text>",
+            LEFT - 6.0
+        );
     }
     let hours = end_ms as f64 / 3_600_000.0;
-    let (span, unit) = if hours > 72.0 { (hours / 24.0, "d") } else { (hours, "h") };
+    let (span, unit) = if hours > 72.0 {
+        (hours / 24.0, "d")
+    } else {
+        (hours, "h")
+    };
     for part in 0..=4 {
         let x = LEFT + WIDTH as f64 * f64::from(part) / 4.0;
         let when = span * f64::from(part) / 4.0;
-        let _ = writeln!(svg, "<text x=\"{x}\" y=\"{}\" text-anchor=\"middle\">{when:.1} {unit}</text>", bottom + 18.0);
+        let _ = writeln!(
+            svg,
+            "<text x=\"{x}\" y=\"{}\" text-anchor=\"middle\">{when:.1} {unit}</text>",
+            bottom + 18.0
+        );
     }
 }
 
@@ -85,11 +124,36 @@ mod tests {
 
     #[test]
     fn a_column_has_the_most_of_its_time_and_what_stays_is_drawn_on() {
-        let moment = |at_ms, machines| Moment { at_ms, machines, ..Moment::default() };
+        let moment = |at_ms, machines| Moment {
+            at_ms,
+            machines,
+            ..Moment::default()
+        };
         let moments = [moment(0, 1), moment(1, 7), moment(2, 3), moment(450, 5)];
         let drawn = columns(&moments, 9_000, |moment| u64::from(moment.machines));
-        assert_eq!((drawn.len(), drawn[0], drawn[1], drawn[43], drawn[44], drawn[899]), (900, 7, 3, 3, 5, 5));
-        let svg = draw(&[Outcome { end_ms: 9_000, moments: moments.to_vec(), ..Outcome::default() }], &["pool"]);
-        assert!(svg.starts_with("<svg") && svg.ends_with("</svg>\n") && svg.matches("<polyline").count() == 2);
+        assert_eq!(
+            (
+                drawn.len(),
+                drawn[0],
+                drawn[1],
+                drawn[43],
+                drawn[44],
+                drawn[899]
+            ),
+            (900, 7, 3, 3, 5, 5)
+        );
+        let svg = draw(
+            &[Outcome {
+                end_ms: 9_000,
+                moments: moments.to_vec(),
+                ..Outcome::default()
+            }],
+            &["pool"],
+        );
+        assert!(
+            svg.starts_with("<svg")
+                && svg.ends_with("</svg>\n")
+                && svg.matches("<polyline").count() == 2
+        );
     }
 }

@@ -101,16 +101,23 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let is_single = !args.all_pools && !args.default_pools;
     if is_single && (args.max.is_none() || args.cpus.is_none()) {
         let (max, cpus) = (pool.max, cpus(pool.machine.cpu_milli));
-        context.note(&format!("simulated up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"));
+        context.note(&format!(
+            "simulated up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"
+        ));
     }
-    let runs = if is_single { policies(&terms) } else { sizes(&terms, &trace) };
+    let runs = if is_single {
+        policies(&terms)
+    } else {
+        sizes(&terms, &trace)
+    };
     let mut outcomes = play(&trace, &runs, context).await?;
     if let Some(bound) = outcomes.last_mut().filter(|_| is_single) {
         bound.machine_ms = trace.least_machine_ms(&pool.machine);
         bound.cost = pool.price.map(|price| price * bound.machine_hours());
     }
     show(context, &runs, &outcomes)?;
-    if outcomes[0].cost.is_none() && matches!(context.output.format(), Format::Table | Format::Wide) {
+    if outcomes[0].cost.is_none() && matches!(context.output.format(), Format::Table | Format::Wide)
+    {
         context.note(match is_single {
             true => "pass a machine's hourly `--price` to estimate the cost",
             false => "to estimate the cost, give each pool a price with `millgrid pool set`",
@@ -120,7 +127,10 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         let names: Vec<&str> = runs.iter().take(2).map(|run| &*run.name).collect();
         let svg = chart::draw(&outcomes[..names.len()], &names);
         fs::write(path, svg).map_err(|error| Failure::file("write", path, &error))?;
-        context.note(&format!("{} shows machines and waiting tasks", path.display()));
+        context.note(&format!(
+            "{} shows machines and waiting tasks",
+            path.display()
+        ));
     }
     Ok(())
 }
@@ -134,45 +144,85 @@ struct Run {
 }
 
 fn policies(terms: &Terms) -> Vec<Run> {
-    let policies = [("pool", Policy::Pool), ("target-tracking", Policy::Tracking), ("bound", Policy::Always)];
-    policies.map(|(name, policy)| Run { name: name.to_owned(), terms: terms.clone(), policy }).into()
+    let policies = [
+        ("pool", Policy::Pool),
+        ("target-tracking", Policy::Tracking),
+        ("bound", Policy::Always),
+    ];
+    policies
+        .map(|(name, policy)| Run {
+            name: name.to_owned(),
+            terms: terms.clone(),
+            policy,
+        })
+        .into()
 }
 
 fn sizes(terms: &Terms, trace: &Trace) -> Vec<Run> {
-    let singles = terms.single_pools(trace).into_iter().map(|terms| (format!("only-{}", terms.pools[0].name), terms));
+    let singles = terms
+        .single_pools(trace)
+        .into_iter()
+        .map(|terms| (format!("only-{}", terms.pools[0].name), terms));
     let all = std::iter::once(("pools".to_owned(), terms.clone())).chain(singles);
-    all.map(|(name, terms)| Run { name, terms, policy: Policy::Pool }).collect()
+    all.map(|(name, terms)| Run {
+        name,
+        terms,
+        policy: Policy::Pool,
+    })
+    .collect()
 }
 
 /// Plays all runs at once, with one progress bar.
-async fn play(trace: &Arc<Trace>, runs: &[Run], context: &Context) -> Result<Vec<Outcome>, Failure> {
-    let (length, template) = (trace.tasks() * runs.len() as u64, "{bar:30} {percent}% simulated  {elapsed}");
-    let bar = progress::bar(!context.globals.quiet, length, template).with_finish(ProgressFinish::AndClear);
+async fn play(
+    trace: &Arc<Trace>,
+    runs: &[Run],
+    context: &Context,
+) -> Result<Vec<Outcome>, Failure> {
+    let (length, template) = (
+        trace.tasks() * runs.len() as u64,
+        "{bar:30} {percent}% simulated  {elapsed}",
+    );
+    let bar = progress::bar(!context.globals.quiet, length, template)
+        .with_finish(ProgressFinish::AndClear);
     let playing = runs.iter().cloned().map(|Run { terms, policy, .. }| {
         let (trace, bar, mut shown) = (Arc::clone(trace), bar.clone(), 0);
         let observe = move |tasks| bar.inc(tasks - std::mem::replace(&mut shown, tasks));
-        tokio::task::spawn_blocking(move || pool_sim::play_observed(&trace, &terms, policy, observe))
+        tokio::task::spawn_blocking(move || {
+            pool_sim::play_observed(&trace, &terms, policy, observe)
+        })
     });
     let mut outcomes = Vec::new();
     for played in playing.collect::<Vec<_>>() {
-        let outcome = played.await.map_err(|error| Failure::local(format!("the simulation failed: {error}")))?;
+        let outcome = played
+            .await
+            .map_err(|error| Failure::local(format!("the simulation failed: {error}")))?;
         outcomes.push(outcome.map_err(|stuck| {
-            Failure::infeasible(stuck.to_string()).hint("simulate larger machines with `--cpus` and `--mem`")
+            Failure::infeasible(stuck.to_string())
+                .hint("simulate larger machines with `--cpus` and `--mem`")
         })?);
     }
     Ok(outcomes)
 }
 
 fn show(context: &Context, runs: &[Run], outcomes: &[Outcome]) -> Result<(), Failure> {
-    let rows: Vec<Forecast> = runs.iter().zip(outcomes).map(|(run, one)| Forecast::new(&run.name, one)).collect();
+    let rows: Vec<Forecast> = runs
+        .iter()
+        .zip(outcomes)
+        .map(|(run, one)| Forecast::new(&run.name, one))
+        .collect();
     context.output.rows(&rows)?;
     let too_large = outcomes.first().map_or(0, |outcome| outcome.too_large);
     if too_large > 0 {
-        context.note(&format!("{too_large} tasks need more than a machine has and were left out"));
+        context.note(&format!(
+            "{too_large} tasks need more than a machine has and were left out"
+        ));
     }
     if let Some(pool) = outcomes.first().filter(|pool| pool.evictions > 0) {
         let evictions = counted(pool.evictions, "eviction");
-        context.note(&format!("with the pool, {:.1} cpu hours are lost to {evictions}", pool.evicted_cpu_hours()));
+        context.note(&format!(
+            "with the pool, {:.1} cpu hours are lost to {evictions}",
+            pool.evicted_cpu_hours()
+        ));
     }
     Ok(())
 }

@@ -41,8 +41,12 @@ const HINT: &str = "a trace has the columns `submit_seconds,tasks,cpus,memory_mi
 
 /// Reads a trace in any of its formats.
 pub fn read(path: &Path, context: &Context) -> Result<Trace, Failure> {
-    let origin = Origin { option: "trace", name: text::name(path) };
-    let bytes = text::read_bounded(path, TRACE_BYTES).map_err(|error| Failure::file("read", path, &error))?;
+    let origin = Origin {
+        option: "trace",
+        name: text::name(path),
+    };
+    let bytes = text::read_bounded(path, TRACE_BYTES)
+        .map_err(|error| Failure::file("read", path, &error))?;
     if bytes.len() > TRACE_BYTES {
         let message = format!("`{}` has more than {} MiB", origin.name, TRACE_BYTES >> 20);
         return Err(Failure::usage("trace", message).hint("shorten it, e.g. to one month"));
@@ -53,7 +57,9 @@ pub fn read(path: &Path, context: &Context) -> Result<Trace, Failure> {
 }
 
 fn parse(origin: &Origin, bytes: Vec<u8>) -> Result<(Trace, Vec<String>), Failure> {
-    let malformed = |problem: Malformed| Failure::usage("trace", format!("`{}`: {problem}", origin.name)).hint(HINT);
+    let malformed = |problem: Malformed| {
+        Failure::usage("trace", format!("`{}`: {problem}", origin.name)).hint(HINT)
+    };
     if Trace::is_workload_log(&bytes) {
         return Ok((Trace::read(&bytes).map_err(malformed)?, Vec::new()));
     }
@@ -61,10 +67,21 @@ fn parse(origin: &Origin, bytes: Vec<u8>) -> Result<(Trace, Vec<String>), Failur
     let content: Box<dyn Read> = Box::new(Cursor::new(bytes));
     let mut sheet = Sheet::open(origin.clone(), content, FormatOptions::default(), &wanted)?;
     let columns = sheet.columns.clone();
-    let position = |name: &str| columns.iter().position(|column| column.as_deref() == Some(name));
+    let position = |name: &str| {
+        columns
+            .iter()
+            .position(|column| column.as_deref() == Some(name))
+    };
     let is_sacct = position("Submit").is_some() && position(COLUMNS[0]).is_none();
-    if let Some(missing) = COLUMNS[..5].iter().find(|name| !is_sacct && position(name).is_none()) {
-        return Err(Failure::usage("trace", format!("`{}` has no column `{missing}`", origin.name)).hint(HINT));
+    if let Some(missing) = COLUMNS[..5]
+        .iter()
+        .find(|name| !is_sacct && position(name).is_none())
+    {
+        return Err(Failure::usage(
+            "trace",
+            format!("`{}` has no column `{missing}`", origin.name),
+        )
+        .hint(HINT));
     }
     let (mut jobs, mut record) = (Vec::new(), StringRecord::new());
     while let Some(line) = sheet.next(&mut record)? {
@@ -91,22 +108,35 @@ fn of_sacct<'r>(field: &impl Fn(&str) -> Option<&'r str>) -> Result<Option<[Stri
     let number = |names: &[&str]| {
         let text = any(names).ok_or_else(|| format!("there is no column `{}`", names[0]))?;
         // Slurm shortens 2048 to `2K`.
-        let (digits, factor) = text.strip_suffix('K').map_or((text, 1.0), |digits| (digits, 1024.0));
+        let (digits, factor) = text
+            .strip_suffix('K')
+            .map_or((text, 1.0), |digits| (digits, 1024.0));
         digits
             .parse::<f64>()
             .map(|number| number * factor)
             .map_err(|_| format!("{}: `{text}` isn't a number", names[0]))
     };
     let seconds = match (field("Elapsed"), field("Start"), field("End")) {
-        (Some(text), ..) => elapsed(text).ok_or_else(|| format!("Elapsed: `{text}` isn't a time like `1-02:30:00`"))?,
-        (None, Some(start), Some(end)) => moment(start).zip(moment(end)).map_or(0.0, |(start, end)| end - start),
-        _ => number(&["ElapsedRaw"]).map_err(|problem| problem.replace("`ElapsedRaw`", "`Elapsed`"))?,
+        (Some(text), ..) => elapsed(text)
+            .ok_or_else(|| format!("Elapsed: `{text}` isn't a time like `1-02:30:00`"))?,
+        (None, Some(start), Some(end)) => moment(start)
+            .zip(moment(end))
+            .map_or(0.0, |(start, end)| end - start),
+        _ => number(&["ElapsedRaw"])
+            .map_err(|problem| problem.replace("`ElapsedRaw`", "`Elapsed`"))?,
     };
     let cpus = number(&["AllocCPUS", "NCPUS"])?;
-    if any(&["JobID", "JobIDRaw"]).is_some_and(|id| id.contains('.')) || seconds <= 0.0 || cpus == 0.0 {
+    if any(&["JobID", "JobIDRaw"]).is_some_and(|id| id.contains('.'))
+        || seconds <= 0.0
+        || cpus == 0.0
+    {
         return Ok(None);
     }
-    let nodes = if field("NNodes").is_some() { number(&["NNodes"])?.max(1.0) } else { 1.0 };
+    let nodes = if field("NNodes").is_some() {
+        number(&["NNodes"])?.max(1.0)
+    } else {
+        1.0
+    };
     // Older releases mark the amount as one for each cpu or node.
     let memory = field("ReqMem").unwrap_or_default().trim_end_matches('?');
     let factor = match memory.as_bytes().last() {
@@ -116,25 +146,44 @@ fn of_sacct<'r>(field: &impl Fn(&str) -> Option<&'r str>) -> Result<Option<[Stri
     };
     let mib = match memory.trim_end_matches(['c', 'n']) {
         "" => 0,
-        amount => slurm::mib(amount).map_err(|problem| format!("ReqMem: {problem}"))?.unwrap_or_default(),
+        amount => slurm::mib(amount)
+            .map_err(|problem| format!("ReqMem: {problem}"))?
+            .unwrap_or_default(),
     };
     let text = |name: &str| field(name).unwrap_or_default().to_owned();
-    let [tasks, cpus, mib, seconds] =
-        [nodes, cpus / nodes, (mib as f64 * factor).ceil(), seconds].map(|number| number.to_string());
-    Ok(Some([text("Submit"), tasks, cpus, mib, seconds, text("Partition")]))
+    let [tasks, cpus, mib, seconds] = [nodes, cpus / nodes, (mib as f64 * factor).ceil(), seconds]
+        .map(|number| number.to_string());
+    Ok(Some([
+        text("Submit"),
+        tasks,
+        cpus,
+        mib,
+        seconds,
+        text("Partition"),
+    ]))
 }
 
 /// The seconds of `[D-][HH:]MM:SS`.
 fn elapsed(text: &str) -> Option<f64> {
     let (days, clock) = text.split_once('-').unwrap_or(("0", text));
-    let seconds = clock.split(':').try_fold(0.0, |sum, part| Some(sum * 60.0 + part.parse::<f64>().ok()?))?;
+    let seconds = clock.split(':').try_fold(0.0, |sum, part| {
+        Some(sum * 60.0 + part.parse::<f64>().ok()?)
+    })?;
     Some(days.parse::<f64>().ok()? * 86_400.0 + seconds)
 }
 
 /// The seconds since 1970 of a date with its time. Only differences matter, so a time without a zone counts as UTC.
 fn moment(text: &str) -> Option<f64> {
-    let civil = || text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok().map(|zoned| zoned.timestamp());
-    let time = text.contains('-').then(|| text.parse::<Timestamp>().ok().or_else(civil))??;
+    let civil = || {
+        text.parse::<DateTime>()
+            .ok()?
+            .to_zoned_datetime(TimeZone::UTC)
+            .ok()
+            .map(|zoned| zoned.timestamp())
+    };
+    let time = text
+        .contains('-')
+        .then(|| text.parse::<Timestamp>().ok().or_else(civil))??;
     Some(time.as_millisecond() as f64 / 1e3)
 }
 
@@ -143,8 +192,16 @@ mod tests {
     use super::*;
 
     fn jobs(text: &str) -> Result<Vec<Job>, String> {
-        let parsed = parse(&Origin { option: "trace", name: "f".to_owned() }, text.as_bytes().to_vec());
-        parsed.map(|(trace, _)| trace.jobs().to_vec()).map_err(|failure| failure.to_string())
+        let parsed = parse(
+            &Origin {
+                option: "trace",
+                name: "f".to_owned(),
+            },
+            text.as_bytes().to_vec(),
+        );
+        parsed
+            .map(|(trace, _)| trace.jobs().to_vec())
+            .map_err(|failure| failure.to_string())
     }
 
     #[test]
@@ -173,8 +230,14 @@ mod tests {
     fn what_is_missing_or_wrong_is_named() {
         for (text, expected) in [
             ("submit_seconds,tasks\n1,2\n", "no column `cpus`"),
-            ("JobID|Submit|NCPUS\n1|2024-03-01T10:00:00|1\n", "line 2: there is no column `Elapsed`"),
-            ("submit_seconds,tasks,cpus,memory_mib,seconds\n1700000000000,1,1,0,5\n", "line 2: submit_seconds"),
+            (
+                "JobID|Submit|NCPUS\n1|2024-03-01T10:00:00|1\n",
+                "line 2: there is no column `Elapsed`",
+            ),
+            (
+                "submit_seconds,tasks,cpus,memory_mib,seconds\n1700000000000,1,1,0,5\n",
+                "line 2: submit_seconds",
+            ),
         ] {
             assert!(jobs(text).unwrap_err().contains(expected), "{text}");
         }

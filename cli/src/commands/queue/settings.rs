@@ -192,9 +192,19 @@ mod tests {
             ..QueueSettings::default()
         };
         assert_eq!(parse(all), Some(expected));
-        let lifted = QueueSettings { max_running: Some(0), max_cpu_milli: Some(0), ..QueueSettings::default() };
+        let lifted = QueueSettings {
+            max_running: Some(0),
+            max_cpu_milli: Some(0),
+            ..QueueSettings::default()
+        };
         assert_eq!(parse("--max-running none --max-cpus 0"), Some(lifted));
-        for wrong in ["--weight 0", "--weight 10001", "--max-running -1", "--max-mem 8", "--placement even"] {
+        for wrong in [
+            "--weight 0",
+            "--weight 10001",
+            "--max-running -1",
+            "--max-mem 8",
+            "--placement even",
+        ] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }
@@ -212,12 +222,20 @@ mod tests {
             guaranteed_gpus: Some(2),
             ..QueueSettings::default()
         };
-        let all =
-            "--tier -1 --preemptible --min-run 0 --max-grace 30s --preempt-after 10m --max-gpus 8 --guarantee-gpus 2";
+        let all = "--tier -1 --preemptible --min-run 0 --max-grace 30s --preempt-after 10m --max-gpus 8 --guarantee-gpus 2";
         assert_eq!(parse(all), Some(expected));
-        let reset = QueueSettings { preemptible: Some(false), auto_preempt_after: true, ..QueueSettings::default() };
+        let reset = QueueSettings {
+            preemptible: Some(false),
+            auto_preempt_after: true,
+            ..QueueSettings::default()
+        };
         assert_eq!(parse("--no-preemptible --preempt-after auto"), Some(reset));
-        for wrong in ["--tier 1001", "--preemptible --no-preemptible", "--preempt-after soon", "--min-run -1s"] {
+        for wrong in [
+            "--tier 1001",
+            "--preemptible --no-preemptible",
+            "--preempt-after soon",
+            "--min-run -1s",
+        ] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

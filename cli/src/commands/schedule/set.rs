@@ -45,16 +45,27 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
-    let Args { schedule, cron, tz, overlap, catch_up, plan, workload } = args;
+    let Args {
+        schedule,
+        cron,
+        tz,
+        overlap,
+        catch_up,
+        plan,
+        workload,
+    } = args;
     if workload.given.file.is_none() {
         // A missing name or expression is reported before any file is read.
         required(schedule.as_ref(), cron.as_ref())?;
     }
     let mut flow = workload.scheduled(context).await?;
     let table = flow.schedule.get_or_insert_default();
-    for (given, field) in
-        [(schedule, &mut table.name), (cron, &mut table.cron), (tz, &mut table.tz), (overlap, &mut table.overlap)]
-    {
+    for (given, field) in [
+        (schedule, &mut table.name),
+        (cron, &mut table.cron),
+        (tz, &mut table.tz),
+        (overlap, &mut table.overlap),
+    ] {
         *field = given.or(field.take());
     }
     table.catch_up = catch_up.or(table.catch_up);
@@ -62,20 +73,31 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
 }
 
 fn required<T>(name: Option<T>, cron: Option<T>) -> Result<(T, T), Failure> {
-    const EXAMPLE: &str = "write e.g. `millgrid schedule set nightly --cron '30 2 * * *' -- ./report`";
+    const EXAMPLE: &str =
+        "write e.g. `millgrid schedule set nightly --cron '30 2 * * *' -- ./report`";
     let name = name.ok_or_else(|| Failure::usage("", "the schedule has no name").hint(EXAMPLE))?;
-    Ok((name, cron.ok_or_else(|| Failure::usage("cron", "the schedule has no cron expression").hint(EXAMPLE))?))
+    Ok((
+        name,
+        cron.ok_or_else(|| {
+            Failure::usage("cron", "the schedule has no cron expression").hint(EXAMPLE)
+        })?,
+    ))
 }
 
 /// Sets the schedule that a flow's `[schedule]` table describes, or with `plan` only checks it. Returns the exit code.
 pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<u8, Failure> {
     if flow.request_id.is_some() {
-        return Err(Failure::usage("", "a scheduled job can't have a request ID")
-            .hint("remove `request_id` from the file: each slot is submitted exactly once anyway"));
+        return Err(
+            Failure::usage("", "a scheduled job can't have a request ID").hint(
+                "remove `request_id` from the file: each slot is submitted exactly once anyway",
+            ),
+        );
     }
     let table = flow.schedule.unwrap_or_default();
     let (name, cron) = required(table.name, table.cron)?;
-    let overlap = table.overlap.and_then(|rule| Overlap::from_str_name(&format!("OVERLAP_{}", rule.to_uppercase())));
+    let overlap = table
+        .overlap
+        .and_then(|rule| Overlap::from_str_name(&format!("OVERLAP_{}", rule.to_uppercase())));
     let grid = context.grid()?;
     let specs = match plan {
         true => send::unstored(flow.jobs, &grid, context).await?,
@@ -92,17 +114,30 @@ pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<
         edges: flow.edges,
         dry_run: plan,
     };
-    let answer = grid.schedules().set(request).await.map_err(super::by_option)?;
+    let answer = grid
+        .schedules()
+        .set(request)
+        .await
+        .map_err(super::by_option)?;
     let schedule = Schedule::from(&answer);
     context.output.row(&schedule, || schedule.summary())?;
     if !cron.split_whitespace().eq(answer.cron.split_whitespace()) {
-        context.note(&format!("the grid writes this expression as '{}', which has the same times", answer.cron));
+        context.note(&format!(
+            "the grid writes this expression as '{}', which has the same times",
+            answer.cron
+        ));
     }
-    answer.warnings.iter().for_each(|warning| context.note(warning));
+    answer
+        .warnings
+        .iter()
+        .for_each(|warning| context.note(warning));
     if plan {
         context.note("nothing was set; leave out `--plan` to set it");
     } else if answer.paused {
-        context.note(&format!("it stays paused until you run `millgrid schedule resume {}`", answer.name));
+        context.note(&format!(
+            "it stays paused until you run `millgrid schedule resume {}`",
+            answer.name
+        ));
     }
     Ok(0)
 }

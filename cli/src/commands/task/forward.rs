@@ -58,10 +58,14 @@ impl FromStr for Ports {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let (local, remote) = text.split_once(':').map_or((None, text), |(local, remote)| (Some(local), remote));
+        let (local, remote) = text
+            .split_once(':')
+            .map_or((None, text), |(local, remote)| (Some(local), remote));
         match (local.map(str::parse).transpose(), remote.parse()) {
             (Ok(local), Ok(remote @ 1..)) => Ok(Self { local, remote }),
-            _ => Err(Malformed::new("not `PORT` or `LOCAL:PORT`; a port is 1 to 65535, and LOCAL 0 is any free one")),
+            _ => Err(Malformed::new(
+                "not `PORT` or `LOCAL:PORT`; a port is 1 to 65535, and LOCAL 0 is any free one",
+            )),
         }
     }
 }
@@ -79,16 +83,32 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let shown = serde_json::json!({ "job_id": job_id, "index": index, "port": args.ports.remote, "address": address });
     context.output.one(&shown, &address, || address.clone())?;
     let grid = context.patient_grid()?;
-    let task = ListTasksRequest { job_id, ranges: args.task.tasks, page_size: 1, ..ListTasksRequest::default() };
+    let task = ListTasksRequest {
+        job_id,
+        ranges: args.task.tasks,
+        page_size: 1,
+        ..ListTasksRequest::default()
+    };
     let ended = async {
-        let mut watch =
-            grid.jobs().watch(WatchJobsRequest { job_ids: vec![job_id], tasks: true, ..Default::default() });
+        let mut watch = grid.jobs().watch(WatchJobsRequest {
+            job_ids: vec![job_id],
+            tasks: true,
+            ..Default::default()
+        });
         loop {
             let message = watch.next().await?;
             let is_news = message.reset
                 || message.jobs.iter().any(outcome::job_ended)
                 || message.tasks.iter().any(|task| Some(task.index) == index);
-            if is_news && grid.jobs().list_tasks(task.clone()).await?.tasks.iter().all(outcome::task_ended) {
+            if is_news
+                && grid
+                    .jobs()
+                    .list_tasks(task.clone())
+                    .await?
+                    .tasks
+                    .iter()
+                    .all(outcome::task_ended)
+            {
                 break;
             }
         }
@@ -121,10 +141,17 @@ impl Listener {
                 Err(_) if local.is_none() => bind(0).await,
                 socket => socket,
             };
-            let listener = socket.and_then(|socket| Ok(Self { address: socket.local_addr()?, socket, port: remote }));
+            let listener = socket.and_then(|socket| {
+                Ok(Self {
+                    address: socket.local_addr()?,
+                    socket,
+                    port: remote,
+                })
+            });
             listeners.push(listener.map_err(|error| {
-                Failure::local(format!("can't listen on local port {port}: {error}"))
-                    .hint(format!("choose another one, or any free one with `0:{remote}`"))
+                Failure::local(format!("can't listen on local port {port}: {error}")).hint(format!(
+                    "choose another one, or any free one with `0:{remote}`"
+                ))
             })?);
         }
         if !listeners.is_empty() {
@@ -139,14 +166,20 @@ impl Listener {
     }
 
     fn start(&self) -> ExecStart {
-        ExecStart { forward_port: self.port.into(), ..ExecStart::default() }
+        ExecStart {
+            forward_port: self.port.into(),
+            ..ExecStart::default()
+        }
     }
 }
 
 impl Ports {
     /// The ports for a task that is yet to start on this machine, and so needs its own port to stay free.
     pub fn beside_task(self) -> Self {
-        Self { local: self.local.or(Some(0)), ..self }
+        Self {
+            local: self.local.or(Some(0)),
+            ..self
+        }
     }
 }
 
@@ -159,39 +192,57 @@ pub async fn serve(
     context: &Context,
 ) -> Infallible {
     let accepted = listeners.iter().map(|listener| {
-        stream::poll_fn(move |task| listener.socket.poll_accept(task).map(|accepted| Some((listener, accepted))))
+        stream::poll_fn(move |task| {
+            listener
+                .socket
+                .poll_accept(task)
+                .map(|accepted| Some((listener, accepted)))
+        })
     });
     let last_trouble = &RefCell::new(String::new());
-    let all = stream::select_all(accepted).for_each_concurrent(MAX_CONNECTIONS, |(listener, accepted)| async move {
-        let trouble = match accepted {
-            Ok((socket, _)) => {
-                let mut remote = RemoteCommand::new(grid.clone(), job_id, index);
-                let ended = relay(socket, &mut remote, listener.start()).await;
-                remote.forget().await;
-                ended.unwrap_or_else(|failure| failure.to_string())
+    let all = stream::select_all(accepted).for_each_concurrent(
+        MAX_CONNECTIONS,
+        |(listener, accepted)| async move {
+            let trouble = match accepted {
+                Ok((socket, _)) => {
+                    let mut remote = RemoteCommand::new(grid.clone(), job_id, index);
+                    let ended = relay(socket, &mut remote, listener.start()).await;
+                    remote.forget().await;
+                    ended.unwrap_or_else(|failure| failure.to_string())
+                }
+                Err(error) => {
+                    sleep(ACCEPT_PAUSE).await;
+                    error.to_string()
+                }
+            };
+            // A browser retries, with many connections.
+            if last_trouble.replace(trouble.clone()) != trouble && !trouble.is_empty() {
+                context.note(&format!(
+                    "a connection to port {} was closed: {trouble}",
+                    listener.port
+                ));
             }
-            Err(error) => {
-                sleep(ACCEPT_PAUSE).await;
-                error.to_string()
-            }
-        };
-        // A browser retries, with many connections.
-        if last_trouble.replace(trouble.clone()) != trouble && !trouble.is_empty() {
-            context.note(&format!("a connection to port {} was closed: {trouble}", listener.port));
-        }
-    });
+        },
+    );
     all.await;
     std::future::pending().await
 }
 
 /// Copies both directions until the task closes the connection or the local side is gone. Returns the worker's remark.
-async fn relay(mut socket: TcpStream, remote: &mut RemoteCommand, start: ExecStart) -> Result<String, Failure> {
+async fn relay(
+    mut socket: TcpStream,
+    remote: &mut RemoteCommand,
+    start: ExecStart,
+) -> Result<String, Failure> {
     remote.begin(start).await?;
     let _ = socket.set_nodelay(true);
     let (mut reader, mut writer) = socket.split();
     let input = remote.feed(async || {
         let mut piece = BytesMut::with_capacity(EXEC_PIECE_BYTES);
-        reader.read_buf(&mut piece).await.map_err(|_| Failure::BrokenPipe)?;
+        reader
+            .read_buf(&mut piece)
+            .await
+            .map_err(|_| Failure::BrokenPipe)?;
         Ok(piece.freeze())
     });
     let output = async {
@@ -199,7 +250,10 @@ async fn relay(mut socket: TcpStream, remote: &mut RemoteCommand, start: ExecSta
         loop {
             number += 1;
             let answer = remote.step(Some(Step::Read(ExecRead { number }))).await?;
-            writer.write_all(&answer.stdout).await.map_err(|_| Failure::BrokenPipe)?;
+            writer
+                .write_all(&answer.stdout)
+                .await
+                .map_err(|_| Failure::BrokenPipe)?;
             if let Some(exit) = answer.exit {
                 let _ = writer.shutdown().await;
                 return Ok(exit.detail);
@@ -211,7 +265,11 @@ async fn relay(mut socket: TcpStream, remote: &mut RemoteCommand, start: ExecSta
         Err(failure) = input => Err(failure),
         Err(failure) = remote.keep_alive() => Err(failure),
     };
-    if let Err(Failure::BrokenPipe) = ended { Ok(String::new()) } else { ended }
+    if let Err(Failure::BrokenPipe) = ended {
+        Ok(String::new())
+    } else {
+        ended
+    }
 }
 
 #[cfg(test)]
@@ -220,8 +278,20 @@ mod tests {
 
     #[test]
     fn only_ports_are_accepted_and_no_addresses() {
-        assert_eq!("80".parse(), Ok(Ports { local: None, remote: 80 }));
-        assert_eq!("0:80".parse(), Ok(Ports { local: Some(0), remote: 80 }));
+        assert_eq!(
+            "80".parse(),
+            Ok(Ports {
+                local: None,
+                remote: 80
+            })
+        );
+        assert_eq!(
+            "0:80".parse(),
+            Ok(Ports {
+                local: Some(0),
+                remote: 80
+            })
+        );
         for text in ["", "0", "80:0", ":80", "65536", "localhost:80", "1:2:3"] {
             assert!(text.parse::<Ports>().is_err(), "{text}");
         }

@@ -34,12 +34,16 @@ With -n the command gets no standard input. Other options are ignored.";
 const FAILURE_EXIT_CODE: u8 = 255;
 /// The options of `ssh` that take a value and are common in launchers.
 const SSH_VALUE_OPTIONS: [&str; 5] = ["-o", "-p", "-l", "-i", "-F"];
-const FORWARDED_SIGNALS: [i32; 10] =
-    [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGURG, SIGCONT];
+const FORWARDED_SIGNALS: [i32; 10] = [
+    SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGURG, SIGCONT,
+];
 
 /// Runs the launch agent if this program was called by its name.
 pub fn called(arguments: &[OsString], dev_grid: DevGrid) -> Option<ExitCode> {
-    let words = arguments.split_first().filter(|(program, _)| Path::new(program).ends_with(NAME))?.1;
+    let words = arguments
+        .split_first()
+        .filter(|(program, _)| Path::new(program).ends_with(NAME))?
+        .1;
     let ended = match words {
         [word] if word == "--help" || word == "-h" => output::lines(USAGE.lines()).map(|()| 0),
         _ => Call::parse(words).and_then(|call| crate::block_on(call.run(dev_grid))),
@@ -65,7 +69,9 @@ impl Call {
     fn parse(words: &[OsString]) -> Result<Self, Failure> {
         let (mut words, mut host, mut takes_input) = (words.iter().peekable(), None, true);
         // Options may also follow the host, as with `rsh`.
-        while let Some(word) = words.next_if(|word| host.is_none() || word.as_encoded_bytes().starts_with(b"-")) {
+        while let Some(word) =
+            words.next_if(|word| host.is_none() || word.as_encoded_bytes().starts_with(b"-"))
+        {
             match &*word.to_string_lossy() {
                 "-n" => takes_input = false,
                 option if SSH_VALUE_OPTIONS.contains(&option) => _ = words.next(),
@@ -75,29 +81,48 @@ impl Call {
         }
         let script = words.cloned().collect::<Vec<_>>().join(OsStr::new(" "));
         let host = host.filter(|_| !script.is_empty()).ok_or_else(|| {
-            Failure::usage("", "a host and a command are required").hint("write e.g. `millgrid-rsh node-1 hostname`")
+            Failure::usage("", "a host and a command are required")
+                .hint("write e.g. `millgrid-rsh node-1 hostname`")
         })?;
-        Ok(Self { host, script, takes_input })
+        Ok(Self {
+            host,
+            script,
+            takes_input,
+        })
     }
 
     async fn run(self, dev_grid: DevGrid) -> Result<u8, Failure> {
         let request = ExecTaskRequest {
             job_id: variable("MILLGRID_JOB_ID")?,
-            index: Some(rank_of(&self.host, &variable::<String>("MILLGRID_NODE_ADDRESSES")?)?),
+            index: Some(rank_of(
+                &self.host,
+                &variable::<String>("MILLGRID_NODE_ADDRESSES")?,
+            )?),
             attempt: variable("MILLGRID_ATTEMPT")?,
             exec_id: client::request_id(),
             step: None,
         };
-        let globals = Globals { endpoint: Some(variable(ENDPOINT_VARIABLE)?), ..Globals::default() };
+        let globals = Globals {
+            endpoint: Some(variable(ENDPOINT_VARIABLE)?),
+            ..Globals::default()
+        };
         let context = Context::new(globals, dev_grid)?;
         // The job's processes outlast an outage of the coordinators, and so must their connections.
-        let mut remote = RemoteCommand { grid: context.patient_grid()?, request, has_terminal: false };
+        let mut remote = RemoteCommand {
+            grid: context.patient_grid()?,
+            request,
+            has_terminal: false,
+        };
         let mut signals = Signals::new(&FORWARDED_SIGNALS).map_err(local)?;
         let ended = self.attend(&mut remote, &mut signals).await;
         remote.close(ended, &context).await
     }
 
-    async fn attend(self, remote: &mut RemoteCommand, signals: &mut Signals) -> Result<ExecExit, Failure> {
+    async fn attend(
+        self,
+        remote: &mut RemoteCommand,
+        signals: &mut Signals,
+    ) -> Result<ExecExit, Failure> {
         let fatal = async {
             loop {
                 match signals.any().await {
@@ -114,9 +139,13 @@ impl Call {
         let input = async {
             match self.takes_input {
                 true => remote.copy_input().await,
-                false => {
-                    remote.step(Some(Step::Write(ExecWrite { number: 1, ..ExecWrite::default() }))).await.map(drop)
-                }
+                false => remote
+                    .step(Some(Step::Write(ExecWrite {
+                        number: 1,
+                        ..ExecWrite::default()
+                    })))
+                    .await
+                    .map(drop),
             }
         };
         tokio::select! {
@@ -131,24 +160,34 @@ async fn forward(signals: &mut Signals, remote: &RemoteCommand) -> Result<Infall
     loop {
         number += 1;
         let signal = signals.any().await.cast_unsigned();
-        remote.step(Some(Step::Signal(ExecSignal { number, signal }))).await?;
+        remote
+            .step(Some(Step::Signal(ExecSignal { number, signal })))
+            .await?;
     }
 }
 
 fn variable<T: FromStr>(name: &str) -> Result<T, Failure> {
-    env::var(name).ok().and_then(|value| value.parse().ok()).ok_or_else(|| {
-        Failure::usage("", format!("{name} is not set, so this is not a node of a multi-node job"))
+    env::var(name)
+        .ok()
+        .and_then(|value| value.parse().ok())
+        .ok_or_else(|| {
+            Failure::usage(
+                "",
+                format!("{name} is not set, so this is not a node of a multi-node job"),
+            )
             .hint("submit the job with `--nodes`")
-    })
+        })
 }
 
 fn rank_of(host: &str, addresses: &str) -> Result<u64, Failure> {
-    let found =
-        (0..).zip(addresses.split(',')).find(|(rank, address)| host == *address || host == format!("node-{rank}"));
+    let found = (0..)
+        .zip(addresses.split(','))
+        .find(|(rank, address)| host == *address || host == format!("node-{rank}"));
     found.map(|(rank, _)| rank).ok_or_else(|| {
         let last = addresses.matches(',').count();
-        Failure::usage("", format!("`{host}` is not a node of this job"))
-            .hint(format!("use an address of MILLGRID_NODE_ADDRESSES, or `node-0` to `node-{last}`"))
+        Failure::usage("", format!("`{host}` is not a node of this job")).hint(format!(
+            "use an address of MILLGRID_NODE_ADDRESSES, or `node-0` to `node-{last}`"
+        ))
     })
 }
 
@@ -162,7 +201,13 @@ mod tests {
 
     #[test]
     fn options_are_skipped_and_the_words_become_one_script() {
-        let call = |takes_input| Some(Call { host: "10.0.0.2".into(), script: "ls -n /".into(), takes_input });
+        let call = |takes_input| {
+            Some(Call {
+                host: "10.0.0.2".into(),
+                script: "ls -n /".into(),
+                takes_input,
+            })
+        };
         assert_eq!(parse("-x -o BatchMode=yes 10.0.0.2 ls -n /"), call(true));
         assert_eq!(parse("10.0.0.2 -n ls -n /"), call(false));
         assert_eq!((parse("-x 10.0.0.2"), parse("-n")), (None, None));
@@ -171,6 +216,9 @@ mod tests {
     #[test]
     fn a_host_is_an_address_or_a_rank_of_the_job() {
         let rank = |host| rank_of(host, "10.0.0.1,10.0.0.2,10.0.0.2").ok();
-        assert_eq!(["10.0.0.2", "node-2", "node-3", "10.0.0.3"].map(rank), [Some(1), Some(2), None, None]);
+        assert_eq!(
+            ["10.0.0.2", "node-2", "node-3", "10.0.0.3"].map(rank),
+            [Some(1), Some(2), None, None]
+        );
     }
 }

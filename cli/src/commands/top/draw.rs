@@ -28,16 +28,39 @@ const SHOWN_FAILURE_GROUPS: usize = 4;
 
 /// Draws everything.
 pub fn screen(frame: &mut Frame, model: &Model, board: &LiveJobList, coloured: bool) {
-    let [head, body, foot] =
-        Layout::vertical([Constraint::Length(1), Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
+    let [head, body, foot] = Layout::vertical([
+        Constraint::Length(1),
+        Constraint::Fill(1),
+        Constraint::Length(1),
+    ])
+    .areas(frame.area());
     let tabs = Tab::ALL.map(|tab| {
         let name = Span::from(format!(" {} {} ", tab as usize + 1, tab.name()));
-        if tab == model.tab { name.reversed() } else { name }
+        if tab == model.tab {
+            name.reversed()
+        } else {
+            name
+        }
     });
-    frame.render_widget(Line::from_iter(tabs.into_iter().chain([format!("  {}", model.summary).into()])), head);
-    let mut panes = Panes { frame, model, board, coloured };
+    frame.render_widget(
+        Line::from_iter(
+            tabs.into_iter()
+                .chain([format!("  {}", model.summary).into()]),
+        ),
+        head,
+    );
+    let mut panes = Panes {
+        frame,
+        model,
+        board,
+        coloured,
+    };
     let keys = match model.opened {
-        Some(OpenedJob { job_id, log: Some(index), .. }) => {
+        Some(OpenedJob {
+            job_id,
+            log: Some(index),
+            ..
+        }) => {
             panes.log(body, &format!("Log of {job_id}.{index}"));
             "arrows scroll   End follow   Esc back   q quit"
         }
@@ -55,7 +78,10 @@ pub fn screen(frame: &mut Frame, model: &Model, board: &LiveJobList, coloured: b
         }
     };
     let trouble = model.silence.as_ref().or(model.refusal.as_ref());
-    frame.render_widget(trouble.map_or(line(keys), |trouble| line(trouble).bold().reversed()), foot);
+    frame.render_widget(
+        trouble.map_or(line(keys), |trouble| line(trouble).bold().reversed()),
+        foot,
+    );
 }
 
 fn line(text: &str) -> Line<'static> {
@@ -73,9 +99,14 @@ impl Panes<'_, '_> {
     fn overview(&mut self, mut area: Rect) {
         if area.width >= WIDE_LAYOUT_COLUMNS {
             let [jobs, side] =
-                Layout::horizontal([Constraint::Fill(1), Constraint::Length(SIDEBAR_COLUMNS)]).spacing(3).areas(area);
+                Layout::horizontal([Constraint::Fill(1), Constraint::Length(SIDEBAR_COLUMNS)])
+                    .spacing(3)
+                    .areas(area);
             let parts: [Rect; 3] = Layout::vertical([2, 3, 2].map(Constraint::Fill)).areas(side);
-            for (tab, part) in [Tab::Queues, Tab::Workers, Tab::Pools].into_iter().zip(parts) {
+            for (tab, part) in [Tab::Queues, Tab::Workers, Tab::Pools]
+                .into_iter()
+                .zip(parts)
+            {
                 self.table(part, tab.name(), self.model.table_of(tab, self.board), None);
             }
             area = jobs;
@@ -90,26 +121,54 @@ impl Panes<'_, '_> {
         };
         let area = self.heading(area, &details::title(job, Some(area.width.into())));
         let mut lines = vec![details::progress(job, 40)];
-        let facts =
-            job::facts(job).into_iter().filter(|(name, _)| ["held", "tasks", "warning", "needs"].contains(name));
+        let facts = job::facts(job)
+            .into_iter()
+            .filter(|(name, _)| ["held", "tasks", "warning", "needs"].contains(name));
         lines.extend(facts.map(|(name, value)| format!("{name} {value}")));
-        lines.extend(details::largest_first(job).into_iter().take(SHOWN_FAILURE_GROUPS).map(details::failure));
+        lines.extend(
+            details::largest_first(job)
+                .into_iter()
+                .take(SHOWN_FAILURE_GROUPS)
+                .map(details::failure),
+        );
         let [above, below] =
-            Layout::vertical([Constraint::Length(lines.len() as u16), Constraint::Fill(1)]).areas(area);
-        self.frame.render_widget(Paragraph::new(lines.iter().map(|text| line(text)).collect::<Vec<_>>()), above);
-        let only = opened.only.and_then(Word::word).map(|state| format!(", {state} only")).unwrap_or_default();
-        let more = if self.model.more_tasks { ", from the beginning of the array" } else { "" };
+            Layout::vertical([Constraint::Length(lines.len() as u16), Constraint::Fill(1)])
+                .areas(area);
+        self.frame.render_widget(
+            Paragraph::new(lines.iter().map(|text| line(text)).collect::<Vec<_>>()),
+            above,
+        );
+        let only = opened
+            .only
+            .and_then(Word::word)
+            .map(|state| format!(", {state} only"))
+            .unwrap_or_default();
+        let more = if self.model.more_tasks {
+            ", from the beginning of the array"
+        } else {
+            ""
+        };
         self.list(below, &format!("Tasks{only}{more}"));
     }
 
     fn log(&mut self, area: Rect, title: &str) {
         let log = &self.model.log;
-        let area = self.heading(area, &format!("{title}{}", if log.back > 0 { ", scrolled back" } else { "" }));
+        let area = self.heading(
+            area,
+            &format!(
+                "{title}{}",
+                if log.back > 0 { ", scrolled back" } else { "" }
+            ),
+        );
         let (lines, room) = (log.lines(), usize::from(area.height));
         self.model.page.set(room);
-        let visible = lines.iter().skip(lines.len().saturating_sub(room + log.back)).take(room);
+        let visible = lines
+            .iter()
+            .skip(lines.len().saturating_sub(room + log.back))
+            .take(room);
         self.frame.render_widget(
-            Paragraph::new(visible.map(|text| line(text)).collect::<Vec<_>>()).scroll((0, log.left)),
+            Paragraph::new(visible.map(|text| line(text)).collect::<Vec<_>>())
+                .scroll((0, log.left)),
             area,
         );
     }
@@ -125,28 +184,44 @@ impl Panes<'_, '_> {
         let (room, count) = (rows_in(area), table.rows.len());
         let first = selected.unwrap_or_default() / room * room;
         table.rows = table.rows.into_iter().skip(first).take(room).collect();
-        let part = if count > room { format!("{}-{} of ", first + 1, first + table.rows.len()) } else { String::new() };
+        let part = if count > room {
+            format!("{}-{} of ", first + 1, first + table.rows.len())
+        } else {
+            String::new()
+        };
         let area = self.heading(area, &format!("{title} ({part}{count})"));
         while !table.fit(area.width.into()) && table.headers.len() > 1 {
             table.headers.pop();
         }
         let cell = |(column, text): (usize, &String)| {
             let colour = table.colour(column, text).filter(|_| self.coloured);
-            Cell::from(text.clone())
-                .style(colour.map_or(Style::new(), |colour| Style::new().fg(Color::Indexed(colour))))
+            Cell::from(text.clone()).style(colour.map_or(Style::new(), |colour| {
+                Style::new().fg(Color::Indexed(colour))
+            }))
         };
         let rows = table.rows.iter().enumerate().map(|(at, cells)| {
             let row = Row::new(cells.iter().take(table.headers.len()).enumerate().map(cell));
-            if selected == Some(first + at) { row.reversed() } else { row }
+            if selected == Some(first + at) {
+                row.reversed()
+            } else {
+                row
+            }
         });
-        let widths = table.widths().into_iter().map(|width| width.min(area.width.into()) as u16);
-        let widget = widgets::Table::new(rows, widths).header(Row::new(table.headers.clone()).bold());
-        self.frame.render_widget(widget.column_spacing(GAP as u16), area);
+        let widths = table
+            .widths()
+            .into_iter()
+            .map(|width| width.min(area.width.into()) as u16);
+        let widget =
+            widgets::Table::new(rows, widths).header(Row::new(table.headers.clone()).bold());
+        self.frame
+            .render_widget(widget.column_spacing(GAP as u16), area);
     }
 
     /// Draws a rule with a title; returns the room below it.
     fn heading(&mut self, area: Rect, title: &str) -> Rect {
-        let block = Block::new().borders(Borders::TOP).title(line(&format!("{title} ")).bold());
+        let block = Block::new()
+            .borders(Borders::TOP)
+            .title(line(&format!("{title} ")).bold());
         self.frame.render_widget(&block, area);
         block.inner(area)
     }

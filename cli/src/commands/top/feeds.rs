@@ -3,7 +3,9 @@
 use std::{cell::RefCell, convert::Infallible, time::Duration};
 
 use client::{Error, Grid};
-use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListPoolsRequest, ListTasksRequest, ReadLogsRequest};
+use proto::v1::{
+    GetJobRequest, JobState, ListJobsRequest, ListPoolsRequest, ListTasksRequest, ReadLogsRequest,
+};
 use tokio::time::sleep;
 
 use super::model::{Model, OpenedJob};
@@ -22,11 +24,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Everyone's jobs that the caller may see.
 pub fn filter(active_only: bool) -> ListJobsRequest {
     let active = [JobState::Waiting, JobState::Queued, JobState::Running].map(i32::from);
-    ListJobsRequest { all: true, states: if active_only { active.to_vec() } else { Vec::new() }, ..Default::default() }
+    ListJobsRequest {
+        all: true,
+        states: if active_only {
+            active.to_vec()
+        } else {
+            Vec::new()
+        },
+        ..Default::default()
+    }
 }
 
 /// Follows the jobs.
-pub async fn jobs(grid: &Grid, active_only: bool, board: &RefCell<LiveJobList>) -> Result<Infallible, Error> {
+pub async fn jobs(
+    grid: &Grid,
+    active_only: bool,
+    board: &RefCell<LiveJobList>,
+) -> Result<Infallible, Error> {
     live_list::follow(grid, &filter(active_only), LISTED_JOBS, board).await
 }
 
@@ -44,7 +58,8 @@ pub async fn grid(grid: &Grid, model: &RefCell<Model>) -> Result<Infallible, Err
 /// Reads queues, workers and pools once.
 pub async fn read_grid(grid: &Grid, model: &RefCell<Model>) -> Result<(), Error> {
     let pools = grid.workers().pools(ListPoolsRequest::default());
-    let (queues, workers, pools) = tokio::try_join!(grid.queues().all(), grid.workers().all(), pools)?;
+    let (queues, workers, pools) =
+        tokio::try_join!(grid.queues().all(), grid.workers().all(), pools)?;
     model.borrow_mut().set_grid(&queues, &workers, &pools.pools);
     Ok(())
 }
@@ -56,7 +71,11 @@ pub async fn opened(grid: &Grid, opened: Option<OpenedJob>, model: &RefCell<Mode
         (model.refusal, model.changed) = (result.err().map(|error| error.to_string()), true);
     };
     match opened {
-        Some(OpenedJob { job_id, log: Some(index), .. }) => report(follow_log(grid, job_id, index, model).await),
+        Some(OpenedJob {
+            job_id,
+            log: Some(index),
+            ..
+        }) => report(follow_log(grid, job_id, index, model).await),
         Some(opened) => loop {
             report(read_job(grid, opened, model).await);
             sleep(POLL_INTERVAL).await;
@@ -66,10 +85,23 @@ pub async fn opened(grid: &Grid, opened: Option<OpenedJob>, model: &RefCell<Mode
     std::future::pending().await
 }
 
-async fn read_job(grid: &Grid, OpenedJob { job_id, only, .. }: OpenedJob, model: &RefCell<Model>) -> Result<(), Error> {
-    let job = grid.jobs().get(GetJobRequest { job_id, last: false }).await?;
-    let mut request =
-        ListTasksRequest { job_id, states: only.into_iter().map(i32::from).collect(), ..Default::default() };
+async fn read_job(
+    grid: &Grid,
+    OpenedJob { job_id, only, .. }: OpenedJob,
+    model: &RefCell<Model>,
+) -> Result<(), Error> {
+    let job = grid
+        .jobs()
+        .get(GetJobRequest {
+            job_id,
+            last: false,
+        })
+        .await?;
+    let mut request = ListTasksRequest {
+        job_id,
+        states: only.into_iter().map(i32::from).collect(),
+        ..Default::default()
+    };
     let mut tasks = Vec::new();
     for _ in 0..TASK_PAGES {
         request.page_size = (LISTED_TASKS - tasks.len()) as u32;
@@ -80,11 +112,18 @@ async fn read_job(grid: &Grid, OpenedJob { job_id, only, .. }: OpenedJob, model:
             break;
         }
     }
-    model.borrow_mut().set_job(job, &tasks, !request.page_token.is_empty());
+    model
+        .borrow_mut()
+        .set_job(job, &tasks, !request.page_token.is_empty());
     Ok(())
 }
 
-async fn follow_log(grid: &Grid, job_id: u64, index: u64, model: &RefCell<Model>) -> Result<(), Error> {
+async fn follow_log(
+    grid: &Grid,
+    job_id: u64,
+    index: u64,
+    model: &RefCell<Model>,
+) -> Result<(), Error> {
     let (stdout_offset, stderr_offset) = (-LOG_BYTES, -LOG_BYTES);
     let mut logs = grid.jobs().logs(ReadLogsRequest {
         job_id,

@@ -33,7 +33,10 @@ impl Log {
         }
         let stream = usize::from(piece.stream == LogStream::Stderr);
         let (mut line, mut rest) = std::mem::take(&mut self.open[stream]);
-        for letter in terminal::printable(&piece.data, &mut rest).replace('\t', "    ").chars() {
+        for letter in terminal::printable(&piece.data, &mut rest)
+            .replace('\t', "    ")
+            .chars()
+        {
             if letter == '\n' || line.len() >= LINE_BYTES {
                 self.push(std::mem::take(&mut line));
             }
@@ -43,13 +46,19 @@ impl Log {
         }
         self.open[stream] = (line, rest);
         if piece.lost_bytes > 0 {
-            self.remark(&format!("{} bytes were lost with their worker", piece.lost_bytes));
+            self.remark(&format!(
+                "{} bytes were lost with their worker",
+                piece.lost_bytes
+            ));
         }
     }
 
     /// Ends the open lines, and adds one that is not the task's.
     pub fn remark(&mut self, text: &str) {
-        for (line, _) in std::mem::take(&mut self.open).into_iter().filter(|(line, _)| !line.is_empty()) {
+        for (line, _) in std::mem::take(&mut self.open)
+            .into_iter()
+            .filter(|(line, _)| !line.is_empty())
+        {
             self.push(line);
         }
         self.push(format!("-- {text} --"));
@@ -57,7 +66,11 @@ impl Log {
 
     /// The lines, oldest first.
     pub fn lines(&self) -> Vec<&str> {
-        let open = self.open.iter().map(|(line, _)| line).filter(|line| !line.is_empty());
+        let open = self
+            .open
+            .iter()
+            .map(|(line, _)| line)
+            .filter(|line| !line.is_empty());
         self.whole.iter().chain(open).map(String::as_str).collect()
     }
 

@@ -82,13 +82,20 @@ pub struct Model {
 impl Model {
     /// Updates the queues, workers and pools.
     pub fn set_grid(&mut self, queues: &[v1::Queue], workers: &[v1::Worker], pools: &[v1::Pool]) {
-        let (running, queued) = queues.iter().fold((0, 0), |sum, queue| (sum.0 + queue.running, sum.1 + queue.queued));
-        let all = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli).sum();
+        let (running, queued) = queues.iter().fold((0, 0), |sum, queue| {
+            (sum.0 + queue.running, sum.1 + queue.queued)
+        });
+        let all = workers
+            .iter()
+            .map(|worker| worker.capacity.unwrap_or_default().cpu_milli)
+            .sum();
         self.summary = format!("{running} running, {queued} queued, {} cpus", cpus(all));
         self.queues = Table::of(queues.iter().map(view::queue::Queue::from));
         let workers: Vec<view::worker::Worker> = workers.iter().map(Into::into).collect();
         // The screen has no room for a column that rarely changes.
-        let columns = <view::worker::Worker as view::Row>::TABLE.iter().filter(|(header, _)| *header != "RELEASE");
+        let columns = <view::worker::Worker as view::Row>::TABLE
+            .iter()
+            .filter(|(header, _)| *header != "RELEASE");
         self.workers = Table::new(&workers, &Vec::from_iter(columns.copied()));
         self.pools = Table::of(pools.iter().map(view::pool::Pool::from));
         (self.heard, self.changed) = (Some(Instant::now()), true);
@@ -102,8 +109,17 @@ impl Model {
 
     /// The heading of a list.
     pub fn title_of(&self, tab: Tab, board: &LiveJobList) -> String {
-        match (tab, if self.active_only { "Active jobs" } else { "Jobs" }) {
-            (Tab::Jobs, jobs) if board.more => format!("{jobs}: the newest {}", board.jobs().count()),
+        match (
+            tab,
+            if self.active_only {
+                "Active jobs"
+            } else {
+                "Jobs"
+            },
+        ) {
+            (Tab::Jobs, jobs) if board.more => {
+                format!("{jobs}: the newest {}", board.jobs().count())
+            }
             (Tab::Jobs, jobs) => jobs.to_owned(),
             _ => tab.name().to_owned(),
         }
@@ -115,7 +131,11 @@ impl Model {
             Tab::Jobs => {
                 let mut table = Table::of(board.jobs().map(view::job::Job::from));
                 table.headers.insert(3, "PROGRESS");
-                table.rows.iter_mut().zip(board.jobs()).for_each(|(row, job)| row.insert(3, details::progress(job, 8)));
+                table
+                    .rows
+                    .iter_mut()
+                    .zip(board.jobs())
+                    .for_each(|(row, job)| row.insert(3, details::progress(job, 8)));
                 table
             }
             Tab::Queues => self.queues.clone(),
@@ -126,8 +146,16 @@ impl Model {
 
     /// The list that keys move in, and the position of its selected row.
     pub fn list(&self, board: &LiveJobList) -> (Table, usize) {
-        let table = if self.opened.is_some() { self.tasks.clone() } else { self.table_of(self.tab, board) };
-        let position = table.rows.iter().position(|row| row[0] == self.selected).unwrap_or_default();
+        let table = if self.opened.is_some() {
+            self.tasks.clone()
+        } else {
+            self.table_of(self.tab, board)
+        };
+        let position = table
+            .rows
+            .iter()
+            .position(|row| row[0] == self.selected)
+            .unwrap_or_default();
         (table, position)
     }
 
@@ -145,19 +173,40 @@ impl Model {
             (KeyCode::Home | KeyCode::Char('g'), _) => self.step(-isize::MAX, board),
             (KeyCode::End | KeyCode::Char('G'), _) => self.step(isize::MAX, board),
             (KeyCode::Left, _) => self.log.left = self.log.left.saturating_sub(SCROLL_COLUMNS),
-            (KeyCode::Right, _) => self.log.left = (self.log.left + SCROLL_COLUMNS).min(log::LINE_BYTES as u16),
-            (KeyCode::Char('a'), None) if self.tab == Tab::Jobs => self.active_only = !self.active_only,
-            (KeyCode::Char(letter @ ('f' | 'r')), Some(opened @ OpenedJob { log: None, .. })) => {
-                let state = if letter == 'f' { v1::TaskState::Failed } else { v1::TaskState::Running };
-                self.tasks = Table::default();
-                self.open(Some(OpenedJob { only: (opened.only != Some(state)).then_some(state), ..opened }));
+            (KeyCode::Right, _) => {
+                self.log.left = (self.log.left + SCROLL_COLUMNS).min(log::LINE_BYTES as u16)
             }
-            (KeyCode::Enter, None | Some(OpenedJob { log: None, .. })) if self.tab == Tab::Jobs => self.enter(board),
-            (KeyCode::Esc | KeyCode::Backspace, Some(OpenedJob { job_id, log: None, .. })) => {
+            (KeyCode::Char('a'), None) if self.tab == Tab::Jobs => {
+                self.active_only = !self.active_only
+            }
+            (KeyCode::Char(letter @ ('f' | 'r')), Some(opened @ OpenedJob { log: None, .. })) => {
+                let state = if letter == 'f' {
+                    v1::TaskState::Failed
+                } else {
+                    v1::TaskState::Running
+                };
+                self.tasks = Table::default();
+                self.open(Some(OpenedJob {
+                    only: (opened.only != Some(state)).then_some(state),
+                    ..opened
+                }));
+            }
+            (KeyCode::Enter, None | Some(OpenedJob { log: None, .. })) if self.tab == Tab::Jobs => {
+                self.enter(board)
+            }
+            (
+                KeyCode::Esc | KeyCode::Backspace,
+                Some(OpenedJob {
+                    job_id, log: None, ..
+                }),
+            ) => {
                 self.selected = job_id.to_string();
                 self.open(None);
             }
-            (KeyCode::Esc | KeyCode::Backspace, Some(opened)) => self.open(Some(OpenedJob { log: None, ..opened })),
+            (KeyCode::Esc | KeyCode::Backspace, Some(opened)) => self.open(Some(OpenedJob {
+                log: None,
+                ..opened
+            })),
             _ => {}
         }
     }
@@ -171,23 +220,39 @@ impl Model {
     fn step(&mut self, down: isize, board: &LiveJobList) {
         if self.opened.is_some_and(|opened| opened.log.is_some()) {
             let most = self.log.lines().len().saturating_sub(self.page.get());
-            self.log.back = self.log.back.min(most).saturating_add_signed(-down).min(most);
+            self.log.back = self
+                .log
+                .back
+                .min(most)
+                .saturating_add_signed(-down)
+                .min(most);
             return;
         }
         let (table, position) = self.list(board);
-        if let Some(row) = table.rows.get(position.saturating_add_signed(down)).or(table.rows.last()) {
+        if let Some(row) = table
+            .rows
+            .get(position.saturating_add_signed(down))
+            .or(table.rows.last())
+        {
             self.selected.clone_from(&row[0]);
         }
     }
 
     fn enter(&mut self, board: &LiveJobList) {
         let (table, position) = self.list(board);
-        let Some(name) = table.rows.get(position).map(|row| &row[0]) else { return };
+        let Some(name) = table.rows.get(position).map(|row| &row[0]) else {
+            return;
+        };
         self.open(match self.opened {
-            None => name.parse().ok().map(|job_id| OpenedJob { job_id, only: None, log: None }),
-            Some(opened) => {
-                Some(OpenedJob { log: name.parse::<Selector>().ok().and_then(|task| task.single()), ..opened })
-            }
+            None => name.parse().ok().map(|job_id| OpenedJob {
+                job_id,
+                only: None,
+                log: None,
+            }),
+            Some(opened) => Some(OpenedJob {
+                log: name.parse::<Selector>().ok().and_then(|task| task.single()),
+                ..opened
+            }),
         });
     }
 

@@ -25,16 +25,29 @@ fn see(board: &mut LiveJobList, job: Job) {
 
 /// The screens on the way from the jobs to the log of a failed task, back to its retry, and to the workers.
 fn tour(columns: u16, lines: u16) -> Vec<String> {
-    let (mut model, mut board, mut screens) = (Model::default(), LiveJobList::default(), Vec::new());
+    let (mut model, mut board, mut screens) =
+        (Model::default(), LiveJobList::default(), Vec::new());
     let mut look = |model: &mut Model, board: &LiveJobList, then: &[KeyCode]| {
         let mut terminal = Terminal::new(TestBackend::new(columns, lines)).unwrap();
-        terminal.draw(|frame| draw::screen(frame, model, board, true)).unwrap();
+        terminal
+            .draw(|frame| draw::screen(frame, model, board, true))
+            .unwrap();
         let rows = terminal.backend().buffer().content.chunks(columns.into());
-        let rows = rows.map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>().trim_end().to_owned());
+        let rows = rows.map(|row| {
+            row.iter()
+                .map(|cell| cell.symbol())
+                .collect::<String>()
+                .trim_end()
+                .to_owned()
+        });
         screens.push(rows.collect::<Vec<_>>().join("\n"));
         then.iter().for_each(|key| model.press(*key, board));
     };
-    let capacity = Some(Capacity { cpu_milli: 4000, memory_mib: 32 << 10, ..Capacity::default() });
+    let capacity = Some(Capacity {
+        cpu_milli: 4000,
+        memory_mib: 32 << 10,
+        ..Capacity::default()
+    });
     let workers = ["worker-1", "worker-2"].map(|name| Worker {
         name: name.to_owned(),
         pool: "cpu".to_owned(),
@@ -44,14 +57,40 @@ fn tour(columns: u16, lines: u16) -> Vec<String> {
         join_time: examples::days_ago(),
         ..Worker::default()
     });
-    let queue = Queue { name: "default".to_owned(), weight: 1, ..Queue::default() };
-    model.set_grid(&[queue], &workers, &[Pool { name: "cpu".to_owned(), max: 4, present: 2, ..Pool::default() }]);
+    let queue = Queue {
+        name: "default".to_owned(),
+        weight: 1,
+        ..Queue::default()
+    };
+    model.set_grid(
+        &[queue],
+        &workers,
+        &[Pool {
+            name: "cpu".to_owned(),
+            max: 4,
+            present: 2,
+            ..Pool::default()
+        }],
+    );
     see(&mut board, examples::failed_array());
-    see(&mut board, Job { id: 43, name: "\x1b[2J\u{202e}evil".to_owned(), ..examples::failed_array() });
+    see(
+        &mut board,
+        Job {
+            id: 43,
+            name: "\x1b[2J\u{202e}evil".to_owned(),
+            ..examples::failed_array()
+        },
+    );
     look(&mut model, &board, &[KeyCode::Down, KeyCode::Enter]);
     model.set_job(examples::failed_array(), &examples::tasks(), false);
-    look(&mut model, &board, &[KeyCode::Down, KeyCode::Down, KeyCode::Enter]);
-    model.log.add(&piece(b"10%\r20%\n\tat \x1b]0;title\x07\xff\nerror: no newline"));
+    look(
+        &mut model,
+        &board,
+        &[KeyCode::Down, KeyCode::Down, KeyCode::Enter],
+    );
+    model.log.add(&piece(
+        b"10%\r20%\n\tat \x1b]0;title\x07\xff\nerror: no newline",
+    ));
     look(&mut model, &board, &[KeyCode::Esc, KeyCode::Esc]);
     see(&mut board, examples::retried_array());
     look(&mut model, &board, &[KeyCode::Char('3')]);
@@ -69,14 +108,26 @@ fn a_failing_array_and_its_retry_look_as_recorded() {
 #[test]
 fn no_terminal_is_too_small() {
     for (columns, lines) in [(1, 1), (2, 30), (200, 2), (30, 5)] {
-        assert!(tour(columns, lines).iter().all(|screen| screen.split('\n').count() == usize::from(lines)));
+        assert!(
+            tour(columns, lines)
+                .iter()
+                .all(|screen| screen.split('\n').count() == usize::from(lines))
+        );
     }
 }
 
 #[test]
 fn the_selection_stays_with_its_job_when_newer_ones_come() {
     let (mut model, mut board) = (Model::default(), LiveJobList::default());
-    (1..=3).for_each(|id| see(&mut board, Job { id, ..examples::failed_array() }));
+    (1..=3).for_each(|id| {
+        see(
+            &mut board,
+            Job {
+                id,
+                ..examples::failed_array()
+            },
+        )
+    });
     model.press(KeyCode::Down, &board);
     see(&mut board, examples::failed_array());
     model.press(KeyCode::Enter, &board);

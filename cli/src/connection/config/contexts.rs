@@ -25,13 +25,25 @@ pub struct ContextFields {
 ///
 /// # Errors
 /// When the file can't be read or written, or is no TOML: it is its user's to mend.
-pub fn write(path: &Path, name: &str, context: &ContextFields, current: bool) -> Result<(), Failure> {
+pub fn write(
+    path: &Path,
+    name: &str,
+    context: &ContextFields,
+    current: bool,
+) -> Result<(), Failure> {
     change(path, |document| {
         let contexts = document.entry("context").or_insert_with(implicit);
         let contexts = contexts.as_table_like_mut()?;
-        let one = contexts.entry(name).or_insert_with(|| Item::Table(Table::new())).as_table_like_mut()?;
+        let one = contexts
+            .entry(name)
+            .or_insert_with(|| Item::Table(Table::new()))
+            .as_table_like_mut()?;
         let text = |path: &Path| value(path.display().to_string());
-        put(one, "endpoints", value(context.endpoints.iter().collect::<Array>()));
+        put(
+            one,
+            "endpoints",
+            value(context.endpoints.iter().collect::<Array>()),
+        );
         put(one, "ca", text(&context.ca));
         put(one, "cert", text(&context.cert));
         put(one, "key", text(&context.key));
@@ -53,7 +65,11 @@ pub fn names(path: &Path) -> Result<Vec<String>, Failure> {
 /// As [`write`].
 pub fn add(path: &Path, name: &str, keys: Table) -> Result<(), Failure> {
     change(path, |document| {
-        document.entry("context").or_insert_with(implicit).as_table_like_mut()?.insert(name, Item::Table(keys));
+        document
+            .entry("context")
+            .or_insert_with(implicit)
+            .as_table_like_mut()?
+            .insert(name, Item::Table(keys));
         Some(())
     })
 }
@@ -92,7 +108,9 @@ pub fn remove(path: &Path, name: &str) -> Result<(), Failure> {
         }
         if document.get("current").and_then(Item::as_str) == Some(name) {
             // The comments in front of the key are kept.
-            let before = document.key("current").and_then(|key| key.leaf_decor().prefix()?.as_str());
+            let before = document
+                .key("current")
+                .and_then(|key| key.leaf_decor().prefix()?.as_str());
             let comment = before.unwrap_or_default().to_owned();
             document.remove("current");
             let behind = document.trailing().as_str().unwrap_or_default().to_owned();
@@ -110,25 +128,29 @@ fn implicit() -> Item {
 }
 
 fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Result<(), Failure> {
-    let old = files::if_there(fs::read_to_string(path)).map_err(|error| Failure::file("read", path, &error))?;
+    let old = files::if_there(fs::read_to_string(path))
+        .map_err(|error| Failure::file("read", path, &error))?;
     let old = old.unwrap_or_default();
     let odd = |why: String| {
         Failure::usage("", format!("`{}` can't be changed: {why}", path.display()))
             .hint("fix the file, or move it away and try again")
     };
-    let mut document: DocumentMut =
-        old.parse().map_err(|error: toml_edit::TomlError| odd(error.message().to_owned()))?;
+    let mut document: DocumentMut = old
+        .parse()
+        .map_err(|error: toml_edit::TomlError| odd(error.message().to_owned()))?;
     edit(&mut document).ok_or_else(|| odd("`context` is not a table".to_owned()))?;
     let new = document.to_string();
     if new == old {
         return Ok(());
     }
-    files::replace(path, new.as_bytes(), 0o666).map_err(|error| Failure::file("write", path, &error))
+    files::replace(path, new.as_bytes(), 0o666)
+        .map_err(|error| Failure::file("write", path, &error))
 }
 
 /// Atomically writes a certificate or a key of a context, which only its owner can read.
 pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
-    files::replace(path, text.as_bytes(), 0o600).map_err(|error| Failure::file("write", path, &error))
+    files::replace(path, text.as_bytes(), 0o600)
+        .map_err(|error| Failure::file("write", path, &error))
 }
 
 #[cfg(test)]
@@ -142,20 +164,32 @@ mod tests {
         let context = |end: &str| {
             let file = |name: &str| PathBuf::from(format!("/{end}/{name}"));
             let endpoints = vec!["https://a:1".to_owned()];
-            ContextFields { endpoints, ca: file("ca"), cert: file("cert"), key: file("key") }
+            ContextFields {
+                endpoints,
+                ca: file("ca"),
+                cert: file("cert"),
+                key: file("key"),
+            }
         };
         let text = || fs::read_to_string(&path).unwrap();
         write(&path, "dev", &context("x"), false).unwrap();
-        let dev =
-            "[context.dev]\nendpoints = [\"https://a:1\"]\nca = \"/x/ca\"\ncert = \"/x/cert\"\nkey = \"/x/key\"\n";
+        let dev = "[context.dev]\nendpoints = [\"https://a:1\"]\nca = \"/x/ca\"\ncert = \"/x/cert\"\nkey = \"/x/key\"\n";
         assert_eq!(text(), dev);
         let lab = "# mine\ncurrent = 'lab' # too\n\n[context.lab]\nqueue = 'gpu' # fast\n";
         fs::write(&path, lab).unwrap();
         write(&path, "dev", &context("x"), false).unwrap();
         assert_eq!(text(), format!("{lab}\n{dev}"));
         write(&path, "lab", &context("y"), true).unwrap();
-        assert!(text().contains("queue = 'gpu' # fast\n") && text().contains("/y/cert"), "{}", text());
-        assert!(text().starts_with("# mine\ncurrent = \"lab\" # too\n"), "{}", text());
+        assert!(
+            text().contains("queue = 'gpu' # fast\n") && text().contains("/y/cert"),
+            "{}",
+            text()
+        );
+        assert!(
+            text().starts_with("# mine\ncurrent = \"lab\" # too\n"),
+            "{}",
+            text()
+        );
         remove(&path, "dev").unwrap();
         remove(&path, "lab").unwrap();
         assert_eq!(text().trim(), "# mine", "{}", text());

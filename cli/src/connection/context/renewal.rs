@@ -22,14 +22,21 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Renews the certificate if it is due, and goes on doing so in the background.
 pub async fn start(config: &Config, quiet: bool) {
-    let Some(window) = config.credentials().ok().and_then(|settings| client::renewal_window(&settings.cert_pem)) else {
+    let Some(window) = config
+        .credentials()
+        .ok()
+        .and_then(|settings| client::renewal_window(&settings.cert_pem))
+    else {
         return;
     };
     let pause = window.end.duration_since(window.start).unwrap_or_default() / CHECKS_PER_WINDOW;
     let (config, mut failed) = (config.clone(), false);
     let mut tell = move |renewed: Result<(), Failure>| {
         if let (Err(failure), false) = (&renewed, failed) {
-            terminal::note(quiet, &format!("your certificate can't be renewed: {failure}"));
+            terminal::note(
+                quiet,
+                &format!("your certificate can't be renewed: {failure}"),
+            );
         }
         failed = renewed.is_err();
     };
@@ -45,10 +52,20 @@ pub async fn start(config: &Config, quiet: bool) {
 async fn renew_if_due(config: &Config) -> Result<(), Failure> {
     let window = client::renewal_window(&config.credentials()?.cert_pem);
     let is_due = window.is_some_and(|window| window.contains(&SystemTime::now()));
-    let Some(cert) = config.cert.as_ref().filter(|_| is_due) else { return Ok(()) };
-    let settings = client::Settings { timeout: RENEWAL_TIMEOUT, files: None, ..config.settings()? };
+    let Some(cert) = config.cert.as_ref().filter(|_| is_due) else {
+        return Ok(());
+    };
+    let settings = client::Settings {
+        timeout: RENEWAL_TIMEOUT,
+        files: None,
+        ..config.settings()?
+    };
     let key = String::from_utf8_lossy(&settings.key_pem).into_owned();
     let issued = client::obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await?;
     // A login in the meantime has brought another key, to which this certificate doesn't belong.
-    if config.credentials()?.key_pem == key.as_bytes() { contexts::write_private(cert, &issued.chain) } else { Ok(()) }
+    if config.credentials()?.key_pem == key.as_bytes() {
+        contexts::write_private(cert, &issued.chain)
+    } else {
+        Ok(())
+    }
 }

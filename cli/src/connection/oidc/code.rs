@@ -12,10 +12,14 @@ use std::{
 };
 
 use http_body_util::Full;
-use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, server::conn::http1, service::service_fn};
+use hyper::{
+    Method, Request, Response, StatusCode, body::Incoming, header, server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use openidconnect::{
-    AuthorizationCode, CsrfToken, HttpRequest, Nonce, PkceCodeChallenge, RedirectUrl, core::CoreAuthenticationFlow,
+    AuthorizationCode, CsrfToken, HttpRequest, Nonce, PkceCodeChallenge, RedirectUrl,
+    core::CoreAuthenticationFlow,
 };
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -48,23 +52,50 @@ type Answer = Result<String, OAuthError>;
 /// Shows the address, and waits until somebody has signed in there.
 pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failure> {
     let listener = bind(&login.provider.redirect_ports).await?;
-    let redirect = format!("http://{}/callback", listener.local_addr().map_err(unheard)?);
-    let client =
-        login.client.clone().set_redirect_uri(RedirectUrl::new(redirect).expect("an address and a path are a URL"));
-    let ((challenge, verifier), nonce) = (PkceCodeChallenge::new_random_sha256(), Nonce::new(login.nonce.to_owned()));
-    let request = client.authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, || nonce);
-    let (url, state, _) = request.add_scopes(login.scopes.clone()).set_pkce_challenge(challenge).url();
-    let expected = Arc::new(ExpectedRedirect { state: state.secret().clone(), issuer: login.provider.issuer.clone() });
+    let redirect = format!(
+        "http://{}/callback",
+        listener.local_addr().map_err(unheard)?
+    );
+    let client = login
+        .client
+        .clone()
+        .set_redirect_uri(RedirectUrl::new(redirect).expect("an address and a path are a URL"));
+    let ((challenge, verifier), nonce) = (
+        PkceCodeChallenge::new_random_sha256(),
+        Nonce::new(login.nonce.to_owned()),
+    );
+    let request = client.authorize_url(
+        CoreAuthenticationFlow::AuthorizationCode,
+        CsrfToken::new_random,
+        || nonce,
+    );
+    let (url, state, _) = request
+        .add_scopes(login.scopes.clone())
+        .set_pkce_challenge(challenge)
+        .url();
+    let expected = Arc::new(ExpectedRedirect {
+        state: state.secret().clone(),
+        issuer: login.provider.issuer.clone(),
+    });
     match browser {
         Browser::Here(program) => {
-            (login.tell)(&format!("Sign in with your browser. If it doesn't open, go to {url}"));
+            (login.tell)(&format!(
+                "Sign in with your browser. If it doesn't open, go to {url}"
+            ));
             // If the browser doesn't start, the user can still open the address by hand.
             let quiet = || Stdio::null();
-            let _ = Command::new(program).arg(url.as_str()).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn();
+            let _ = Command::new(program)
+                .arg(url.as_str())
+                .stdin(quiet())
+                .stdout(quiet())
+                .stderr(quiet())
+                .spawn();
         }
         Browser::Elsewhere => {
             (login.tell)(&format!("Sign in with a browser on any device: {url}"));
-            (login.tell)("You will be redirected to a 127.0.0.1 address that may not load. Paste that address here:");
+            (login.tell)(
+                "You will be redirected to a 127.0.0.1 address that may not load. Paste that address here:",
+            );
         }
     }
     let pastes = *browser == Browser::Elsewhere && io::stdin().is_terminal();
@@ -74,17 +105,26 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
             answer = pasted(&expected, login), if pastes => Ok(answer),
         }
     };
-    let late = |_| Failure::timed_out("the login was not completed within 5 minutes").hint("run the command again");
-    let code = tokio::time::timeout(SIGN_IN_TIMEOUT, answer).await.map_err(late)???;
+    let late = |_| {
+        Failure::timed_out("the login was not completed within 5 minutes")
+            .hint("run the command again")
+    };
+    let code = tokio::time::timeout(SIGN_IN_TIMEOUT, answer)
+        .await
+        .map_err(late)???;
     let http = |request: HttpRequest| login.service.call(request);
-    let request = client.exchange_code(AuthorizationCode::new(code)).set_pkce_verifier(verifier);
+    let request = client
+        .exchange_code(AuthorizationCode::new(code))
+        .set_pkce_verifier(verifier);
     id_token_of(&request.request_async(&http).await?)
 }
 
 /// Listens at the first free one of the ports that are registered with the provider; without any, at any port.
 async fn bind(ports: &[u32]) -> Result<TcpListener, Failure> {
     if ports.is_empty() {
-        return TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(unheard);
+        return TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .await
+            .map_err(unheard);
     }
     for port in ports.iter().filter_map(|port| u16::try_from(*port).ok()) {
         if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
@@ -97,8 +137,10 @@ async fn bind(ports: &[u32]) -> Result<TcpListener, Failure> {
 }
 
 fn unheard(error: io::Error) -> Failure {
-    Failure::local(format!("can't listen on 127.0.0.1 for the provider's answer: {error}"))
-        .hint("log in with a token instead: `millgrid login --token-file FILE`")
+    Failure::local(format!(
+        "can't listen on 127.0.0.1 for the provider's answer: {error}"
+    ))
+    .hint("log in with a token instead: `millgrid login --token-file FILE`")
 }
 
 impl ExpectedRedirect {
@@ -108,15 +150,21 @@ impl ExpectedRedirect {
         let query = query.split_once('#').map_or(query, |(before, _)| before);
         let field = |name: &str| {
             let mut fields = form_urlencoded::parse(query.as_bytes());
-            fields.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+            fields
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.into_owned())
         };
         // RFC 9207: not every provider says who it is.
-        if field("state")? != self.state || field("iss").is_some_and(|issuer| issuer != self.issuer) {
+        if field("state")? != self.state || field("iss").is_some_and(|issuer| issuer != self.issuer)
+        {
             return None;
         }
         let error_description = field("error_description").unwrap_or_default();
         match field("error") {
-            Some(error) => Some(Err(OAuthError { error, error_description })),
+            Some(error) => Some(Err(OAuthError {
+                error,
+                error_description,
+            })),
             None => field("code").map(Ok),
         }
     }
@@ -143,9 +191,14 @@ async fn serve(stream: TcpStream, expected: Arc<ExpectedRedirect>) -> Option<Ans
     let heard = OnceLock::new();
     let service = service_fn(|request: Request<Incoming>| {
         let asked = request.method() == Method::GET && request.uri().path() == "/callback";
-        let answer = if asked { expected.read(request.uri().query().unwrap_or_default()) } else { None };
-        let mut page =
-            Response::new(Full::new("This request doesn't belong to the current Millgrid login.\n".as_bytes()));
+        let answer = if asked {
+            expected.read(request.uri().query().unwrap_or_default())
+        } else {
+            None
+        };
+        let mut page = Response::new(Full::new(
+            "This request doesn't belong to the current Millgrid login.\n".as_bytes(),
+        ));
         let plain = header::HeaderValue::from_static("text/plain; charset=utf-8");
         page.headers_mut().insert(header::CONTENT_TYPE, plain);
         if let Some(answer) = answer {
@@ -159,8 +212,14 @@ async fn serve(stream: TcpStream, expected: Arc<ExpectedRedirect>) -> Option<Ans
         async { Ok::<_, Infallible>(page) }
     });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(16 << 10).keep_alive(false);
-    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(16 << 10)
+        .keep_alive(false);
+    let _ = builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
     heard.into_inner()
 }
 
@@ -178,7 +237,9 @@ async fn pasted(expected: &ExpectedRedirect, login: &Login<'_>) -> Answer {
         let query = line.trim().split_once('?').map_or("", |(_, query)| query);
         match expected.read(query) {
             Some(answer) => return answer,
-            None => (login.tell)("That isn't the redirect address, which must contain `code=`. Try again:"),
+            None => (login.tell)(
+                "That isn't the redirect address, which must contain `code=`. Try again:",
+            ),
         }
     }
     std::future::pending().await

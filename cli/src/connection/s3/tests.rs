@@ -14,7 +14,10 @@ fn locations_are_buckets_and_keys() {
     let prefix = parse("s3://b/in/").unwrap();
     assert!(prefix.is_prefix() && parse("s3://b").unwrap().is_prefix());
     assert_eq!(prefix.join("x").to_string(), "s3://b/in/x");
-    assert_eq!(parse("s3://b/in").unwrap().join("x").to_string(), "s3://b/in/x");
+    assert_eq!(
+        parse("s3://b/in").unwrap().join("x").to_string(),
+        "s3://b/in/x"
+    );
     assert!(Location::parse("s3:///k").is_err());
 }
 
@@ -24,11 +27,18 @@ fn answer(request: &str) -> (&'static str, String) {
     let bucket = request.split(['/', '?']).nth(1).unwrap();
     match bucket {
         "far" if request.contains("/eu-west-1/s3/") => ("200 OK", "data".to_owned()),
-        "far" => ("301 Moved\r\nx-amz-bucket-region: eu-west-1", error("PermanentRedirect")),
+        "far" => (
+            "301 Moved\r\nx-amz-bucket-region: eu-west-1",
+            error("PermanentRedirect"),
+        ),
         "public" if !request.contains("\nauthorization: ") => ("200 OK", "data".to_owned()),
-        "paid" if request.contains("\nx-amz-request-payer: requester") => ("200 OK", "data".to_owned()),
+        "paid" if request.contains("\nx-amz-request-payer: requester") => {
+            ("200 OK", "data".to_owned())
+        }
         "cold" => ("403 Forbidden", error("InvalidObjectState")),
-        "empty" if request.contains("list-type=2") => ("200 OK", "<ListBucketResult></ListBucketResult>".to_owned()),
+        "empty" if request.contains("list-type=2") => {
+            ("200 OK", "<ListBucketResult></ListBucketResult>".to_owned())
+        }
         _ => ("403 Forbidden", error("AccessDenied")),
     }
 }
@@ -44,10 +54,17 @@ async fn every_kind_of_bucket_is_read_or_its_refusal_explained() {
     };
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
-            let lines = BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+            let lines = BufReader::new(&stream)
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty());
             let (head, body) = answer(&lines.collect::<Vec<_>>().join("\n"));
-            write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
-                .unwrap();
+            write!(
+                stream,
+                "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            )
+            .unwrap();
         }
     });
     let client = millgrid_aws::connect(access).await;
@@ -56,15 +73,27 @@ async fn every_kind_of_bucket_is_read_or_its_refusal_explained() {
         ("public", false, "data"),
         ("paid", true, "data"),
         ("paid", false, "can't read s3://paid/x: access denied"),
-        ("cold", false, "can't read s3://cold/x: the object is archived in Glacier"),
+        (
+            "cold",
+            false,
+            "can't read s3://cold/x: the object is archived in Glacier",
+        ),
         ("empty", false, "there is no object s3://empty/x"),
     ] {
-        let store = Store { buckets: Buckets::new(client.clone(), BTreeSet::new()) };
+        let store = Store {
+            buckets: Buckets::new(client.clone(), BTreeSet::new()),
+        };
         let read = store
             .paying_for(pays.then(|| bucket.to_owned()))
-            .read(&Location { bucket: bucket.into(), key: "x".into() })
+            .read(&Location {
+                bucket: bucket.into(),
+                key: "x".into(),
+            })
             .await;
-        let found = read.map_or_else(|failure| failure.to_string(), |content| String::from_utf8(content).unwrap());
+        let found = read.map_or_else(
+            |failure| failure.to_string(),
+            |content| String::from_utf8(content).unwrap(),
+        );
         assert!(found.starts_with(expected), "{bucket}: {found}");
     }
 }

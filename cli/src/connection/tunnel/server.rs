@@ -36,7 +36,9 @@ pub async fn serve(target: &Target) -> Result<(), Failure> {
     let directory = target.directory()?;
     let mut signals = Signals::new(&[libc::SIGTERM, libc::SIGINT])?;
     let started = async {
-        let listener = listen(&directory).await.map_err(|error| Failure::local(format!("can't listen: {error}")))?;
+        let listener = listen(&directory)
+            .await
+            .map_err(|error| Failure::local(format!("can't listen: {error}")))?;
         let opener = Opener::new(target).await?;
         Ok::<_, Failure>((listener, opener.open(None).await?, opener))
     };
@@ -68,17 +70,27 @@ pub async fn serve(target: &Target) -> Result<(), Failure> {
 
 /// Listens on the previous server's port if possible, so that running clients reconnect.
 async fn listen(directory: &Path) -> io::Result<TcpListener> {
-    let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, read_port(directory).unwrap_or(0))).await {
-        Ok(listener) => listener,
-        Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
-    };
-    files::replace(&directory.join(PORT_FILE), listener.local_addr()?.port().to_string().as_bytes(), 0o600)?;
+    let listener =
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, read_port(directory).unwrap_or(0))).await {
+            Ok(listener) => listener,
+            Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+        };
+    files::replace(
+        &directory.join(PORT_FILE),
+        listener.local_addr()?.port().to_string().as_bytes(),
+        0o600,
+    )?;
     Ok(listener)
 }
 
 /// Forwards connections through one session. Returns why the session broke, or `None` if the tunnel is no longer needed.
-async fn forward_all(listener: &TcpListener, session: &mut Session, directory: &Path) -> Option<String> {
-    let (mut connections, mut checks, port) = (JoinSet::new(), interval(CHECK_INTERVAL), session.port);
+async fn forward_all(
+    listener: &TcpListener,
+    session: &mut Session,
+    directory: &Path,
+) -> Option<String> {
+    let (mut connections, mut checks, port) =
+        (JoinSet::new(), interval(CHECK_INTERVAL), session.port);
     loop {
         tokio::select! {
             Ok((client, _)) = listener.accept() => drop(connections.spawn(forward(client, port))),

@@ -39,19 +39,30 @@ pub struct Plugin {
 impl Plugin {
     /// Fails if the plugin isn't on the PATH.
     pub async fn find() -> Result<Self, Failure> {
-        let output = Command::new(PLUGIN).arg("--version").stdin(Stdio::null()).output().await.map_err(|error| {
-            let problem = match error.kind() {
-                io::ErrorKind::NotFound => "isn't on the PATH".to_owned(),
-                _ => format!("can't be run: {error}"),
-            };
-            Failure::not_found(format!("`{PLUGIN}` {problem}")).hint(
-                "install it from https://docs.aws.amazon.com/systems-manager/latest/userguide/\
+        let output = Command::new(PLUGIN)
+            .arg("--version")
+            .stdin(Stdio::null())
+            .output()
+            .await
+            .map_err(|error| {
+                let problem = match error.kind() {
+                    io::ErrorKind::NotFound => "isn't on the PATH".to_owned(),
+                    _ => format!("can't be run: {error}"),
+                };
+                Failure::not_found(format!("`{PLUGIN}` {problem}")).hint(
+                    "install it from https://docs.aws.amazon.com/systems-manager/latest/userguide/\
                  session-manager-working-with-install-plugin.html",
-            )
-        })?;
+                )
+            })?;
         let version = String::from_utf8_lossy(&output.stdout);
-        let version: Vec<u32> = version.trim().split('.').map_while(|part| part.parse().ok()).collect();
-        Ok(Self { reads_variable: version[..] > LAST_VERSION_WITHOUT_VARIABLE[..] })
+        let version: Vec<u32> = version
+            .trim()
+            .split('.')
+            .map_while(|part| part.parse().ok())
+            .collect();
+        Ok(Self {
+            reads_variable: version[..] > LAST_VERSION_WITHOUT_VARIABLE[..],
+        })
     }
 }
 
@@ -85,7 +96,9 @@ impl Session {
     }
 
     async fn read_line(&mut self) -> bool {
-        let Ok(Some(line)) = self.output.next_line().await else { return false };
+        let Ok(Some(line)) = self.output.next_line().await else {
+            return false;
+        };
         if !line.trim().is_empty() {
             self.last_line = line;
         }
@@ -113,24 +126,45 @@ impl Opener {
             ..millgrid_aws::Access::default()
         };
         let config = millgrid_aws::load(access).await;
-        let (ssm, scaling) = (aws_sdk_ssm::Client::new(&config), aws_sdk_autoscaling::Client::new(&config));
+        let (ssm, scaling) = (
+            aws_sdk_ssm::Client::new(&config),
+            aws_sdk_autoscaling::Client::new(&config),
+        );
         let ssm_url = ssm_url(&config).await.unwrap_or_default();
-        Ok(Self { target: target.clone(), plugin, ssm, scaling, ssm_url })
+        Ok(Self {
+            target: target.clone(),
+            plugin,
+            ssm,
+            scaling,
+            ssm_url,
+        })
     }
 
     /// Opens a session to any coordinator. The instance `avoided` is tried last.
     pub async fn open(&self, avoided: Option<&str>) -> Result<Session, Failure> {
         let Target { grid, region } = &self.target;
         let names = ["c1", "c2", "c3"].map(|slot| format!("{grid}-{slot}"));
-        let call = self.scaling.describe_auto_scaling_groups().set_auto_scaling_group_names(Some(names.into()));
-        let groups = call.send().await.map_err(|error| failed("autoscaling:DescribeAutoScalingGroups", &error))?;
-        let mut instances: Vec<&str> = (groups.auto_scaling_groups().iter().flat_map(|group| group.instances()))
-            .filter(|instance| instance.lifecycle_state() == Some(&LifecycleState::InService))
-            .filter_map(|instance| instance.instance_id())
-            .collect();
+        let call = self
+            .scaling
+            .describe_auto_scaling_groups()
+            .set_auto_scaling_group_names(Some(names.into()));
+        let groups = call
+            .send()
+            .await
+            .map_err(|error| failed("autoscaling:DescribeAutoScalingGroups", &error))?;
+        let mut instances: Vec<&str> = (groups
+            .auto_scaling_groups()
+            .iter()
+            .flat_map(|group| group.instances()))
+        .filter(|instance| instance.lifecycle_state() == Some(&LifecycleState::InService))
+        .filter_map(|instance| instance.instance_id())
+        .collect();
         // Taking them in turn reaches the third coordinator even if two accept sessions but don't answer.
         instances.sort_unstable();
-        let next = instances.iter().position(|instance| Some(*instance) == avoided).map_or(0, |at| at + 1);
+        let next = instances
+            .iter()
+            .position(|instance| Some(*instance) == avoided)
+            .map_or(0, |at| at + 1);
         instances.rotate_left(next);
         let mut failure = Failure::unavailable(format!("no coordinator of `{grid}` is running in {region}"))
             .hint("check that your AWS credentials are for the grid's account; AWS_PROFILE selects a profile");
@@ -152,14 +186,29 @@ impl Opener {
 
     async fn open_to(&self, instance: &str) -> Result<Session, Failure> {
         let local = |error: io::Error| Failure::local(format!("can't start `{PLUGIN}`: {error}"));
-        let port =
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(local)?.port();
+        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .and_then(|free| free.local_addr())
+            .map_err(local)?
+            .port();
         // AWS reserves document names that begin with these words.
-        let is_reserved = ["amazon", "amzn"].iter().any(|word| self.target.grid.starts_with(word));
-        let document = format!("{}{}-tunnel", if is_reserved { "millgrid-" } else { "" }, self.target.grid);
-        let call = self.ssm.start_session().target(instance).document_name(&document);
+        let is_reserved = ["amazon", "amzn"]
+            .iter()
+            .any(|word| self.target.grid.starts_with(word));
+        let document = format!(
+            "{}{}-tunnel",
+            if is_reserved { "millgrid-" } else { "" },
+            self.target.grid
+        );
+        let call = self
+            .ssm
+            .start_session()
+            .target(instance)
+            .document_name(&document);
         let call = call.parameters("localPortNumber", vec![port.to_string()]);
-        let response = call.send().await.map_err(|error| failed("ssm:StartSession", &error))?;
+        let response = call
+            .send()
+            .await
+            .map_err(|error| failed("ssm:StartSession", &error))?;
         let id = response.session_id().unwrap_or_default().to_owned();
         let request = json!({
             "Target": instance,
@@ -175,15 +224,27 @@ impl Opener {
         };
         let output = BufReader::new(plugin.stdout.take().expect("it was piped")).lines();
         let instance = instance.to_owned();
-        let mut session = Session { instance, port, id, _plugin: plugin, output, last_line: String::new() };
+        let mut session = Session {
+            instance,
+            port,
+            id,
+            _plugin: plugin,
+            output,
+            last_line: String::new(),
+        };
         let problem = match timeout(READY_TIMEOUT, session.ready()).await {
             Ok(Ok(())) => return Ok(session),
             Ok(Err(problem)) => problem,
-            Err(_) => format!("`{PLUGIN}` didn't connect within {} s", READY_TIMEOUT.as_secs()),
+            Err(_) => format!(
+                "`{PLUGIN}` didn't connect within {} s",
+                READY_TIMEOUT.as_secs()
+            ),
         };
         self.close(session).await;
-        Err(Failure::unavailable(problem)
-            .hint(format!("check that you can reach ssmmessages.{}.amazonaws.com", self.target.region)))
+        Err(Failure::unavailable(problem).hint(format!(
+            "check that you can reach ssmmessages.{}.amazonaws.com",
+            self.target.region
+        )))
     }
 
     /// The arguments are those that the AWS CLI passes; the empty one is the profile, which is in the environment.
@@ -195,17 +256,33 @@ impl Opener {
         });
         let mut command = Command::new(PLUGIN);
         if self.plugin.reads_variable {
-            command.env(RESPONSE_VARIABLE, response.to_string()).arg(RESPONSE_VARIABLE);
+            command
+                .env(RESPONSE_VARIABLE, response.to_string())
+                .arg(RESPONSE_VARIABLE);
         } else {
             command.arg(response.to_string());
         }
-        command.args([self.target.region.as_str(), "StartSession", "", request, self.ssm_url.as_str()]);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
+        command.args([
+            self.target.region.as_str(),
+            "StartSession",
+            "",
+            request,
+            self.ssm_url.as_str(),
+        ]);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
     }
 
     async fn terminate(&self, id: &str) {
         // Session Manager ends an abandoned session by itself after its idle timeout.
-        let _ = timeout(CALL_TIMEOUT, self.ssm.terminate_session().session_id(id).send()).await;
+        let _ = timeout(
+            CALL_TIMEOUT,
+            self.ssm.terminate_session().session_id(id).send(),
+        )
+        .await;
     }
 }
 

@@ -8,10 +8,22 @@ use jiff::{
 use crate::grammar::{Malformed, moment, numbers};
 
 /// The hours that have a name in Slurm.
-const HOURS: [(&str, i8); 5] = [("midnight", 0), ("elevenses", 11), ("noon", 12), ("fika", 15), ("teatime", 16)];
+const HOURS: [(&str, i8); 5] = [
+    ("midnight", 0),
+    ("elevenses", 11),
+    ("noon", 12),
+    ("fika", 15),
+    ("teatime", 16),
+];
 /// The units of `now+COUNT`, in seconds.
-const UNITS: [(&str, i64); 6] =
-    [("", 1), ("second", 1), ("minute", 60), ("hour", 3600), ("day", 86_400), ("week", 604_800)];
+const UNITS: [(&str, i64); 6] = [
+    ("", 1),
+    ("second", 1),
+    ("minute", 60),
+    ("hour", 3600),
+    ("day", 86_400),
+    ("week", 604_800),
+];
 
 /// `now+1hour`, `16:00`, `4:30PM`, `teatime`, `tomorrow`, `2027-01-05[T10:00]`, `01/05[/27][-10:00]` or `0105[27]`.
 /// `None`: now.
@@ -19,15 +31,21 @@ pub fn begin(text: &str) -> Result<Option<Timestamp>, Malformed> {
     if text.eq_ignore_ascii_case("now") {
         return Ok(None);
     }
-    relative_to(&text.to_ascii_lowercase(), &ZonedDateTime::now()).map(Some).ok_or_else(|| {
-        Malformed::new(format!("`{text}` is not a time; write e.g. `now+1hour`, `16:00` or `2027-01-05T10:00`"))
-    })
+    relative_to(&text.to_ascii_lowercase(), &ZonedDateTime::now())
+        .map(Some)
+        .ok_or_else(|| {
+            Malformed::new(format!(
+                "`{text}` is not a time; write e.g. `now+1hour`, `16:00` or `2027-01-05T10:00`"
+            ))
+        })
 }
 
 fn relative_to(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Some(delay) = text.strip_prefix("now+") {
         let (count, unit) = delay.split_at(delay.bytes().take_while(u8::is_ascii_digit).count());
-        let (_, seconds) = UNITS.into_iter().find(|(name, _)| unit.strip_suffix('s').unwrap_or(unit) == *name)?;
+        let (_, seconds) = UNITS
+            .into_iter()
+            .find(|(name, _)| unit.strip_suffix('s').unwrap_or(unit) == *name)?;
         let delay = SignedDuration::from_secs(numbers::whole::<i64>(count)?.checked_mul(seconds)?);
         return now.timestamp().checked_add(delay).ok();
     }
@@ -50,14 +68,22 @@ fn clock(text: &str) -> Option<Time> {
     if let Some((_, hour)) = HOURS.into_iter().find(|(name, _)| *name == text) {
         return Time::new(hour, 0, 0, 0).ok();
     }
-    let half = [("am", 0), ("pm", 12)].into_iter().find_map(|(mark, hours)| Some((text.strip_suffix(mark)?, hours)));
+    let half = [("am", 0), ("pm", 12)]
+        .into_iter()
+        .find_map(|(mark, hours)| Some((text.strip_suffix(mark)?, hours)));
     let digits = half.map_or(text, |(digits, _)| digits.trim_end());
-    let (hour, minute, second) = match digits.split(':').map(numbers::whole).collect::<Option<Vec<i8>>>()?[..] {
+    let (hour, minute, second) = match digits
+        .split(':')
+        .map(numbers::whole)
+        .collect::<Option<Vec<i8>>>()?[..]
+    {
         [hour, minute] => (hour, minute, 0),
         [hour, minute, second] => (hour, minute, second),
         _ => return None,
     };
-    let hour = half.filter(|_| hour <= 12).map_or(hour, |(_, hours)| hour % 12 + hours);
+    let hour = half
+        .filter(|_| hour <= 12)
+        .map_or(hour, |(_, hours)| hour % 12 + hours);
     Time::new(hour, minute, second, 0).ok()
 }
 
@@ -69,13 +95,23 @@ fn date(text: &str, now: &ZonedDateTime) -> Option<Date> {
         "tomorrow" => return today.tomorrow().ok(),
         _ if text.len() == 10 && text.contains('-') => return text.parse().ok(),
         _ if text.contains(['/', '.']) => text.split(['/', '.']).collect(),
-        _ => (0..text.len()).step_by(2).map(|at| text.get(at..at + 2)).collect::<Option<_>>()?,
+        _ => (0..text.len())
+            .step_by(2)
+            .map(|at| text.get(at..at + 2))
+            .collect::<Option<_>>()?,
     };
-    match parts.into_iter().map(numbers::whole).collect::<Option<Vec<i8>>>()?[..] {
+    match parts
+        .into_iter()
+        .map(numbers::whole)
+        .collect::<Option<Vec<i8>>>()?[..]
+    {
         [month, day, year] => Date::new(2000 + i16::from(year), month, day).ok(),
-        [month, day] => {
-            Date::new(today.year() + i16::from((month, day) < (today.month(), today.day())), month, day).ok()
-        }
+        [month, day] => Date::new(
+            today.year() + i16::from((month, day) < (today.month(), today.day())),
+            month,
+            day,
+        )
+        .ok(),
         _ => None,
     }
 }
@@ -110,7 +146,13 @@ mod tests {
             ("bad", None),
             ("", None),
         ] {
-            assert_eq!(relative_to(text, &now).map(|time| time.to_string()).as_deref(), expected, "{text:?}");
+            assert_eq!(
+                relative_to(text, &now)
+                    .map(|time| time.to_string())
+                    .as_deref(),
+                expected,
+                "{text:?}"
+            );
         }
     }
 }

@@ -17,7 +17,10 @@ type Clauses = Vec<Vec<String>>;
 /// Reads `a&b`, `a,b`, `a|b`, `[a|b]` and `(a&b)|c`. As in Slurm, `&` and `|` apply from left to right.
 pub fn constraints(text: &str) -> Result<Vec<Constraint>, Malformed> {
     if text.len() > MAX_BYTES {
-        return Err(Malformed::new(format!("it has more than {} KiB; name fewer features", MAX_BYTES >> 10)));
+        return Err(Malformed::new(format!(
+            "it has more than {} KiB; name fewer features",
+            MAX_BYTES >> 10
+        )));
     }
     let mut letters = text.chars().peekable();
     let clauses = expression(&mut letters, 0)?;
@@ -26,7 +29,9 @@ pub fn constraints(text: &str) -> Result<Vec<Constraint>, Malformed> {
     }
     let constraint = |clause: Vec<String>| {
         if clause.len() > 1 && clause.iter().any(|feature| feature.contains(['=', '!'])) {
-            return Err(Malformed::new("`|` joins plain features; list a label's values as in `zone=a,b`"));
+            return Err(Malformed::new(
+                "`|` joins plain features; list a label's values as in `zone=a,b`",
+            ));
         }
         needs::constraint(&clause.join("|"))
     };
@@ -42,15 +47,22 @@ fn expression(letters: &mut Peekable<Chars<'_>>, depth: usize) -> Result<Clauses
     while let Some(sign) = letters.next_if(|letter| matches!(letter, '&' | ',' | '|')) {
         let right = operand(letters, depth)?;
         if sign == '|' {
-            clauses =
-                clauses.iter().flat_map(|one| right.iter().map(move |other| [&one[..], other].concat())).collect();
+            clauses = clauses
+                .iter()
+                .flat_map(|one| right.iter().map(move |other| [&one[..], other].concat()))
+                .collect();
         } else {
             clauses.extend(right);
         }
-        if clauses.len() > limits::CONSTRAINTS || clauses.iter().any(|clause| clause.len() > limits::CONSTRAINT_VALUES)
+        if clauses.len() > limits::CONSTRAINTS
+            || clauses
+                .iter()
+                .any(|clause| clause.len() > limits::CONSTRAINT_VALUES)
         {
             let (clauses, features) = (limits::CONSTRAINTS, limits::CONSTRAINT_VALUES);
-            return Err(Malformed::new(format!("it needs more than {clauses} constraints of {features} features")));
+            return Err(Malformed::new(format!(
+                "it needs more than {clauses} constraints of {features} features"
+            )));
         }
     }
     Ok(clauses)
@@ -60,7 +72,9 @@ fn operand(letters: &mut Peekable<Chars<'_>>, depth: usize) -> Result<Clauses, M
     let clauses = match letters.next_if(|letter| matches!(letter, '(' | '[') && depth < MAX_DEPTH) {
         Some(open) => {
             let clauses = expression(letters, depth + 1)?;
-            letters.next_if_eq(&if open == '(' { ')' } else { ']' }).ok_or_else(malformed)?;
+            letters
+                .next_if_eq(&if open == '(' { ')' } else { ']' })
+                .ok_or_else(malformed)?;
             clauses
         }
         None => vec![vec![feature(letters)?]],
@@ -79,10 +93,14 @@ fn operand(letters: &mut Peekable<Chars<'_>>, depth: usize) -> Result<Clauses, M
 fn feature(letters: &mut Peekable<Chars<'_>>) -> Result<String, Malformed> {
     let mut name = String::new();
     // Behind a `=`, commas separate a label's values.
-    while let Some(letter) =
-        letters.next_if(|letter| !"&|()[]*".contains(*letter) && (*letter != ',' || name.contains('=')))
+    while let Some(letter) = letters
+        .next_if(|letter| !"&|()[]*".contains(*letter) && (*letter != ',' || name.contains('=')))
     {
         name.push(letter);
     }
-    if name.is_empty() { Err(malformed()) } else { Ok(name) }
+    if name.is_empty() {
+        Err(malformed())
+    } else {
+        Ok(name)
+    }
 }

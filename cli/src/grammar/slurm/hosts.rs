@@ -29,10 +29,17 @@ pub fn hosts(list: &str) -> Option<Vec<String>> {
                         return None;
                     }
                     // `[01-10]` keeps its zeros.
-                    hosts.extend((low..=high).map(|number| format!("{prefix}{number:0width$}", width = first.len())));
+                    hosts
+                        .extend((low..=high).map(|number| {
+                            format!("{prefix}{number:0width$}", width = first.len())
+                        }));
                 }
                 // Slurm takes nothing behind the bracket either.
-                if behind.is_empty() { behind } else { behind.strip_prefix(',')? }
+                if behind.is_empty() {
+                    behind
+                } else {
+                    behind.strip_prefix(',')?
+                }
             }
         };
         if hosts.len() >= MAX_HOSTS {
@@ -57,7 +64,11 @@ mod tests {
             ("a[0-99999999]", None),
             ("", Some("")),
         ] {
-            assert_eq!(hosts(list).map(|hosts| hosts.join(" ")).as_deref(), expected, "{list}");
+            assert_eq!(
+                hosts(list).map(|hosts| hosts.join(" ")).as_deref(),
+                expected,
+                "{list}"
+            );
         }
         assert_eq!(hosts(&format!("{}[1-60000]", "n".repeat(500_000))), None);
     }

@@ -37,19 +37,35 @@ impl Range {
     /// Parses a range; `None` if the text doesn't begin like one.
     pub fn parse(text: &str) -> Option<Result<Self, Malformed>> {
         let (first, rest) = text.split_once("..")?;
-        let (last, step) = rest.split_once(':').map_or((rest, None), |(last, step)| (last, Some(step)));
+        let (last, step) = rest
+            .split_once(':')
+            .map_or((rest, None), |(last, step)| (last, Some(step)));
         number(first).map(|_| Self::of(text, [first, last], step))
     }
 
     fn of(text: &str, bounds: [&str; 2], step: Option<&str>) -> Result<Self, Malformed> {
-        let malformed = || Malformed::new(format!("`{text}` is not a range; write `0..9`, `0..100:10` or `0..1:0.1`"));
-        let [Some(first), Some(last), Some(stride)] = [bounds[0], bounds[1], step.unwrap_or("1")].map(number) else {
+        let malformed = || {
+            Malformed::new(format!(
+                "`{text}` is not a range; write `0..9`, `0..100:10` or `0..1:0.1`"
+            ))
+        };
+        let [Some(first), Some(last), Some(stride)] =
+            [bounds[0], bounds[1], step.unwrap_or("1")].map(number)
+        else {
             return Err(malformed());
         };
         let numbers = [first, last, stride];
         let exponent = numbers.iter().find_map(|number| number.exponent);
-        let unit = numbers.iter().map(|number| number.unit).min().unwrap_or_default();
-        let scaled = |number: Number| number.digits.checked_mul(10i64.checked_pow((number.unit - unit) as u32)?);
+        let unit = numbers
+            .iter()
+            .map(|number| number.unit)
+            .min()
+            .unwrap_or_default();
+        let scaled = |number: Number| {
+            number
+                .digits
+                .checked_mul(10i64.checked_pow((number.unit - unit) as u32)?)
+        };
         let [Some(first), Some(last), Some(stride)] = numbers.map(scaled) else {
             return Err(Malformed::new(format!("`{text}` has too many digits")));
         };
@@ -57,11 +73,15 @@ impl Range {
             return Err(malformed());
         }
         if last < first {
-            return Err(Malformed::new(format!("the range `{text}` runs backwards; begin with the lower end")));
+            return Err(Malformed::new(format!(
+                "the range `{text}` runs backwards; begin with the lower end"
+            )));
         }
         let count = last.abs_diff(first) / stride as u64 + 1;
         if step.is_none() && (exponent.is_some() || (count == 1 && last > first)) {
-            return Err(Malformed::new(format!("the range `{text}` needs a step, as in `0..1:0.1`")));
+            return Err(Malformed::new(format!(
+                "the range `{text}` needs a step, as in `0..1:0.1`"
+            )));
         }
         let is_padded = |bound: &&str| bound.len() > 1 && bound.starts_with('0');
         let notation = match exponent {
@@ -71,7 +91,13 @@ impl Range {
             }
             None => Notation::Decimal,
         };
-        Ok(Self { count, first, step: stride, unit, notation })
+        Ok(Self {
+            count,
+            first,
+            step: stride,
+            unit,
+            notation,
+        })
     }
 
     /// The value at a position, as JSON.
@@ -80,7 +106,10 @@ impl Range {
         match self.notation {
             Notation::Padded(width) => format!("\"{value:0width$}\""),
             Notation::Scientific(exponent) if value != 0 => {
-                format!("{}e{exponent}", decimal(value, (exponent - self.unit) as usize))
+                format!(
+                    "{}e{exponent}",
+                    decimal(value, (exponent - self.unit) as usize)
+                )
             }
             _ => decimal(value, self.unit.min(0).unsigned_abs() as usize),
         }
@@ -94,12 +123,19 @@ fn number(text: &str) -> Option<Number> {
     };
     let unsigned = mantissa.strip_prefix('-').unwrap_or(mantissa);
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let is_plain = |part: &str, most: usize| part.len() <= most && part.bytes().all(|byte| byte.is_ascii_digit());
-    if whole.is_empty() || unsigned.ends_with('.') || !is_plain(whole, 15) || !is_plain(fraction, 9) {
+    let is_plain = |part: &str, most: usize| {
+        part.len() <= most && part.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    if whole.is_empty() || unsigned.ends_with('.') || !is_plain(whole, 15) || !is_plain(fraction, 9)
+    {
         return None;
     }
     let digits = mantissa.replace('.', "").parse().ok()?;
-    Some(Number { digits, unit: exponent.unwrap_or_default() - fraction.len() as i32, exponent })
+    Some(Number {
+        digits,
+        unit: exponent.unwrap_or_default() - fraction.len() as i32,
+        exponent,
+    })
 }
 
 /// Formats a fixed-point number without trailing zeros.

@@ -22,12 +22,19 @@ pub async fn ensure(root: &Path, region: &str, is_only_plan: bool) -> Result<(),
     }
     let download = async { Service::at(&url)?.get(&url).await?.succeeded() };
     let problem = match download.await {
-        Ok(answer) if client::certificate_validity(&answer.body).is_some() => return state::write(&path, &answer.body),
+        Ok(answer) if client::certificate_validity(&answer.body).is_some() => {
+            return state::write(&path, &answer.body);
+        }
         Ok(_) => "the response has no certificate".to_owned(),
         Err(error) => error.to_string(),
     };
-    Err(Failure::unavailable(format!("can't download RDS's root certificates from {url}: {problem}"))
-        .hint(format!("try again, or save the region's bundle as `{}`", path.display())))
+    Err(Failure::unavailable(format!(
+        "can't download RDS's root certificates from {url}: {problem}"
+    ))
+    .hint(format!(
+        "try again, or save the region's bundle as `{}`",
+        path.display()
+    )))
 }
 
 fn url(region: &str) -> String {

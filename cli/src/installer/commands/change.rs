@@ -30,20 +30,36 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a newer `millgrid` has changed the grid: this one's modules would undo that.
 pub fn refuse_older_program(record: &GridRecord) -> Result<(), Failure> {
-    let numbers = |version: &str| version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
+    let numbers = |version: &str| {
+        version
+            .split('.')
+            .map_while(|part| part.parse().ok())
+            .collect::<Vec<u32>>()
+    };
     if numbers(VERSION) >= numbers(&record.version) {
         return Ok(());
     }
-    Err(Failure::conflict(format!("millgrid {} last changed this grid, and this is {VERSION}", record.version))
-        .hint("install that version or a newer one"))
+    Err(Failure::conflict(format!(
+        "millgrid {} last changed this grid, and this is {VERSION}",
+        record.version
+    ))
+    .hint("install that version or a newer one"))
 }
 
 /// Packs the programs into a release archive, and returns its SHA-256.
 pub async fn pack(programs: Programs, invocation: &Invocation) -> Result<String, Failure> {
-    let Programs { origin, architecture, .. } = &programs;
-    let _step = invocation.console.step(&format!("Packing the {architecture} programs in {origin}"));
+    let Programs {
+        origin,
+        architecture,
+        ..
+    } = &programs;
+    let _step = invocation
+        .console
+        .step(&format!("Packing the {architecture} programs in {origin}"));
     let root = invocation.state.terraform();
-    tokio::task::spawn_blocking(move || release::pack(&programs, &root)).await.expect("packing doesn't panic")
+    tokio::task::spawn_blocking(move || release::pack(&programs, &root))
+        .await
+        .expect("packing doesn't panic")
 }
 
 /// Gives the pools of the other architecture their release archive: the one to keep, or else a new one.
@@ -54,8 +70,14 @@ pub async fn set_pool_release(
     invocation: &Invocation,
 ) -> Result<(), Failure> {
     let other = settings.architecture.other();
-    let pools: Vec<_> = settings.pools.iter_mut().filter(|(_, pool)| pool.architecture() == Some(other)).collect();
-    let Some((name, _)) = pools.first() else { return Ok(()) };
+    let pools: Vec<_> = settings
+        .pools
+        .iter_mut()
+        .filter(|(_, pool)| pool.architecture() == Some(other))
+        .collect();
+    let Some((name, _)) = pools.first() else {
+        return Ok(());
+    };
     if matches!(settings.software, Software::Image(_)) {
         return Err(Failure::usage("", format!("the pool `{name}` is {other}, and can't boot from the grid's image"))
             .hint("list the pools without it in `millgrid aws up`, or use `--programs` instead of `--image`"));
@@ -67,7 +89,9 @@ pub async fn set_pool_release(
             release_file(&pack(programs, invocation).await?)
         }
     };
-    pools.into_iter().for_each(|(_, pool)| pool.release = Some(file.clone()));
+    pools
+        .into_iter()
+        .for_each(|(_, pool)| pool.release = Some(file.clone()));
     Ok(())
 }
 
@@ -84,23 +108,38 @@ pub async fn plan(
             "this machine lacks the CA of `{}`, so it can only delete it",
             state.name
         ))
-        .hint(format!("restore `{}` from your backup", state.ca().display())));
+        .hint(format!(
+            "restore `{}` from your backup",
+            state.ca().display()
+        )));
     }
-    state::write(&state.terraform().join("ca.pem"), &state::read(&certificates::ca_file(state))?)?;
+    state::write(
+        &state.terraform().join("ca.pem"),
+        &state::read(&certificates::ca_file(state))?,
+    )?;
     terraform.init().await?;
     if settings.zones.is_none() {
         settings.zones = terraform.state().outputs()?.facts.map(|facts| facts.zones);
     }
-    let plan = terraform.plan(&settings.variables(&state.name), &[]).await?;
+    let plan = terraform
+        .plan(&settings.variables(&state.name), &[])
+        .await?;
     let theirs = &plan.facts()?.account;
     if *theirs != account.id {
-        return Err(Failure::denied(format!("Terraform uses the AWS account {theirs}, not {}", account.id))
-            .hint("set either AWS_PROFILE or AWS_ACCESS_KEY_ID, but not both"));
+        return Err(Failure::denied(format!(
+            "Terraform uses the AWS account {theirs}, not {}",
+            account.id
+        ))
+        .hint("set either AWS_PROFILE or AWS_ACCESS_KEY_ID, but not both"));
     }
     match plan.deleted_data() {
-        Some(resource) => Err(Failure::conflict(format!("the plan would delete {resource}, and data with it")).hint(
-            format!("nothing was changed; check your `*.auto.tfvars` files in `{}`", state.terraform().display()),
-        )),
+        Some(resource) => Err(Failure::conflict(format!(
+            "the plan would delete {resource}, and data with it"
+        ))
+        .hint(format!(
+            "nothing was changed; check your `*.auto.tfvars` files in `{}`",
+            state.terraform().display()
+        ))),
         None => keep_choices(&plan, settings).map(|()| plan),
     }
 }
@@ -111,9 +150,16 @@ fn keep_choices(plan: &Plan, settings: &mut Settings) -> Result<(), Failure> {
     (settings.zones, settings.size) = (Some(facts.zones.clone()), facts.size());
     // Otherwise a file of the user's has replaced the pools.
     if plan.variables["pools"] == json!(settings.pools) {
-        settings.pools.retain(|name, pool| !pool.if_offered || facts.pools.contains_key(name));
-        for (name, pool) in settings.pools.iter_mut().filter(|(_, pool)| pool.if_offered) {
-            pool.instance_types.clone_from(&facts.pools[name].instance_types);
+        settings
+            .pools
+            .retain(|name, pool| !pool.if_offered || facts.pools.contains_key(name));
+        for (name, pool) in settings
+            .pools
+            .iter_mut()
+            .filter(|(_, pool)| pool.if_offered)
+        {
+            pool.instance_types
+                .clone_from(&facts.pools[name].instance_types);
         }
     }
     Ok(())
@@ -133,9 +179,14 @@ pub async fn apply(
     record.facts = Some(plan.facts()?.clone());
     state.enter(record, phase)?;
     release::prune(&record.settings, &state.terraform());
-    Parameters::new(account, state).ensure(record.settings.size.coordinators()).await?;
+    Parameters::new(account, state)
+        .ensure(record.settings.size.coordinators())
+        .await?;
     ensure_service_roles(account, plan.facts()?, *console).await;
-    let step = console.step(&format!("Applying {}", counted(plan.steps() as u64, "change")));
+    let step = console.step(&format!(
+        "Applying {}",
+        counted(plan.steps() as u64, "change")
+    ));
     ecs::apply_stopping_tasks(terraform, plan, account, &step).await?;
     // A long wait follows, in which this process may be killed. The command's end repeats this, and reports a failure.
     let _ = state_copy::upload(account, state, record.clone()).await;
@@ -147,21 +198,41 @@ pub async fn apply(
 /// Points the grid's context at the connection's endpoint.
 pub fn write_context(state: &StateDirectory, connection: &Connection) -> Result<(), Failure> {
     let client::CertificateFiles { ca, cert, key } = certificates::admin_files(state);
-    let context = contexts::ContextFields { endpoints: vec![connection.endpoint.clone()], ca, cert, key };
+    let context = contexts::ContextFields {
+        endpoints: vec![connection.endpoint.clone()],
+        ca,
+        cert,
+        key,
+    };
     with_contexts(|file| contexts::write(file, &state.name, &context, false))?;
     Ok(())
 }
 
 /// Creates the roles that AWS's services need for the pools, and that a new account lacks.
 async fn ensure_service_roles(account: &Account, facts: &Facts, console: Console) {
-    let has_spot = facts.pools.values().any(|pool| pool.spot && !pool.is_on_ecs());
+    let has_spot = facts
+        .pools
+        .values()
+        .any(|pool| pool.spot && !pool.is_on_ecs());
     let has_ecs = facts.pools.values().any(PoolFacts::is_on_ecs);
     for (is_needed, kind, service, role) in [
-        (has_spot, "Spot", "spot.amazonaws.com", "AWSServiceRoleForEC2Spot"),
-        (has_ecs, "Fargate", "ecs.amazonaws.com", "AWSServiceRoleForECS"),
+        (
+            has_spot,
+            "Spot",
+            "spot.amazonaws.com",
+            "AWSServiceRoleForEC2Spot",
+        ),
+        (
+            has_ecs,
+            "Fargate",
+            "ecs.amazonaws.com",
+            "AWSServiceRoleForECS",
+        ),
     ] {
         if is_needed && let Err(failure) = account.ensure_service_role(service, role).await {
-            console.warn(&format!("{kind} pools can't launch unless the role {role} exists: {failure}"));
+            console.warn(&format!(
+                "{kind} pools can't launch unless the role {role} exists: {failure}"
+            ));
         }
     }
 }
@@ -169,7 +240,8 @@ async fn ensure_service_roles(account: &Account, facts: &Facts, console: Console
 /// Calls `action` with the user's configuration file.
 pub fn with_contexts<T>(action: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
     let file = config::user_file().ok_or_else(|| {
-        Failure::usage("", "HOME is not set, so no context can be stored").hint("set HOME to a directory that you own")
+        Failure::usage("", "HOME is not set, so no context can be stored")
+            .hint("set HOME to a directory that you own")
     })?;
     action(&file)
 }

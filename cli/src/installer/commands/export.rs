@@ -39,37 +39,59 @@ pub fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     let Invocation { state, output, .. } = invocation;
     let (name, to, from) = (&args.name, &args.directory, state.terraform());
     let record = state.require()?;
-    if let Some(next) = record.phase.next_command(name).filter(|_| record.phase != Phase::Stopped) {
-        return Err(Failure::conflict(format!("`{name}` is {}, so its state is incomplete", record.phase.describe()))
-            .hint(format!("run `{next}` first")));
+    if let Some(next) = record
+        .phase
+        .next_command(name)
+        .filter(|_| record.phase != Phase::Stopped)
+    {
+        return Err(Failure::conflict(format!(
+            "`{name}` is {}, so its state is incomplete",
+            record.phase.describe()
+        ))
+        .hint(format!("run `{next}` first")));
     }
     if record.modules != embedded::digest() {
         return Err(Failure::conflict(format!(
             "`{name}` was set up by another release of millgrid ({})",
             record.version
         ))
-        .hint(format!("export it with that release, or run `millgrid aws upgrade {name}` first")));
+        .hint(format!(
+            "export it with that release, or run `millgrid aws upgrade {name}` first"
+        )));
     }
-    let entries = files::if_there(fs::read_dir(to)).map_err(|error| Failure::file("write to", to, &error))?;
+    let entries =
+        files::if_there(fs::read_dir(to)).map_err(|error| Failure::file("write to", to, &error))?;
     if entries.is_some_and(|mut entries| entries.next().is_some()) {
-        return Err(Failure::conflict(format!("`{}` isn't empty", to.display())).hint("name a new directory"));
+        return Err(Failure::conflict(format!("`{}` isn't empty", to.display()))
+            .hint("name a new directory"));
     }
 
     embedded::write_modules(to)?;
     state::write_json(&to.join(VARIABLES_FILE), &record.settings.variables(name))?;
     let mut copies = vec![
         (certificates::ca_file(state), to.join("ca.pem")),
-        (StateFile::of(&from).path().to_owned(), StateFile::of(to).path().to_owned()),
+        (
+            StateFile::of(&from).path().to_owned(),
+            StateFile::of(to).path().to_owned(),
+        ),
     ];
     let mut names = state.variable_files();
-    names.extend(from.join(PROVIDER_LOCK).exists().then(|| PROVIDER_LOCK.to_owned()));
+    names.extend(
+        from.join(PROVIDER_LOCK)
+            .exists()
+            .then(|| PROVIDER_LOCK.to_owned()),
+    );
     let has_accounting = record.settings.with.contains(&Addon::Accounting);
     names.extend(has_accounting.then(|| rds_ca::file_name(&record.settings.region)));
     names.extend(record.settings.release_files());
     copies.extend(names.iter().map(|name| (from.join(name), to.join(name))));
-    copies.iter().try_for_each(|(from, to)| state::write(to, &state::read(from)?))?;
+    copies
+        .iter()
+        .try_for_each(|(from, to)| state::write(to, &state::read(from)?))?;
 
-    let exported = ExportReport { directory: to.display().to_string() };
+    let exported = ExportReport {
+        directory: to.display().to_string(),
+    };
     output.one(&exported, &exported.directory, || {
         let mut lines = vec![
             format!("Wrote the root module of `{name}` and a copy of its state to {}.", exported.directory),

@@ -57,17 +57,35 @@ fn local(state: &StateDirectory) -> Result<GridRow, Failure> {
 
 async fn remote(known: &[GridRow], console: Console) -> Result<Vec<GridRow>, Failure> {
     let any_region = known.first().map_or(GLOBAL_REGION, |row| &row.region);
-    let account = Account::identify(account::configured_region().await.as_deref().unwrap_or(any_region)).await?;
+    let account = Account::identify(
+        account::configured_region()
+            .await
+            .as_deref()
+            .unwrap_or(any_region),
+    )
+    .await?;
     let mut rows = Vec::new();
     for (name, region) in state_copy::grids(&account).await? {
-        if known.iter().any(|row| row.name == name && row.region == region && row.account == account.id) {
+        if known
+            .iter()
+            .any(|row| row.name == name && row.region == region && row.account == account.id)
+        {
             continue;
         }
         let copy = state_copy::download(&account, &name, &region).await;
-        rows.push(match copy.inspect_err(|failure| console.warn(&format!("no details of `{name}`: {failure}"))) {
-            Ok(Some(copy)) => GridRow::new(&name, copy.record, copy.idle_dollars_per_month),
-            _ => GridRow { name, account: account.id.clone(), region, ..GridRow::default() },
-        });
+        rows.push(
+            match copy
+                .inspect_err(|failure| console.warn(&format!("no details of `{name}`: {failure}")))
+            {
+                Ok(Some(copy)) => GridRow::new(&name, copy.record, copy.idle_dollars_per_month),
+                _ => GridRow {
+                    name,
+                    account: account.id.clone(),
+                    region,
+                    ..GridRow::default()
+                },
+            },
+        );
     }
     Ok(rows)
 }
@@ -92,13 +110,32 @@ impl Row for GridRow {
     const TABLE: &'static [Column<Self>] = &[
         ("NAME", |grid| grid.name.clone()),
         ("REGION", |grid| grid.region.clone()),
-        ("SIZE", |grid| grid.size.map_or("-".to_owned(), |size| size.to_string())),
-        ("STATE", |grid| grid.phase.map_or("-", Phase::describe).to_owned()),
-        ("IDLE/MONTH", |grid| grid.idle_dollars_per_month.map_or("-".to_owned(), |dollars| format!("${dollars}"))),
-        ("ADMIN", |grid| grid.admin.as_deref().unwrap_or("-").to_owned()),
-        ("MANAGED", |grid| if grid.state_directory.is_some() { "here" } else { "elsewhere" }.to_owned()),
+        ("SIZE", |grid| {
+            grid.size.map_or("-".to_owned(), |size| size.to_string())
+        }),
+        ("STATE", |grid| {
+            grid.phase.map_or("-", Phase::describe).to_owned()
+        }),
+        ("IDLE/MONTH", |grid| {
+            grid.idle_dollars_per_month
+                .map_or("-".to_owned(), |dollars| format!("${dollars}"))
+        }),
+        ("ADMIN", |grid| {
+            grid.admin.as_deref().unwrap_or("-").to_owned()
+        }),
+        ("MANAGED", |grid| {
+            if grid.state_directory.is_some() {
+                "here"
+            } else {
+                "elsewhere"
+            }
+            .to_owned()
+        }),
     ];
-    const WIDE: &'static [Column<Self>] =
-        &[("ACCOUNT", |grid| grid.account.clone()), ("WITH", |grid| addons::list(&grid.with))];
-    const CSV: &'static str = "name account region size phase admin idle_dollars_per_month state_directory";
+    const WIDE: &'static [Column<Self>] = &[
+        ("ACCOUNT", |grid| grid.account.clone()),
+        ("WITH", |grid| addons::list(&grid.with)),
+    ];
+    const CSV: &'static str =
+        "name account region size phase admin idle_dollars_per_month state_directory";
 }

@@ -39,18 +39,38 @@ use crate::{
 
 /// Creates or changes a grid.
 pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
-    let Invocation { state, console, output, .. } = invocation;
+    let Invocation {
+        state,
+        console,
+        output,
+        ..
+    } = invocation;
     let old = state.read()?;
     let old = old.as_ref();
     let (terraform, account, mut settings) = Box::pin(prepare(args, old, invocation)).await?;
 
     let pool_groups = terraform.state().outputs()?.pool_groups;
-    let groups = Groups::new(&account, &args.name).describe(&pool_groups).await?;
+    let groups = Groups::new(&account, &args.name)
+        .describe(&pool_groups)
+        .await?;
     let old_pools: Vec<String> = pool_groups.into_keys().collect();
-    old.map_or(Ok(()), |old| checks::not_shrinking(old, settings.size, &groups))?;
-    let planner = Planner { args, invocation, terraform: &terraform, account: &account, old, groups: &groups };
+    old.map_or(Ok(()), |old| {
+        checks::not_shrinking(old, settings.size, &groups)
+    })?;
+    let planner = Planner {
+        args,
+        invocation,
+        terraform: &terraform,
+        account: &account,
+        old,
+        groups: &groups,
+    };
     let plan = Box::pin(planner.plan(&mut settings)).await?;
-    let prices = Box::pin(Prices::fetch(&account, &plan.facts()?.coordinators.instance_type)).await;
+    let prices = Box::pin(Prices::fetch(
+        &account,
+        &plan.facts()?.coordinators.instance_type,
+    ))
+    .await;
     let mut record = next_record(old, settings, prices, &account);
     let summary = Summary::new(&args.name, &record, &plan, &groups, &old_pools)?;
     if args.plan {
@@ -61,7 +81,8 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         confirm(&args.name, &record, &plan, old.is_none(), *console).await?;
     }
 
-    let offers_test = matches!(record.phase, Phase::Creating | Phase::Growing) && test_job::is_cheap(plan.facts()?);
+    let offers_test = matches!(record.phase, Phase::Creating | Phase::Growing)
+        && test_job::is_cheap(plan.facts()?);
     let connection = Box::pin(deploy(&terraform, &plan, &mut record, &account, invocation)).await?;
     checks::limits_are_enforced(&connection, plan.facts()?, *console).await?;
     let test_job = test(args, offers_test, &connection, invocation).await?;
@@ -89,14 +110,23 @@ async fn prepare(
         None => account::configured_region().await?,
     };
     let terraform = Terraform::find(state.terraform(), *console).await?;
-    checks::access(args.size.or(old.map(|old| old.settings.size)).unwrap_or_default(), &allow).await?;
+    checks::access(
+        args.size
+            .or(old.map(|old| old.settings.size))
+            .unwrap_or_default(),
+        &allow,
+    )
+    .await?;
     let programs = args.programs(old, *console).await?;
 
     let account = match old {
         Some(old) => Account::of(old).await?,
         None => Account::identify(&region).await?,
     };
-    console.say(&format!("Using the AWS account {} in {region} as {}", account.id, account.caller));
+    console.say(&format!(
+        "Using the AWS account {} in {region} as {}",
+        account.id, account.caller
+    ));
     if old.is_none() {
         checks::name_is_free(&account, &Groups::new(&account, &args.name), invocation).await?;
         certificates::create_ca(state)?;
@@ -107,22 +137,44 @@ async fn prepare(
     if !args.plan {
         terraform.recover().await?;
     } else if terraform.needs_recovery() {
-        return Err(Failure::conflict("an interrupted change has to be finished before there can be a plan")
-            .hint("run the command without `--plan`; it asks before it makes new changes"));
+        return Err(Failure::conflict(
+            "an interrupted change has to be finished before there can be a plan",
+        )
+        .hint("run the command without `--plan`; it asks before it makes new changes"));
     }
-    let mut settings =
-        Settings { allow, with, ..args.base_settings(old, programs, &terraform, &region, invocation).await? };
-    args.apply_to(&mut settings, &account).await?;
-    Box::pin(choose_pool_release(args, old, &mut settings, &terraform, invocation)).await?;
-    let has_fargate = |settings: &Settings| {
-        settings.pools.values().flat_map(|pool| &pool.instance_types).any(|name| name.starts_with(fargate::PREFIX))
+    let mut settings = Settings {
+        allow,
+        with,
+        ..args
+            .base_settings(old, programs, &terraform, &region, invocation)
+            .await?
     };
-    if let Some(old) = old.filter(|old| old.phase.is_live() && has_fargate(&settings) && !has_fargate(&old.settings)) {
+    args.apply_to(&mut settings, &account).await?;
+    Box::pin(choose_pool_release(
+        args,
+        old,
+        &mut settings,
+        &terraform,
+        invocation,
+    ))
+    .await?;
+    let has_fargate = |settings: &Settings| {
+        settings
+            .pools
+            .values()
+            .flat_map(|pool| &pool.instance_types)
+            .any(|name| name.starts_with(fargate::PREFIX))
+    };
+    if let Some(old) = old
+        .filter(|old| old.phase.is_live() && has_fargate(&settings) && !has_fargate(&old.settings))
+    {
         let connection = Connection::new(state, old, &terraform.state().outputs()?)?;
         checks::release_has("Fargate pools", &args.name, &connection).await?;
     }
     if settings.with.contains(&Addon::Accounting) {
-        if let Some(old) = old.filter(|old| old.phase.is_live() && !old.settings.with.contains(&Addon::Accounting)) {
+        if let Some(old) =
+            old.filter(|old| old.phase.is_live() && !old.settings.with.contains(&Addon::Accounting))
+        {
             let connection = Connection::new(state, old, &terraform.state().outputs()?)?;
             checks::release_has("accounting", &args.name, &connection).await?;
         }
@@ -139,18 +191,29 @@ async fn choose_pool_release(
     terraform: &Terraform,
     invocation: &Invocation,
 ) -> Result<(), Failure> {
-    let stored =
-        old.filter(|old| old.settings.software == settings.software).and_then(|old| old.settings.pool_release());
+    let stored = old
+        .filter(|old| old.settings.software == settings.software)
+        .and_then(|old| old.settings.pool_release());
     let kept = stored.clone().filter(|_| args.programs.is_empty());
     change::set_pool_release(settings, kept, &args.programs, invocation).await?;
-    let Some((old, chosen)) = old.filter(|old| old.phase.is_live()).zip(settings.pool_release()) else { return Ok(()) };
+    let Some((old, chosen)) = old
+        .filter(|old| old.phase.is_live())
+        .zip(settings.pool_release())
+    else {
+        return Ok(());
+    };
     match stored {
-        Some(stored) if stored != chosen => {
-            Err(Failure::conflict(format!("the {} pools run other programs", settings.architecture.other()))
-                .hint(format!("pass `--programs` to `millgrid aws upgrade {}` instead", args.name)))
-        }
+        Some(stored) if stored != chosen => Err(Failure::conflict(format!(
+            "the {} pools run other programs",
+            settings.architecture.other()
+        ))
+        .hint(format!(
+            "pass `--programs` to `millgrid aws upgrade {}` instead",
+            args.name
+        ))),
         None if args.programs.is_empty() => {
-            let connection = Connection::new(&invocation.state, old, &terraform.state().outputs()?)?;
+            let connection =
+                Connection::new(&invocation.state, old, &terraform.state().outputs()?)?;
             checks::runs_this_version(&args.name, &connection).await
         }
         _ => Ok(()),
@@ -158,7 +221,12 @@ async fn choose_pool_release(
 }
 
 /// The record with the phase in which this command works.
-fn next_record(old: Option<&GridRecord>, settings: Settings, prices: Prices, account: &Account) -> GridRecord {
+fn next_record(
+    old: Option<&GridRecord>,
+    settings: Settings,
+    prices: Prices,
+    account: &Account,
+) -> GridRecord {
     let Some(old) = old else {
         return GridRecord {
             account: account.id.clone(),
@@ -172,8 +240,11 @@ fn next_record(old: Option<&GridRecord>, settings: Settings, prices: Prices, acc
             prices,
         };
     };
-    let affects_coordinators =
-        old.settings.with.symmetric_difference(&settings.with).any(|addon| *addon != Addon::StepFunctions);
+    let affects_coordinators = old
+        .settings
+        .with
+        .symmetric_difference(&settings.with)
+        .any(|addon| *addon != Addon::StepFunctions);
     let phase = match (old.phase, old.settings.size, settings.size) {
         _ if !old.phase.is_live() => Phase::Creating,
         (Phase::Upgrading, ..) => Phase::Upgrading,
@@ -181,29 +252,50 @@ fn next_record(old: Option<&GridRecord>, settings: Settings, prices: Prices, acc
         _ if old.phase == Phase::Reconfiguring || affects_coordinators => Phase::Reconfiguring,
         _ => Phase::Changing,
     };
-    GridRecord { phase, settings, prices, ..old.clone() }
+    GridRecord {
+        phase,
+        settings,
+        prices,
+        ..old.clone()
+    }
 }
 
-async fn confirm(name: &str, record: &GridRecord, plan: &Plan, is_new: bool, console: Console) -> Result<(), Failure> {
+async fn confirm(
+    name: &str,
+    record: &GridRecord,
+    plan: &Plan,
+    is_new: bool,
+    console: Console,
+) -> Result<(), Failure> {
     let question = match (is_new, record.settings.size) {
         (true, Size::Small) => "Create this small grid?",
         (true, Size::Standard) => "Create this grid?",
         _ if record.phase == Phase::Growing => {
             let effect = "Jobs, users and data stay. The grid is unreachable for some minutes, and can't shrink again.";
-            console.explain(&[effect, "Workers finish their tasks, and are then replaced."].map(str::to_owned));
+            console.explain(
+                &[effect, "Workers finish their tasks, and are then replaced."].map(str::to_owned),
+            );
             "Grow this grid?"
         }
         (_, size) if record.phase == Phase::Reconfiguring => {
             let effect = match size {
-                Size::Small => "The grid is then down for some minutes, and its running tasks start again.",
+                Size::Small => {
+                    "The grid is then down for some minutes, and its running tasks start again."
+                }
                 Size::Standard => "They go one at a time, and the grid keeps working.",
             };
-            console.explain(&[format!("Coordinators whose settings change are replaced. {effect}")]);
+            console.explain(&[format!(
+                "Coordinators whose settings change are replaced. {effect}"
+            )]);
             "Apply these changes?"
         }
         _ => "Apply these changes?",
     };
-    if plan.deleted_records().is_empty() { console.confirm(question).await } else { console.confirm_name(name).await }
+    if plan.deleted_records().is_empty() {
+        console.confirm(question).await
+    } else {
+        console.confirm_name(name).await
+    }
 }
 
 /// Applies the plan, waits for the coordinators, and selects the grid's context.
@@ -214,8 +306,17 @@ async fn deploy(
     account: &Account,
     invocation: &Invocation,
 ) -> Result<Connection, Failure> {
-    let Invocation { state, console, timeout, .. } = invocation;
-    let (phase, began, groups) = (record.phase, SystemTime::now(), Groups::new(account, &state.name));
+    let Invocation {
+        state,
+        console,
+        timeout,
+        ..
+    } = invocation;
+    let (phase, began, groups) = (
+        record.phase,
+        SystemTime::now(),
+        Groups::new(account, &state.name),
+    );
     let has_accelerator = record.settings.with.contains(&Addon::Accelerator);
     if has_accelerator {
         Parameters::new(account, state).cover_accelerator().await?;
@@ -247,7 +348,14 @@ async fn deploy(
     wait::reporting_launches(&groups, &step, Box::pin(wait)).await?;
     function::update_roles(connection.grid().await?, &state.name, record).await?;
     with_contexts(|file| contexts::set_current(file, &state.name))?;
-    state.enter(record, if phase == Phase::Upgrading { phase } else { Phase::Running })?;
+    state.enter(
+        record,
+        if phase == Phase::Upgrading {
+            phase
+        } else {
+            Phase::Running
+        },
+    )?;
     if !has_accelerator {
         return Ok(connection);
     }
@@ -266,11 +374,19 @@ async fn test(
     invocation: &Invocation,
 ) -> Result<Option<TestJob>, Failure> {
     let console = invocation.console;
-    let question = "Run a test job? Its worker takes a few minutes to start, and costs a few cents.";
+    let question =
+        "Run a test job? Its worker takes a few minutes to start, and costs a few cents.";
     let is_wanted = args.test || (is_offered && !args.no_test && console.offer(question).await);
     if !is_wanted {
         return Ok(None);
     }
-    let job = TestJob::run(connection.grid().await?, &console.step("Running a test job"), invocation.timeout).await;
-    job.failure(&args.name).filter(|_| args.test).map_or(Ok(Some(job)), Err)
+    let job = TestJob::run(
+        connection.grid().await?,
+        &console.step("Running a test job"),
+        invocation.timeout,
+    )
+    .await;
+    job.failure(&args.name)
+        .filter(|_| args.test)
+        .map_or(Ok(Some(job)), Err)
 }

@@ -51,13 +51,21 @@ struct UpgradeReport<'a> {
 
 /// Applies this release, and replaces the machines of older ones.
 pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
-    let Invocation { state, console, output, timeout } = invocation;
+    let Invocation {
+        state,
+        console,
+        output,
+        timeout,
+    } = invocation;
     let name = args.name.as_str();
     let mut record = state.require()?;
     change::refuse_older_program(&record)?;
     if !record.phase.is_live() {
         let next = record.phase.next_command(name).unwrap_or_default();
-        return Err(Failure::conflict(format!("`{name}` is {}", record.phase.describe())).hint(format!("run `{next}`")));
+        return Err(
+            Failure::conflict(format!("`{name}` is {}", record.phase.describe()))
+                .hint(format!("run `{next}`")),
+        );
     }
     let terraform = Terraform::find(state.terraform(), *console).await?;
     let programs = programs(args, &record, *console).await?;
@@ -76,8 +84,10 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     let size = record.settings.size;
     let plan = change::plan(&terraform, state, &mut record.settings, &account).await?;
     if record.settings.size != size {
-        return Err(Failure::conflict(format!("`{name}` is {size}, and an upgrade can't change its size"))
-            .hint("remove `size` from your `*.auto.tfvars` files"));
+        return Err(Failure::conflict(format!(
+            "`{name}` is {size}, and an upgrade can't change its size"
+        ))
+        .hint("remove `size` from your `*.auto.tfvars` files"));
     }
     record.prices = Prices::fetch(&account, &plan.facts()?.coordinators.instance_type).await;
     let (groups, outputs) = (Groups::new(&account, name), terraform.state().outputs()?);
@@ -86,20 +96,35 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         Size::Small => Connection::new(state, &record, &outputs)?,
         Size::Standard => Connection::any(state, &record, &outputs).await?,
     };
-    if plan.steps() > 0 || Rollout::new(&connection, &groups, &outputs, *timeout).await?.count() > 0 {
+    if plan.steps() > 0
+        || Rollout::new(&connection, &groups, &outputs, *timeout)
+            .await?
+            .count()
+            > 0
+    {
         let present = groups.describe(&outputs.pool_groups).await?;
         let old_pools: Vec<String> = outputs.pool_groups.into_keys().collect();
         console.explain(&Summary::new(name, &record, &plan, &present, &old_pools)?.lines());
         confirm_and_back_up(&connection, size, *console).await?;
     }
 
-    change::apply(&terraform, &plan, &mut record, Phase::Upgrading, &account, invocation).await?;
+    change::apply(
+        &terraform,
+        &plan,
+        &mut record,
+        Phase::Upgrading,
+        &account,
+        invocation,
+    )
+    .await?;
     let outputs = terraform.state().outputs()?;
     let rollout = Rollout::new(&connection, &groups, &outputs, *timeout).await?;
     let step = console.step("Upgrading the coordinators");
     wait::reporting_launches(&groups, &step, rollout.coordinators(&step)).await?;
     drop(step);
-    let draining = rollout.workers(&console.step("Upgrading the workers"), *timeout).await?;
+    let draining = rollout
+        .workers(&console.step("Upgrading the workers"), *timeout)
+        .await?;
     state.enter(&mut record, Phase::Running)?;
 
     let software = &record.settings.software;
@@ -115,27 +140,52 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     })
 }
 
-async fn confirm_and_back_up(connection: &Connection, size: Size, console: Console) -> Result<(), Failure> {
+async fn confirm_and_back_up(
+    connection: &Connection,
+    size: Size,
+    console: Console,
+) -> Result<(), Failure> {
     if size == Size::Standard {
-        console.confirm("Replace the coordinators one at a time, and each worker after its tasks?").await?;
+        console
+            .confirm("Replace the coordinators one at a time, and each worker after its tasks?")
+            .await?;
     } else {
-        console.explain(&["A small grid is down for some minutes, and its running tasks start again.".to_owned()]);
-        console.confirm("Replace the coordinator and the workers?").await?;
+        console.explain(&[
+            "A small grid is down for some minutes, and its running tasks start again.".to_owned(),
+        ]);
+        console
+            .confirm("Replace the coordinator and the workers?")
+            .await?;
         if let Err(failure) = connection.status().await {
-            console.warn(&format!("can't make a backup, but the coordinator's volume keeps the state: {failure}"));
+            console.warn(&format!(
+                "can't make a backup, but the coordinator's volume keeps the state: {failure}"
+            ));
             return Ok(());
         }
     }
-    console.say(&format!("Backed up the grid's state to {}", connection.back_up().await?));
+    console.say(&format!(
+        "Backed up the grid's state to {}",
+        connection.back_up().await?
+    ));
     Ok(())
 }
 
 /// The programs to pack. Without options, an image stays, and so does the release of an interrupted upgrade.
-async fn programs(args: &Args, record: &GridRecord, console: Console) -> Result<Option<Programs>, Failure> {
+async fn programs(
+    args: &Args,
+    record: &GridRecord,
+    console: Console,
+) -> Result<Option<Programs>, Failure> {
     let is_resumed = record.phase == Phase::Upgrading && record.modules == embedded::digest();
     let stays = is_resumed || matches!(record.settings.software, Software::Image(_));
     if args.image.is_some() || (args.programs.is_empty() && stays) {
         return Ok(None);
     }
-    Box::pin(programs::find(&args.programs, &[record.settings.architecture], console)).await.map(Some)
+    Box::pin(programs::find(
+        &args.programs,
+        &[record.settings.architecture],
+        console,
+    ))
+    .await
+    .map(Some)
 }

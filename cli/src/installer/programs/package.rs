@@ -21,11 +21,20 @@ const MAX_CHECKSUMS_BYTES: usize = 1 << 20;
 const MAX_PACKAGE_BYTES: usize = 1 << 30;
 
 /// The programs of this version in a release's directory, for the first of the architectures that it has.
-pub async fn choose(directory: &Location, wanted: &[Architecture]) -> Result<Option<Programs>, Failure> {
-    let listed = checksums(directory).await?.ok_or_else(|| unusable(&directory.join(CHECKSUMS), "is missing"))?;
+pub async fn choose(
+    directory: &Location,
+    wanted: &[Architecture],
+) -> Result<Option<Programs>, Failure> {
+    let listed = checksums(directory)
+        .await?
+        .ok_or_else(|| unusable(&directory.join(CHECKSUMS), "is missing"))?;
     for architecture in wanted {
         // Wheels come first: a tarball beside the installed wheel may be left from an earlier build.
-        for (name, sha256) in listed.iter().rev().filter(|(name, _)| is_for(name, *architecture)) {
+        for (name, sha256) in listed
+            .iter()
+            .rev()
+            .filter(|(name, _)| is_for(name, *architecture))
+        {
             if let Some(programs) = read(&directory.join(name), Some(sha256)).await? {
                 return Ok(Some(programs));
             }
@@ -36,11 +45,18 @@ pub async fn choose(directory: &Location, wanted: &[Architecture]) -> Result<Opt
 
 /// The programs in one tarball or wheel. Only a local file may lack a checksum.
 pub async fn open(package: &Location) -> Result<Programs, Failure> {
-    let sha256 = checksums(&package.parent()).await?.and_then(|mut listed| listed.remove(package.name()));
+    let sha256 = checksums(&package.parent())
+        .await?
+        .and_then(|mut listed| listed.remove(package.name()));
     if sha256.is_none() && matches!(package, Location::Url(_)) {
-        return Err(unusable(package, &format!("is not listed in a `{CHECKSUMS}` beside it")));
+        return Err(unusable(
+            package,
+            &format!("is not listed in a `{CHECKSUMS}` beside it"),
+        ));
     }
-    read(package, sha256.as_deref()).await?.ok_or_else(|| unusable(package, "is missing"))
+    read(package, sha256.as_deref())
+        .await?
+        .ok_or_else(|| unusable(package, "is missing"))
 }
 
 /// The checksums by file name; `None` if the directory has no list.
@@ -51,7 +67,12 @@ async fn checksums(directory: &Location) -> Result<Option<BTreeMap<String, Strin
         (!name.contains('/')).then(|| (name.to_owned(), sha256.to_ascii_lowercase()))
     };
     let list = directory.join(CHECKSUMS).read(MAX_CHECKSUMS_BYTES).await?;
-    Ok(list.map(|list| String::from_utf8_lossy(&list).lines().filter_map(entry).collect()))
+    Ok(list.map(|list| {
+        String::from_utf8_lossy(&list)
+            .lines()
+            .filter_map(entry)
+            .collect()
+    }))
 }
 
 /// Whether `cargo xtask package` or `wheel` gives this name to the Linux programs of this version.
@@ -60,18 +81,35 @@ fn is_for(name: &str, architecture: Architecture) -> bool {
         Architecture::Amd64 => ("amd64", "_x86_64.whl"),
         Architecture::Arm64 => ("arm64", "_aarch64.whl"),
     };
-    let tags = name.strip_prefix(&format!("millgrid_bin-{VERSION}-")).unwrap_or_default();
-    name == format!("millgrid-{VERSION}-{tarball}.tar.gz") || (tags.contains("linux") && tags.ends_with(wheel_end))
+    let tags = name
+        .strip_prefix(&format!("millgrid_bin-{VERSION}-"))
+        .unwrap_or_default();
+    name == format!("millgrid-{VERSION}-{tarball}.tar.gz")
+        || (tags.contains("linux") && tags.ends_with(wheel_end))
 }
 
 async fn read(package: &Location, sha256: Option<&str>) -> Result<Option<Programs>, Failure> {
-    let Some(bytes) = package.read(MAX_PACKAGE_BYTES).await? else { return Ok(None) };
+    let Some(bytes) = package.read(MAX_PACKAGE_BYTES).await? else {
+        return Ok(None);
+    };
     if sha256.is_some_and(|sha256| sha256 != hex::encode(Sha256::digest(&bytes))) {
-        return Err(unusable(package, &format!("doesn't match its checksum in `{CHECKSUMS}`"))
-            .hint("download or build both files again"));
+        return Err(unusable(
+            package,
+            &format!("doesn't match its checksum in `{CHECKSUMS}`"),
+        )
+        .hint("download or build both files again"));
     }
-    let contents = if bytes.starts_with(b"PK") { unzip(&bytes) } else { untar(&bytes) };
-    let contents = contents.map_err(|error| unusable(package, &format!("is not a valid tarball or wheel: {error}")))?;
+    let contents = if bytes.starts_with(b"PK") {
+        unzip(&bytes)
+    } else {
+        untar(&bytes)
+    };
+    let contents = contents.map_err(|error| {
+        unusable(
+            package,
+            &format!("is not a valid tarball or wheel: {error}"),
+        )
+    })?;
     Programs::check(package, contents).map(Some)
 }
 
@@ -86,7 +124,10 @@ fn unzip(wheel: &[u8]) -> io::Result<Contents> {
 }
 
 fn untar(tarball: &[u8]) -> io::Result<Contents> {
-    let (mut archive, mut contents) = (tar::Archive::new(MultiGzDecoder::new(tarball)), Contents::new());
+    let (mut archive, mut contents) = (
+        tar::Archive::new(MultiGzDecoder::new(tarball)),
+        Contents::new(),
+    );
     for entry in archive.entries()? {
         let entry = entry?;
         let path = entry.path()?.into_owned();
@@ -98,11 +139,26 @@ fn untar(tarball: &[u8]) -> io::Result<Contents> {
 }
 
 /// Reads an archive's entry if it is a program in a directory of this name.
-fn keep_program(path: &Path, directory: &str, entry: impl Read, contents: &mut Contents) -> io::Result<()> {
-    if let Some(name) = NAMES.into_iter().find(|name| path.ends_with(Path::new(directory).join(name))) {
+fn keep_program(
+    path: &Path,
+    directory: &str,
+    entry: impl Read,
+    contents: &mut Contents,
+) -> io::Result<()> {
+    if let Some(name) = NAMES
+        .into_iter()
+        .find(|name| path.ends_with(Path::new(directory).join(name)))
+    {
         let mut content = Vec::new();
-        if entry.take(MAX_PROGRAM_BYTES as u64 + 1).read_to_end(&mut content)? > MAX_PROGRAM_BYTES {
-            return Err(io::Error::other(format!("`{name}` is larger than {} GiB", MAX_PROGRAM_BYTES >> 30)));
+        if entry
+            .take(MAX_PROGRAM_BYTES as u64 + 1)
+            .read_to_end(&mut content)?
+            > MAX_PROGRAM_BYTES
+        {
+            return Err(io::Error::other(format!(
+                "`{name}` is larger than {} GiB",
+                MAX_PROGRAM_BYTES >> 30
+            )));
         }
         contents.insert(name, content);
     }

@@ -116,7 +116,8 @@ fn method(resource_type: &str) -> RecoveryMethod {
 /// The resources that the last apply may have left outside the state.
 pub fn suspects(terraform: &Terraform) -> Result<Vec<PossibleOrphan>, Failure> {
     let path = terraform.root.join(APPLY_LOG);
-    let bytes = files::if_there(fs::read(&path)).map_err(|error| Failure::file("read", &path, &error))?;
+    let bytes =
+        files::if_there(fs::read(&path)).map_err(|error| Failure::file("read", &path, &error))?;
     let recorded = terraform.state().addresses()?;
     let mut suspects = begun(Log::new(terraform.program, &path).extend(&bytes.unwrap_or_default()));
     suspects.retain(|suspect| !recorded.contains(&suspect.address));
@@ -130,13 +131,22 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
         return Ok(());
     }
     let count = counted(suspects.len() as u64, "resource");
-    let step = terraform.console.step(&format!("Recovering {count} that an interrupted Terraform was creating"));
-    let (log, imports) = (terraform.root.join(APPLY_LOG), terraform.root.join(IMPORTS_FILE));
+    let step = terraform.console.step(&format!(
+        "Recovering {count} that an interrupted Terraform was creating"
+    ));
+    let (log, imports) = (
+        terraform.root.join(APPLY_LOG),
+        terraform.root.join(IMPORTS_FILE),
+    );
     let recovered = async {
         // A resource may be found only by the ID of another, which the plan shows once that one is imported.
         while suspects.iter().any(|suspect| suspect.ids.is_none()) {
             let plan = plan_imports(terraform, &mut suspects, |_| true).await?;
-            if !look_up(terraform, &plan, &mut suspects, |problem| step.say(&format!("warning: {problem}"))).await? {
+            if !look_up(terraform, &plan, &mut suspects, |problem| {
+                step.say(&format!("warning: {problem}"))
+            })
+            .await?
+            {
                 break;
             }
         }
@@ -144,7 +154,8 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
         terraform.apply_with_log(&plan, &step, "recover.log").await
     };
     let recovered: Result<(), Failure> = recovered.await;
-    files::if_there(fs::remove_file(&imports)).map_err(|error| Failure::file("remove", &imports, &error))?;
+    files::if_there(fs::remove_file(&imports))
+        .map_err(|error| Failure::file("remove", &imports, &error))?;
     recovered.map_err(|failure| {
         failure.hint(format!(
             "run this command again; if that keeps failing, delete the resources that `{}` shows as begun but that \
@@ -152,19 +163,29 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
             log.display()
         ))
     })?;
-    fs::rename(&log, log.with_extension("log.old")).map_err(|error| Failure::file("rename", &log, &error))
+    fs::rename(&log, log.with_extension("log.old"))
+        .map_err(|error| Failure::file("rename", &log, &error))
 }
 
 /// The creations that began and didn't fail.
 fn begun(events: &[Event]) -> Vec<PossibleOrphan> {
     let mut suspects: Vec<PossibleOrphan> = Vec::new();
     for Event { kind, hook, .. } in events.iter().filter(|event| event.hook.action == "create") {
-        let (address, resource_type) = (hook.resource.addr.clone(), hook.resource.resource_type.clone());
+        let (address, resource_type) = (
+            hook.resource.addr.clone(),
+            hook.resource.resource_type.clone(),
+        );
         let ids = match (kind.as_str(), method(&resource_type)) {
             ("apply_progress", _) => continue,
             (_, RecoveryMethod::Repeat) => Some(Vec::new()),
             // These are imported by their names, and the log has other IDs.
-            _ if matches!(resource_type.as_str(), "aws_db_instance" | "aws_kinesis_stream") => None,
+            _ if matches!(
+                resource_type.as_str(),
+                "aws_db_instance" | "aws_kinesis_stream"
+            ) =>
+            {
+                None
+            }
             (
                 "apply_complete",
                 RecoveryMethod::Query(_)
@@ -176,7 +197,11 @@ fn begun(events: &[Event]) -> Vec<PossibleOrphan> {
         };
         suspects.retain(|suspect| suspect.address != address);
         if kind != "apply_errored" {
-            suspects.push(PossibleOrphan { address, resource_type, ids });
+            suspects.push(PossibleOrphan {
+                address,
+                resource_type,
+                ids,
+            });
         }
     }
     suspects
@@ -190,14 +215,24 @@ async fn plan_imports(
 ) -> Result<Plan, Failure> {
     loop {
         let block = |suspect: &PossibleOrphan| {
-            Some(format!("import {{\n  to = {}\n  id = {}\n}}\n", suspect.address, json!(suspect.id()?)))
+            Some(format!(
+                "import {{\n  to = {}\n  id = {}\n}}\n",
+                suspect.address,
+                json!(suspect.id()?)
+            ))
         };
         state::write(
             &terraform.root.join(IMPORTS_FILE),
-            suspects.iter().filter_map(block).collect::<String>().as_bytes(),
+            suspects
+                .iter()
+                .filter_map(block)
+                .collect::<String>()
+                .as_bytes(),
         )?;
         let chosen = suspects.iter().filter(|suspect| is_chosen(suspect));
-        let targets: Vec<String> = chosen.map(|suspect| format!("-target={}", suspect.address)).collect();
+        let targets: Vec<String> = chosen
+            .map(|suspect| format!("-target={}", suspect.address))
+            .collect();
         // Without any target, Terraform would plan everything.
         let mut options: Vec<&str> = targets.iter().map(String::as_str).collect();
         options.push("-target=terraform_data.none");
@@ -225,21 +260,28 @@ async fn look_up(
     warn: impl Fn(&str),
 ) -> Result<bool, Failure> {
     let variables: Value =
-        serde_json::from_slice(&state::read(&terraform.root.join(VARIABLES_FILE))?).unwrap_or_default();
+        serde_json::from_slice(&state::read(&terraform.root.join(VARIABLES_FILE))?)
+            .unwrap_or_default();
     let grid = variables["name"].as_str().unwrap_or_default();
     let unsure = |suspect: &PossibleOrphan, why: &str| {
         let name = short_address(&suspect.address);
-        warn(&format!("can't tell whether {name} was created ({why}); if so, delete it: its tag {GRID_TAG} is {grid}"));
+        warn(&format!(
+            "can't tell whether {name} was created ({why}); if so, delete it: its tag {GRID_TAG} is {grid}"
+        ));
     };
     let (mut asked, mut queries, mut has_found) = (Vec::new(), Vec::new(), false);
     for suspect in suspects.iter_mut().filter(|suspect| suspect.ids.is_none()) {
-        let Some(attributes) = plan.attributes(&suspect.address) else { continue };
+        let Some(attributes) = plan.attributes(&suspect.address) else {
+            continue;
+        };
         match method(&suspect.resource_type) {
             RecoveryMethod::Attribute(name) => {
                 suspect.ids = attributes[name].as_str().map(|id| vec![id.to_owned()]);
                 has_found |= suspect.ids.is_some();
             }
-            RecoveryMethod::LoggedId if suspect.resource_type.starts_with("aws_globalaccelerator_") => {
+            RecoveryMethod::LoggedId
+                if suspect.resource_type.starts_with("aws_globalaccelerator_") =>
+            {
                 warn(&format!(
                     "if the accelerator `{grid}-millgrid` fails, delete its listener in AWS's console and try again"
                 ));
@@ -260,13 +302,25 @@ async fn look_up(
     if queries.is_empty() {
         return Ok(has_found);
     }
-    let queries: Vec<(&str, Value)> = queries.iter().map(|(source, query)| (source.as_str(), query.clone())).collect();
-    let results = probe::read(terraform, variables["region"].as_str().unwrap_or_default(), &queries).await?;
+    let queries: Vec<(&str, Value)> = queries
+        .iter()
+        .map(|(source, query)| (source.as_str(), query.clone()))
+        .collect();
+    let results = probe::read(
+        terraform,
+        variables["region"].as_str().unwrap_or_default(),
+        &queries,
+    )
+    .await?;
     for ((suspect, attributes), result) in asked.into_iter().zip(results) {
         if let Err(ProbeError::Failed(why)) = &result {
             unsure(suspect, why);
         }
-        suspect.ids = Some(result.map(|found| ids_in(&found, &suspect.resource_type, attributes)).unwrap_or_default());
+        suspect.ids = Some(
+            result
+                .map(|found| ids_in(&found, &suspect.resource_type, attributes))
+                .unwrap_or_default(),
+        );
         has_found |= suspect.id().is_some();
     }
     Ok(has_found)
@@ -274,24 +328,37 @@ async fn look_up(
 
 /// The data source that finds a resource, and its arguments; `None` while an attribute is unknown.
 fn query(resource_type: &str, attributes: &Value, grid: &str) -> Option<(String, Value)> {
-    let known = |pointer: &str| attributes.pointer(pointer).filter(|value| !value.is_null()).cloned();
+    let known = |pointer: &str| {
+        attributes
+            .pointer(pointer)
+            .filter(|value| !value.is_null())
+            .cloned()
+    };
     let arguments = match (resource_type, method(resource_type)) {
         ("aws_kms_key", _) => {
             let tag = json!([{ "key": GRID_TAG, "values": [grid] }]);
             let arguments = json!({ "resource_type_filters": ["kms:key"], "tag_filter": tag });
-            return Some(("aws_resourcegroupstaggingapi_resources".to_owned(), arguments));
+            return Some((
+                "aws_resourcegroupstaggingapi_resources".to_owned(),
+                arguments,
+            ));
         }
         // A grid of the same name in another region has a zone of the same name, with the same tags.
         ("aws_route53_zone", _) => {
             json!({ "name": known("/name")?, "private_zone": true, "vpc_id": known("/vpc/0/vpc_id")? })
         }
-        ("aws_efs_file_system", _) => json!({ "tags": { "Name": known("/tags/Name")?, GRID_TAG: grid } }),
+        ("aws_efs_file_system", _) => {
+            json!({ "tags": { "Name": known("/tags/Name")?, GRID_TAG: grid } })
+        }
         (_, RecoveryMethod::Association) => {
-            let filter = json!([{ "name": "association.subnet-id", "values": [known("/subnet_id")?] }]);
+            let filter =
+                json!([{ "name": "association.subnet-id", "values": [known("/subnet_id")?] }]);
             return Some(("aws_route_table".to_owned(), json!({ "filter": filter })));
         }
         (_, RecoveryMethod::Query(names)) => {
-            let pairs = names.iter().map(|name| Some(((*name).to_owned(), known(&format!("/{name}"))?)));
+            let pairs = names
+                .iter()
+                .map(|name| Some(((*name).to_owned(), known(&format!("/{name}"))?)));
             Value::Object(pairs.collect::<Option<_>>()?)
         }
         _ => json!({ "filter": [
@@ -305,7 +372,11 @@ fn query(resource_type: &str, attributes: &Value, grid: &str) -> Option<(String,
 /// The IDs in a data source's result. A search for keys also finds those of deleted grids, which can't be imported.
 fn ids_in(found: &Value, resource_type: &str, attributes: &Value) -> Vec<String> {
     if method(resource_type) == RecoveryMethod::Association {
-        return vec![[&attributes["subnet_id"], &found["id"]].map(|id| id.as_str().unwrap_or_default()).join("/")];
+        return vec![
+            [&attributes["subnet_id"], &found["id"]]
+                .map(|id| id.as_str().unwrap_or_default())
+                .join("/"),
+        ];
     }
     let ids: Vec<&str> = match found["resource_tag_mapping_list"].as_array() {
         // Only the key of the events' topic has a name.
@@ -343,34 +414,57 @@ mod tests {
     #[test]
     fn a_creation_that_failed_is_never_adopted_and_a_finished_one_has_its_id() {
         let event = |kind: &str, resource_type: &str, id: &str| {
-            let resource = json!({ "addr": format!("{resource_type}.this"), "resource_type": resource_type });
+            let resource =
+                json!({ "addr": format!("{resource_type}.this"), "resource_type": resource_type });
             format!(
                 "{}\n",
                 json!({ "type": kind, "hook": { "resource": resource, "action": "create", "id_value": id } })
             )
         };
-        let mut lines = ["aws_vpc", "aws_iam_role", "aws_subnet"].map(|one| event("apply_start", one, "")).concat();
+        let mut lines = ["aws_vpc", "aws_iam_role", "aws_subnet"]
+            .map(|one| event("apply_start", one, ""))
+            .concat();
         lines += &event("apply_complete", "aws_vpc", "vpc-1");
         lines += &event("apply_errored", "aws_iam_role", "");
         lines += &event("apply_progress", "aws_subnet", "");
         let suspects = begun(Log::new("terraform", Path::new("")).extend(lines.as_bytes()));
-        let found: Vec<_> = suspects.iter().map(|one| (one.address.as_str(), one.id().map(String::as_str))).collect();
-        assert_eq!(found, [("aws_subnet.this", None), ("aws_vpc.this", Some("vpc-1"))]);
+        let found: Vec<_> = suspects
+            .iter()
+            .map(|one| (one.address.as_str(), one.id().map(String::as_str)))
+            .collect();
+        assert_eq!(
+            found,
+            [("aws_subnet.this", None), ("aws_vpc.this", Some("vpc-1"))]
+        );
     }
 
     #[test]
     fn the_keys_of_the_bucket_and_of_the_topic_are_not_mistaken_for_each_other() {
         let topic = json!({ "resource_arn": "key/topic", "tags": { "Name": "lab-job-events" } });
         let found = json!({ "resource_tag_mapping_list": [{ "resource_arn": "key/bucket", "tags": {} }, topic] });
-        assert_eq!(ids_in(&found, "aws_kms_key", &json!({ "tags": null })), ["bucket"]);
+        assert_eq!(
+            ids_in(&found, "aws_kms_key", &json!({ "tags": null })),
+            ["bucket"]
+        );
         assert_eq!(ids_in(&found, "aws_kms_key", &topic), ["topic"]);
     }
 
     #[test]
     fn a_search_is_limited_to_the_grid_and_waits_for_unknown_attributes() {
-        let (_, subnet) = query("aws_subnet", &json!({ "tags": { "Name": "lab-a" } }), "lab").unwrap();
-        assert_eq!(subnet["filter"][1], json!({ "name": "tag:millgrid:grid", "values": ["lab"] }));
+        let (_, subnet) =
+            query("aws_subnet", &json!({ "tags": { "Name": "lab-a" } }), "lab").unwrap();
+        assert_eq!(
+            subnet["filter"][1],
+            json!({ "name": "tag:millgrid:grid", "values": ["lab"] })
+        );
         assert_eq!(query("aws_subnet", &json!({ "tags": null }), "lab"), None);
-        assert_eq!(query("aws_route53_zone", &json!({ "name": "lab.internal", "vpc": [{}] }), "lab"), None);
+        assert_eq!(
+            query(
+                "aws_route53_zone",
+                &json!({ "name": "lab.internal", "vpc": [{}] }),
+                "lab"
+            ),
+            None
+        );
     }
 }

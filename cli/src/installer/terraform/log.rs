@@ -72,7 +72,14 @@ impl Log {
     /// An empty log, whose file is `path`.
     pub fn new(program: &'static str, path: &Path) -> Self {
         let path = path.to_owned();
-        Self { program, path, events: Vec::new(), text: Vec::new(), unfinished_line: Vec::new(), status: None }
+        Self {
+            program,
+            path,
+            events: Vec::new(),
+            text: Vec::new(),
+            unfinished_line: Vec::new(),
+            status: None,
+        }
     }
 
     /// Takes more output, and returns the events that it completes.
@@ -84,7 +91,9 @@ impl Log {
                 let line = std::mem::take(&mut self.unfinished_line);
                 match serde_json::from_slice(&line) {
                     Ok(event) => self.events.push(event),
-                    Err(_) => self.text.push(String::from_utf8_lossy(&line).trim_end().to_owned()),
+                    Err(_) => self
+                        .text
+                        .push(String::from_utf8_lossy(&line).trim_end().to_owned()),
                 }
             }
         }
@@ -94,28 +103,61 @@ impl Log {
     /// Records how the run ended.
     pub fn ended(mut self, status: ExitStatus) -> Self {
         self.extend(b"\n");
-        Self { status: Some(status), ..self }
+        Self {
+            status: Some(status),
+            ..self
+        }
     }
 
     /// The errors that Terraform reported.
     pub fn errors(&self) -> impl Iterator<Item = &Diagnostic> {
-        self.events.iter().map(|event| &event.diagnostic).filter(|diagnostic| diagnostic.severity == "error")
+        self.events
+            .iter()
+            .map(|event| &event.diagnostic)
+            .filter(|diagnostic| diagnostic.severity == "error")
     }
 
     /// Fails with Terraform's errors unless the run, of this subcommand, succeeded.
     pub fn succeeded(&self, subcommand: &str) -> Result<(), Failure> {
-        let Some(status) = self.status.filter(|status| !status.success()) else { return Ok(()) };
+        let Some(status) = self.status.filter(|status| !status.success()) else {
+            return Ok(());
+        };
         let mut lines: Vec<String> = self.errors().flat_map(Diagnostic::lines).collect();
         if lines.is_empty() {
-            let first_error = self.text.iter().position(|line| line.starts_with("Error")).unwrap_or(0);
-            lines.extend(self.text[first_error..].iter().filter(|line| !line.is_empty()).cloned());
+            let first_error = self
+                .text
+                .iter()
+                .position(|line| line.starts_with("Error"))
+                .unwrap_or(0);
+            lines.extend(
+                self.text[first_error..]
+                    .iter()
+                    .filter(|line| !line.is_empty())
+                    .cloned(),
+            );
         }
-        let how = if lines.is_empty() { format!(" ({status})") } else { String::new() };
-        let excerpt = lines.iter().take(MAX_ERROR_LINES).map(|line| format!("  {line}")).collect();
+        let how = if lines.is_empty() {
+            format!(" ({status})")
+        } else {
+            String::new()
+        };
+        let excerpt = lines
+            .iter()
+            .take(MAX_ERROR_LINES)
+            .map(|line| format!("  {line}"))
+            .collect();
         // The JSON form of a failure has no excerpt, so the message repeats the first error.
-        let first = self.errors().next().map(|error| format!(": {}", error.summary.lines().next().unwrap_or_default()));
-        let message = format!("`{} {subcommand}` failed{how}{}", self.program, first.unwrap_or_default());
-        let advice = Restriction::find(&lines.join(" ")).map_or("fix the cause", |restriction| restriction.advice);
+        let first = self
+            .errors()
+            .next()
+            .map(|error| format!(": {}", error.summary.lines().next().unwrap_or_default()));
+        let message = format!(
+            "`{} {subcommand}` failed{how}{}",
+            self.program,
+            first.unwrap_or_default()
+        );
+        let advice = Restriction::find(&lines.join(" "))
+            .map_or("fix the cause", |restriction| restriction.advice);
         Err(Failure::local(message).excerpt(excerpt).hint(format!(
             "{advice}, and run this command again, which continues where it stopped; the full log is `{}`",
             self.path.display()
@@ -140,7 +182,10 @@ impl Event {
             ("apply_progress", "delete") => "deleting",
             _ => return None,
         };
-        Some(format!("{verb} {}", short_address(&self.hook.resource.addr)))
+        Some(format!(
+            "{verb} {}",
+            short_address(&self.hook.resource.addr)
+        ))
     }
 }
 
@@ -153,22 +198,38 @@ impl Diagnostic {
     /// Whether it says that something doesn't exist.
     pub fn is_not_found(&self) -> bool {
         let text = self.text().to_lowercase();
-        let phrases =
-            ["non-existent", "no matching", "not found", "notfound", "couldn't find", "empty result", "no results"];
+        let phrases = [
+            "non-existent",
+            "no matching",
+            "not found",
+            "notfound",
+            "couldn't find",
+            "empty result",
+            "no results",
+        ];
         phrases.iter().any(|phrase| text.contains(phrase))
     }
 
     fn lines(&self) -> Vec<String> {
-        let subject =
-            if self.address.is_empty() { String::new() } else { format!("{}: ", short_address(&self.address)) };
+        let subject = if self.address.is_empty() {
+            String::new()
+        } else {
+            format!("{}: ", short_address(&self.address))
+        };
         let text = format!("{subject}{}\n{}", self.summary, self.detail);
-        text.lines().filter(|line| !line.trim().is_empty()).map(|line| line.replace('\t', "  ")).collect()
+        text.lines()
+            .filter(|line| !line.trim().is_empty())
+            .map(|line| line.replace('\t', "  "))
+            .collect()
     }
 }
 
 /// An address without the words that all have in common.
 pub fn short_address(address: &str) -> String {
-    address.trim_start_matches("module.grid.").replace("module.", "").replace("[0]", "")
+    address
+        .trim_start_matches("module.grid.")
+        .replace("module.", "")
+        .replace("[0]", "")
 }
 
 #[cfg(test)]
@@ -186,9 +247,18 @@ mod tests {
         );
         let mut log = Log::new("tofu", Path::new("apply.log"));
         assert!(log.extend(&output.as_bytes()[..20]).is_empty());
-        assert_eq!(log.extend(&output.as_bytes()[20..])[0].activity().unwrap(), "created network.aws_vpc.this");
+        assert_eq!(
+            log.extend(&output.as_bytes()[20..])[0].activity().unwrap(),
+            "created network.aws_vpc.this"
+        );
         let log = log.ended(ExitStatus::from_raw(1 << 8));
-        assert_eq!(log.errors().flat_map(Diagnostic::lines).collect::<Vec<_>>(), ["aws_x.y: VcpuLimitExceeded"]);
-        assert_eq!(log.succeeded("apply").unwrap_err().to_string(), "`tofu apply` failed: VcpuLimitExceeded");
+        assert_eq!(
+            log.errors().flat_map(Diagnostic::lines).collect::<Vec<_>>(),
+            ["aws_x.y: VcpuLimitExceeded"]
+        );
+        assert_eq!(
+            log.succeeded("apply").unwrap_err().to_string(),
+            "`tofu apply` failed: VcpuLimitExceeded"
+        );
     }
 }

@@ -12,7 +12,12 @@ use crate::{
 };
 
 /// The resources whose deletion loses data.
-const STATEFUL_RESOURCES: [&str; 4] = ["aws_s3_bucket", "aws_kms_key", "aws_efs_file_system", "aws_ebs_volume"];
+const STATEFUL_RESOURCES: [&str; 4] = [
+    "aws_s3_bucket",
+    "aws_kms_key",
+    "aws_efs_file_system",
+    "aws_ebs_volume",
+];
 
 /// The resources of optional services that hold records. They are deleted only after the user has typed the grid's name.
 const RECORD_RESOURCES: [&str; 2] = ["aws_db_instance", "aws_dynamodb_table"];
@@ -117,38 +122,64 @@ struct Change {
 impl Facts {
     /// The grid's size.
     pub fn size(&self) -> Size {
-        if self.coordinators.count == 1 { Size::Small } else { Size::Standard }
+        if self.coordinators.count == 1 {
+            Size::Small
+        } else {
+            Size::Standard
+        }
     }
 
     /// The facts that the same grid would have if it were small.
     pub fn as_small(&self) -> Self {
-        let coordinators = CoordinatorFacts { count: 1, ..self.coordinators.clone() };
-        Self { coordinators, nat_gateways: 0, load_balancers: 0, public_addresses: 1, ..self.clone() }
+        let coordinators = CoordinatorFacts {
+            count: 1,
+            ..self.coordinators.clone()
+        };
+        Self {
+            coordinators,
+            nat_gateways: 0,
+            load_balancers: 0,
+            public_addresses: 1,
+            ..self.clone()
+        }
     }
 }
 
 impl PoolFacts {
     /// Whether the machines are ECS tasks.
     pub fn is_on_ecs(&self) -> bool {
-        self.instance_types.iter().any(|name| name.starts_with("fargate-") || name.starts_with("ecs-"))
+        self.instance_types
+            .iter()
+            .any(|name| name.starts_with("fargate-") || name.starts_with("ecs-"))
     }
 }
 
 impl Plan {
     /// Reads the JSON form of a plan.
     pub fn parse(plan: Value) -> Result<Self, Failure> {
-        let invalid = |error: serde_json::Error| Failure::local(format!("can't read Terraform's plan: {error}"));
-        let changes = Option::<Vec<ResourceChange>>::deserialize(&plan["resource_changes"]).map_err(invalid)?;
+        let invalid = |error: serde_json::Error| {
+            Failure::local(format!("can't read Terraform's plan: {error}"))
+        };
+        let changes = Option::<Vec<ResourceChange>>::deserialize(&plan["resource_changes"])
+            .map_err(invalid)?;
         // A destroy, or a plan with targets, has no complete facts.
         let facts = Facts::deserialize(&plan["planned_values"]["outputs"]["facts"]["value"]).ok();
         let variables = plan["variables"].as_object().into_iter().flatten();
-        let variables = variables.map(|(name, variable)| (name.clone(), variable["value"].clone())).collect();
-        Ok(Self { changes: changes.unwrap_or_default(), facts, variables })
+        let variables = variables
+            .map(|(name, variable)| (name.clone(), variable["value"].clone()))
+            .collect();
+        Ok(Self {
+            changes: changes.unwrap_or_default(),
+            facts,
+            variables,
+        })
     }
 
     /// The facts about a whole grid.
     pub fn facts(&self) -> Result<&Facts, Failure> {
-        self.facts.as_ref().ok_or_else(|| Failure::local("Terraform's plan doesn't describe the grid's machines"))
+        self.facts
+            .as_ref()
+            .ok_or_else(|| Failure::local("Terraform's plan doesn't describe the grid's machines"))
     }
 
     /// The numbers of resources to create, to change and to delete.
@@ -163,37 +194,52 @@ impl Plan {
 
     /// A resource with data that would be deleted. Records count only if their resource is replaced, which nobody asks for.
     pub fn deleted_data(&self) -> Option<String> {
-        let replaced = self.deleted(&RECORD_RESOURCES).filter(|change| change.change.actions.len() > 1);
+        let replaced = self
+            .deleted(&RECORD_RESOURCES)
+            .filter(|change| change.change.actions.len() > 1);
         let mut deleted = self.deleted(&STATEFUL_RESOURCES).chain(replaced);
-        deleted.find(|change| !change.address.ends_with(TOPIC_KEY)).map(|change| short_address(&change.address))
+        deleted
+            .find(|change| !change.address.ends_with(TOPIC_KEY))
+            .map(|change| short_address(&change.address))
     }
 
     /// The databases and tables of optional services that would be deleted.
     pub fn deleted_records(&self) -> Vec<String> {
-        self.deleted(&RECORD_RESOURCES).map(|change| short_address(&change.address)).collect()
+        self.deleted(&RECORD_RESOURCES)
+            .map(|change| short_address(&change.address))
+            .collect()
     }
 
     /// A resource whose creation failed has no data yet, and is left out.
     fn deleted(&self, types: &'static [&'static str]) -> impl Iterator<Item = &ResourceChange> {
         self.with("delete").filter(move |change| {
-            change.action_reason != "replace_because_tainted" && types.contains(&change.resource_type.as_str())
+            change.action_reason != "replace_because_tainted"
+                && types.contains(&change.resource_type.as_str())
         })
     }
 
     /// The values of a tag on the resources that would be deleted, or would get another value.
     pub fn removed_tags(&self, key: &str) -> Vec<&str> {
-        let retagged =
-            self.with("update").filter(|one| one.change.before["tags"][key] != one.change.after["tags"][key]);
-        self.with("delete").chain(retagged).filter_map(|one| one.change.before["tags"][key].as_str()).collect()
+        let retagged = self
+            .with("update")
+            .filter(|one| one.change.before["tags"][key] != one.change.after["tags"][key]);
+        self.with("delete")
+            .chain(retagged)
+            .filter_map(|one| one.change.before["tags"][key].as_str())
+            .collect()
     }
 
     /// The attributes of a resource that would be created, as far as they are known.
     pub(super) fn attributes(&self, address: &str) -> Option<&Value> {
-        self.with("create").find(|change| change.address == address).map(|change| &change.change.after)
+        self.with("create")
+            .find(|change| change.address == address)
+            .map(|change| &change.change.after)
     }
 
     fn with(&self, action: &'static str) -> impl Iterator<Item = &ResourceChange> {
-        self.changes.iter().filter(move |change| change.change.actions.iter().any(|one| one == action))
+        self.changes
+            .iter()
+            .filter(move |change| change.change.actions.iter().any(|one| one == action))
     }
 }
 
@@ -226,7 +272,12 @@ mod tests {
             let bucket = json!({ "address": "b", "type": "aws_s3_bucket", "change": change, "action_reason": reason });
             Plan::parse(json!({ "resource_changes": [bucket] })).unwrap()
         };
-        assert_eq!(plan("replace_because_cannot_update").deleted_data().as_deref(), Some("b"));
+        assert_eq!(
+            plan("replace_because_cannot_update")
+                .deleted_data()
+                .as_deref(),
+            Some("b")
+        );
         assert_eq!(plan("replace_because_tainted").deleted_data(), None);
         assert_eq!(plan("").counts(), [1, 0, 1]);
     }

@@ -22,8 +22,11 @@ pub async fn read(
     region: &str,
     queries: &[(&str, Value)],
 ) -> Result<Vec<Result<Value, ProbeError>>, Failure> {
-    let directory = tempfile::Builder::new().prefix("probe-").tempdir_in(&terraform.root);
-    let directory = directory.map_err(|error| Failure::file("write to", &terraform.root, &error))?;
+    let directory = tempfile::Builder::new()
+        .prefix("probe-")
+        .tempdir_in(&terraform.root);
+    let directory =
+        directory.map_err(|error| Failure::file("write to", &terraform.root, &error))?;
     let directory = directory.path();
     let mut module = json!({ "provider": { "aws": { "region": region } } });
     for (at, (source, arguments)) in queries.iter().enumerate() {
@@ -32,7 +35,8 @@ pub async fn read(
     write_json(&directory.join("main.tf.json"), &module)?;
     for shared in [".terraform", PROVIDER_LOCK] {
         let link = directory.join(shared);
-        symlink(Path::new("..").join(shared), &link).map_err(|error| Failure::file("create", &link, &error))?;
+        symlink(Path::new("..").join(shared), &link)
+            .map_err(|error| Failure::file("create", &link, &error))?;
     }
     // A plan is saved even if some of its data sources fail, and has the results of the others.
     let log = terraform.run_plan(directory, &[]).await?;
@@ -43,9 +47,18 @@ pub async fn read(
         match log.errors().find(|error| error.address == address) {
             Some(error) if error.is_not_found() => Err(ProbeError::NotFound),
             Some(error) => Err(ProbeError::Failed(error.text())),
-            None => match read.into_iter().flatten().find(|resource| resource["address"] == address.as_str()) {
+            None => match read
+                .into_iter()
+                .flatten()
+                .find(|resource| resource["address"] == address.as_str())
+            {
                 Some(resource) => Ok(resource["values"].clone()),
-                None => Err(ProbeError::Failed(log.errors().next().map(|error| error.text()).unwrap_or_default())),
+                None => Err(ProbeError::Failed(
+                    log.errors()
+                        .next()
+                        .map(|error| error.text())
+                        .unwrap_or_default(),
+                )),
             },
         }
     };

@@ -87,14 +87,19 @@ struct Instance {
 impl LaunchTemplate {
     /// Its latest version, written as Auto Scaling does.
     pub fn version(&self) -> String {
-        self.version.map(|version| version.to_string()).unwrap_or_default()
+        self.version
+            .map(|version| version.to_string())
+            .unwrap_or_default()
     }
 }
 
 impl StateFile {
     /// The state of the root module in this directory.
     pub fn of(root: &Path) -> Self {
-        Self { path: root.join("terraform.tfstate"), copy: root.join("terraform.tfstate.before") }
+        Self {
+            path: root.join("terraform.tfstate"),
+            copy: root.join("terraform.tfstate.before"),
+        }
     }
 
     /// The file.
@@ -104,25 +109,47 @@ impl StateFile {
 
     /// The outputs of the last apply.
     pub fn outputs(&self) -> Result<Outputs, Failure> {
-        let values = self.content()?.outputs.into_iter().map(|(name, output)| (name, output["value"].clone()));
+        let values = self
+            .content()?
+            .outputs
+            .into_iter()
+            .map(|(name, output)| (name, output["value"].clone()));
         // An apply that has failed may leave these two incomplete.
         let is_known = |name: &str, value: &Value| match name {
             "facts" => Facts::deserialize(value).is_ok(),
             "addons" => Access::deserialize(value).is_ok(),
             _ => !value.is_null(),
         };
-        let known = values.filter(|(name, value)| is_known(name, value)).collect();
+        let known = values
+            .filter(|(name, value)| is_known(name, value))
+            .collect();
         serde_json::from_value(Value::Object(known)).map_err(|error| self.invalid(&error))
     }
 
     /// The addresses of the resources that Terraform manages.
     pub fn addresses(&self) -> Result<BTreeSet<String>, Failure> {
         let mut addresses = BTreeSet::new();
-        for resource in self.content()?.resources.iter().filter(|resource| resource.mode == "managed") {
-            let module = resource.module.as_ref().map(|module| format!("{module}.")).unwrap_or_default();
+        for resource in self
+            .content()?
+            .resources
+            .iter()
+            .filter(|resource| resource.mode == "managed")
+        {
+            let module = resource
+                .module
+                .as_ref()
+                .map(|module| format!("{module}."))
+                .unwrap_or_default();
             for instance in &resource.instances {
-                let index = instance.index_key.as_ref().map(|key| format!("[{key}]")).unwrap_or_default();
-                addresses.insert(format!("{module}{}.{}{index}", resource.resource_type, resource.name));
+                let index = instance
+                    .index_key
+                    .as_ref()
+                    .map(|key| format!("[{key}]"))
+                    .unwrap_or_default();
+                addresses.insert(format!(
+                    "{module}{}.{}{index}",
+                    resource.resource_type, resource.name
+                ));
             }
         }
         Ok(addresses)
@@ -131,8 +158,16 @@ impl StateFile {
     /// The number of resources of each `TYPE` and of each `TYPE.NAME`, in all modules.
     pub fn counts(&self) -> Result<impl Fn(&str) -> u32 + use<>, Failure> {
         let mut counts: BTreeMap<String, u32> = BTreeMap::new();
-        for resource in self.content()?.resources.into_iter().filter(|resource| resource.mode == "managed") {
-            for key in [format!("{}.{}", resource.resource_type, resource.name), resource.resource_type] {
+        for resource in self
+            .content()?
+            .resources
+            .into_iter()
+            .filter(|resource| resource.mode == "managed")
+        {
+            for key in [
+                format!("{}.{}", resource.resource_type, resource.name),
+                resource.resource_type,
+            ] {
                 *counts.entry(key).or_default() += resource.instances.len() as u32;
             }
         }
@@ -141,14 +176,20 @@ impl StateFile {
 
     /// The process ID of the Terraform that is working on the state, if one is.
     pub fn holder(&self) -> Option<i32> {
-        let lock = fcntl_getlk(File::open(&self.path).ok()?, &Flock::from(FlockType::WriteLock)).ok()??;
+        let lock = fcntl_getlk(
+            File::open(&self.path).ok()?,
+            &Flock::from(FlockType::WriteLock),
+        )
+        .ok()??;
         Some(lock.pid.map_or(0, |pid| pid.as_raw_nonzero().get()))
     }
 
     /// Waits until no Terraform works on the state.
     pub async fn wait_until_unlocked(&self, console: Console) {
         let Some(pid) = self.holder() else { return };
-        let _step = console.step(&format!("Waiting for Terraform (process {pid}) to finish and save its state"));
+        let _step = console.step(&format!(
+            "Waiting for Terraform (process {pid}) to finish and save its state"
+        ));
         while self.holder().is_some() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -161,18 +202,22 @@ impl StateFile {
             // The very first apply has no copy, and its log names everything.
             (None, None) if self.path.exists() => {
                 let aside = self.path.with_extension("tfstate.torn");
-                fs::rename(&self.path, &aside).map_err(|error| Failure::file("write", &aside, &error))
+                fs::rename(&self.path, &aside)
+                    .map_err(|error| Failure::file("write", &aside, &error))
             }
             _ => Ok(()),
         }
     }
 
     pub(super) fn back_up(&self) -> Result<(), Failure> {
-        self.read_intact(&self.path)?.map_or(Ok(()), |(bytes, _)| write(&self.copy, &bytes))
+        self.read_intact(&self.path)?
+            .map_or(Ok(()), |(bytes, _)| write(&self.copy, &bytes))
     }
 
     pub(super) fn sync(&self) -> Result<(), Failure> {
-        files::if_there(files::sync(&self.path)).map(drop).map_err(|error| Failure::file("write", &self.path, &error))
+        files::if_there(files::sync(&self.path))
+            .map(drop)
+            .map_err(|error| Failure::file("write", &self.path, &error))
     }
 
     /// The file's content, or the copy's while the file is torn.
@@ -185,7 +230,8 @@ impl StateFile {
     }
 
     fn read_intact(&self, path: &Path) -> Result<Option<(Vec<u8>, Content)>, Failure> {
-        let bytes = files::if_there(fs::read(path)).map_err(|error| Failure::file("read", path, &error))?;
+        let bytes =
+            files::if_there(fs::read(path)).map_err(|error| Failure::file("read", path, &error))?;
         let bytes = bytes.unwrap_or_default();
         match serde_json::from_slice(&bytes) {
             Ok(content) => Ok(Some((bytes, content))),
@@ -195,8 +241,11 @@ impl StateFile {
     }
 
     fn invalid(&self, error: &serde_json::Error) -> Failure {
-        Failure::conflict(format!("can't understand `{}`: {error}", self.path.display()))
-            .hint("use the `millgrid` that last changed the grid")
+        Failure::conflict(format!(
+            "can't understand `{}`: {error}",
+            self.path.display()
+        ))
+        .hint("use the `millgrid` that last changed the grid")
     }
 }
 
@@ -225,6 +274,9 @@ mod tests {
             state.repair().unwrap();
             assert_eq!(fs::read_to_string(state.path()).unwrap(), STATE);
         }
-        assert_eq!(Vec::from_iter(state.addresses().unwrap()), [r#"module.m[0].t.n["a"]"#, "t.n"]);
+        assert_eq!(
+            Vec::from_iter(state.addresses().unwrap()),
+            [r#"module.m[0].t.n["a"]"#, "t.n"]
+        );
     }
 }

@@ -41,7 +41,12 @@ impl Origin {
 
     /// An error in reading.
     pub fn unreadable(&self, error: &io::Error) -> Failure {
-        Failure::file(&format!("read --{}", self.option), self.name.as_ref(), error).of_option(self.option)
+        Failure::file(
+            &format!("read --{}", self.option),
+            self.name.as_ref(),
+            error,
+        )
+        .of_option(self.option)
     }
 
     /// An error for text in another encoding. `place` is a line, and may say more.
@@ -76,14 +81,28 @@ impl Records {
             row_bytes: Rc::clone(&row_bytes),
         };
         let mut builder = ReaderBuilder::new();
-        builder.has_headers(false).flexible(true).delimiter(delimiter).buffer_capacity(READ_AHEAD_BYTES);
-        Self { origin, reader: builder.from_reader(fields), delimiter, lines_before, row_bytes }
+        builder
+            .has_headers(false)
+            .flexible(true)
+            .delimiter(delimiter)
+            .buffer_capacity(READ_AHEAD_BYTES);
+        Self {
+            origin,
+            reader: builder.from_reader(fields),
+            delimiter,
+            lines_before,
+            row_bytes,
+        }
     }
 
     /// Reads the next record, and returns the line on which it begins; `None` at the end of the file.
     pub fn next(&mut self, record: &mut StringRecord) -> Result<Option<u64>, Failure> {
         self.row_bytes.set(0);
-        if !self.reader.read_record(record).map_err(|error| self.failure(error))? {
+        if !self
+            .reader
+            .read_record(record)
+            .map_err(|error| self.failure(error))?
+        {
             return Ok(None);
         }
         let last = record.iter().next_back().unwrap_or_default();
@@ -109,8 +128,12 @@ impl Records {
     fn failure(&self, error: csv::Error) -> Failure {
         let line = (self.next_line() - 1).max(1);
         match error.into_kind() {
-            ErrorKind::Utf8 { err, .. } => self.origin.not_utf8(&format!("{line}, column {}", err.field() + 1)),
-            ErrorKind::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => self.origin.long_row(line),
+            ErrorKind::Utf8 { err, .. } => self
+                .origin
+                .not_utf8(&format!("{line}, column {}", err.field() + 1)),
+            ErrorKind::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                self.origin.long_row(line)
+            }
             ErrorKind::Io(error) => self.origin.unreadable(&error),
             other => self.origin.wrong(line, &format!("{other:?}")),
         }
@@ -126,14 +149,25 @@ pub fn marked(delimiter: u8, line: u64, record: &StringRecord, position: usize) 
         false => field.to_owned(),
     };
     let fields: Vec<String> = record.iter().map(quoted).collect();
-    let start = fields.iter().take(position).map(|field| field.len() + 1).sum();
+    let start = fields
+        .iter()
+        .take(position)
+        .map(|field| field.len() + 1)
+        .sum();
     let text = fields.join(&delimiter.to_string());
-    excerpt::of(line, &text, start..start + fields.get(position).map_or(0, String::len))
+    excerpt::of(
+        line,
+        &text,
+        start..start + fields.get(position).map_or(0, String::len),
+    )
 }
 
 /// The line breaks within a record's fields.
 pub fn newlines(record: &StringRecord) -> u64 {
-    record.iter().map(|field| field.matches('\n').count() as u64).sum()
+    record
+        .iter()
+        .map(|field| field.matches('\n').count() as u64)
+        .sum()
 }
 
 /// A position within a field.
@@ -162,7 +196,9 @@ impl FieldTrimmer {
     fn push(&mut self, byte: u8) {
         self.at = match (self.at, byte) {
             (FieldPosition::Quoted, b'"') => FieldPosition::Quote,
-            (FieldPosition::Quoted, _) | (FieldPosition::Start | FieldPosition::Quote, b'"') => FieldPosition::Quoted,
+            (FieldPosition::Quoted, _) | (FieldPosition::Start | FieldPosition::Quote, b'"') => {
+                FieldPosition::Quoted
+            }
             _ if byte == self.delimiter || byte == b'\n' => {
                 self.blanks.clear();
                 FieldPosition::Start

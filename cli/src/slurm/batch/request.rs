@@ -45,23 +45,45 @@ impl BatchRequest {
     pub fn new(given: &mut ParsedArgs, name: &str, streams: Streams) -> Result<Self, Failure> {
         let here = std::env::current_dir()
             .map_err(|error| Failure::local(format!("there is no current directory: {error}")))?;
-        let directory = given.take("chdir").map_or(here.clone(), |directory| here.join(directory));
+        let directory = given
+            .take("chdir")
+            .map_or(here.clone(), |directory| here.join(directory));
         let directory = directory
             .into_os_string()
             .into_string()
             .map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8 text")))?;
         let gpus_per_task = given.get("gpus-per-task").unwrap_or_default().to_owned();
-        let Request { mut options, shape, placement } = Request::take(given).map_err(OptionError::into_failure)?;
+        let Request {
+            mut options,
+            shape,
+            placement,
+        } = Request::take(given).map_err(OptionError::into_failure)?;
         let shape = shape.fit(&mut options);
-        let placement = Placement { needs_partition: true, shape, ..placement };
-        options.name.get_or_insert_with(|| template::literal(name).into_owned());
-        let scaled = shape
-            .memory(options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.resources.gpus.unwrap_or_default());
+        let placement = Placement {
+            needs_partition: true,
+            shape,
+            ..placement
+        };
+        options
+            .name
+            .get_or_insert_with(|| template::literal(name).into_owned());
+        let scaled = shape.memory(
+            options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI),
+            options.resources.gpus.unwrap_or_default(),
+        );
         options.resources.mem = options.resources.mem.or(scaled);
         options.env = variables::surroundings(&options, &shape, &here.to_string_lossy());
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
-        let export = read(given, "export", Export::parse).map_err(OptionError::into_failure)?.unwrap_or_default();
-        let ScriptSetup { directory, output, error, input, .. } = &surroundings;
+        let export = read(given, "export", Export::parse)
+            .map_err(OptionError::into_failure)?
+            .unwrap_or_default();
+        let ScriptSetup {
+            directory,
+            output,
+            error,
+            input,
+            ..
+        } = &surroundings;
         let texts = [
             (WORK_DIR, directory),
             (STDOUT, output),
@@ -70,18 +92,31 @@ impl BatchRequest {
             ("SLURM_GPUS_PER_TASK", &gpus_per_task),
         ];
         for (name, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
-            options.env.push(Variable::Given(name.to_owned(), template::literal(text).into_owned()));
+            options.env.push(Variable::Given(
+                name.to_owned(),
+                template::literal(text).into_owned(),
+            ));
         }
         if surroundings.requeue {
             options.requeue_exit = Some(REQUEUE_CODE);
         }
         if surroundings.append {
-            options.env.push(Variable::Given(step::OPEN_MODE.to_owned(), "a".to_owned()));
+            options
+                .env
+                .push(Variable::Given(step::OPEN_MODE.to_owned(), "a".to_owned()));
         }
         if let Some(warning) = warning {
-            options.env.push(Variable::Given(step::SIGNAL.to_owned(), warning));
+            options
+                .env
+                .push(Variable::Given(step::SIGNAL.to_owned(), warning));
         }
-        Ok(Self { options, surroundings, export, processes: shape.total(), placement })
+        Ok(Self {
+            options,
+            surroundings,
+            export,
+            processes: shape.total(),
+            placement,
+        })
     }
 }
 
@@ -106,12 +141,19 @@ fn surroundings(
         Streams::Files => Some("slurm-%j.out".to_owned()),
     };
     let output = file(given.take("output").or(default)).unwrap_or_default();
-    let error = file(given.take("error")).filter(|error| *error != output).unwrap_or_default();
+    let error = file(given.take("error"))
+        .filter(|error| *error != output)
+        .unwrap_or_default();
     let input = file(given.take("input")).unwrap_or_default();
     let append = match given.take("open-mode").as_deref() {
         None | Some("truncate" | "t") => false,
         Some("append" | "a") => true,
-        Some(other) => return Err(Failure::usage("", format!("Invalid --open-mode specification: {other}"))),
+        Some(other) => {
+            return Err(Failure::usage(
+                "",
+                format!("Invalid --open-mode specification: {other}"),
+            ));
+        }
     };
     let signal = read(given, "signal", slurm::signal).map_err(OptionError::into_failure)?;
     // `--signal` implies `--requeue`: a warned script typically saves its work and asks to be restarted.
@@ -121,5 +163,16 @@ fn surroundings(
         Some(signal) => (None, Some(format!("{}@{}", signal.name, signal.seconds))),
         None => (None, None),
     };
-    Ok((ScriptSetup { directory, output, error, input, append, warning, requeue }, steps))
+    Ok((
+        ScriptSetup {
+            directory,
+            output,
+            error,
+            input,
+            append,
+            warning,
+            requeue,
+        },
+        steps,
+    ))
 }

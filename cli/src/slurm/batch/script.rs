@@ -21,28 +21,58 @@ pub fn read(given: &mut ParsedArgs) -> Result<Script, Failure> {
     let mut words = std::mem::take(&mut given.words).into_iter();
     if let Some(command) = given.take("wrap") {
         if words.next().is_some() {
-            return Err(Failure::usage("", "Script arguments are not permitted with --wrap option"));
+            return Err(Failure::usage(
+                "",
+                "Script arguments are not permitted with --wrap option",
+            ));
         }
-        let body = format!("#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{command}\n\n").into_bytes();
-        return Ok(Script { name: "wrap".to_owned(), body, arguments: Vec::new() });
+        let body =
+            format!("#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{command}\n\n")
+                .into_bytes();
+        return Ok(Script {
+            name: "wrap".to_owned(),
+            body,
+            arguments: Vec::new(),
+        });
     }
     let (name, body) = match words.next() {
-        None => ("sbatch".to_owned(), files::read_bounded(None, wrapper::MAX_FILE_BYTES)),
+        None => (
+            "sbatch".to_owned(),
+            files::read_bounded(None, wrapper::MAX_FILE_BYTES),
+        ),
         Some(path) => {
             let body = files::read_bounded(Some(Path::new(&path)), wrapper::MAX_FILE_BYTES);
-            let body = body.map_err(|error| Failure::usage("", format!("Unable to open file {path}: {error}")))?;
-            (Path::new(&path).file_name().map_or(path.clone(), |name| name.to_string_lossy().into_owned()), Ok(body))
+            let body = body.map_err(|error| {
+                Failure::usage("", format!("Unable to open file {path}: {error}"))
+            })?;
+            (
+                Path::new(&path)
+                    .file_name()
+                    .map_or(path.clone(), |name| name.to_string_lossy().into_owned()),
+                Ok(body),
+            )
         }
     };
-    let body = body.map_err(|error| Failure::usage("", format!("Unable to read the script: {error}")))?;
+    let body =
+        body.map_err(|error| Failure::usage("", format!("Unable to read the script: {error}")))?;
     check(&body)?;
-    Ok(Script { name, body, arguments: words.collect() })
+    Ok(Script {
+        name,
+        body,
+        arguments: words.collect(),
+    })
 }
 
 fn check(body: &[u8]) -> Result<(), Failure> {
     if body.len() > wrapper::MAX_FILE_BYTES {
-        return Err(Failure::usage("", format!("the script has more than {} KiB", wrapper::MAX_FILE_BYTES >> 10))
-            .hint("move the code into a program that is installed on the workers"));
+        return Err(Failure::usage(
+            "",
+            format!(
+                "the script has more than {} KiB",
+                wrapper::MAX_FILE_BYTES >> 10
+            ),
+        )
+        .hint("move the code into a program that is installed on the workers"));
     }
     if !body.starts_with(b"#!") {
         let message = "This does not look like a batch script.  The first line must start with #! followed by the path to an \
@@ -72,7 +102,11 @@ mod tests {
         ] {
             let found = check(body).err().map(|failure| failure.to_string());
             assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
-            assert!(found.zip(expected).is_none_or(|(found, expected)| found.contains(expected)));
+            assert!(
+                found
+                    .zip(expected)
+                    .is_none_or(|(found, expected)| found.contains(expected))
+            );
         }
     }
 }

@@ -54,16 +54,30 @@ pub struct Layout {
 impl Allocation {
     /// Reads the variables that the worker and `sbatch` have set.
     pub fn of_environment() -> Self {
-        let number = |name: &str| env::var(name).ok().and_then(|text| text.parse::<u32>().ok());
-        let names = env::var("MILLGRID_NODE_ADDRESSES").or_else(|_| env::var("SLURMD_NODENAME")).unwrap_or_default();
-        let nodes: Vec<Node> =
-            (0..).zip(names.split(',')).map(|(rank, name)| Node { rank, name: name.to_owned() }).collect();
+        let number = |name: &str| {
+            env::var(name)
+                .ok()
+                .and_then(|text| text.parse::<u32>().ok())
+        };
+        let names = env::var("MILLGRID_NODE_ADDRESSES")
+            .or_else(|_| env::var("SLURMD_NODENAME"))
+            .unwrap_or_default();
+        let nodes: Vec<Node> = (0..)
+            .zip(names.split(','))
+            .map(|(rank, name)| Node {
+                rank,
+                name: name.to_owned(),
+            })
+            .collect();
         let per_node = number("MILLGRID_PROCS").filter(|count| *count > 1);
         let of_nodes = per_node.map(|count| u64::from(count) * nodes.len() as u64);
         Self {
             nodes,
             own_rank: number("MILLGRID_NODE_RANK").unwrap_or_default(),
-            processes: number("SLURM_NTASKS").filter(|count| *count > 0).map(u64::from).or(of_nodes),
+            processes: number("SLURM_NTASKS")
+                .filter(|count| *count > 0)
+                .map(u64::from)
+                .or(of_nodes),
             locks: env::var_os("MILLGRID_SCRATCH").map_or_else(env::temp_dir, PathBuf::from),
         }
     }
@@ -71,7 +85,11 @@ impl Allocation {
     /// Takes the options that place a step out of `given`. The step's nodes count as busy while the files are open.
     pub fn place(&self, given: &mut ParsedArgs) -> Result<(Layout, Vec<File>), Failure> {
         let (named, others) = self.candidates(given)?;
-        let (width, count) = self.size(given, named.len() as u64, (named.len() + others.len()) as u64)?;
+        let (width, count) = self.size(
+            given,
+            named.len() as u64,
+            (named.len() + others.len()) as u64,
+        )?;
         let mut nodes: Vec<Node> = named.into_iter().take(width).collect();
         let (chosen, locks) = self.least_busy(others, width - nodes.len());
         nodes.extend(chosen);
@@ -81,14 +99,23 @@ impl Allocation {
             given.decline("distribution");
         }
         let cyclic = distribution.starts_with("cyclic");
-        Ok((Layout { nodes, count, cyclic }, locks))
+        Ok((
+            Layout {
+                nodes,
+                count,
+                cyclic,
+            },
+            locks,
+        ))
     }
 
     /// The nodes of `--nodelist`, and the others that the step may use.
     fn candidates(&self, given: &mut ParsedArgs) -> Result<(Vec<Node>, Vec<Node>), Failure> {
         let mut others = self.nodes.clone();
         let skipped: u32 = match given.take("relative") {
-            Some(text) => text.parse().map_err(|_| refusal(format!("Invalid --relative specification: {text}")))?,
+            Some(text) => text
+                .parse()
+                .map_err(|_| refusal(format!("Invalid --relative specification: {text}")))?,
             None => 0,
         };
         others.retain(|node| node.rank >= skipped);
@@ -99,12 +126,16 @@ impl Allocation {
         let mut aliases = BTreeMap::new();
         let mut remove = |option: &str| {
             let list = given.take(option).unwrap_or_default();
-            let names =
-                slurm::hosts(&list).ok_or_else(|| refusal(format!("Invalid --{option} specification: {list}")))?;
+            let names = slurm::hosts(&list)
+                .ok_or_else(|| refusal(format!("Invalid --{option} specification: {list}")))?;
             let found = names.into_iter().map(|name| {
-                let is_meant = |node: &Node| node.name == name || format!("node-{}", node.rank) == name;
+                let is_meant =
+                    |node: &Node| node.name == name || format!("node-{}", node.rank) == name;
                 let has_alias = |node: &Node| {
-                    aliases.entry(node.rank).or_insert_with(|| remote::names_of(node.rank)).contains(&name)
+                    aliases
+                        .entry(node.rank)
+                        .or_insert_with(|| remote::names_of(node.rank))
+                        .contains(&name)
                 };
                 others
                     .iter()
@@ -116,21 +147,35 @@ impl Allocation {
             Ok::<Vec<Result<Node, String>>, Failure>(found.collect())
         };
         remove("exclude")?;
-        let named = remove("nodelist")?.into_iter().collect::<Result<Vec<Node>, String>>().map_err(|name| {
-            Failure::usage("", format!("Unable to create step: `{name}` is not an available node of this job"))
+        let named = remove("nodelist")?
+            .into_iter()
+            .collect::<Result<Vec<Node>, String>>()
+            .map_err(|name| {
+                Failure::usage(
+                    "",
+                    format!("Unable to create step: `{name}` is not an available node of this job"),
+                )
                 .hint("`scontrol show hostnames` lists the job's nodes")
-        })?;
+            })?;
         Ok((named, others))
     }
 
     /// The numbers of the step's nodes and processes.
-    fn size(&self, given: &mut ParsedArgs, named: u64, available: u64) -> Result<(usize, u32), Failure> {
+    fn size(
+        &self,
+        given: &mut ParsedArgs,
+        named: u64,
+        available: u64,
+    ) -> Result<(usize, u32), Failure> {
         let tasks = read(given, "ntasks", slurm::count).map_err(OptionError::into_failure)?;
-        let per_node = read(given, "ntasks-per-node", slurm::count).map_err(OptionError::into_failure)?;
+        let per_node =
+            read(given, "ntasks-per-node", slurm::count).map_err(OptionError::into_failure)?;
         let range = read(given, "nodes", slurm::node_range).map_err(OptionError::into_failure)?;
         let least = range.as_ref().map_or(1, |range| *range.start());
         if least.min(tasks.unwrap_or(least)) > available {
-            return Err(refusal(format!("Only allocated {available} nodes asked for {least}")));
+            return Err(refusal(format!(
+                "Only allocated {available} nodes asked for {least}"
+            )));
         }
         let most = match (range, tasks.zip(per_node)) {
             (Some(range), _) => *range.end(),
@@ -148,7 +193,9 @@ impl Allocation {
         };
         let width = width.min(count);
         if count > MAX_PROCESSES * width {
-            return Err(refusal(format!("Invalid --ntasks specification: {count}; at most {MAX_PROCESSES} per node")));
+            return Err(refusal(format!(
+                "Invalid --ntasks specification: {count}; at most {MAX_PROCESSES} per node"
+            )));
         }
         Ok((width as usize, count as u32))
     }
@@ -163,7 +210,9 @@ impl Allocation {
         while chosen.len() < wanted {
             let mut is_taken = |node: &mut Node| {
                 // Without a lock file the step still runs, only less well placed.
-                let Ok(file) = File::create(self.locks.join(format!(".srun-{}-{round}", node.rank))) else {
+                let Ok(file) =
+                    File::create(self.locks.join(format!(".srun-{}-{round}", node.rank)))
+                else {
                     return true;
                 };
                 let is_free = !matches!(file.try_lock(), Err(TryLockError::WouldBlock));
@@ -187,7 +236,11 @@ impl Layout {
     pub fn ranks(&self, position: u32) -> impl Iterator<Item = u32> + use<> {
         let width = self.nodes.len() as u32;
         let (each, rest) = (self.count / width, self.count % width);
-        let (first, step) = if self.cyclic { (position, width) } else { (position * each + position.min(rest), 1) };
+        let (first, step) = if self.cyclic {
+            (position, width)
+        } else {
+            (position * each + position.min(rest), 1)
+        };
         (0..each + u32::from(position < rest)).map(move |local| first + local * step)
     }
 
@@ -214,8 +267,19 @@ mod tests {
 
     /// A job of the nodes `a`, `b` and `c`, with six processes.
     fn allocation(locks: &tempfile::TempDir) -> Allocation {
-        let nodes = (0..).zip(["a", "b", "c"]).map(|(rank, name)| Node { rank, name: name.to_owned() }).collect();
-        Allocation { nodes, own_rank: 0, processes: Some(6), locks: locks.path().to_owned() }
+        let nodes = (0..)
+            .zip(["a", "b", "c"])
+            .map(|(rank, name)| Node {
+                rank,
+                name: name.to_owned(),
+            })
+            .collect();
+        Allocation {
+            nodes,
+            own_rank: 0,
+            processes: Some(6),
+            locks: locks.path().to_owned(),
+        }
     }
 
     /// The node of each rank.
@@ -224,9 +288,16 @@ mod tests {
         let (layout, locks) = allocation.place(&mut given)?;
         for rank in 0..layout.count {
             let (position, local) = layout.locate(rank);
-            assert_eq!(layout.ranks(position).nth(local as usize), Some(rank), "{options}");
+            assert_eq!(
+                layout.ranks(position).nth(local as usize),
+                Some(rank),
+                "{options}"
+            );
         }
-        Ok(((0..layout.count).map(|rank| layout.name(rank)).collect(), locks))
+        Ok((
+            (0..layout.count).map(|rank| layout.name(rank)).collect(),
+            locks,
+        ))
     }
 
     #[test]
@@ -256,7 +327,9 @@ mod tests {
             ("-n30001", None),
         ] {
             let locks = tempfile::tempdir().unwrap();
-            let placed = place(&allocation(&locks), options).ok().map(|(nodes, _)| nodes);
+            let placed = place(&allocation(&locks), options)
+                .ok()
+                .map(|(nodes, _)| nodes);
             assert_eq!(placed.as_deref(), expected, "{options}");
         }
     }
@@ -265,7 +338,11 @@ mod tests {
     fn concurrent_steps_spread_over_the_nodes() {
         let locks = tempfile::tempdir().unwrap();
         let allocation = allocation(&locks);
-        let steps = ["-n1", "-n1", "-n2", "-n1"].map(|options| place(&allocation, options).unwrap());
-        assert_eq!(steps.each_ref().map(|(nodes, _)| nodes.as_str()), ["a", "b", "ac", "b"]);
+        let steps =
+            ["-n1", "-n1", "-n2", "-n1"].map(|options| place(&allocation, options).unwrap());
+        assert_eq!(
+            steps.each_ref().map(|(nodes, _)| nodes.as_str()),
+            ["a", "b", "ac", "b"]
+        );
     }
 }

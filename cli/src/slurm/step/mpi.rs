@@ -37,7 +37,11 @@ pub fn launcher(step: &Step, mode: Option<&str>) -> Result<Option<PathBuf>, Fail
     }
     let directory = Path::new(step.directory.as_deref().unwrap_or_default());
     let name = step.command[0].as_str();
-    let program = if name.contains('/') { Some(directory.join(name)) } else { on_path(name) };
+    let program = if name.contains('/') {
+        Some(directory.join(name))
+    } else {
+        on_path(name)
+    };
     let is_linked = program.is_some_and(|program| uses_mpi(&program));
     if !is_linked && mode.is_none() {
         return Ok(None);
@@ -54,13 +58,17 @@ pub fn launcher(step: &Step, mode: Option<&str>) -> Result<Option<PathBuf>, Fail
 }
 
 fn on_path(name: &str) -> Option<PathBuf> {
-    env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(name)).find(|path| path.is_file())
+    env::split_paths(&env::var_os("PATH")?)
+        .map(|directory| directory.join(name))
+        .find(|path| path.is_file())
 }
 
 /// The standard output of a command; empty if it can't run.
 fn output_of(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output();
-    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+    output
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default()
 }
 
 /// Whether a program is linked to MPI. Without `ldd`, which small images lack, only direct dependencies are found.
@@ -70,19 +78,28 @@ fn uses_mpi(program: &Path) -> bool {
         return links_mpi(&listing);
     }
     let mut start = Vec::new();
-    let read = File::open(program).and_then(|file| file.take(NAMES_WITHIN_BYTES).read_to_end(&mut start));
+    let read =
+        File::open(program).and_then(|file| file.take(NAMES_WITHIN_BYTES).read_to_end(&mut start));
     read.is_ok() && names_mpi(&start)
 }
 
 /// Whether the start of an ELF file has the name of a library of MPI among its strings.
 fn names_mpi(start: &[u8]) -> bool {
     let is_library = |text: &str| text.contains(".so") && links_mpi(text);
-    start.starts_with(b"\x7fELF") && start.split(|byte| *byte == 0).flat_map(str::from_utf8).any(is_library)
+    start.starts_with(b"\x7fELF")
+        && start
+            .split(|byte| *byte == 0)
+            .flat_map(str::from_utf8)
+            .any(is_library)
 }
 
 /// Whether the output of `ldd` lists a library of MPI.
 fn links_mpi(listing: &str) -> bool {
-    listing.lines().any(|line| LIBRARIES.iter().any(|name| line.trim_start().starts_with(name)))
+    listing.lines().any(|line| {
+        LIBRARIES
+            .iter()
+            .any(|name| line.trim_start().starts_with(name))
+    })
 }
 
 /// The `mpiexec` that runs all of a step.
@@ -91,33 +108,68 @@ pub fn member(mpiexec: &Path, step: &Step) -> Result<Member, Failure> {
     let is_open_mpi = version.contains("Open MPI") || version.contains("OpenRTE");
     let has_nodes = env::var_os("MILLGRID_RSH").is_some();
     // Values stay out of the arguments, where other users could read them.
-    let is_directory = |(name, _): &(OsString, OsString)| remote::DIRECTORIES.iter().any(|one| name == one);
-    let (directories, others): (Vec<_>, Vec<_>) = remote::portable_variables().into_iter().partition(is_directory);
-    let names = others.into_iter().filter_map(|(name, _)| name.into_string().ok());
-    let is_passed = |name: &String| is_variable(name) && !OWN_VARIABLES.iter().any(|own| name.starts_with(own));
+    let is_directory =
+        |(name, _): &(OsString, OsString)| remote::DIRECTORIES.iter().any(|one| name == one);
+    let (directories, others): (Vec<_>, Vec<_>) = remote::portable_variables()
+        .into_iter()
+        .partition(is_directory);
+    let names = others
+        .into_iter()
+        .filter_map(|(name, _)| name.into_string().ok());
+    let is_passed =
+        |name: &String| is_variable(name) && !OWN_VARIABLES.iter().any(|own| name.starts_with(own));
     let names: Vec<String> = names.filter(is_passed).collect();
 
     let mut command = Command::new(mpiexec);
     command.args(["-n", &step.layout.count.to_string()]);
     if is_open_mpi {
-        command.args(["--oversubscribe", "--bind-to", "none", "--allow-run-as-root"]);
+        command.args([
+            "--oversubscribe",
+            "--bind-to",
+            "none",
+            "--allow-run-as-root",
+        ]);
     }
     if has_nodes {
         let hosts = hosts(&step.layout);
         if is_open_mpi {
-            command.args(["--host", &hosts]).args(names.iter().flat_map(|name| ["-x", name]));
+            command
+                .args(["--host", &hosts])
+                .args(names.iter().flat_map(|name| ["-x", name]));
         } else {
-            command.env_remove("HYDRA_HOST_FILE").args(["-hosts", &hosts, "-genvlist", &names.join(",")]);
+            command.env_remove("HYDRA_HOST_FILE").args([
+                "-hosts",
+                &hosts,
+                "-genvlist",
+                &names.join(","),
+            ]);
         }
-        command.args(["/bin/sh", "-c", &format!("exec {} \"$@\"", remote::SRUN), "srun"]);
+        command.args([
+            "/bin/sh",
+            "-c",
+            &format!("exec {} \"$@\"", remote::SRUN),
+            "srun",
+        ]);
     } else {
         // Otherwise mpiexec would take the job for one of Slurm's, and ask `srun` to start its daemons.
-        let local = [("OMPI_MCA_ras", "^slurm"), ("OMPI_MCA_plm", "^slurm"), ("HYDRA_RMK", "user")];
-        command.envs(local).envs([("PRTE_MCA_ras", "^slurm"), ("PRTE_MCA_plm", "^slurm"), ("HYDRA_LAUNCHER", "fork")]);
+        let local = [
+            ("OMPI_MCA_ras", "^slurm"),
+            ("OMPI_MCA_plm", "^slurm"),
+            ("HYDRA_RMK", "user"),
+        ];
+        command.envs(local).envs([
+            ("PRTE_MCA_ras", "^slurm"),
+            ("PRTE_MCA_plm", "^slurm"),
+            ("HYDRA_LAUNCHER", "fork"),
+        ]);
         command.args(env::args_os().next());
     }
     command.arg(FLAG).arg(RemoteStep::write(step, directories)?);
-    Ok(Member::Launcher { command, header: String::new(), first_rank: 0 })
+    Ok(Member::Launcher {
+        command,
+        header: String::new(),
+        first_rank: 0,
+    })
 }
 
 /// `ADDRESS:PROCESSES,...`. Nodes that share an address are joined, since Open MPI refuses one that is listed twice.
@@ -130,17 +182,26 @@ fn hosts(layout: &Layout) -> String {
             None => slots.push((&node.name, count)),
         }
     }
-    slots.iter().map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(",")
+    slots
+        .iter()
+        .map(|(name, count)| format!("{name}:{count}"))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Runs the process of the rank that `mpiexec` has given to this one.
 pub fn serve(orders: &str) -> Result<u8, Failure> {
     let step = RemoteStep::accept(orders)?;
-    let rank = ["OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK"].into_iter().find_map(|name| env::var(name).ok());
-    let rank = rank.and_then(|rank| rank.parse().ok()).filter(|rank| *rank < step.layout.count).ok_or_else(|| {
-        Failure::local("this `mpiexec` doesn't tell its processes their ranks")
-            .hint("call `mpiexec` yourself, instead of srun")
-    })?;
+    let rank = ["OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK"]
+        .into_iter()
+        .find_map(|name| env::var(name).ok());
+    let rank = rank
+        .and_then(|rank| rank.parse().ok())
+        .filter(|rank| *rank < step.layout.count)
+        .ok_or_else(|| {
+            Failure::local("this `mpiexec` doesn't tell its processes their ranks")
+                .hint("call `mpiexec` yourself, instead of srun")
+        })?;
     processes::run_one(&step, rank)
 }
 
@@ -157,9 +218,14 @@ mod tests {
             ("libmpir.so.23", false),
             ("libmpfr.so.6", false),
         ] {
-            let listing = format!("\tlinux-vdso.so.1 (0x1)\n\t{library} => /usr/lib/{library} (0x2)\n");
+            let listing =
+                format!("\tlinux-vdso.so.1 (0x1)\n\t{library} => /usr/lib/{library} (0x2)\n");
             assert_eq!(links_mpi(&listing), expected, "{library}");
-            assert_eq!(names_mpi(format!("\x7fELF\0libc.so.6\0{library}\0").as_bytes()), expected, "{library}");
+            assert_eq!(
+                names_mpi(format!("\x7fELF\0libc.so.6\0{library}\0").as_bytes()),
+                expected,
+                "{library}"
+            );
             assert!(!names_mpi(format!("#!/bin/sh\n\0{library}\0").as_bytes()));
         }
     }

@@ -53,8 +53,11 @@ pub fn run_one(step: &Step, rank: u32) -> Result<u8, Failure> {
 /// Runs members to their end, and returns the highest of their exit codes. With `broadcasts`, each gets a copy of the
 /// input; otherwise they share it.
 pub fn supervise(step: &Step, members: Vec<Member>, broadcasts: bool) -> Result<u8, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::local(format!("can't wait for processes: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime =
+        runtime.map_err(|error| Failure::local(format!("can't wait for processes: {error}")))?;
     runtime.block_on(wait(step, members, broadcasts.then(Broadcast::default)))
 }
 
@@ -68,8 +71,17 @@ fn prepare(
     match member {
         Member::Rank(rank) => {
             let mut command = step.process(rank);
-            let is_cut_off = step.settings.only.map(|only| only.is_some_and(|only| only != rank));
-            let names = [0, 1].map(|at| if is_cut_off[at] { "/dev/null" } else { names[at] });
+            let is_cut_off = step
+                .settings
+                .only
+                .map(|only| only.is_some_and(|only| only != rank));
+            let names = [0, 1].map(|at| {
+                if is_cut_off[at] {
+                    "/dev/null"
+                } else {
+                    names[at]
+                }
+            });
             match broadcast {
                 _ if is_cut_off[2] => _ = command.stdin(Stdio::null()),
                 _ if !step.input.is_empty() => _ = command.stdin(streams::input(step, rank)?),
@@ -80,7 +92,11 @@ fn prepare(
             let copies = streams::redirect(&mut command, step, rank, names, label.as_deref())?;
             Ok((command, copies))
         }
-        Member::Launcher { mut command, header, first_rank } => {
+        Member::Launcher {
+            mut command,
+            header,
+            first_rank,
+        } => {
             // Output from another node arrives in pieces, which would break into the lines of other processes.
             let prefix = broadcast.is_some().then_some("");
             match broadcast {
@@ -103,13 +119,24 @@ fn has_shared_input(step: &Step) -> bool {
 /// their processes save a checkpoint together.
 fn warning(step: &Step) -> Option<(Signal, Duration)> {
     let asked = slurm::signal(&std::env::var(SIGNAL).ok()?).ok()?;
-    let deadline = step.settings.job_deadline_s.or_else(settings::job_deadline_s)?;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    let deadline = step
+        .settings
+        .job_deadline_s
+        .or_else(settings::job_deadline_s)?;
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .ok()?;
     let Some(signal) = number(&asked.name) else {
-        tell!("srun: warning: --signal={} is not supported; no signal is sent before the time limit", asked.name);
+        tell!(
+            "srun: warning: --signal={} is not supported; no signal is sent before the time limit",
+            asked.name
+        );
         return None;
     };
-    Some((signal, Duration::from_secs(deadline.saturating_sub(asked.seconds)).saturating_sub(now)))
+    Some((
+        signal,
+        Duration::from_secs(deadline.saturating_sub(asked.seconds)).saturating_sub(now),
+    ))
 }
 
 fn number(name: &str) -> Option<Signal> {
@@ -135,7 +162,10 @@ fn number(name: &str) -> Option<Signal> {
         ("XFSZ", Signal::XFSZ),
     ];
     let number = name.parse::<i32>().ok();
-    named.into_iter().find(|(one, signal)| *one == name || Some(signal.as_raw()) == number).map(|(_, signal)| signal)
+    named
+        .into_iter()
+        .find(|(one, signal)| *one == name || Some(signal.as_raw()) == number)
+        .map(|(_, signal)| signal)
 }
 
 /// A member that was started.
@@ -146,15 +176,32 @@ struct Running {
     rank: Option<u32>,
 }
 
-async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast>) -> Result<u8, Failure> {
-    let mut signals =
-        Signals::new(&[libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGURG])?;
-    let shared_input = has_shared_input(step).then(|| streams::input(step, 0)).transpose()?;
+async fn wait(
+    step: &Step,
+    members: Vec<Member>,
+    mut broadcast: Option<Broadcast>,
+) -> Result<u8, Failure> {
+    let mut signals = Signals::new(&[
+        libc::SIGTERM,
+        libc::SIGINT,
+        libc::SIGHUP,
+        libc::SIGUSR1,
+        libc::SIGUSR2,
+        libc::SIGURG,
+    ])?;
+    let shared_input = has_shared_input(step)
+        .then(|| streams::input(step, 0))
+        .transpose()?;
     let mut children = tokio::task::JoinSet::new();
     let (mut running, mut copies) = (Vec::new(), Vec::new());
     for (at, member) in members.into_iter().enumerate() {
-        let rank = if let Member::Rank(rank) = member { Some(rank) } else { None };
-        let (command, threads) = prepare(step, member, broadcast.as_mut()).inspect_err(|_| stop(&running))?;
+        let rank = if let Member::Rank(rank) = member {
+            Some(rank)
+        } else {
+            None
+        };
+        let (command, threads) =
+            prepare(step, member, broadcast.as_mut()).inspect_err(|_| stop(&running))?;
         let program = command.get_program().to_string_lossy().into_owned();
         let mut child = match tokio::process::Command::from(command).spawn() {
             Ok(child) => child,
@@ -163,7 +210,10 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
                 return Ok(not_started(&program, &error));
             }
         };
-        running.push(Running { process: child.id().and_then(|id| Pid::from_raw(id as i32)), rank });
+        running.push(Running {
+            process: child.id().and_then(|id| Pid::from_raw(id as i32)),
+            rank,
+        });
         copies.extend(threads);
         children.spawn(async move { (at, child.wait().await) });
     }
@@ -173,10 +223,15 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
         // Dropping the broadcast ends each launcher's input after its header.
         _ => {}
     }
-    let (early, after) = warning(step).map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
+    let (early, after) = warning(step).map_or((None, Duration::ZERO), |(signal, after)| {
+        (Some(signal), after)
+    });
     let mut due = std::pin::pin!(tokio::time::sleep(after));
     let (mut warned, mut stopped, mut code) = (early.is_none(), false, 0);
-    let (mut term_at, mut kill_at) = (step.settings.time_limit.map(|limit| Instant::now() + limit), None);
+    let (mut term_at, mut kill_at) = (
+        step.settings.time_limit.map(|limit| Instant::now() + limit),
+        None,
+    );
     loop {
         tokio::select! {
             ended = children.join_next() => {
@@ -241,22 +296,45 @@ fn send_to_trees(running: &[Running], signal: Signal) {
     let parent_and_child = |entry: fs::DirEntry| {
         let child = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-        Some((stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse::<i32>().ok()?, child))
+        Some((
+            stat.rsplit_once(") ")?
+                .1
+                .split(' ')
+                .nth(1)?
+                .parse::<i32>()
+                .ok()?,
+            child,
+        ))
     };
     let mut children: BTreeMap<i32, Vec<Pid>> = BTreeMap::new();
-    for (parent, child) in fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(parent_and_child) {
+    for (parent, child) in fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(parent_and_child)
+    {
         children.entry(parent).or_default().push(child);
     }
-    let mut pending: Vec<Pid> = running.iter().filter_map(|one| one.rank.and(one.process)).collect();
+    let mut pending: Vec<Pid> = running
+        .iter()
+        .filter_map(|one| one.rank.and(one.process))
+        .collect();
     while let Some(process) = pending.pop() {
         let _ = kill_process(process, signal);
-        pending.extend(children.remove(&process.as_raw_nonzero().get()).unwrap_or_default());
+        pending.extend(
+            children
+                .remove(&process.as_raw_nonzero().get())
+                .unwrap_or_default(),
+        );
     }
 }
 
 /// Sends each member that still runs the signal for its rank.
 fn send(running: &[Running], signal: impl Fn(Option<u32>) -> Option<Signal>) {
-    for (process, signal) in running.iter().filter_map(|one| one.process.zip(signal(one.rank))) {
+    for (process, signal) in running
+        .iter()
+        .filter_map(|one| one.process.zip(signal(one.rank)))
+    {
         // The error for a process that has just exited is harmless.
         let _ = kill_process(process, signal);
     }
@@ -265,12 +343,16 @@ fn send(running: &[Running], signal: impl Fn(Option<u32>) -> Option<Signal>) {
 fn exit_code(step: &Step, rank: Option<u32>, status: ExitStatus) -> u8 {
     let (code, how) = match (status.code(), status.signal().unwrap_or(0)) {
         (Some(code), _) => ((code & 0xff) as u8, format!("Exited with exit code {code}")),
-        (None, signal) => {
-            (128u8.saturating_add(u8::try_from(signal).unwrap_or(0)), format!("Ended by signal {signal}"))
-        }
+        (None, signal) => (
+            128u8.saturating_add(u8::try_from(signal).unwrap_or(0)),
+            format!("Ended by signal {signal}"),
+        ),
     };
     if let Some(rank) = rank.filter(|_| code != 0) {
-        tell!("srun: error: {}: task {rank}: {how}", step.layout.name(rank));
+        tell!(
+            "srun: error: {}: task {rank}: {how}",
+            step.layout.name(rank)
+        );
     }
     code
 }
@@ -278,7 +360,10 @@ fn exit_code(step: &Step, rank: Option<u32>, status: ExitStatus) -> u8 {
 /// Reports why a program could not start; returns the errno as the exit code, as Slurm's `srun` does.
 fn not_started(program: &str, error: &io::Error) -> u8 {
     tell!("srun: error: execve(): {program}: {error}");
-    error.raw_os_error().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+    error
+        .raw_os_error()
+        .and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(1)
 }
 
 #[cfg(test)]
@@ -287,7 +372,11 @@ mod tests {
 
     #[test]
     fn warning_signals_are_known_by_name_and_by_number() {
-        for (name, raw) in [("XCPU", libc::SIGXCPU), ("URG", libc::SIGURG), ("ALRM", libc::SIGALRM)] {
+        for (name, raw) in [
+            ("XCPU", libc::SIGXCPU),
+            ("URG", libc::SIGURG),
+            ("ALRM", libc::SIGALRM),
+        ] {
             assert_eq!(number(name).map(Signal::as_raw), Some(raw));
             assert_eq!(number(&raw.to_string()), number(name));
         }

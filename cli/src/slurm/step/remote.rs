@@ -43,62 +43,112 @@ impl RemoteStep {
     /// The orders as JSON. Files that all processes share are left to the caller, since the nodes may have no shared
     /// file system.
     pub fn write(step: &Step, environment: Variables) -> Result<String, Failure> {
-        let own = |name: &String| if streams::is_shared(name) { String::new() } else { name.clone() };
+        let own = |name: &String| {
+            if streams::is_shared(name) {
+                String::new()
+            } else {
+                name.clone()
+            }
+        };
         let (output, error, input) = (own(&step.output), own(&step.error), own(&step.input));
-        let step = Step { output, error, input, environment, ..step.clone() };
+        let step = Step {
+            output,
+            error,
+            input,
+            environment,
+            ..step.clone()
+        };
         let directory = env::current_dir().unwrap_or_default().into_os_string();
         Ok(serde_json::to_string(&Self { step, directory }).map_err(io::Error::from)?)
     }
 
     /// Reads orders, and changes to the caller's directory.
     pub fn accept(text: &str) -> Result<Step, Failure> {
-        let Self { mut step, directory } = serde_json::from_str(text).map_err(|error| {
-            Failure::local(format!("can't read the step from the calling srun: {error}"))
-                .hint("install the same release of Millgrid on all workers")
+        let Self {
+            mut step,
+            directory,
+        } = serde_json::from_str(text).map_err(|error| {
+            Failure::local(format!(
+                "can't read the step from the calling srun: {error}"
+            ))
+            .hint("install the same release of Millgrid on all workers")
         })?;
         if let Err(error) = env::set_current_dir(&directory) {
             let directory = PathBuf::from(directory);
-            tell!("srun: can't enter {} on another node ({error}); using the task's directory", directory.display());
+            tell!(
+                "srun: can't enter {} on another node ({error}); using the task's directory",
+                directory.display()
+            );
         }
         let is_directory = |name: &OsString| DIRECTORIES.iter().any(|one| name == one);
-        step.environment.retain(|(name, value)| !is_directory(name) || access(value, Access::WRITE_OK).is_ok());
+        step.environment
+            .retain(|(name, value)| !is_directory(name) || access(value, Access::WRITE_OK).is_ok());
         Ok(step)
     }
 }
 
 /// This process's variables, without those of which each node has its own.
 pub fn portable_variables() -> Variables {
-    env::vars_os().filter(|(name, value)| !belongs_to_node(name, value)).collect()
+    env::vars_os()
+        .filter(|(name, value)| !belongs_to_node(name, value))
+        .collect()
 }
 
 /// The launcher of the processes on the node at a position.
 pub fn member(step: &Step, position: u32) -> Result<Member, Failure> {
-    let command = on_node(step.layout.nodes[position as usize].rank, &format!("exec {SRUN} {FLAG}"))?;
-    let header = format!("{position} {}\n", RemoteStep::write(step, portable_variables())?);
-    Ok(Member::Launcher { command, header, first_rank: step.layout.ranks(position).next().unwrap_or_default() })
+    let command = on_node(
+        step.layout.nodes[position as usize].rank,
+        &format!("exec {SRUN} {FLAG}"),
+    )?;
+    let header = format!(
+        "{position} {}\n",
+        RemoteStep::write(step, portable_variables())?
+    );
+    Ok(Member::Launcher {
+        command,
+        header,
+        first_rank: step.layout.ranks(position).next().unwrap_or_default(),
+    })
 }
 
 /// Runs this node's processes of a step that another node has started.
 pub fn serve() -> Result<u8, Failure> {
     let mut header = String::new();
-    io::stdin().lock().take(MAX_ORDER_BYTES).read_line(&mut header)?;
+    io::stdin()
+        .lock()
+        .take(MAX_ORDER_BYTES)
+        .read_line(&mut header)?;
     let (position, orders) = header.split_once(' ').unwrap_or_default();
     let step = RemoteStep::accept(orders)?;
-    let position = position.parse().map_err(|_| Failure::local("the calling srun named no node"))?;
-    processes::supervise(&step, step.layout.ranks(position).map(Member::Rank).collect(), true)
+    let position = position
+        .parse()
+        .map_err(|_| Failure::local("the calling srun named no node"))?;
+    processes::supervise(
+        &step,
+        step.layout.ranks(position).map(Member::Rank).collect(),
+        true,
+    )
 }
 
 /// A command that runs a shell script on the first node; `None` if this is the first node or the job's only one.
 pub fn on_first_node(script: &str) -> Result<Option<Command>, Failure> {
-    env::var("MILLGRID_NODE_RANK").is_ok_and(|rank| rank != "0").then(|| on_node(0, script)).transpose()
+    env::var("MILLGRID_NODE_RANK")
+        .is_ok_and(|rank| rank != "0")
+        .then(|| on_node(0, script))
+        .transpose()
 }
 
 /// A node's host name, with and without its domain; empty if it can't be reached.
 pub fn names_of(rank: u32) -> Vec<String> {
     let script = "read -r host < /proc/sys/kernel/hostname; echo $host ${host%%.*}";
-    let output = on_node(rank, script).ok().and_then(|mut command| command.stdin(Stdio::null()).output().ok());
+    let output = on_node(rank, script)
+        .ok()
+        .and_then(|mut command| command.stdin(Stdio::null()).output().ok());
     let text = output.map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&text).split_whitespace().map(str::to_owned).collect()
+    String::from_utf8_lossy(&text)
+        .split_whitespace()
+        .map(str::to_owned)
+        .collect()
 }
 
 fn on_node(rank: u32, script: &str) -> Result<Command, Failure> {

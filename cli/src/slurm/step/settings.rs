@@ -47,19 +47,40 @@ impl Settings {
         let variables = [
             ("SLURM_CPUS_PER_TASK", given.take("cpus-per-task")),
             ("SLURM_JOB_NAME", given.take("job-name")),
-            ("SLURM_NTASKS_PER_NODE", given.get("ntasks-per-node").map(str::to_owned)),
+            (
+                "SLURM_NTASKS_PER_NODE",
+                given.get("ntasks-per-node").map(str::to_owned),
+            ),
         ];
-        let mut rank = |name| given.get(name)?.parse::<u32>().ok().inspect(|_| given.pass(name));
+        let mut rank = |name| {
+            given
+                .get(name)?
+                .parse::<u32>()
+                .ok()
+                .inspect(|_| given.pass(name))
+        };
         let (output, error, input) = (rank("output"), rank("error"), rank("input"));
-        let seconds = |text: &str| text.parse::<u32>().map_err(|_| Malformed::new("expected a number of seconds"));
+        let seconds = |text: &str| {
+            text.parse::<u32>()
+                .map_err(|_| Malformed::new("expected a number of seconds"))
+        };
         Ok(Self {
             id: next_id().unwrap_or_default(),
             export: read(given, "export", Export::parse)?.unwrap_or_default(),
             job_deadline_s: job_deadline_s(),
             preserves: given.flag("preserve-env"),
-            variables: variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect(),
-            gpus_per_task: read(given, "gpus-per-task", slurm::gpus)?.unwrap_or_default().count,
-            only: [output, error.or(output).filter(|_| given.get("error").is_none()), input],
+            variables: variables
+                .into_iter()
+                .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+                .collect(),
+            gpus_per_task: read(given, "gpus-per-task", slurm::gpus)?
+                .unwrap_or_default()
+                .count,
+            only: [
+                output,
+                error.or(output).filter(|_| given.get("error").is_none()),
+                input,
+            ],
             wait: read(given, "wait", seconds)?
                 .filter(|count| *count > 0)
                 .map(|count| Duration::from_secs(count.into())),
@@ -72,7 +93,11 @@ impl Settings {
         let count = |name| Some(slurm::gpus(given.get(name)?).ok()?.count as usize);
         let of_tasks = Some(self.gpus_per_task as usize * layout.ranks(0).count());
         let of_step = count("gpus").map(|count| count.div_ceil(layout.nodes.len()));
-        let asked = of_tasks.max(of_step).max(count("gres")).max(count("gpus-per-node")).unwrap_or_default();
+        let asked = of_tasks
+            .max(of_step)
+            .max(count("gres"))
+            .max(count("gpus-per-node"))
+            .unwrap_or_default();
         env::var(DEVICES).is_ok_and(|list| (1..list.split(',').count()).contains(&asked))
     }
 }
@@ -86,5 +111,8 @@ pub fn job_deadline_s() -> Option<u64> {
 fn next_id() -> Option<u64> {
     let path = Path::new(&env::var_os("MILLGRID_SCRATCH")?).join(".srun-steps");
     let mut file = File::options().create(true).append(true).open(path).ok()?;
-    file.write_all(b".").and_then(|()| file.stream_position()).ok()?.checked_sub(1)
+    file.write_all(b".")
+        .and_then(|()| file.stream_position())
+        .ok()?
+        .checked_sub(1)
 }

@@ -29,7 +29,9 @@ pub fn is_shared(name: &str) -> bool {
 }
 
 fn mentions(name: &str, letters: &str) -> bool {
-    pattern::pieces(name).iter().any(|piece| matches!(piece, Piece::Value(letter, _) if letters.contains(*letter)))
+    pattern::pieces(name)
+        .iter()
+        .any(|piece| matches!(piece, Piece::Value(letter, _) if letters.contains(*letter)))
 }
 
 /// File names are relative to the directory in which the process starts.
@@ -54,24 +56,39 @@ pub fn redirect(
 ) -> Result<Vec<JoinHandle<()>>, Failure> {
     let mut copies = Vec::new();
     let mut connect = |name: &str, own: Box<dyn Write + Send>| {
-        let file = if name.is_empty() { None } else { Some(create(step, name, rank)?) };
-        let Some(prefix) = prefix.map(str::to_owned) else { return Ok(file.map_or_else(Stdio::inherit, Stdio::from)) };
+        let file = if name.is_empty() {
+            None
+        } else {
+            Some(create(step, name, rank)?)
+        };
+        let Some(prefix) = prefix.map(str::to_owned) else {
+            return Ok(file.map_or_else(Stdio::inherit, Stdio::from));
+        };
         let (reader, writer) = io::pipe()?;
         let to = file.map_or(own, |file| Box::new(file));
         copies.push(thread::spawn(move || copy(reader, &prefix, to)));
         Ok::<_, Failure>(Stdio::from(writer))
     };
-    command.stdout(connect(names[0], Box::new(io::stdout()))?).stderr(connect(names[1], Box::new(io::stderr()))?);
+    command
+        .stdout(connect(names[0], Box::new(io::stdout()))?)
+        .stderr(connect(names[1], Box::new(io::stderr()))?);
     Ok(copies)
 }
 
 /// Processes that share a file append to it, and only the first of them empties it.
 fn create(step: &Step, name: &str, rank: u32) -> Result<File, Failure> {
-    let is_first = rank == 0 || mentions(name, "t") || (!is_shared(name) && step.layout.locate(rank).1 == 0);
+    let is_first =
+        rank == 0 || mentions(name, "t") || (!is_shared(name) && step.layout.locate(rank).1 == 0);
     let path = path(step, name, rank);
     let mut options = OpenOptions::new();
-    options.create(true).write(true).custom_flags(libc::O_APPEND).truncate(is_first && !step.append);
-    options.open(&path).map_err(|error| Failure::file("write", &path, &error))
+    options
+        .create(true)
+        .write(true)
+        .custom_flags(libc::O_APPEND)
+        .truncate(is_first && !step.append);
+    options
+        .open(&path)
+        .map_err(|error| Failure::file("write", &path, &error))
 }
 
 /// Copies whole lines, each with a prefix.
@@ -79,7 +96,11 @@ fn copy(from: impl Read, prefix: &str, mut to: impl Write) {
     let mut from = BufReader::new(from);
     let mut line = prefix.as_bytes().to_vec();
     // A line without an end is passed on in pieces.
-    while (&mut from).take(PIECE_BYTES as u64).read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
+    while (&mut from)
+        .take(PIECE_BYTES as u64)
+        .read_until(b'\n', &mut line)
+        .is_ok_and(|count| count > 0)
+    {
         if to.write_all(&line).and_then(|()| to.flush()).is_err() {
             return;
         }
@@ -115,7 +136,8 @@ impl Broadcast {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     _ => return,
                 };
-                self.readers.retain(|reader| reader.send(piece.clone()).is_ok());
+                self.readers
+                    .retain(|reader| reader.send(piece.clone()).is_ok());
             }
         });
     }

@@ -12,25 +12,44 @@ use crate::submission::sbatch::variables::per_node;
 /// The variable that lists a node's GPUs.
 pub const DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 /// The variables that `--preserve-env` leaves as the job has them.
-const PRESERVED: [&str; 4] = ["SLURM_NNODES", "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_TASKS_PER_NODE"];
+const PRESERVED: [&str; 4] = [
+    "SLURM_NNODES",
+    "SLURM_NTASKS",
+    "SLURM_NPROCS",
+    "SLURM_TASKS_PER_NODE",
+];
 
 type Environment = BTreeMap<OsString, OsString>;
 
 /// The whole environment of one process.
 pub fn of_rank(step: &Step, rank: u32) -> Environment {
-    let mut all: Environment = env::vars_os().chain(step.environment.iter().cloned()).collect();
+    let mut all: Environment = env::vars_os()
+        .chain(step.environment.iter().cloned())
+        .collect();
     describe_to_pytorch(step, rank, &mut all);
     // Without the variables of `mpiexec`, each rank would be a world of its own.
     let of_mpi = |name: &OsString| {
-        mpi::OWN_VARIABLES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+        mpi::OWN_VARIABLES
+            .iter()
+            .any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
     };
     step.settings.export.apply(&mut all, of_mpi);
-    let own = slurm(step, rank).into_iter().filter(|(name, _)| !(step.settings.preserves && PRESERVED.contains(name)));
+    let own = slurm(step, rank)
+        .into_iter()
+        .filter(|(name, _)| !(step.settings.preserves && PRESERVED.contains(name)));
     all.extend(own.map(|(name, value)| (name.into(), value.into())));
-    all.extend(step.settings.variables.iter().map(|(name, value)| (name.into(), value.into())));
+    all.extend(
+        step.settings
+            .variables
+            .iter()
+            .map(|(name, value)| (name.into(), value.into())),
+    );
     if let (each @ 1.., Ok(list)) = (step.settings.gpus_per_task as usize, env::var(DEVICES)) {
         let devices: Vec<&str> = list.split(',').collect();
-        let share = devices.chunks(each).cycle().nth(step.layout.locate(rank).1 as usize);
+        let share = devices
+            .chunks(each)
+            .cycle()
+            .nth(step.layout.locate(rank).1 as usize);
         all.insert(DEVICES.into(), share.unwrap_or_default().join(",").into());
     }
     all
@@ -39,7 +58,10 @@ pub fn of_rank(step: &Step, rank: u32) -> Environment {
 fn slurm(step: &Step, rank: u32) -> Vec<(&'static str, String)> {
     let (layout, nodes, count) = (&step.layout, step.layout.nodes.len(), step.layout.count);
     let (position, local) = layout.locate(rank);
-    let ranks: Vec<String> = layout.ranks(position).map(|rank| rank.to_string()).collect();
+    let ranks: Vec<String> = layout
+        .ranks(position)
+        .map(|rank| rank.to_string())
+        .collect();
     let names: Vec<&str> = layout.nodes.iter().map(|node| node.name.as_str()).collect();
     let shares = per_node(u64::from(count), nodes as u64);
     vec![
@@ -63,14 +85,29 @@ fn slurm(step: &Step, rank: u32) -> Vec<(&'static str, String)> {
 
 /// Replaces the worker's description of a multi-node job with that of the step. Values that the user has changed stay.
 fn describe_to_pytorch(step: &Step, rank: u32, all: &mut Environment) {
-    let job = ["NODES", "NODE_RANK", "PROCS", "NODE_ADDRESSES"].map(|name| env::var(format!("MILLGRID_{name}")));
-    let [Ok(nodes), Ok(node), Ok(procs), Ok(addresses)] = job else { return };
-    let (layout, first) = (&step.layout, addresses.split(',').next().unwrap_or_default());
+    let job = ["NODES", "NODE_RANK", "PROCS", "NODE_ADDRESSES"]
+        .map(|name| env::var(format!("MILLGRID_{name}")));
+    let [Ok(nodes), Ok(node), Ok(procs), Ok(addresses)] = job else {
+        return;
+    };
+    let (layout, first) = (
+        &step.layout,
+        addresses.split(',').next().unwrap_or_default(),
+    );
     let (position, local) = layout.locate(rank);
     // Each process that runs `torchrun` is one of its "nodes". With `--standalone` it would wait for the others for ever.
-    let words: Vec<&str> = step.command.iter().flat_map(|word| word.split([' ', '\t', '\n', '='])).collect();
-    let is_alone = words.contains(&"--standalone") || words.windows(2).any(|pair| pair == ["--nnodes", "1"]);
-    let (agents, agent) = if is_alone { (1, 0) } else { (layout.count, rank) };
+    let words: Vec<&str> = step
+        .command
+        .iter()
+        .flat_map(|word| word.split([' ', '\t', '\n', '=']))
+        .collect();
+    let is_alone =
+        words.contains(&"--standalone") || words.windows(2).any(|pair| pair == ["--nnodes", "1"]);
+    let (agents, agent) = if is_alone {
+        (1, 0)
+    } else {
+        (layout.count, rank)
+    };
     let share = (procs.parse().unwrap_or(1) / layout.ranks(0).count()).max(1);
     for (name, of_job, of_step) in [
         ("RANK", node.as_str(), rank.to_string()),
@@ -83,7 +120,10 @@ fn describe_to_pytorch(step: &Step, rank: u32, all: &mut Environment) {
         ("PET_NODE_RANK", &node, agent.to_string()),
         ("PET_NPROC_PER_NODE", &procs, share.to_string()),
     ] {
-        if let Some(value) = all.get_mut(OsStr::new(name)).filter(|value| *value == of_job) {
+        if let Some(value) = all
+            .get_mut(OsStr::new(name))
+            .filter(|value| *value == of_job)
+        {
             *value = of_step.into();
         }
     }

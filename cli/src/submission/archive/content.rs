@@ -35,9 +35,17 @@ enum Last {
 
 impl<'a> Content<'a> {
     pub fn of(listing: &'a Listing) -> Self {
-        let last =
-            if listing.format == ArchiveFormat::Tar { Last::EndOfTar } else { Last::File { size: listing.size } };
-        Self { root: &listing.root, entries: listing.entries.iter(), current: Box::new(io::empty()), last: Some(last) }
+        let last = if listing.format == ArchiveFormat::Tar {
+            Last::EndOfTar
+        } else {
+            Last::File { size: listing.size }
+        };
+        Self {
+            root: &listing.root,
+            entries: listing.entries.iter(),
+            current: Box::new(io::empty()),
+            last: Some(last),
+        }
     }
 
     fn next_piece(&mut self) -> io::Result<Option<Box<dyn Read + Send>>> {
@@ -49,9 +57,15 @@ impl<'a> Content<'a> {
             });
         };
         let header = Cursor::new(header(entry)?);
-        let Kind::File { size } = entry.kind else { return Ok(Some(Box::new(header))) };
+        let Kind::File { size } = entry.kind else {
+            return Ok(Some(Box::new(header)));
+        };
         let padding = io::repeat(0).take(size.next_multiple_of(BLOCK_BYTES) - size);
-        Ok(Some(Box::new(header.chain(open(&self.root.join(&entry.path))?.take(size)).chain(padding))))
+        Ok(Some(Box::new(
+            header
+                .chain(open(&self.root.join(&entry.path))?.take(size))
+                .chain(padding),
+        )))
     }
 }
 
@@ -62,7 +76,9 @@ impl Read for Content<'_> {
             if length > 0 || buffer.is_empty() {
                 return Ok(length);
             }
-            let Some(next) = self.next_piece()? else { return Ok(0) };
+            let Some(next) = self.next_piece()? else {
+                return Ok(0);
+            };
             self.current = next;
         }
     }
@@ -71,8 +87,14 @@ impl Read for Content<'_> {
 /// The size of the tar with these entries.
 pub(super) fn tar_size(entries: &[Entry]) -> io::Result<u64> {
     entries.iter().try_fold(END_BYTES, |sum, entry| {
-        let content = if let Kind::File { size } = entry.kind { size.next_multiple_of(BLOCK_BYTES) } else { 0 };
-        Ok(sum.saturating_add(content).saturating_add(header(entry)?.len() as u64))
+        let content = if let Kind::File { size } = entry.kind {
+            size.next_multiple_of(BLOCK_BYTES)
+        } else {
+            0
+        };
+        Ok(sum
+            .saturating_add(content)
+            .saturating_add(header(entry)?.len() as u64))
     })
 }
 
@@ -91,13 +113,20 @@ fn header(entry: &Entry) -> io::Result<Vec<u8>> {
     header.set_gid(0);
     match &entry.kind {
         Kind::Link { target } => tar.append_link(&mut header, &entry.path, target)?,
-        Kind::Directory | Kind::File { .. } => tar.append_data(&mut header, &entry.path, io::empty())?,
+        Kind::Directory | Kind::File { .. } => {
+            tar.append_data(&mut header, &entry.path, io::empty())?
+        }
     }
     Ok(std::mem::take(tar.get_mut()))
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    File::open(path).map_err(|error| io::Error::new(error.kind(), format!("can't read `{}`: {error}", path.display())))
+    File::open(path).map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("can't read `{}`: {error}", path.display()),
+        )
+    })
 }
 
 #[cfg(test)]
@@ -121,18 +150,29 @@ mod tests {
         symlink(format!("{long}/run"), root.join("link")).unwrap();
         let bytes = || {
             let (listing, mut bytes) = (Listing::of(root.clone(), false).unwrap(), Vec::new());
-            assert_eq!(Content::of(&listing).read_to_end(&mut bytes).unwrap() as u64, listing.size);
+            assert_eq!(
+                Content::of(&listing).read_to_end(&mut bytes).unwrap() as u64,
+                listing.size
+            );
             bytes
         };
         let first = bytes();
-        File::open(&file).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        File::open(&file)
+            .unwrap()
+            .set_modified(SystemTime::UNIX_EPOCH)
+            .unwrap();
         assert!(first == bytes());
         let copy = tempfile::tempdir().unwrap();
-        tar::Archive::new(first.as_slice()).unpack(copy.path()).unwrap();
+        tar::Archive::new(first.as_slice())
+            .unpack(copy.path())
+            .unwrap();
         let link = copy.path().join("link");
         assert!(link.is_symlink());
         assert_eq!(
-            (fs::read_to_string(&link).unwrap().as_str(), link.metadata().unwrap().permissions().mode() & 0o777),
+            (
+                fs::read_to_string(&link).unwrap().as_str(),
+                link.metadata().unwrap().permissions().mode() & 0o777
+            ),
             ("text", 0o750)
         );
     }

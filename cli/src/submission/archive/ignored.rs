@@ -82,11 +82,23 @@ struct Level {
 impl Rules {
     /// The rules of the directories above a project, up to the root of its repository.
     pub fn above(root: &Path) -> Result<Self, Failure> {
-        let mut rules = Self { root: root.to_owned(), ..Self::default() };
-        let levels = root.ancestors().position(|directory| directory.join(".git").exists()).unwrap_or(0);
+        let mut rules = Self {
+            root: root.to_owned(),
+            ..Self::default()
+        };
+        let levels = root
+            .ancestors()
+            .position(|directory| directory.join(".git").exists())
+            .unwrap_or(0);
         for directory in root.ancestors().skip(1).take(levels) {
             let git = rules.read(directory, GIT_FILE)?;
-            rules.levels.insert(0, Level { git, ..Level::default() });
+            rules.levels.insert(
+                0,
+                Level {
+                    git,
+                    ..Level::default()
+                },
+            );
         }
         if levels > 0 {
             rules.add_tracked(root);
@@ -116,12 +128,19 @@ impl Rules {
 
     /// Decides on an entry of the directory that was entered last.
     pub fn verdict(&self, path: &Path, kind: FileType) -> Verdict {
-        let (name, is_directory) = (path.file_name().unwrap_or_default().to_string_lossy(), kind.is_dir());
+        let (name, is_directory) = (
+            path.file_name().unwrap_or_default().to_string_lossy(),
+            kind.is_dir(),
+        );
         if name == ".git" {
             return Verdict::Ignored;
         }
         if let Some(is_ignored) = self.ignores(|level| &level.own, path, is_directory) {
-            return if is_ignored { Verdict::Ignored } else { Verdict::Shipped };
+            return if is_ignored {
+                Verdict::Ignored
+            } else {
+                Verdict::Shipped
+            };
         }
         if ENVIRONMENT_FILES.contains(&&*name) && path.parent() == Some(self.root.as_path()) {
             return Verdict::Shipped;
@@ -130,10 +149,18 @@ impl Rules {
             return Verdict::Ignored;
         }
         if is_directory {
-            let is_environment = path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
-            return if is_environment || name == "__pycache__" { Verdict::Ignored } else { Verdict::Shipped };
+            let is_environment =
+                path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
+            return if is_environment || name == "__pycache__" {
+                Verdict::Ignored
+            } else {
+                Verdict::Shipped
+            };
         }
-        let is_dotenv = name == ".env" || name.strip_prefix(".env.").is_some_and(|suffix| !EXAMPLES.contains(&suffix));
+        let is_dotenv = name == ".env"
+            || name
+                .strip_prefix(".env.")
+                .is_some_and(|suffix| !EXAMPLES.contains(&suffix));
         match kind.is_file() {
             true if is_dotenv || is_private_key(path) => Verdict::Secret,
             true if CREDENTIALS.iter().any(|end| path.ends_with(end)) => Verdict::Sensitive,
@@ -149,17 +176,32 @@ impl Rules {
     }
 
     /// The effect of the last matching line in the nearest file that has one.
-    fn ignores(&self, file: fn(&Level) -> &Vec<Pattern>, path: &Path, is_directory: bool) -> Option<bool> {
+    fn ignores(
+        &self,
+        file: fn(&Level) -> &Vec<Pattern>,
+        path: &Path,
+        is_directory: bool,
+    ) -> Option<bool> {
         let names: Vec<&[u8]> = path.iter().map(OsStrExt::as_bytes).collect();
-        self.levels.iter().rev().zip((0..names.len()).rev()).find_map(|(level, start)| {
-            Some(file(level).iter().rfind(|pattern| pattern.matches(&names[start..], is_directory))?.ignores)
-        })
+        self.levels
+            .iter()
+            .rev()
+            .zip((0..names.len()).rev())
+            .find_map(|(level, start)| {
+                Some(
+                    file(level)
+                        .iter()
+                        .rfind(|pattern| pattern.matches(&names[start..], is_directory))?
+                        .ignores,
+                )
+            })
     }
 
     fn add_tracked(&mut self, directory: &Path) {
         let files = tracked::below(directory).unwrap_or_else(|reason| {
-            self.notes
-                .insert(format!("files that `.gitignore` matches are left out even if git tracks them ({reason})"));
+            self.notes.insert(format!(
+                "files that `.gitignore` matches are left out even if git tracks them ({reason})"
+            ));
             Vec::new()
         });
         for mut path in files {
@@ -173,26 +215,53 @@ impl Rules {
         if !path.is_file() {
             return Ok(patterns);
         }
-        let text = files::read_settings(&path).map_err(|error| Failure::file("read", &path, &error))?;
+        let text =
+            files::read_settings(&path).map_err(|error| Failure::file("read", &path, &error))?;
         if text.contains(&0) {
-            return Err(Failure::usage("", format!("{} is not UTF-8 text", path.display())).hint("save it as UTF-8"));
+            return Err(
+                Failure::usage("", format!("{} is not UTF-8 text", path.display()))
+                    .hint("save it as UTF-8"),
+            );
         }
-        let end = if name == GIT_FILE || text.contains(&b'\n') { b'\n' } else { b'\r' };
-        let lines = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text).split(|byte| *byte == end);
+        let end = if name == GIT_FILE || text.contains(&b'\n') {
+            b'\n'
+        } else {
+            b'\r'
+        };
+        let lines = text
+            .strip_prefix(b"\xef\xbb\xbf")
+            .unwrap_or(&text)
+            .split(|byte| *byte == end);
         let mut room = MAX_EXPANDED_BYTES;
-        for (line, number) in lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line)).zip(1..) {
-            let place = || format!("{}:{number}: `{:.100}`", path.display(), String::from_utf8_lossy(line));
+        for (line, number) in lines
+            .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
+            .zip(1..)
+        {
+            let place = || {
+                format!(
+                    "{}:{number}: `{:.100}`",
+                    path.display(),
+                    String::from_utf8_lossy(line)
+                )
+            };
             if name == OWN_FILE {
                 let wrong = |problem: &str| {
-                    Failure::usage("", format!("{} {problem}", place())).hint("write patterns as in `.gitignore`")
+                    Failure::usage("", format!("{} {problem}", place()))
+                        .hint("write patterns as in `.gitignore`")
                 };
-                for line in expand_braces(line, &mut room).ok_or_else(|| wrong("has too many alternatives"))? {
-                    patterns.extend(Pattern::parse(&line).map_err(|_| wrong("is not a valid pattern"))?);
+                for line in expand_braces(line, &mut room)
+                    .ok_or_else(|| wrong("has too many alternatives"))?
+                {
+                    patterns.extend(
+                        Pattern::parse(&line).map_err(|_| wrong("is not a valid pattern"))?,
+                    );
                 }
             } else if let Ok(Some(pattern)) = Pattern::parse(line) {
                 if b"{,}".iter().all(|byte| line.contains(byte)) {
-                    self.notes
-                        .insert(format!("{} matches literal braces, as in git; write a line for each name", place()));
+                    self.notes.insert(format!(
+                        "{} matches literal braces, as in git; write a line for each name",
+                        place()
+                    ));
                 }
                 patterns.push(pattern);
             }
@@ -218,11 +287,18 @@ pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf
         rules.enter(&path).ok()?;
         path.push(name);
         let kind = path.symlink_metadata().ok()?.file_type();
-        if matches!(rules.verdict(&path, kind), Verdict::Ignored | Verdict::Secret) {
+        if matches!(
+            rules.verdict(&path, kind),
+            Verdict::Ignored | Verdict::Secret
+        ) {
             let below = path.strip_prefix(&directory).ok()?.to_str()?.to_owned();
-            let escaped = "\\*?[{ ".chars().fold(below, |text, special| text.replace(special, &format!("\\{special}")));
+            let escaped = "\\*?[{ ".chars().fold(below, |text, special| {
+                text.replace(special, &format!("\\{special}"))
+            });
             let line = format!("!/{escaped}{}", if kind.is_dir() { "/" } else { "" });
-            rules.levels[level].own.extend(Pattern::parse(line.as_bytes()).ok()?);
+            rules.levels[level]
+                .own
+                .extend(Pattern::parse(line.as_bytes()).ok()?);
             lines.push((line, directory.strip_prefix(&root).ok()?.join(OWN_FILE)));
         }
     }
@@ -234,5 +310,7 @@ fn is_private_key(path: &Path) -> bool {
     // A file that can't be read is reported when its content is needed.
     let _ = File::open(path).and_then(|file| file.take(KEY_HEADER_BYTES).read_to_end(&mut start));
     let start = String::from_utf8_lossy(&start);
-    start.lines().any(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY"))
+    start
+        .lines()
+        .any(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY"))
 }

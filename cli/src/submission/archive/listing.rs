@@ -74,21 +74,36 @@ impl Listing {
         if found.is_dir() {
             let mut rules = is_project.then(|| Rules::above(&root)).transpose()?;
             listing.add_directory(&root, &mut rules)?;
-            listing.rule_notes.extend(rules.into_iter().flat_map(|rules| rules.notes));
+            listing
+                .rule_notes
+                .extend(rules.into_iter().flat_map(|rules| rules.notes));
             listing.size = content::tar_size(&listing.entries).map_err(unreadable(&root))?;
         }
         Ok(listing)
     }
 
-    fn add_directory(&mut self, directory: &Path, rules: &mut Option<Rules>) -> Result<(), Failure> {
-        rules.iter_mut().try_for_each(|rules| rules.enter(directory))?;
-        let found = fs::read_dir(directory).and_then(|entries| entries.collect::<io::Result<Vec<_>>>());
-        let mut paths: Vec<PathBuf> = found.map_err(unreadable(directory))?.iter().map(fs::DirEntry::path).collect();
+    fn add_directory(
+        &mut self,
+        directory: &Path,
+        rules: &mut Option<Rules>,
+    ) -> Result<(), Failure> {
+        rules
+            .iter_mut()
+            .try_for_each(|rules| rules.enter(directory))?;
+        let found =
+            fs::read_dir(directory).and_then(|entries| entries.collect::<io::Result<Vec<_>>>());
+        let mut paths: Vec<PathBuf> = found
+            .map_err(unreadable(directory))?
+            .iter()
+            .map(fs::DirEntry::path)
+            .collect();
         paths.sort_unstable();
         for local in paths {
             let found = fs::symlink_metadata(&local).map_err(unreadable(&local))?;
             let path = local.strip_prefix(&self.root).unwrap_or(&local).to_owned();
-            match rules.as_ref().map_or(Verdict::Shipped, |rules| rules.verdict(&local, found.file_type())) {
+            match rules.as_ref().map_or(Verdict::Shipped, |rules| {
+                rules.verdict(&local, found.file_type())
+            }) {
                 Verdict::Shipped => {}
                 Verdict::Sensitive => self.sensitive.push(path.clone()),
                 Verdict::Ignored => continue,
@@ -100,17 +115,25 @@ impl Listing {
             let kind = match found.file_type() {
                 kind if kind.is_dir() => Kind::Directory,
                 kind if kind.is_file() => Kind::File { size: found.len() },
-                kind if kind.is_symlink() => Kind::Link { target: fs::read_link(&local).map_err(unreadable(&local))? },
+                kind if kind.is_symlink() => Kind::Link {
+                    target: fs::read_link(&local).map_err(unreadable(&local))?,
+                },
                 // A socket, a pipe or a device has no content to send.
                 _ => continue,
             };
             if self.entries.len() == ARCHIVE_ENTRIES {
-                let message =
-                    format!("`{}` has more than {ARCHIVE_ENTRIES} files and directories", self.root.display());
+                let message = format!(
+                    "`{}` has more than {ARCHIVE_ENTRIES} files and directories",
+                    self.root.display()
+                );
                 return Err(Failure::usage("", message)
                     .hint("pack them into one file with `tar`, or list some in a project's `.millgridignore`"));
             }
-            self.entries.push(Entry { path, mode: mode(&found), kind });
+            self.entries.push(Entry {
+                path,
+                mode: mode(&found),
+                kind,
+            });
             if found.is_dir() {
                 self.add_directory(&local, rules)?;
             }
@@ -121,22 +144,38 @@ impl Listing {
 
     /// The number of regular files.
     pub fn files(&self) -> u64 {
-        if self.format == ArchiveFormat::Tar { self.sizes().count() as u64 } else { 1 }
+        if self.format == ArchiveFormat::Tar {
+            self.sizes().count() as u64
+        } else {
+            1
+        }
     }
 
     /// The end of a sentence that names the largest files of a directory; empty for a single file.
     pub fn largest(&self) -> String {
         let mut files: Vec<(u64, &Path)> = self.sizes().collect();
         files.sort_by_key(|(size, _)| Reverse(*size));
-        let named = files.iter().take(SHOWN_PATHS).filter(|(size, _)| *size >= self.size / 100);
-        let named: Vec<String> =
-            named.map(|(size, path)| format!("`{}` ({})", path.display(), HumanBytes(*size))).collect();
-        if named.is_empty() { String::new() } else { format!("; the largest files: {}", named.join(", ")) }
+        let named = files
+            .iter()
+            .take(SHOWN_PATHS)
+            .filter(|(size, _)| *size >= self.size / 100);
+        let named: Vec<String> = named
+            .map(|(size, path)| format!("`{}` ({})", path.display(), HumanBytes(*size)))
+            .collect();
+        if named.is_empty() {
+            String::new()
+        } else {
+            format!("; the largest files: {}", named.join(", "))
+        }
     }
 
     /// Remarks on what tasks won't find, although the submitter may expect it.
     pub fn notes(&self) -> Vec<String> {
-        let outward = self.entries.iter().filter(|entry| entry.leads_outside()).map(|entry| &entry.path);
+        let outward = self
+            .entries
+            .iter()
+            .filter(|entry| entry.leads_outside())
+            .map(|entry| &entry.path);
         let secrets = names(self.secrets.iter()).map(|names| {
             format!("left out as secrets: {names}; use `--secret`, or add a line `!NAME` to `.millgridignore`")
         });
@@ -148,7 +187,11 @@ impl Listing {
         let sensitive = names(self.sensitive.iter()).map(|names| {
 format!("files that may hold credentials are sent: {names}; list them in `.millgridignore`, with `!` if tasks need them")
 });
-        [secrets, sensitive, links, empty].into_iter().flatten().chain(self.rule_notes.iter().cloned()).collect()
+        [secrets, sensitive, links, empty]
+            .into_iter()
+            .flatten()
+            .chain(self.rule_notes.iter().cloned())
+            .collect()
     }
 
     fn sizes(&self) -> impl Iterator<Item = (u64, &Path)> {
@@ -161,21 +204,32 @@ format!("files that may hold credentials are sent: {names}; list them in `.millg
 
 impl Entry {
     fn leads_outside(&self) -> bool {
-        let Kind::Link { target } = &self.kind else { return false };
+        let Kind::Link { target } = &self.kind else {
+            return false;
+        };
         let step = |depth: usize, part| match part {
             Component::Normal(_) => Some(depth + 1),
             Component::CurDir => Some(depth),
             Component::ParentDir => depth.checked_sub(1),
             Component::RootDir | Component::Prefix(_) => None,
         };
-        target.components().try_fold(self.path.components().count() - 1, step).is_none()
+        target
+            .components()
+            .try_fold(self.path.components().count() - 1, step)
+            .is_none()
     }
 }
 
 /// The first few paths, and the number of the others; `None` if there are none.
 fn names<'a>(mut paths: impl Iterator<Item = &'a PathBuf>) -> Option<String> {
-    let named: Vec<String> = paths.by_ref().take(SHOWN_PATHS).map(|path| format!("`{}`", path.display())).collect();
-    let more = view::some(paths.count()).map(|count| format!(" and {count} more")).unwrap_or_default();
+    let named: Vec<String> = paths
+        .by_ref()
+        .take(SHOWN_PATHS)
+        .map(|path| format!("`{}`", path.display()))
+        .collect();
+    let more = view::some(paths.count())
+        .map(|count| format!(" and {count} more"))
+        .unwrap_or_default();
     (!named.is_empty()).then(|| named.join(", ") + &more)
 }
 
@@ -201,7 +255,11 @@ mod tests {
         let files = [
             ("../.git/HEAD", "", false),
             ("../.gitignore", "*.log\n/project/runs\n", false),
-            (".gitignore", "\u{feff}data/*\r\n*.csv\r\n!keep.log\r\nuv.lock\r\n", true),
+            (
+                ".gitignore",
+                "\u{feff}data/*\r\n*.csv\r\n!keep.log\r\nuv.lock\r\n",
+                true,
+            ),
             (".millgridignore", "!data/\nnotes/\n!test.key\n", true),
             ("train.py", "", true),
             ("uv.lock", "", true),
@@ -224,17 +282,34 @@ mod tests {
         ];
         for (name, content, _) in files {
             let path = root.join(name);
-            fs::create_dir_all(&root).and_then(|()| fs::create_dir_all(path.parent().unwrap())).unwrap();
+            fs::create_dir_all(&root)
+                .and_then(|()| fs::create_dir_all(path.parent().unwrap()))
+                .unwrap();
             fs::write(path, content).unwrap();
         }
         symlink("../train.py", root.join("lib/inside")).unwrap();
         symlink("../../.git", root.join("lib/outside")).unwrap();
         let project = Listing::of(root.clone(), true).unwrap();
         for (name, _, is_shipped) in files {
-            assert_eq!(project.entries.iter().any(|entry| entry.path == Path::new(name)), is_shipped, "{name}");
+            assert_eq!(
+                project
+                    .entries
+                    .iter()
+                    .any(|entry| entry.path == Path::new(name)),
+                is_shipped,
+                "{name}"
+            );
         }
         let notes = project.notes();
-        assert!(notes[0].contains("`.env`, `data/id_ed25519`;") && notes[1].contains(": `lib/outside`;"), "{notes:?}");
-        assert_eq!(Listing::of(root, false).unwrap().files(), files.len() as u64 - 2, "an input goes whole");
+        assert!(
+            notes[0].contains("`.env`, `data/id_ed25519`;")
+                && notes[1].contains(": `lib/outside`;"),
+            "{notes:?}"
+        );
+        assert_eq!(
+            Listing::of(root, false).unwrap().files(),
+            files.len() as u64 - 2,
+            "an input goes whole"
+        );
     }
 }

@@ -25,7 +25,10 @@ enum Part<T> {
 enum Byte {
     Exact(u8),
     Any,
-    Class { members: Box<[u8]>, is_negated: bool },
+    Class {
+        members: Box<[u8]>,
+        is_negated: bool,
+    },
 }
 
 /// A pattern with an unclosed `[`, an unknown `[:class:]` or a `\` at its end. In git it matches nothing.
@@ -34,27 +37,52 @@ pub(super) struct InvalidPatternError;
 impl Pattern {
     /// Parses a line without its end; `None` for a comment or a blank line.
     pub fn parse(line: &[u8]) -> Result<Option<Self>, InvalidPatternError> {
-        let end = line.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
-        let escaped_blanks = line[..end].iter().rev().take_while(|byte| **byte == b'\\').count() % 2;
+        let end = line
+            .iter()
+            .rposition(|byte| *byte != b' ')
+            .map_or(0, |last| last + 1);
+        let escaped_blanks = line[..end]
+            .iter()
+            .rev()
+            .take_while(|byte| **byte == b'\\')
+            .count()
+            % 2;
         let line = &line[..line.len().min(end + escaped_blanks)];
         if matches!(line, [] | [b'#', ..]) {
             return Ok(None);
         }
-        let (ignores, line) = line.strip_prefix(b"!").map_or((true, line), |rest| (false, rest));
-        let (only_directories, line) = line.strip_suffix(b"/").map_or((false, line), |rest| (true, rest));
+        let (ignores, line) = line
+            .strip_prefix(b"!")
+            .map_or((true, line), |rest| (false, rest));
+        let (only_directories, line) = line
+            .strip_suffix(b"/")
+            .map_or((false, line), |rest| (true, rest));
         let names = names(line.strip_prefix(b"/").unwrap_or(line)).ok_or(InvalidPatternError)?;
-        Ok(Some(Self { ignores, only_directories, is_anchored: line.contains(&b'/'), names }))
+        Ok(Some(Self {
+            ignores,
+            only_directories,
+            is_anchored: line.contains(&b'/'),
+            names,
+        }))
     }
 
     /// Whether it matches the path with these names, below its file's directory.
     pub fn matches(&self, path: &[&[u8]], is_directory: bool) -> bool {
-        let path = if self.is_anchored { path } else { &path[path.len().saturating_sub(1)..] };
+        let path = if self.is_anchored {
+            path
+        } else {
+            &path[path.len().saturating_sub(1)..]
+        };
         let fits = |wanted: &Byte, byte: &u8| match wanted {
             Byte::Exact(wanted) => wanted == byte,
             Byte::Any => true,
-            Byte::Class { members, is_negated } => members.contains(byte) != *is_negated,
+            Byte::Class {
+                members,
+                is_negated,
+            } => members.contains(byte) != *is_negated,
         };
-        (is_directory || !self.only_directories) && matches(&self.names, path, |parts, name| matches(parts, name, fits))
+        (is_directory || !self.only_directories)
+            && matches(&self.names, path, |parts, name| matches(parts, name, fits))
     }
 }
 
@@ -62,9 +90,13 @@ impl Pattern {
 pub(super) fn expand_braces(line: &[u8], room: &mut usize) -> Option<Vec<Vec<u8>>> {
     let (mut pending, mut lines) = (vec![line.to_vec()], Vec::new());
     while let Some(line) = pending.pop() {
-        let braces: Vec<usize> = (0..line.len()).filter(|at| b"{}".contains(&line[*at])).collect();
+        let braces: Vec<usize> = (0..line.len())
+            .filter(|at| b"{}".contains(&line[*at]))
+            .collect();
         let is_group = |open: usize, close: usize| {
-            [line[open], line[close]] == *b"{}" && line[open..close].contains(&b',') && !line[..open].ends_with(b"\\")
+            [line[open], line[close]] == *b"{}"
+                && line[open..close].contains(&b',')
+                && !line[..open].ends_with(b"\\")
         };
         let Some(&[open, close]) = braces.windows(2).find(|pair| is_group(pair[0], pair[1])) else {
             lines.push(line);
@@ -90,7 +122,9 @@ fn names(mut rest: &[u8]) -> Option<Vec<Part<Vec<Part<Byte>>>>> {
                 // Only `**/` can stand for no name at all.
                 let name = std::mem::take(&mut name);
                 names.extend((!is_run || !rest.starts_with(b"/")).then_some(Part::One(name)));
-                let Some(slash) = rest.iter().position(|byte| *byte == b'/') else { return Some(names) };
+                let Some(slash) = rest.iter().position(|byte| *byte == b'/') else {
+                    return Some(names);
+                };
                 rest = &rest[slash + 1..];
                 continue;
             }
@@ -104,7 +138,10 @@ fn names(mut rest: &[u8]) -> Option<Vec<Part<Vec<Part<Byte>>>>> {
 }
 
 fn literal(text: &[u8]) -> Option<(u8, &[u8])> {
-    text.strip_prefix(b"\\").unwrap_or(text).split_first().map(|(byte, rest)| (*byte, rest))
+    text.strip_prefix(b"\\")
+        .unwrap_or(text)
+        .split_first()
+        .map(|(byte, rest)| (*byte, rest))
 }
 
 /// Parses the text after a `[`, and returns what follows its `]`.
@@ -112,9 +149,13 @@ fn class(text: &[u8]) -> Option<(Byte, &[u8])> {
     let is_negated = matches!(text, [b'!' | b'^', ..]);
     let (mut rest, mut members) = (&text[usize::from(is_negated)..], [false; 256]);
     loop {
-        let bracketed = rest.strip_prefix(b"[:").and_then(|inner| inner.split(|byte| *byte == b']').next());
+        let bracketed = rest
+            .strip_prefix(b"[:")
+            .and_then(|inner| inner.split(|byte| *byte == b']').next());
         if let Some(name) = bracketed.and_then(|inner| inner.strip_suffix(b":")) {
-            (0..128).filter(named_class(name)?).for_each(|byte| members[usize::from(byte)] = true);
+            (0..128)
+                .filter(named_class(name)?)
+                .for_each(|byte| members[usize::from(byte)] = true);
             rest = rest.get(name.len() + "[::]".len()..)?;
         } else {
             let (first, after) = literal(rest)?;
@@ -126,8 +167,16 @@ fn class(text: &[u8]) -> Option<(Byte, &[u8])> {
             members[usize::from(first)..=usize::from(last.max(first))].fill(true);
         }
         if let Some(rest) = rest.strip_prefix(b"]") {
-            let members = (0..=u8::MAX).filter(|byte| members[usize::from(*byte)]).collect();
-            return Some((Byte::Class { members, is_negated }, rest));
+            let members = (0..=u8::MAX)
+                .filter(|byte| members[usize::from(*byte)])
+                .collect();
+            return Some((
+                Byte::Class {
+                    members,
+                    is_negated,
+                },
+                rest,
+            ));
         }
     }
 }
@@ -160,7 +209,9 @@ fn matches<T, E>(parts: &[Part<T>], elements: &[E], fits: impl Fn(&T, &E) -> boo
                 retry = Some((part, element + 1));
                 (part + 1, element)
             }
-            (Some(Part::One(wanted)), Some(found), _) if fits(wanted, found) => (part + 1, element + 1),
+            (Some(Part::One(wanted)), Some(found), _) if fits(wanted, found) => {
+                (part + 1, element + 1)
+            }
             (_, Some(_), Some(retry)) => retry,
             _ => return false,
         };

@@ -18,12 +18,26 @@ pub(super) fn below(directory: &Path) -> Result<Vec<PathBuf>, String> {
         }
     }
     // Reading the index can start two configured programs: a file system monitor, and the transport of a partial clone.
-    git.env("GIT_NO_LAZY_FETCH", "1").env("GIT_ALLOW_PROTOCOL", "");
-    git.arg("-C").arg(directory).args(["-c", "core.fsmonitor=", "ls-files", "-z"]);
-    let output = git.output().map_err(|error| format!("can't run git: {error}"))?;
+    git.env("GIT_NO_LAZY_FETCH", "1")
+        .env("GIT_ALLOW_PROTOCOL", "");
+    git.arg("-C")
+        .arg(directory)
+        .args(["-c", "core.fsmonitor=", "ls-files", "-z"]);
+    let output = git
+        .output()
+        .map_err(|error| format!("can't run git: {error}"))?;
     if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or("git failed").to_owned());
+        return Err(String::from_utf8_lossy(&output.stderr)
+            .lines()
+            .next()
+            .unwrap_or("git failed")
+            .to_owned());
     }
-    let names = output.stdout.split(|byte| *byte == 0).filter(|name| !name.is_empty());
-    Ok(names.map(|name| directory.join(OsStr::from_bytes(name))).collect())
+    let names = output
+        .stdout
+        .split(|byte| *byte == 0)
+        .filter(|name| !name.is_empty());
+    Ok(names
+        .map(|name| directory.join(OsStr::from_bytes(name)))
+        .collect())
 }

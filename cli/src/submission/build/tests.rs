@@ -9,10 +9,19 @@ fn try_build(arguments: &[&str]) -> Result<PreparedJob, Failure> {
         None => (arguments, &[][..]),
     };
     let parser = Options::augment_args(clap::Command::new("x").no_binary_name(true));
-    let matches = parser.try_get_matches_from(before).map_err(|error| Failure::usage("", error))?;
+    let matches = parser
+        .try_get_matches_from(before)
+        .map_err(|error| Failure::usage("", error))?;
     let options = Options::from_arg_matches(&matches).map_err(|error| Failure::usage("", error))?;
     let command = command.iter().map(|word| (*word).to_owned()).collect();
-    build(options, Positionals { script: Vec::new(), command }, Some("night"))
+    build(
+        options,
+        Positionals {
+            script: Vec::new(),
+            command,
+        },
+        Some("night"),
+    )
 }
 
 #[test]
@@ -47,14 +56,31 @@ fn options_become_a_spec() {
     assert_eq!(spec.queue, "night");
     assert_eq!(
         spec.resources.unwrap(),
-        proto::v1::Resources { cpu_milli: 500, memory_mib: 1536, gpus: 0, scratch_gib: 0 }
+        proto::v1::Resources {
+            cpu_milli: 500,
+            memory_mib: 1536,
+            gpus: 0,
+            scratch_gib: 0
+        }
     );
     assert_eq!(spec.time_limit.unwrap().seconds, 5400);
     assert_eq!((spec.max_running, spec.retry.unwrap().retries), (2, 3));
     assert!(spec.outputs[0].optional);
-    assert_eq!(spec.after.iter().map(|after| after.job_id).collect::<Vec<_>>(), [41, 42]);
+    assert_eq!(
+        spec.after
+            .iter()
+            .map(|after| after.job_id)
+            .collect::<Vec<_>>(),
+        [41, 42]
+    );
     let any = DependencyCondition::Any.into();
-    assert_eq!(built.after_last, [Dependency { condition: any, ..Dependency::default() }]);
+    assert_eq!(
+        built.after_last,
+        [Dependency {
+            condition: any,
+            ..Dependency::default()
+        }]
+    );
 }
 
 #[test]
@@ -67,22 +93,77 @@ fn needs_retries_and_limits_become_parts_of_the_spec() {
     let spec = built.spec;
     let retry = spec.retry.unwrap();
     let causes: Vec<Cause> = retry.rules.iter().map(|rule| rule.cause()).collect();
-    assert_eq!(causes, [Cause::ExitCode, Cause::TimeLimit, Cause::OutOfMemory]);
+    assert_eq!(
+        causes,
+        [Cause::ExitCode, Cause::TimeLimit, Cause::OutOfMemory]
+    );
     assert_eq!(retry.rules[0].exit_codes, [75, 76]);
-    assert_eq!((retry.rules[2].memory_factor_milli, retry.rules[2].max_memory_mib), (1500, 8192));
-    assert_eq!((retry.min_backoff.unwrap().seconds, retry.max_backoff.unwrap().seconds), (30, 600));
-    let limits = (spec.queue_time_limit.unwrap().seconds, spec.total_time_limit.unwrap().seconds);
+    assert_eq!(
+        (
+            retry.rules[2].memory_factor_milli,
+            retry.rules[2].max_memory_mib
+        ),
+        (1500, 8192)
+    );
+    assert_eq!(
+        (
+            retry.min_backoff.unwrap().seconds,
+            retry.max_backoff.unwrap().seconds
+        ),
+        (30, 600)
+    );
+    let limits = (
+        spec.queue_time_limit.unwrap().seconds,
+        spec.total_time_limit.unwrap().seconds,
+    );
     assert_eq!(limits, (3600, 14_400));
-    let constraints: Vec<_> =
-        spec.constraints.iter().map(|one| (one.label.as_str(), one.negated, one.preferred)).collect();
-    assert_eq!(constraints, [("zone", false, false), ("slow", true, false), ("lifecycle", false, true)]);
-    let shapes: Vec<_> = spec.alternatives.iter().map(|one| (one.cpu_milli, one.memory_mib, one.gpus)).collect();
+    let constraints: Vec<_> = spec
+        .constraints
+        .iter()
+        .map(|one| (one.label.as_str(), one.negated, one.preferred))
+        .collect();
+    assert_eq!(
+        constraints,
+        [
+            ("zone", false, false),
+            ("slow", true, false),
+            ("lifecycle", false, true)
+        ]
+    );
+    let shapes: Vec<_> = spec
+        .alternatives
+        .iter()
+        .map(|one| (one.cpu_milli, one.memory_mib, one.gpus))
+        .collect();
     assert_eq!(shapes, [(8000, 16 << 10, 0), (1000, 0, 1)]);
-    assert_eq!(spec.licenses, [("ansys".to_owned(), 2), ("matlab".to_owned(), 1)].into());
-    let after: Vec<_> = spec.after.iter().map(|one| (one.job_id, one.condition(), one.exit_codes.len())).collect();
-    assert_eq!(after, [(42, DependencyCondition::Element, 0), (41, DependencyCondition::ExitCode, 2)]);
-    let last: Vec<_> = built.after_last.iter().map(|one| (one.condition(), one.exit_codes.clone())).collect();
-    assert_eq!(last, [(DependencyCondition::Element, vec![]), (DependencyCondition::ExitCode, vec![0])]);
+    assert_eq!(
+        spec.licenses,
+        [("ansys".to_owned(), 2), ("matlab".to_owned(), 1)].into()
+    );
+    let after: Vec<_> = spec
+        .after
+        .iter()
+        .map(|one| (one.job_id, one.condition(), one.exit_codes.len()))
+        .collect();
+    assert_eq!(
+        after,
+        [
+            (42, DependencyCondition::Element, 0),
+            (41, DependencyCondition::ExitCode, 2)
+        ]
+    );
+    let last: Vec<_> = built
+        .after_last
+        .iter()
+        .map(|one| (one.condition(), one.exit_codes.clone()))
+        .collect();
+    assert_eq!(
+        last,
+        [
+            (DependencyCondition::Element, vec![]),
+            (DependencyCondition::ExitCode, vec![0])
+        ]
+    );
 }
 
 #[test]
@@ -92,7 +173,10 @@ fn what_cannot_be_meant_is_refused_here() {
         (&["--ship", "/dev/null", "--", "x"], "not a directory"),
         (&["--uv", "--", "x"], "no project"),
         (&["--ship", "/", "--uv", "--", "x"], "pyproject.toml"),
-        (&["--uv", "--requirements", "/dev/null", "--", "x"], "each name an environment"),
+        (
+            &["--uv", "--requirements", "/dev/null", "--", "x"],
+            "each name an environment",
+        ),
         (&["--requirements", "/", "--", "x"], "it is a directory"),
         (&["--in", ".", "--", "x"], "whole directory"),
         (&[], "no command"),
@@ -105,40 +189,73 @@ fn what_cannot_be_meant_is_refused_here() {
         (&["--retries", "-1", "--", "x"], "--retries"),
         (&["--array", "", "--", "x"], "--array"),
         (&["--array", "0-9,3", "--", "x"], "--array"),
-        (&["--array", "0-9%2", "--max-running", "3", "--", "x"], "--max-running"),
+        (
+            &["--array", "0-9%2", "--max-running", "3", "--", "x"],
+            "--max-running",
+        ),
         (&["--", "x", "{line}"], "`{line}`"),
-        (&["--array", "0-9", "--sweep", "a=1,2", "--", "x"], "used together"),
+        (
+            &["--array", "0-9", "--sweep", "a=1,2", "--", "x"],
+            "used together",
+        ),
         (&["--sweep", "a=1,2", "--zip", "--", "x"], "--zip"),
-        (&["--sweep", "a=1,2", "--sweep", "b=1", "--zip", "--", "x"], "can't be paired"),
+        (
+            &["--sweep", "a=1,2", "--sweep", "b=1", "--zip", "--", "x"],
+            "can't be paired",
+        ),
         (&["--sweep", "a=1,2", "--sweep", "a=3", "--", "x"], "twice"),
-        (&["--sweep", "a=0..9999", "--sweep", "b=0..99999", "--", "x"], "100000000"),
+        (
+            &["--sweep", "a=0..9999", "--sweep", "b=0..99999", "--", "x"],
+            "100000000",
+        ),
         (&["--sweep", "a=1,2", "--", "x", "{b}"], "`{a}`"),
         (&["--each-csv", "/no/such.csv", "--", "x"], "no such file"),
         (&["--in", "/no/such/file", "--", "x"], "--in"),
-        (&["--in", "s3://b/k:x", "--in", "s3://b/l:x", "--", "x"], "--in"),
+        (
+            &["--in", "s3://b/k:x", "--in", "s3://b/l:x", "--", "x"],
+            "--in",
+        ),
         (&["--chdir", "rel", "--", "x"], "--chdir"),
-        (&["--at-most-once", "--retries", "1", "--", "x"], "--at-most-once"),
-        (&["--at-most-once", "--checkpoint", "c", "--", "x"], "--at-most-once"),
-        (&["--at-most-once", "--requeue-exit", "85", "--", "x"], "--at-most-once"),
+        (
+            &["--at-most-once", "--retries", "1", "--", "x"],
+            "--at-most-once",
+        ),
+        (
+            &["--at-most-once", "--checkpoint", "c", "--", "x"],
+            "--at-most-once",
+        ),
+        (
+            &["--at-most-once", "--requeue-exit", "85", "--", "x"],
+            "--at-most-once",
+        ),
         (&["--out-stream", "--", "x"], "--out-stream"),
         (&["--out-stream", "a=/tmp", "--", "x"], "--out-stream"),
         (&["--checkpoint", "../c", "--", "x"], "--checkpoint"),
         (&["--checkpoint", "c:5", "--", "x"], "--checkpoint"),
         (&["--requeue-exit", "0", "--", "x"], "--requeue-exit"),
         (&["--mem-growth", "1.5", "--", "x"], "--mem-growth"),
-        (&["--mem", "8G", "--mem-growth", "1.5..4G", "--", "x"], "--mem-growth"),
+        (
+            &["--mem", "8G", "--mem-growth", "1.5..4G", "--", "x"],
+            "--mem-growth",
+        ),
         (&["--retry-on", "bad_luck", "--", "x"], "--retry-on"),
         (&["--backoff", "10m..30s", "--", "x"], "--backoff"),
         (&["--constraint", "zone=", "--", "x"], "--constraint"),
         (&["--prefer", "", "--", "x"], "--prefer"),
         (&["--alt", "memory=8G", "--", "x"], "--alt"),
-        (&["--license", "a", "--license", "a=2", "--", "x"], "--license"),
+        (
+            &["--license", "a", "--license", "a=2", "--", "x"],
+            "--license",
+        ),
         (&["--after-exit", "41", "--", "x"], "--after-exit"),
         (&["--queue-time", "5", "--", "x"], "--queue-time"),
     ];
     for (arguments, named) in table {
         let failure = try_build(arguments).map(|built| built.spec).unwrap_err();
-        assert!(failure.to_string().contains(named), "{arguments:?}: {failure}");
+        assert!(
+            failure.to_string().contains(named),
+            "{arguments:?}: {failure}"
+        );
         assert_eq!(failure.exit_code(), 2, "{arguments:?}");
     }
 }
@@ -155,7 +272,13 @@ fn a_large_local_file_becomes_an_archive() {
     let built = try_build(&["--in", large.to_str().unwrap(), "--", "x"]).unwrap();
     assert_eq!(
         (built.spec.files.len(), built.sources),
-        (0, vec![archive::Source { local: large, path: "large".into() }])
+        (
+            0,
+            vec![archive::Source {
+                local: large,
+                path: "large".into()
+            }]
+        )
     );
     let failure = try_build(&["--in", "/dev/zero", "--", "x"]).unwrap_err();
     assert!(failure.to_string().contains("1 MiB"), "{failure}");

@@ -73,11 +73,18 @@ impl<'de> Deserializer<'de> for &Field<'_> {
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
         let value = self.value.get_ref();
-        visitor
-            .visit_bool(value.as_bool().ok_or_else(|| self.wrong(format!("{} instead of true or false", kind(value))))?)
+        visitor.visit_bool(
+            value
+                .as_bool()
+                .ok_or_else(|| self.wrong(format!("{} instead of true or false", kind(value))))?,
+        )
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Read<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        visitor: V,
+    ) -> Read<V::Value> {
         let text = match (name, self.value.get_ref()) {
             ("Word", _) => self.word()?,
             ("Json", _) => json(self, 0)?,
@@ -92,13 +99,24 @@ impl<'de> Deserializer<'de> for &Field<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
-        Children::visit(self.entries()?, PATH_TABLES.contains(&self.key), |entries| visitor.visit_map(entries))
+        Children::visit(
+            self.entries()?,
+            PATH_TABLES.contains(&self.key),
+            |entries| visitor.visit_map(entries),
+        )
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(self, _: &'static str, keys: Names, visitor: V) -> Read<V::Value> {
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        keys: Names,
+        visitor: V,
+    ) -> Read<V::Value> {
         let own = keys.strip_suffix(&[FLATTENED]).unwrap_or(keys);
-        let (mut entries, others): (Vec<_>, Vec<_>) =
-            self.entries()?.into_iter().partition(|field| own.contains(&field.key));
+        let (mut entries, others): (Vec<_>, Vec<_>) = self
+            .entries()?
+            .into_iter()
+            .partition(|field| own.contains(&field.key));
         if own != keys {
             let mut rest = self.clone();
             (rest.key, rest.taken) = (FLATTENED, own);
@@ -118,7 +136,12 @@ impl<'de> Deserializer<'de> for &Field<'_> {
         Children::visit(entries, false, |entries| visitor.visit_map(entries))
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(self, _: &'static str, variants: Names, visitor: V) -> Read<V::Value> {
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        variants: Names,
+        visitor: V,
+    ) -> Read<V::Value> {
         let shape = match self.value.get_ref() {
             DeValue::Array(_) => "List",
             DeValue::Table(_) => "Table",
@@ -127,7 +150,11 @@ impl<'de> Deserializer<'de> for &Field<'_> {
             _ => "Other",
         };
         let mut variant = self.clone();
-        variant.key = if variants.contains(&shape) { shape } else { variants[variants.len() - 1] };
+        variant.key = if variants.contains(&shape) {
+            shape
+        } else {
+            variants[variants.len() - 1]
+        };
         visitor.visit_enum(&variant)
     }
 }
@@ -137,7 +164,8 @@ impl<'de> de::EnumAccess<'de> for &Field<'_> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Read<(S::Value, Self)> {
-        seed.deserialize(self.key.into_deserializer()).map(|variant| (variant, self))
+        seed.deserialize(self.key.into_deserializer())
+            .map(|variant| (variant, self))
     }
 }
 
@@ -175,7 +203,11 @@ impl<'d, I: Iterator<Item = Field<'d>>> Children<'d, I> {
         expands_keys: bool,
         visit: impl FnOnce(&mut Self) -> Read<T>,
     ) -> Read<T> {
-        let mut children = Self { rest: fields.into_iter(), current: None, expands_keys };
+        let mut children = Self {
+            rest: fields.into_iter(),
+            current: None,
+            expands_keys,
+        };
         visit(&mut children).map_err(|error| match &children.current {
             Some(field) => error.at(field).into(),
             None => error,
@@ -188,7 +220,10 @@ impl<'de, 'd, I: Iterator<Item = Field<'d>>> de::SeqAccess<'de> for Children<'d,
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Read<Option<S::Value>> {
         self.current = self.rest.next();
-        self.current.as_ref().map(|field| seed.deserialize(field)).transpose()
+        self.current
+            .as_ref()
+            .map(|field| seed.deserialize(field))
+            .transpose()
     }
 }
 
@@ -197,35 +232,64 @@ impl<'de, 'd, I: Iterator<Item = Field<'d>>> de::MapAccess<'de> for Children<'d,
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Read<Option<S::Value>> {
         self.current = self.rest.next();
-        let Some(Field { key, vars, .. }) = self.current else { return Ok(None) };
-        let key = if self.expands_keys { vars.fill(key).map_err(ReadError::Bare)? } else { key.to_owned() };
+        let Some(Field { key, vars, .. }) = self.current else {
+            return Ok(None);
+        };
+        let key = if self.expands_keys {
+            vars.fill(key).map_err(ReadError::Bare)?
+        } else {
+            key.to_owned()
+        };
         seed.deserialize(key.into_deserializer()).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Read<S::Value> {
-        seed.deserialize(self.current.as_ref().expect("serde reads a key before its value"))
+        seed.deserialize(
+            self.current
+                .as_ref()
+                .expect("serde reads a key before its value"),
+        )
     }
 }
 
 /// The same value in JSON, with numbers as they are written; it is inside `depth` lists and tables.
 fn json(field: &Field<'_>, depth: usize) -> Result<String, Failure> {
     if depth > MAX_NESTING {
-        return Err(field.wrong(format!("the value is nested more than {MAX_NESTING} levels deep")));
+        return Err(field.wrong(format!(
+            "the value is nested more than {MAX_NESTING} levels deep"
+        )));
     }
     let json = |field: &Field<'_>| json(field, depth + 1);
     Ok(match field.value.get_ref() {
         DeValue::Boolean(value) => value.to_string(),
         DeValue::Integer(_) | DeValue::Float(_) => {
             let word = field.word()?;
-            word.parse::<Value>().map_err(|_| field.wrong("JSON has no such number; put it in quotes"))?;
+            word.parse::<Value>()
+                .map_err(|_| field.wrong("JSON has no such number; put it in quotes"))?;
             word
         }
         DeValue::Array(_) => {
-            format!("[{}]", field.items()?.map(|item| json(&item)).collect::<Result<Vec<_>, _>>()?.join(","))
+            format!(
+                "[{}]",
+                field
+                    .items()?
+                    .map(|item| json(&item))
+                    .collect::<Result<Vec<_>, _>>()?
+                    .join(",")
+            )
         }
         DeValue::Table(_) => {
-            let member = |entry: Field<'_>| Ok(format!("{}:{}", Value::from(entry.key), json(&entry)?));
-            format!("{{{}}}", field.entries()?.into_iter().map(member).collect::<Result<Vec<_>, Failure>>()?.join(","))
+            let member =
+                |entry: Field<'_>| Ok(format!("{}:{}", Value::from(entry.key), json(&entry)?));
+            format!(
+                "{{{}}}",
+                field
+                    .entries()?
+                    .into_iter()
+                    .map(member)
+                    .collect::<Result<Vec<_>, Failure>>()?
+                    .join(",")
+            )
         }
         DeValue::String(_) | DeValue::Datetime(_) => Value::String(field.word()?).to_string(),
     })

@@ -55,7 +55,9 @@ impl<'t> Document<'t> {
                 TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => tables += 1,
                 // A dot makes a table in a key, but not in a number.
                 TokenKind::Dot => dots += 1,
-                TokenKind::Equals | TokenKind::RightSquareBracket => tables += std::mem::take(&mut dots),
+                TokenKind::Equals | TokenKind::RightSquareBracket => {
+                    tables += std::mem::take(&mut dots)
+                }
                 TokenKind::Comma | TokenKind::Newline => dots = 0,
                 _ => {}
             }
@@ -75,7 +77,11 @@ impl<'t> Document<'t> {
         let at = span.start.min(self.text.len());
         let begin = self.text[..at].rfind('\n').map_or(0, |newline| newline + 1);
         let number = self.text[..at].matches('\n').count() + 1;
-        let excerpt = excerpt::of(number as u64, &self.text[begin..], at - begin..span.end.max(at) - begin);
+        let excerpt = excerpt::of(
+            number as u64,
+            &self.text[begin..],
+            at - begin..span.end.max(at) - begin,
+        );
         (format!("{}:{number}", self.name), excerpt)
     }
 }
@@ -116,7 +122,10 @@ impl<'d> Field<'d> {
 
     /// A failure that shows this value.
     pub fn wrong(&self, message: impl Display) -> Failure {
-        self.locate(&self.name, Failure::usage("", message).hint("`millgrid schema job` describes every field"))
+        self.locate(
+            &self.name,
+            Failure::usage("", message).hint("`millgrid schema job` describes every field"),
+        )
     }
 
     /// Adds this value's position to a failure.
@@ -128,33 +137,47 @@ impl<'d> Field<'d> {
     /// The failure for a key that is none of `known`.
     pub fn unknown(&self, known: &[&str]) -> Failure {
         let (place, excerpt) = self.document.show(&self.key_span);
-        let failure = Failure::usage("", format!("{place}: there is no field `{}`", self.name)).excerpt(excerpt);
-        let is_path = ["inputs", "outputs"].iter().any(|table| self.name.split('.').rev().nth(2) == Some(table));
+        let failure = Failure::usage("", format!("{place}: there is no field `{}`", self.name))
+            .excerpt(excerpt);
+        let is_path = ["inputs", "outputs"]
+            .iter()
+            .any(|table| self.name.split('.').rev().nth(2) == Some(table));
         failure.hint(match words::nearest(self.key, known.iter().copied()) {
             Some(near) => format!("did you mean `{near}`?"),
-            None if is_path => format!("put a path with a dot in quotes; valid fields: {}", known.join(", ")),
+            None if is_path => format!(
+                "put a path with a dot in quotes; valid fields: {}",
+                known.join(", ")
+            ),
             None => format!("valid fields: {}", known.join(", ")),
         })
     }
 
     /// Counts bytes that the file expands to; a failure at this value once they are too many.
     pub fn charge(&self, bytes: usize) -> Result<(), Failure> {
-        self.vars.charge(bytes).map_err(|problem| self.wrong(problem))
+        self.vars
+            .charge(bytes)
+            .map_err(|problem| self.wrong(problem))
     }
 
     /// A text, with the file's variables in it.
     pub fn text(&self) -> Result<String, Failure> {
         match self.value.get_ref() {
             DeValue::String(text) => self.vars.fill(text).map_err(|problem| self.wrong(problem)),
-            other => Err(self.wrong(format!("{} instead of a string; put it in quotes", kind(other)))),
+            other => Err(self.wrong(format!(
+                "{} instead of a string; put it in quotes",
+                kind(other)
+            ))),
         }
     }
 
     /// A text or a number, as it is written.
     pub fn word(&self) -> Result<String, Failure> {
         match self.value.get_ref() {
-            DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().trim_start_matches('+').to_owned()),
-            DeValue::Integer(number) => match i128::from_str_radix(number.as_str(), number.radix()) {
+            DeValue::Integer(number) if number.radix() == 10 => {
+                Ok(number.as_str().trim_start_matches('+').to_owned())
+            }
+            DeValue::Integer(number) => match i128::from_str_radix(number.as_str(), number.radix())
+            {
                 Ok(number) => Ok(number.to_string()),
                 Err(_) => Err(self.wrong("the number is too large")),
             },
@@ -170,13 +193,17 @@ impl<'d> Field<'d> {
         match self.value.get_ref() {
             DeValue::Array(items) => {
                 self.charge(items.len().saturating_mul(ELEMENT_BYTES))?;
-                Ok(items.iter().map(|value| Field { value, ..self.clone() }))
+                Ok(items.iter().map(|value| Field {
+                    value,
+                    ..self.clone()
+                }))
             }
             DeValue::String(text) => {
                 let words = shlex::split(text).unwrap_or_else(|| vec![text.to_string()]);
-                Err(self
-                    .wrong("a string instead of a list")
-                    .hint(format!("write its words: {}", toml_edit::Array::from_iter(words))))
+                Err(self.wrong("a string instead of a list").hint(format!(
+                    "write its words: {}",
+                    toml_edit::Array::from_iter(words)
+                )))
             }
             other => Err(self.wrong(format!("{} instead of a list", kind(other)))),
         }
@@ -185,12 +212,15 @@ impl<'d> Field<'d> {
     /// The entries of a table: the inherited ones, then its own in the order in which they were written.
     pub fn entries(&self) -> Result<Vec<Self>, Failure> {
         let DeValue::Table(table) = self.value.get_ref() else {
-            return Err(
-                self.wrong(format!("{} instead of a table such as `{{ a = ... }}`", kind(self.value.get_ref())))
-            );
+            return Err(self.wrong(format!(
+                "{} instead of a table such as `{{ a = ... }}`",
+                kind(self.value.get_ref())
+            )));
         };
         if table.len() > MAX_KEYS {
-            return Err(self.wrong(format!("{} keys, {MAX_KEYS} at most", table.len())).hint("split the file"));
+            return Err(self
+                .wrong(format!("{} keys, {MAX_KEYS} at most", table.len()))
+                .hint("split the file"));
         }
         let dot = if self.name.is_empty() { "" } else { "." };
         let mut own = Vec::new();
@@ -198,31 +228,54 @@ impl<'d> Field<'d> {
             let (key_span, key) = (key.span(), key.get_ref().as_ref());
             // Every value below repeats the name, so a long one is cut short.
             let name = format!("{:.100}{dot}{key:.100}", self.name);
-            let mut field = Self { name, key, key_span, ..Self::root(self.document, value, self.vars) };
+            let mut field = Self {
+                name,
+                key,
+                key_span,
+                ..Self::root(self.document, value, self.vars)
+            };
             if MERGED_TABLES.contains(&key)
-                && let Some(default) =
-                    self.inherited.iter().find(|default| default.key == key && default.value.get_ref().is_table())
+                && let Some(default) = self
+                    .inherited
+                    .iter()
+                    .find(|default| default.key == key && default.value.get_ref().is_table())
             {
                 field.inherited = default.entries()?.into();
             }
             own.push(field);
         }
         own.sort_by_key(|field| field.key_span.start);
-        let inherited = self.inherited.iter().filter(|default| !table.contains_key(default.key)).cloned();
-        let all: Vec<Self> = inherited.chain(own).filter(|field| !self.taken.contains(&field.key)).collect();
-        self.charge(all.iter().map(|field| field.key.len() + ELEMENT_BYTES).sum())?;
+        let inherited = self
+            .inherited
+            .iter()
+            .filter(|default| !table.contains_key(default.key))
+            .cloned();
+        let all: Vec<Self> = inherited
+            .chain(own)
+            .filter(|field| !self.taken.contains(&field.key))
+            .collect();
+        self.charge(
+            all.iter()
+                .map(|field| field.key.len() + ELEMENT_BYTES)
+                .sum(),
+        )?;
         Ok(all)
     }
 
     /// The entry of a table with this key.
     pub fn get(&self, key: &str) -> Option<Self> {
-        self.entries().ok()?.into_iter().find(|field| field.key == key)
+        self.entries()
+            .ok()?
+            .into_iter()
+            .find(|field| field.key == key)
     }
 
     /// The deepest value that exists along a path of keys.
     pub fn nearest<'k>(&self, path: impl IntoIterator<Item = &'k str>) -> Self {
         path.into_iter()
-            .try_fold(self.clone(), |field, key| field.get(key).ok_or(Box::new(field)))
+            .try_fold(self.clone(), |field, key| {
+                field.get(key).ok_or(Box::new(field))
+            })
             .unwrap_or_else(|last| *last)
     }
 }

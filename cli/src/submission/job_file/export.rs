@@ -20,8 +20,9 @@ use crate::{
 /// Writes the file of a job. Its rows and local files aren't written out: they are named by the job's number.
 pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     let cannot = |what: &str| {
-        Failure::conflict(format!("job {id} can't be written as a file: {what}"))
-            .hint("`millgrid show JOB -o json` has its spec, and `millgrid retry JOB` runs it again")
+        Failure::conflict(format!("job {id} can't be written as a file: {what}")).hint(
+            "`millgrid show JOB -o json` has its spec, and `millgrid retry JOB` runs it again",
+        )
     };
     if spec.fork_server.is_some() || spec.answers {
         return Err(cannot("it runs functions of a Python program").hint("run that program again"));
@@ -29,18 +30,29 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     if let Some(setting) = setting_without_key(spec) {
         return Err(cannot(&format!("job files have no {setting}")));
     }
-    let script = std::str::from_utf8(&spec.script).map_err(|_| cannot("its script is not UTF-8 text"))?;
+    let script =
+        std::str::from_utf8(&spec.script).map_err(|_| cannot("its script is not UTF-8 text"))?;
     let words = Some(spec.command.iter().cloned().map(Word).collect());
-    let (command, arguments) = if script.is_empty() { (words, None) } else { (None, words) };
+    let (command, arguments) = if script.is_empty() {
+        (words, None)
+    } else {
+        (None, words)
+    };
     let job = JobTable {
         id: None,
         command,
         script: (!script.is_empty()).then(|| ScriptSource::Text(Verbatim(script.to_owned()))),
         arguments,
         array: spec.array.clone().map(|array| match array.rows {
-            Some(_) => ArrayOptions { rows_of: Some(id), ..ArrayOptions::default() },
+            Some(_) => ArrayOptions {
+                rows_of: Some(id),
+                ..ArrayOptions::default()
+            },
             None => ArrayOptions {
-                array: Some(Array { ranges: array.ranges, max_running: None }),
+                array: Some(Array {
+                    ranges: array.ranges,
+                    max_running: None,
+                }),
                 ..ArrayOptions::default()
             },
         }),
@@ -51,21 +63,34 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
         })),
         shared: Options::of_job(id, spec),
     };
-    let mut job = job.serialize(ValueSerializer::new()).map_err(|error| cannot(&error.to_string()))?;
+    let mut job = job
+        .serialize(ValueSerializer::new())
+        .map_err(|error| cannot(&error.to_string()))?;
     prune(&mut job);
     let mut notes = match spec.script_path.as_str() {
         "" => String::new(),
         path => {
-            format!("# `script` was made from {path:?}. To run a changed one, replace it with `script.file = PATH`.\n")
+            format!(
+                "# `script` was made from {path:?}. To run a changed one, replace it with `script.file = PATH`.\n"
+            )
         }
     };
-    if spec.image.as_ref().is_some_and(|image| image.start_in_workdir) && spec.chdir.is_empty() {
+    if spec
+        .image
+        .as_ref()
+        .is_some_and(|image| image.start_in_workdir)
+        && spec.chdir.is_empty()
+    {
         notes += "# The job always started in its image's WORKDIR. If that is `/`, or with inputs or outputs, set `chdir`.\n";
     }
     if !spec.annotation.is_empty() {
         notes += "# The data that the submitting program attached to the job is left out.\n";
     }
-    Ok(format!("schema = \"{SCHEMA}\"\nname = {}\n\n[[job]]\n{notes}{}", Value::from(&spec.name), lines(&job)))
+    Ok(format!(
+        "schema = \"{SCHEMA}\"\nname = {}\n\n[[job]]\n{notes}{}",
+        Value::from(&spec.name),
+        lines(&job)
+    ))
 }
 
 /// A setting that only the API offers, and without which the job would run differently.
@@ -78,10 +103,20 @@ fn setting_without_key(spec: &JobSpec) -> Option<&'static str> {
             "retry rules for single signals",
             rules.any(|rule| rule.cause() == Cause::Signal && !rule.exit_codes.is_empty()),
         ),
-        ("commands or variables for single nodes", !spec.node_overrides.is_empty()),
-        ("syntax for its mounts", spec.mounts.iter().any(|one| mount::parse(&mount::written(one)).as_ref() != Ok(one))),
+        (
+            "commands or variables for single nodes",
+            !spec.node_overrides.is_empty(),
+        ),
+        (
+            "syntax for its mounts",
+            spec.mounts
+                .iter()
+                .any(|one| mount::parse(&mount::written(one)).as_ref() != Ok(one)),
+        ),
     ];
-    settings.into_iter().find_map(|(setting, is_used)| is_used.then_some(setting))
+    settings
+        .into_iter()
+        .find_map(|(setting, is_used)| is_used.then_some(setting))
 }
 
 /// Removes the keys that are false or empty, and returns whether anything is left.
@@ -91,12 +126,29 @@ fn prune(value: &mut Value) -> bool {
             table.retain(|_, value| prune(value));
             !table.is_empty()
         }
-        Value::Array(list) => list.iter_mut().map(prune).filter(|is_left| *is_left).count() > 0,
+        Value::Array(list) => {
+            list.iter_mut()
+                .map(prune)
+                .filter(|is_left| *is_left)
+                .count()
+                > 0
+        }
         other => other.as_bool() != Some(false),
     }
 }
 
 fn lines(table: &Value) -> String {
-    let line = |(key, value)| if key == "shared" { lines(value) } else { format!("{key} = {value}\n") };
-    table.as_inline_table().into_iter().flatten().map(line).collect()
+    let line = |(key, value)| {
+        if key == "shared" {
+            lines(value)
+        } else {
+            format!("{key} = {value}\n")
+        }
+    };
+    table
+        .as_inline_table()
+        .into_iter()
+        .flatten()
+        .map(line)
+        .collect()
 }

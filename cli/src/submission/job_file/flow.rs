@@ -17,7 +17,11 @@ use crate::{
 pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
     let mut ids = BTreeMap::new();
     for (number, job) in jobs.iter().enumerate() {
-        if let Some(id) = job.id.as_ref().filter(|id| ids.insert(String::clone(id), number).is_some()) {
+        if let Some(id) = job
+            .id
+            .as_ref()
+            .filter(|id| ids.insert(String::clone(id), number).is_some())
+        {
             let failure = Failure::usage("", format!("the job id `{id}` is used twice"))
                 .hint("give each `[[job]]` an `id` of its own");
             return Err(job.field.nearest(["id"]).locate("id", failure));
@@ -31,30 +35,54 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
             match (ids.get(&after.job), after.job.parse()) {
                 (Some(other), _) => of_file.push((*other, after)),
                 (None, Ok(known)) => wait_for(&mut job.options, known, &after),
-                (None, Err(_)) => return Err(unknown(&job.field.nearest(["after", &after.job]), &after.job, &ids)),
+                (None, Err(_)) => {
+                    return Err(unknown(
+                        &job.field.nearest(["after", &after.job]),
+                        &after.job,
+                        &ids,
+                    ));
+                }
             }
         }
         for (at, input) in job.options.input.iter_mut().enumerate() {
-            let StagedInput::Fetched(input) = input else { continue };
-            let Some((id, other)) = producer(input, &ids, &job.field)? else { continue };
-            input.source.replace_range(.."job:".len() + id.len(), "job:0");
+            let StagedInput::Fetched(input) = input else {
+                continue;
+            };
+            let Some((id, other)) = producer(input, &ids, &job.field)? else {
+                continue;
+            };
+            input
+                .source
+                .replace_range(.."job:".len() + id.len(), "job:0");
             links.push((number, at, other));
             if !of_file.iter().any(|(known, _)| *known == other) {
-                of_file
-                    .push((other, After { job: id, condition: DependencyCondition::Success, exit_codes: Vec::new() }));
+                of_file.push((
+                    other,
+                    After {
+                        job: id,
+                        condition: DependencyCondition::Success,
+                        exit_codes: Vec::new(),
+                    },
+                ));
             }
         }
         waits.push(of_file);
     }
     let order = sorted(&waits).map_err(|left| cycle(jobs, &waits, &left))?;
     let mut position = vec![0; jobs.len()];
-    order.iter().enumerate().for_each(|(at, job)| position[*job] = at as u32);
+    order
+        .iter()
+        .enumerate()
+        .for_each(|(at, job)| position[*job] = at as u32);
     for (job, at, other) in links {
         if let StagedInput::Fetched(input) = &mut jobs[job].options.input[at] {
             input.jobs_back = position[job] - position[other];
         }
     }
-    let edges = waits.iter().enumerate().flat_map(|(job, waits)| waits.iter().map(move |wait| (job, wait)));
+    let edges = waits
+        .iter()
+        .enumerate()
+        .flat_map(|(job, waits)| waits.iter().map(move |wait| (job, wait)));
     let edge = |(job, (other, after)): (usize, &(usize, After))| Edge {
         from: position[*other],
         to: position[job],
@@ -71,10 +99,12 @@ pub fn check_outputs(jobs: &[PreparedJob]) -> Result<(), Failure> {
         for input in job.spec.inputs.iter().filter(|input| input.jobs_back > 0) {
             let other = &jobs[position - input.jobs_back as usize].spec;
             if other.outputs.is_empty() {
-                let message = format!("the input `{}` comes from `{}`, which has no outputs", input.path, other.name);
-                return Err(
-                    Failure::usage("", message).hint("give that job some, e.g. `outputs = { \"results/\" = true }`")
+                let message = format!(
+                    "the input `{}` comes from `{}`, which has no outputs",
+                    input.path, other.name
                 );
+                return Err(Failure::usage("", message)
+                    .hint("give that job some, e.g. `outputs = { \"results/\" = true }`"));
             }
         }
     }
@@ -82,19 +112,30 @@ pub fn check_outputs(jobs: &[PreparedJob]) -> Result<(), Failure> {
 }
 
 /// The id and the index in the file of the job in a source `job:ID[.INDEX]/PATH`; `None` for any other source.
-fn producer(input: &Input, ids: &BTreeMap<String, usize>, job: &Field<'_>) -> Result<Option<(String, usize)>, Failure> {
-    let Some((task, _)) = input.source.strip_prefix("job:").and_then(|rest| rest.split_once('/')) else {
+fn producer(
+    input: &Input,
+    ids: &BTreeMap<String, usize>,
+    job: &Field<'_>,
+) -> Result<Option<(String, usize)>, Failure> {
+    let Some((task, _)) = input
+        .source
+        .strip_prefix("job:")
+        .and_then(|rest| rest.split_once('/'))
+    else {
         return Ok(None);
     };
     // Both an id and a placeholder may contain dots.
     let fixed = task.split('{').next().unwrap_or(task);
-    let indexed = fixed.rsplit_once('.').filter(|(_, index)| index.bytes().all(|byte| byte.is_ascii_digit()));
+    let indexed = fixed
+        .rsplit_once('.')
+        .filter(|(_, index)| index.bytes().all(|byte| byte.is_ascii_digit()));
     let id = indexed.map_or(task, |(id, _)| id);
     if matches!(id.parse(), Ok(JobRef::Id(_))) {
         return Ok(None);
     }
     let found = ids.get_key_value(task).or(ids.get_key_value(id));
-    let (id, other) = found.ok_or_else(|| unknown(&job.nearest(["inputs", &input.path]), id, ids))?;
+    let (id, other) =
+        found.ok_or_else(|| unknown(&job.nearest(["inputs", &input.path]), id, ids))?;
     Ok(Some((id.clone(), *other)))
 }
 
@@ -103,7 +144,9 @@ fn unknown(field: &Field<'_>, id: &str, ids: &BTreeMap<String, usize>) -> Failur
         Some(near) => format!("did you mean `{near}`?"),
         None => "name a job's `id`, or the number of one that was submitted before".to_owned(),
     };
-    field.wrong(format!("no job of this file is called `{id}`")).hint(hint)
+    field
+        .wrong(format!("no job of this file is called `{id}`"))
+        .hint(hint)
 }
 
 /// A topological sort that always takes the first ready job in the file. On a cycle, it returns the number of unmet
@@ -111,7 +154,10 @@ fn unknown(field: &Field<'_>, id: &str, ids: &BTreeMap<String, usize>) -> Failur
 fn sorted(waits: &[Vec<(usize, After)>]) -> Result<Vec<usize>, Vec<usize>> {
     let mut left: Vec<usize> = waits.iter().map(Vec::len).collect();
     let mut followers = vec![Vec::new(); waits.len()];
-    for (job, (other, _)) in waits.iter().enumerate().flat_map(|(job, waits)| waits.iter().map(move |wait| (job, wait)))
+    for (job, (other, _)) in waits
+        .iter()
+        .enumerate()
+        .flat_map(|(job, waits)| waits.iter().map(move |wait| (job, wait)))
     {
         followers[*other].push(job);
     }
@@ -142,12 +188,17 @@ fn cycle(jobs: &[Job<'_>], waits: &[Vec<(usize, After)>], left: &[usize]) -> Fai
     }
     let (begin, mut names) = (at, Vec::new());
     loop {
-        let Some((other, after)) = next(at) else { return Failure::usage("", "jobs wait for one another") };
+        let Some((other, after)) = next(at) else {
+            return Failure::usage("", "jobs wait for one another");
+        };
         names.push(format!("`{}`", after.job));
         if *other == begin {
             names.reverse();
             let field = jobs[at].field.nearest(["after", &after.job]);
-            return field.wrong(format!("jobs that wait for one another never start: {}", names.join(", ")));
+            return field.wrong(format!(
+                "jobs that wait for one another never start: {}",
+                names.join(", ")
+            ));
         }
         at = *other;
     }
@@ -159,7 +210,10 @@ fn wait_for(options: &mut Options, job: JobRef, after: &After) {
         DependencyCondition::Any => options.after_any.push(job),
         DependencyCondition::Failure => options.after_failed.push(job),
         DependencyCondition::Element => options.after_element.push(job),
-        DependencyCondition::ExitCode => options.after_exit.push(AfterExit { job, codes: after.exit_codes.clone() }),
+        DependencyCondition::ExitCode => options.after_exit.push(AfterExit {
+            job,
+            codes: after.exit_codes.clone(),
+        }),
         DependencyCondition::Success | DependencyCondition::Unspecified => options.after.push(job),
     }
 }

@@ -23,7 +23,10 @@ use crate::{
 /// `{attempt}` and the columns of the task's row.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(title = "Millgrid job file", extend("required" = ["job"]))]
-#[allow(dead_code, reason = "variables and jobs are read apart, and defaults again with each job")]
+#[allow(
+    dead_code,
+    reason = "variables and jobs are read apart, and defaults again with each job"
+)]
 pub struct JobFile {
     /// The version of the file format.
     #[schemars(extend("const" = SCHEMA))]
@@ -134,15 +137,23 @@ impl Form for Tasks {
     fn parse(self) -> Result<ArrayOptions, Malformed> {
         match self {
             Self::Table(table) if table.is_array() => Ok(table),
-            Self::Table(_) => {
-                Err(Malformed::new("the array has no tasks; set one of range, lines, csv, jsonl and sweep"))
-            }
-            Self::Other(ranges) => Ok(ArrayOptions { array: Some(ranges.parse()?), ..ArrayOptions::default() }),
+            Self::Table(_) => Err(Malformed::new(
+                "the array has no tasks; set one of range, lines, csv, jsonl and sweep",
+            )),
+            Self::Other(ranges) => Ok(ArrayOptions {
+                array: Some(ranges.parse()?),
+                ..ArrayOptions::default()
+            }),
         }
     }
 
     fn write(tasks: &ArrayOptions) -> impl Serialize {
-        tasks.array.as_ref().map_or(json!({ "rows_of": tasks.rows_of }), |array| json!(Ranges::write(array)))
+        tasks
+            .array
+            .as_ref()
+            .map_or(json!({ "rows_of": tasks.rows_of }), |array| {
+                json!(Ranges::write(array))
+            })
     }
 }
 
@@ -185,16 +196,35 @@ impl EntryForm for Condition {
         let (condition, exit_codes) = match self {
             Self::List(all) => return OneOrMore::List(all).parse_entry(job),
             Self::Table { exit_code } => (DependencyCondition::ExitCode, exit_code.parse()?),
-            Self::Text(text) => {
-                (CONDITIONS.iter().find(|(word, _)| *word == text).ok_or(Malformed::new(UNKNOWN))?.1, Vec::new())
-            }
+            Self::Text(text) => (
+                CONDITIONS
+                    .iter()
+                    .find(|(word, _)| *word == text)
+                    .ok_or(Malformed::new(UNKNOWN))?
+                    .1,
+                Vec::new(),
+            ),
         };
-        Ok(vec![After { job: job.to_owned(), condition, exit_codes }])
+        Ok(vec![After {
+            job: job.to_owned(),
+            condition,
+            exit_codes,
+        }])
     }
 
     fn write_entry(after: &After) -> Option<(String, Value)> {
-        let (word, _) = CONDITIONS.iter().find(|(_, known)| *known == after.condition).unwrap_or(&CONDITIONS[0]);
+        let (word, _) = CONDITIONS
+            .iter()
+            .find(|(_, known)| *known == after.condition)
+            .unwrap_or(&CONDITIONS[0]);
         let by_code = after.condition == DependencyCondition::ExitCode;
-        Some((after.job.clone(), if by_code { json!({ "exit_code": after.exit_codes }) } else { json!(word) }))
+        Some((
+            after.job.clone(),
+            if by_code {
+                json!({ "exit_code": after.exit_codes })
+            } else {
+                json!(word)
+            },
+        ))
     }
 }

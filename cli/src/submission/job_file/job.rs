@@ -38,19 +38,34 @@ pub struct Job<'d> {
 impl<'d> Job<'d> {
     /// Reads a job. Its local paths are relative to `folder`.
     pub fn read(field: Field<'d>, name: Option<&str>, folder: &Path) -> Result<Self, Failure> {
-        let JobTable { id, command, script, arguments, array, after, shared: mut options } =
-            deserializer::read(&field)?;
+        let JobTable {
+            id,
+            command,
+            script,
+            arguments,
+            array,
+            after,
+            shared: mut options,
+        } = deserializer::read(&field)?;
         let wrong = |key, message: &str| field.nearest([key]).wrong(message);
-        let id = id.map(|id| check_id(id.0).map_err(|problem| wrong("id", problem))).transpose()?;
+        let id = id
+            .map(|id| check_id(id.0).map_err(|problem| wrong("id", problem)))
+            .transpose()?;
         match (&command, &script) {
             (Some(_), Some(_)) => {
-                return Err(wrong("script", "a job has a command or a script; a script's arguments are `arguments`"));
+                return Err(wrong(
+                    "script",
+                    "a job has a command or a script; a script's arguments are `arguments`",
+                ));
             }
             (Some(words), _) if words.first().is_none_or(|word| word.0.is_empty()) => {
                 return Err(wrong("command", "it is empty; name a program"));
             }
             (Some(_), None) if arguments.as_ref().is_some_and(|words| !words.is_empty()) => {
-                return Err(wrong("arguments", "only a script takes them; add these words to `command`"));
+                return Err(wrong(
+                    "arguments",
+                    "only a script takes them; add these words to `command`",
+                ));
             }
             (None, None) if field.value.get_ref().get("image").is_none() => {
                 return Err(field.wrong("the job has nothing to run; set `command` or `script`"));
@@ -58,10 +73,14 @@ impl<'d> Job<'d> {
             _ => {}
         }
         let script = script.map(|source| match source {
-            ScriptSource::Text(text) => script::of_text(id.as_deref().unwrap_or("script").to_owned(), text.0.into()),
+            ScriptSource::Text(text) => {
+                script::of_text(id.as_deref().unwrap_or("script").to_owned(), text.0.into())
+            }
             ScriptSource::Table { file } => script::read(&folder.join(file).to_string_lossy()),
         });
-        let script = script.transpose().map_err(|failure| field.nearest(["script"]).locate("job.script", failure))?;
+        let script = script
+            .transpose()
+            .map_err(|failure| field.nearest(["script"]).locate("job.script", failure))?;
         field.charge(script.as_ref().map_or(0, |script| script.body.len()))?;
 
         options.name = match (name, id.as_deref()) {
@@ -75,24 +94,50 @@ impl<'d> Job<'d> {
         if position("array") > position("max_running") {
             options.max_running = options.tasks.limit.or(options.max_running);
         }
-        if let Some(last) = options.environment_choices().into_iter().max_by_key(|&key| position(key)) {
+        if let Some(last) = options
+            .environment_choices()
+            .into_iter()
+            .max_by_key(|&key| position(key))
+        {
             options.keep_environment(last);
         }
         resolve_paths(&mut options, folder).map_err(|failure| locate(&field, failure))?;
-        let command = command.or(arguments).into_iter().flatten().map(|word| word.0).collect();
-        Ok(Self { id, options, script, command, after, field })
+        let command = command
+            .or(arguments)
+            .into_iter()
+            .flatten()
+            .map(|word| word.0)
+            .collect();
+        Ok(Self {
+            id,
+            options,
+            script,
+            command,
+            after,
+            field,
+        })
     }
 }
 
 /// Turns a failure about a job's flags into one about its keys, at their position.
 pub fn locate(job: &Field<'_>, failure: Failure) -> Failure {
     let keys = schema::keys_of_flags();
-    let key = keys.get(failure.option()).map_or(failure.option(), String::as_str).to_owned();
-    job.nearest(key.split('.')).locate(if key.is_empty() { "job" } else { &key }, failure.rename_flags(&keys))
+    let key = keys
+        .get(failure.option())
+        .map_or(failure.option(), String::as_str)
+        .to_owned();
+    job.nearest(key.split('.')).locate(
+        if key.is_empty() { "job" } else { &key },
+        failure.rename_flags(&keys),
+    )
 }
 
 fn check_id(id: String) -> Result<String, &'static str> {
-    if id.is_empty() || !id.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_' | '.')) {
+    if id.is_empty()
+        || !id
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_' | '.'))
+    {
         return Err("an id may contain only ASCII letters, digits, `-`, `_` and `.`");
     }
     if id == "last" || id.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -102,11 +147,23 @@ fn check_id(id: String) -> Result<String, &'static str> {
 }
 
 fn resolve_paths(options: &mut Options, folder: &Path) -> Result<(), Failure> {
-    let rows = [&mut options.tasks.each_line, &mut options.tasks.each_csv, &mut options.tasks.each_jsonl];
-    for file in rows.into_iter().flatten().filter(|file| file.as_os_str() != "-") {
+    let rows = [
+        &mut options.tasks.each_line,
+        &mut options.tasks.each_csv,
+        &mut options.tasks.each_jsonl,
+    ];
+    for file in rows
+        .into_iter()
+        .flatten()
+        .filter(|file| file.as_os_str() != "-")
+    {
         *file = folder.join(&file);
     }
-    for upload in [&mut options.ship, &mut options.requirements, &mut options.conda] {
+    for upload in [
+        &mut options.ship,
+        &mut options.requirements,
+        &mut options.conda,
+    ] {
         if let Some(Upload::Local(file)) = upload {
             *file = folder.join(&file);
         }
@@ -117,7 +174,8 @@ fn resolve_paths(options: &mut Options, folder: &Path) -> Result<(), Failure> {
         }
     }
     if let Some(text) = &mut options.image {
-        *text = image::reference(text, folder).map_err(|problem| Failure::usage("image", problem))?;
+        *text =
+            image::reference(text, folder).map_err(|problem| Failure::usage("image", problem))?;
     }
     Ok(())
 }

@@ -4,8 +4,8 @@ use std::fs;
 
 use proptest::prelude::*;
 use proto::v1::{
-    Blob, Cause, Constraint, Dependency, DependencyCondition, Input, JobSpec, LocalFile, Output, Resources,
-    RetryPolicy, RetryRule, Rows, TaskArray,
+    Blob, Cause, Constraint, Dependency, DependencyCondition, Input, JobSpec, LocalFile, Output,
+    Resources, RetryPolicy, RetryRule, Rows, TaskArray,
 };
 
 use super::*;
@@ -40,74 +40,180 @@ env     = { LEVEL = "9" }
 
 fn read_text(text: &str, set: &[(&str, &str)]) -> Result<Flow, Failure> {
     let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("samples.csv"), "sample,fastq\na,s3://lab/a.fq\nb,s3://lab/b.fq\n").unwrap();
-    let set: Vec<_> = set.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    of_text(Document { name: "f", text }, folder.path(), &set, &Options::default(), None)
+    fs::write(
+        folder.path().join("samples.csv"),
+        "sample,fastq\na,s3://lab/a.fq\nb,s3://lab/b.fq\n",
+    )
+    .unwrap();
+    let set: Vec<_> = set
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect();
+    of_text(
+        Document { name: "f", text },
+        folder.path(),
+        &set,
+        &Options::default(),
+        None,
+    )
 }
 
 #[test]
 fn an_input_from_another_job_of_the_file_waits_for_it() {
     let flow = |source: &str, more: &str| {
         let job = |id: &str, rest: &str| format!("[[job]]\nid = '{id}'\ncommand = ['x']\n{rest}\n");
-        let merge = job("merge", &format!("inputs = {{ a = '{source}', b = '{source}' }}\n{more}"));
-        read_text(&[merge, job("map.v2", "outputs.x = true"), job("bare", "")].concat(), &[])
+        let merge = job(
+            "merge",
+            &format!("inputs = {{ a = '{source}', b = '{source}' }}\n{more}"),
+        );
+        read_text(
+            &[merge, job("map.v2", "outputs.x = true"), job("bare", "")].concat(),
+            &[],
+        )
     };
     for rest in ["/x", "/", ".7/x", ".{index}/x", ".{task.id}/"] {
         let flow = flow(&format!("job:map.v2{rest}"), "after.bare = 'any'").unwrap();
         assert_eq!(
             flow.jobs[2].spec.inputs[0],
-            Input { source: format!("job:0{rest}"), path: "a".into(), jobs_back: 2 }
+            Input {
+                source: format!("job:0{rest}"),
+                path: "a".into(),
+                jobs_back: 2
+            }
         );
-        let edges = Vec::from_iter(flow.edges.iter().map(|edge| (edge.from, edge.to, edge.condition())));
-        assert_eq!(edges, [(1, 2, DependencyCondition::Any), (0, 2, DependencyCondition::Success)]);
+        let edges = Vec::from_iter(
+            flow.edges
+                .iter()
+                .map(|edge| (edge.from, edge.to, edge.condition())),
+        );
+        assert_eq!(
+            edges,
+            [
+                (1, 2, DependencyCondition::Any),
+                (0, 2, DependencyCondition::Success)
+            ]
+        );
     }
     let explicit = flow("job:map.v2/", "after.'map.v2' = 'any'").unwrap().edges;
-    assert_eq!(Vec::from_iter(explicit.iter().map(Edge::condition)), [DependencyCondition::Any]);
+    assert_eq!(
+        Vec::from_iter(explicit.iter().map(Edge::condition)),
+        [DependencyCondition::Any]
+    );
     assert!(flow("job:41.7/x", "").unwrap().edges.is_empty());
-    for (source, problem) in
-        [("job:mop.1/", "called `mop`"), ("job:merge/", "never start"), ("job:bare/", "no outputs")]
-    {
-        assert!(flow(source, "").unwrap_err().to_string().contains(problem), "{source}");
+    for (source, problem) in [
+        ("job:mop.1/", "called `mop`"),
+        ("job:merge/", "never start"),
+        ("job:bare/", "no outputs"),
+    ] {
+        assert!(
+            flow(source, "").unwrap_err().to_string().contains(problem),
+            "{source}"
+        );
     }
 }
 
 #[test]
 fn the_example_of_the_documentation_is_a_flow() {
     let flow = read_text(EXAMPLE, &[("batch", "x")]).unwrap();
-    let [align, merge] = flow.jobs.as_slice() else { panic!("two jobs") };
-    assert_eq!((align.spec.name.as_str(), merge.spec.name.as_str()), ("align-x/align", "align-x/merge"));
+    let [align, merge] = flow.jobs.as_slice() else {
+        panic!("two jobs")
+    };
+    assert_eq!(
+        (align.spec.name.as_str(), merge.spec.name.as_str()),
+        ("align-x/align", "align-x/merge")
+    );
     assert_eq!(align.spec.inputs[0].source, "s3://lab/ref/hg38.fa");
     assert_eq!(align.spec.inputs[1].source, "{row.fastq}");
-    assert_eq!((align.spec.max_running, align.spec.max_failures, merge.spec.max_running), (100, 10, 0));
-    let resources = Resources { cpu_milli: 4000, memory_mib: 8192, gpus: 0, scratch_gib: 50 };
-    assert_eq!((align.spec.resources, merge.spec.resources), (Some(resources), Some(resources)));
+    assert_eq!(
+        (
+            align.spec.max_running,
+            align.spec.max_failures,
+            merge.spec.max_running
+        ),
+        (100, 10, 0)
+    );
+    let resources = Resources {
+        cpu_milli: 4000,
+        memory_mib: 8192,
+        gpus: 0,
+        scratch_gib: 50,
+    };
+    assert_eq!(
+        (align.spec.resources, merge.spec.resources),
+        (Some(resources), Some(resources))
+    );
     let rules = align.spec.retry.clone().unwrap().rules;
-    assert_eq!((rules.len(), rules[1].exit_codes[0], rules[2].memory_factor_milli), (3, 75, 1500));
-    assert_eq!(align.first_rows[1], r#"{"sample":"b","fastq":"s3://lab/b.fq"}"#);
+    assert_eq!(
+        (
+            rules.len(),
+            rules[1].exit_codes[0],
+            rules[2].memory_factor_milli
+        ),
+        (3, 75, 1500)
+    );
+    assert_eq!(
+        align.first_rows[1],
+        r#"{"sample":"b","fastq":"s3://lab/b.fq"}"#
+    );
     let success = DependencyCondition::Success.into();
-    assert_eq!(flow.edges, [Edge { from: 0, to: 1, condition: success, exit_codes: vec![] }]);
+    assert_eq!(
+        flow.edges,
+        [Edge {
+            from: 0,
+            to: 1,
+            condition: success,
+            exit_codes: vec![]
+        }]
+    );
 }
 
 #[test]
 fn options_of_the_command_line_stand_above_the_file() {
-    let above = Options { queue: Some("gpu".to_owned()), name: Some("n".to_owned()), hold: true, ..Options::default() };
+    let above = Options {
+        queue: Some("gpu".to_owned()),
+        name: Some("n".to_owned()),
+        hold: true,
+        ..Options::default()
+    };
     let text = "name = 'm'\nqueue = 'cpu'\n[[job]]\nid = 'a'\ncommand = ['x']\n";
-    let flow = of_text(Document { name: "f", text }, Path::new(""), &[], &above, None).unwrap();
+    let flow = of_text(
+        Document { name: "f", text },
+        Path::new(""),
+        &[],
+        &above,
+        None,
+    )
+    .unwrap();
     let spec = &flow.jobs[0].spec;
-    assert_eq!((spec.queue.as_str(), spec.name.as_str(), spec.hold), ("gpu", "n/a", true));
+    assert_eq!(
+        (spec.queue.as_str(), spec.name.as_str(), spec.hold),
+        ("gpu", "n/a", true)
+    );
 }
 
 #[test]
 fn jobs_are_submitted_behind_what_they_wait_for() {
-    let job = |id: &str, after: &str| format!("[[job]]\nid = '{id}'\ncommand = ['x']\nafter = {{ {after} }}\n");
+    let job = |id: &str, after: &str| {
+        format!("[[job]]\nid = '{id}'\ncommand = ['x']\nafter = {{ {after} }}\n")
+    };
     let text = job("c", "b = 'any', a = ['failed', { exit_code = 3 }]")
         + &job("a", "41 = 'element'")
         + &job("b", "a = 'success'");
     let flow = read_text(&text, &[]).unwrap();
-    let names: Vec<&str> = flow.jobs.iter().map(|built| built.spec.name.as_str()).collect();
-    assert_eq!((names, flow.positions), (vec!["a", "b", "c"], vec![2, 0, 1]));
-    let edges: Vec<_> =
-        flow.edges.iter().map(|edge| (edge.from, edge.to, edge.condition().as_str_name().len())).collect();
+    let names: Vec<&str> = flow
+        .jobs
+        .iter()
+        .map(|built| built.spec.name.as_str())
+        .collect();
+    assert_eq!(
+        (names, flow.positions),
+        (vec!["a", "b", "c"], vec![2, 0, 1])
+    );
+    let edges: Vec<_> = flow
+        .edges
+        .iter()
+        .map(|edge| (edge.from, edge.to, edge.condition().as_str_name().len()))
+        .collect();
     assert_eq!(edges.len(), 4);
     assert!(flow.edges.iter().all(|edge| edge.from < edge.to));
     assert_eq!(flow.jobs[0].spec.after[0].job_id, 41);
@@ -129,17 +235,35 @@ fn the_schema_takes_and_refuses_what_the_parser_does() {
         );
         let document: toml::Value = toml::from_str(text).unwrap();
         let document = serde_json::to_value(document).unwrap();
-        assert_eq!(schema::takes(&schema, &schema, &document), taken, "the schema: {text}");
+        assert_eq!(
+            schema::takes(&schema, &schema, &document),
+            taken,
+            "the schema: {text}"
+        );
     };
     check(EXAMPLE, true);
     check("name = 'x'", false);
     check("job = []", false);
     let mut cases = 0;
-    for line in FIELDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in FIELDS
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
         let (taken, fields) = line.split_once(' ').unwrap();
         let (top, fields) = fields.split_once(" // ").unwrap_or(("", fields));
-        let command = if fields.contains("command") || fields.contains("script") { "" } else { "command = ['x']\n" };
-        check(&format!("{}\n[[job]]\n{command}{}", top.replace("; ", "\n"), fields.replace("; ", "\n")), taken == "+");
+        let command = if fields.contains("command") || fields.contains("script") {
+            ""
+        } else {
+            "command = ['x']\n"
+        };
+        check(
+            &format!(
+                "{}\n[[job]]\n{command}{}",
+                top.replace("; ", "\n"),
+                fields.replace("; ", "\n")
+            ),
+            taken == "+",
+        );
         cases += 1;
     }
     assert!(cases > 100, "{cases}");
@@ -149,22 +273,58 @@ fn the_schema_takes_and_refuses_what_the_parser_does() {
 fn a_mistake_is_shown_in_its_place() {
     for (text, expected) in [
         ("a = ", "f:1: not TOML"),
-        ("[[job]]\ncommand = ['x']\nresources = { mem = '8' }", "f:3: `job.resources.mem`: a size needs a unit"),
-        ("[[job]]\ncomand = ['x']", "f:2: there is no field `job.comand`"),
-        ("[[job]]\nid = 'a'", "f:1: `job`: the job has nothing to run"),
-        ("[[job]]\ncommand = 'a b'", "f:2: `job.command`: a string instead of a list"),
-        ("command = ['x']", "f:1: `command`: this field belongs to a job"),
-        ("[[job]]\ncommand = ['x', '{nosuch}']", "f:2: `command`: the placeholder `{nosuch}` has no value"),
-        ("[[job]]\ncommand = ['x']\narray = { csv = 'no.csv' }", "f:3: `array.csv`: can't read"),
+        (
+            "[[job]]\ncommand = ['x']\nresources = { mem = '8' }",
+            "f:3: `job.resources.mem`: a size needs a unit",
+        ),
+        (
+            "[[job]]\ncomand = ['x']",
+            "f:2: there is no field `job.comand`",
+        ),
+        (
+            "[[job]]\nid = 'a'",
+            "f:1: `job`: the job has nothing to run",
+        ),
+        (
+            "[[job]]\ncommand = 'a b'",
+            "f:2: `job.command`: a string instead of a list",
+        ),
+        (
+            "command = ['x']",
+            "f:1: `command`: this field belongs to a job",
+        ),
+        (
+            "[[job]]\ncommand = ['x', '{nosuch}']",
+            "f:2: `command`: the placeholder `{nosuch}` has no value",
+        ),
+        (
+            "[[job]]\ncommand = ['x']\narray = { csv = 'no.csv' }",
+            "f:3: `array.csv`: can't read",
+        ),
         (
             "[[job]]\ncommand = ['x']\nat_most_once = true\nretry = { retries = 1 }",
             "f:4: `retry.retries`: a job with `at_most_once`",
         ),
-        ("[[job]]\ncommand = ['x']\nready_time = '1m'", "f:3: `ready_time`: it applies only to a multi-node job"),
-        ("[[job]]\ncommand = ['x']\nnodes = 2\narray = '0-3'", "f:3: `nodes`: a multi-node job can't be an array"),
-        ("[[job]]\ncommand = ['x', '{slot}']", "f:2: `command`: the placeholder `{slot}` has no value"),
-        ("[defaults]\nchdir = 'x'\n[[job]]\ncommand = ['x']", "f:2: `chdir`: `x` is not absolute"),
-        ("[[job]]\ncommand = ['x']\nafter = { b = 'any' }", "f:3: `job.after.b`: no job of this file is called `b`"),
+        (
+            "[[job]]\ncommand = ['x']\nready_time = '1m'",
+            "f:3: `ready_time`: it applies only to a multi-node job",
+        ),
+        (
+            "[[job]]\ncommand = ['x']\nnodes = 2\narray = '0-3'",
+            "f:3: `nodes`: a multi-node job can't be an array",
+        ),
+        (
+            "[[job]]\ncommand = ['x', '{slot}']",
+            "f:2: `command`: the placeholder `{slot}` has no value",
+        ),
+        (
+            "[defaults]\nchdir = 'x'\n[[job]]\ncommand = ['x']",
+            "f:2: `chdir`: `x` is not absolute",
+        ),
+        (
+            "[[job]]\ncommand = ['x']\nafter = { b = 'any' }",
+            "f:3: `job.after.b`: no job of this file is called `b`",
+        ),
         (
             "[[job]]\nid = 'a'\ncommand = ['x']\nafter = { a = 'any' }",
             "f:4: `job.after.a`: jobs that wait for one another",
@@ -173,13 +333,24 @@ fn a_mistake_is_shown_in_its_place() {
             "[[job]]\nid = 'a'\ncommand = ['x']\n[[job]]\nid = 'a'\ncommand = ['x']",
             "f:5: `id`: the job id `a` is used twice",
         ),
-        ("vars = { a = '{a}' }\n[[job]]\ncommand = ['{a}']", "f:3: `job.command`: the variable `a` is part"),
+        (
+            "vars = { a = '{a}' }\n[[job]]\ncommand = ['{a}']",
+            "f:3: `job.command`: the variable `a` is part",
+        ),
     ] {
         let message = read_text(text, &[]).unwrap_err().to_string();
         assert!(message.starts_with(expected), "{text}\n{message}");
     }
-    let unused = read_text("vars = { lr = 1 }\n[[job]]\ncommand = ['x']", &[("ls", "2")]).unwrap_err().to_string();
-    assert_eq!(unused, "--set: nothing in f is called `{ls}`; there are `lr`");
+    let unused = read_text(
+        "vars = { lr = 1 }\n[[job]]\ncommand = ['x']",
+        &[("ls", "2")],
+    )
+    .unwrap_err()
+    .to_string();
+    assert_eq!(
+        unused,
+        "--set: nothing in f is called `{ls}`; there are `lr`"
+    );
 }
 
 #[test]
@@ -193,7 +364,11 @@ fn the_place_is_marked() {
         ("f:2", "  2 |  b = \"größe\" # x", "    |      ^^^^^^^")
     );
     let long = format!("{}!{}", "x".repeat(500), "y".repeat(500));
-    let (_, lines) = Document { name: "f", text: &long }.show(&(500..501));
+    let (_, lines) = Document {
+        name: "f",
+        text: &long,
+    }
+    .show(&(500..501));
     assert_eq!(lines[0].find('!'), lines[1].find('^'));
 }
 
@@ -207,29 +382,74 @@ fn word() -> impl Strategy<Value = String> {
 }
 
 fn span() -> impl Strategy<Value = Option<prost_types::Duration>> {
-    proptest::option::of((1u64..10_000_000).prop_map(|ms| proto_duration(std::time::Duration::from_millis(ms))))
+    proptest::option::of(
+        (1u64..10_000_000).prop_map(|ms| proto_duration(std::time::Duration::from_millis(ms))),
+    )
 }
 
 fn resources() -> impl Strategy<Value = Resources> {
-    (1u64..100_000, 0u64..100_000, 0u32..9, 0u64..5000)
-        .prop_map(|(cpu_milli, memory_mib, gpus, scratch_gib)| Resources { cpu_milli, memory_mib, gpus, scratch_gib })
+    (1u64..100_000, 0u64..100_000, 0u32..9, 0u64..5000).prop_map(
+        |(cpu_milli, memory_mib, gpus, scratch_gib)| Resources {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            scratch_gib,
+        },
+    )
 }
 
 fn spec() -> impl Strategy<Value = JobSpec> {
     use proptest::collection::{btree_map, vec};
     let what = (
-        (text(), word(), btree_map(text(), text(), 0..3), -1000i32..1000),
-        (vec(text(), 1..4), proptest::option::of(text()), btree_map(word(), text(), 0..3)),
-        (resources(), vec(resources(), 0..3), span(), span(), span(), span()),
-        (0u32..5, vec(1u32..255, 0..3), 0u32..3, any::<bool>(), any::<bool>()),
+        (
+            text(),
+            word(),
+            btree_map(text(), text(), 0..3),
+            -1000i32..1000,
+        ),
+        (
+            vec(text(), 1..4),
+            proptest::option::of(text()),
+            btree_map(word(), text(), 0..3),
+        ),
+        (
+            resources(),
+            vec(resources(), 0..3),
+            span(),
+            span(),
+            span(),
+            span(),
+        ),
+        (
+            0u32..5,
+            vec(1u32..255, 0..3),
+            0u32..3,
+            any::<bool>(),
+            any::<bool>(),
+        ),
     );
-    let (word_list, rest) =
-        (vec(word(), 0..3), (btree_map(word(), word(), 0..4), vec((1u64..9, 1i32..6), 0..4), 0usize..4));
+    let (word_list, rest) = (
+        vec(word(), 0..3),
+        (
+            btree_map(word(), word(), 0..4),
+            vec((1u64..9, 1i32..6), 0..4),
+            0usize..4,
+        ),
+    );
     (what, word_list, rest).prop_map(|(what, words, (places, after, array))| {
-        let ((name, queue, labels, priority), (command, script, env), needs, (retries, exit_codes, limit, hold, once)) =
-            what;
-        let (resources, alternatives, time_limit, queue_time_limit, total_time_limit, grace) = needs;
-        let mut rules = vec![RetryRule { cause: Cause::ExitCode.into(), exit_codes, ..RetryRule::default() }];
+        let (
+            (name, queue, labels, priority),
+            (command, script, env),
+            needs,
+            (retries, exit_codes, limit, hold, once),
+        ) = what;
+        let (resources, alternatives, time_limit, queue_time_limit, total_time_limit, grace) =
+            needs;
+        let mut rules = vec![RetryRule {
+            cause: Cause::ExitCode.into(),
+            exit_codes,
+            ..RetryRule::default()
+        }];
         if resources.memory_mib > 0 {
             let (cause, max_memory_mib) = (Cause::OutOfMemory.into(), resources.memory_mib * 2);
             rules.push(RetryRule {
@@ -248,18 +468,40 @@ fn spec() -> impl Strategy<Value = JobSpec> {
         };
         let dependency = |(job_id, condition): (u64, i32)| {
             let exit_codes = if condition == 4 { vec![0, 7] } else { vec![] };
-            Dependency { job_id, condition, exit_codes }
+            Dependency {
+                job_id,
+                condition,
+                exit_codes,
+            }
         };
-        let mut after: Vec<Dependency> = after.into_iter().map(dependency).filter(|one| one.condition < 6).collect();
+        let mut after: Vec<Dependency> = after
+            .into_iter()
+            .map(dependency)
+            .filter(|one| one.condition < 6)
+            .collect();
         after.sort_by_key(|one| (one.condition, one.job_id));
-        let range = |first| proto::v1::IndexRange { first, last: first + 8, step: 1 + first % 2 };
-        let rows = Rows { blob: Some(Blob::default()), ..Rows::default() };
+        let range = |first| proto::v1::IndexRange {
+            first,
+            last: first + 8,
+            step: 1 + first % 2,
+        };
+        let rows = Rows {
+            blob: Some(Blob::default()),
+            ..Rows::default()
+        };
         let array = match array {
             0 => None,
-            1 => Some(TaskArray { ranges: vec![range(0)], rows: Some(rows) }),
-            count => Some(TaskArray { ranges: (0..count as u64).map(|at| range(at * 10)).collect(), rows: None }),
+            1 => Some(TaskArray {
+                ranges: vec![range(0)],
+                rows: Some(rows),
+            }),
+            count => Some(TaskArray {
+                ranges: (0..count as u64).map(|at| range(at * 10)).collect(),
+                rows: None,
+            }),
         };
-        let (inputs, files): (Vec<_>, Vec<_>) = places.iter().partition(|(_, source)| source.len() % 2 == 0);
+        let (inputs, files): (Vec<_>, Vec<_>) =
+            places.iter().partition(|(_, source)| source.len() % 2 == 0);
         JobSpec {
             name,
             queue,
@@ -268,7 +510,11 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             command,
             script: script.unwrap_or_default().into(),
             env,
-            chdir: if hold { "/a b".to_owned() } else { String::new() },
+            chdir: if hold {
+                "/a b".to_owned()
+            } else {
+                String::new()
+            },
             image: hold.then(|| proto::v1::Image {
                 reference: "lab/tool:1".into(),
                 secret: "file:hub".into(),
@@ -282,7 +528,11 @@ fn spec() -> impl Strategy<Value = JobSpec> {
                 read_only: once,
             })),
             shm_mib: resources.memory_mib,
-            webhook: if once { "file:slack".to_owned() } else { String::new() },
+            webhook: if once {
+                "file:slack".to_owned()
+            } else {
+                String::new()
+            },
             max_cost_nanos: resources.scratch_gib * 1_000u64.pow(retries),
             resources: Some(resources),
             time_limit,
@@ -304,7 +554,11 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             max_failures: limit * 2,
             inputs: inputs
                 .iter()
-                .map(|(path, key)| Input { source: format!("s3://b/{key}"), path: path.to_string(), jobs_back: 0 })
+                .map(|(path, key)| Input {
+                    source: format!("s3://b/{key}"),
+                    path: path.to_string(),
+                    jobs_back: 0,
+                })
                 .collect(),
             outputs: (places.iter().enumerate())
                 .map(|(at, (glob, key))| Output {
@@ -315,7 +569,13 @@ fn spec() -> impl Strategy<Value = JobSpec> {
                     stream: at % 2 == 1,
                 })
                 .collect(),
-            files: files.iter().map(|(path, _)| LocalFile { path: path.to_string(), ..LocalFile::default() }).collect(),
+            files: files
+                .iter()
+                .map(|(path, _)| LocalFile {
+                    path: path.to_string(),
+                    ..LocalFile::default()
+                })
+                .collect(),
             after,
             hold,
             grace,
@@ -357,32 +617,95 @@ fn nodes_and_a_start_time_are_exported() {
     let text = "[[job]]\ncommand = ['x']\nqueue = 'q'\nnodes = 3\nprocs = 2\nlaunch = 'first'\nready_time = '1m'\n\
                 at = 2100-01-01T01:00:00+01:00";
     let spec = read_text(text, &[]).unwrap().jobs.remove(0).spec;
-    assert_eq!((spec.nodes, spec.procs, spec.launch()), (3, 2, proto::v1::Launch::First));
-    assert_eq!((spec.ready_time.unwrap().seconds, spec.not_before.unwrap().seconds), (60, 4_102_444_800));
-    assert_eq!(read_text(&export::write(42, &spec).unwrap(), &[]).unwrap().jobs[0].spec, spec);
+    assert_eq!(
+        (spec.nodes, spec.procs, spec.launch()),
+        (3, 2, proto::v1::Launch::First)
+    );
+    assert_eq!(
+        (
+            spec.ready_time.unwrap().seconds,
+            spec.not_before.unwrap().seconds
+        ),
+        (60, 4_102_444_800)
+    );
+    assert_eq!(
+        read_text(&export::write(42, &spec).unwrap(), &[])
+            .unwrap()
+            .jobs[0]
+            .spec,
+        spec
+    );
 }
 
 #[test]
 fn an_export_names_what_a_file_cannot_hold() {
-    let plain = || JobSpec { command: vec!["x".into()], ..JobSpec::default() };
+    let plain = || JobSpec {
+        command: vec!["x".into()],
+        ..JobSpec::default()
+    };
     for (spec, expected) in [
-        (JobSpec { node_overrides: vec![Default::default()], ..plain() }, "single nodes"),
-        (JobSpec { mounts: vec![Default::default()], ..plain() }, "mounts"),
-        (JobSpec { sequential: true, ..plain() }, "sequential"),
+        (
+            JobSpec {
+                node_overrides: vec![Default::default()],
+                ..plain()
+            },
+            "single nodes",
+        ),
+        (
+            JobSpec {
+                mounts: vec![Default::default()],
+                ..plain()
+            },
+            "mounts",
+        ),
+        (
+            JobSpec {
+                sequential: true,
+                ..plain()
+            },
+            "sequential",
+        ),
     ] {
-        assert!(export::write(42, &spec).unwrap_err().to_string().contains(expected), "{expected}");
+        assert!(
+            export::write(42, &spec)
+                .unwrap_err()
+                .to_string()
+                .contains(expected),
+            "{expected}"
+        );
     }
-    assert!(export::write(42, &JobSpec { annotation: "a".into(), ..plain() }).unwrap().contains("is left out"));
+    assert!(
+        export::write(
+            42,
+            &JobSpec {
+                annotation: "a".into(),
+                ..plain()
+            }
+        )
+        .unwrap()
+        .contains("is left out")
+    );
 }
 
 #[test]
 fn a_small_file_cannot_expand_without_bound() {
     let refusal = |text: String| read_text(&text, &[]).err().unwrap().to_string();
     let jobs = |count| "[[job]]\ncommand = ['true']\n".repeat(count);
-    let defaults = |bytes| format!("vars.a = '{}'\ndefaults.env.A = '{{a}}'\n", "x".repeat(bytes));
+    let defaults = |bytes| {
+        format!(
+            "vars.a = '{}'\ndefaults.env.A = '{{a}}'\n",
+            "x".repeat(bytes)
+        )
+    };
     assert!(refusal(defaults(200_000) + &jobs(10_000)).contains("128 MiB"));
     assert!(refusal(defaults(20_000) + &jobs(1_000)).contains("16 MiB"));
-    assert_eq!(read_text(&(defaults(6_000) + &jobs(1_000)), &[]).unwrap().jobs.len(), 1_000);
+    assert_eq!(
+        read_text(&(defaults(6_000) + &jobs(1_000)), &[])
+            .unwrap()
+            .jobs
+            .len(),
+        1_000
+    );
     assert!(refusal(jobs(10_001)).contains("10000 at most"));
     assert!(refusal(jobs(1) + "inputs.x = '/dev/zero'").contains("1 MiB"));
     assert!(refusal(jobs(1) + "arguments = " + &"[".repeat(100_000)).contains("not TOML"));
@@ -393,19 +716,35 @@ fn a_small_file_cannot_expand_without_bound() {
 
 #[test]
 fn a_file_that_several_jobs_share_is_kept_once() {
-    let text = "defaults.inputs.x = 'samples.csv'\n".to_owned() + &"[[job]]\ncommand = ['true']\n".repeat(3);
+    let text = "defaults.inputs.x = 'samples.csv'\n".to_owned()
+        + &"[[job]]\ncommand = ['true']\n".repeat(3);
     let jobs = read_text(&text, &[]).unwrap().jobs;
     assert!(jobs.iter().all(|built| built.spec.files.len() == 1));
-    assert_eq!(jobs.into_iter().flat_map(|built| built.chunks.read().unwrap()).count(), 1);
+    assert_eq!(
+        jobs.into_iter()
+            .flat_map(|built| built.chunks.read().unwrap())
+            .count(),
+        1
+    );
 }
 
 #[test]
 fn a_hint_names_the_key_or_job_that_was_meant() {
-    for (line, expected) in
-        [("mem = '1G'", "`resources.mem`"), ("outputs.all.txt = true", "in quotes"), ("inputs.x = 'job:mpa/'", "`map`")]
-    {
-        let failure = read_text(&format!("[[job]]\nid = 'map'\ncommand = ['x']\n{line}"), &[]).unwrap_err();
-        assert!(failure.hint_text().contains(expected), "{line}: {}", failure.hint_text());
+    for (line, expected) in [
+        ("mem = '1G'", "`resources.mem`"),
+        ("outputs.all.txt = true", "in quotes"),
+        ("inputs.x = 'job:mpa/'", "`map`"),
+    ] {
+        let failure = read_text(
+            &format!("[[job]]\nid = 'map'\ncommand = ['x']\n{line}"),
+            &[],
+        )
+        .unwrap_err();
+        assert!(
+            failure.hint_text().contains(expected),
+            "{line}: {}",
+            failure.hint_text()
+        );
     }
 }
 
@@ -415,5 +754,8 @@ fn nested_lists_and_replaced_environments_keep_their_released_meaning() {
                 after = { 1 = [['any']] }\nresources = [[{ cpus = 2 }]]";
     let spec = read_text(text, &[]).unwrap().jobs.remove(0).spec;
     assert_eq!(spec.python_environment, None);
-    assert_eq!((spec.after[0].condition(), spec.resources.unwrap().cpu_milli), (DependencyCondition::Any, 2000));
+    assert_eq!(
+        (spec.after[0].condition(), spec.resources.unwrap().cpu_milli),
+        (DependencyCondition::Any, 2000)
+    );
 }

@@ -36,10 +36,18 @@ impl Vars {
 
     /// Warnings of a job's columns that have the name of a variable, which takes their place in `{NAME}`.
     pub fn hidden_columns(&self, built: &PreparedJob) -> Vec<String> {
-        let row = built.first_rows.first().and_then(|row| Row::parse(row).ok()).unwrap_or_default();
-        let is_reached =
-            |name: &str| placeholders::used(&built.spec).any(|used| used.strip_prefix("row.") == Some(name));
-        let hidden = row.columns().map(|(name, _)| name).filter(|name| self.was_used(name) && !is_reached(name));
+        let row = built
+            .first_rows
+            .first()
+            .and_then(|row| Row::parse(row).ok())
+            .unwrap_or_default();
+        let is_reached = |name: &str| {
+            placeholders::used(&built.spec).any(|used| used.strip_prefix("row.") == Some(name))
+        };
+        let hidden = row
+            .columns()
+            .map(|(name, _)| name)
+            .filter(|name| self.was_used(name) && !is_reached(name));
         hidden
             .map(|name| format!("`{{{name}}}` is the variable; write `{{row.{name}}}` for the column of this name"))
             .collect()
@@ -56,7 +64,9 @@ impl Vars {
         self.expanded_bytes.set(total);
         if total > MAX_EXPANDED_BYTES {
             let most = MAX_EXPANDED_BYTES >> 20;
-            return Err(format!("the file expands to more than {most} MiB; split it into several files"));
+            return Err(format!(
+                "the file expands to more than {most} MiB; split it into several files"
+            ));
         }
         Ok(())
     }
@@ -73,12 +83,17 @@ impl Vars {
             Enter(&'v str),
             Leave(&'v str, &'v str),
         }
-        let mut steps: Vec<Step<'_>> = template::placeholders(text).into_iter().map(Step::Enter).collect();
+        let mut steps: Vec<Step<'_>> = template::placeholders(text)
+            .into_iter()
+            .map(Step::Enter)
+            .collect();
         let mut entered = BTreeSet::new();
         while let Some(step) = steps.pop() {
             match step {
                 Step::Enter(name) => {
-                    let Some(value) = self.values.get(name).filter(|_| !self.was_used(name)) else { continue };
+                    let Some(value) = self.values.get(name).filter(|_| !self.was_used(name)) else {
+                        continue;
+                    };
                     if !entered.insert(name) {
                         return Err(format!("the variable `{name}` is part of its own value"));
                     }
@@ -123,7 +138,10 @@ mod tests {
         for (name, value) in [("a", "1"), ("b", "{a}/{index}"), ("c", "{d}"), ("d", "{c}")] {
             vars.set(name, value.to_owned());
         }
-        assert_eq!(vars.fill("x{b}{{a}}{line}").unwrap(), "x1/{index}{{a}}{line}");
+        assert_eq!(
+            vars.fill("x{b}{{a}}{line}").unwrap(),
+            "x1/{index}{{a}}{line}"
+        );
         assert!(vars.fill("{c}").unwrap_err().contains("its own value"));
         assert!(vars.was_used("a") && !vars.was_used("e"));
     }
@@ -134,8 +152,14 @@ mod tests {
         vars.set("x0", "x".repeat(100));
         vars.set("y0", String::new());
         for level in 1..40 {
-            vars.set(&format!("x{level}"), format!("{{x{}}}", level - 1).repeat(10));
-            vars.set(&format!("y{level}"), format!("{{y{}}}", level - 1).repeat(10));
+            vars.set(
+                &format!("x{level}"),
+                format!("{{x{}}}", level - 1).repeat(10),
+            );
+            vars.set(
+                &format!("y{level}"),
+                format!("{{y{}}}", level - 1).repeat(10),
+            );
         }
         assert!(vars.fill("{x39}").is_err());
         assert_eq!(vars.fill("{y39}").unwrap(), "");
@@ -154,7 +178,11 @@ mod tests {
         let mut vars = Vars::default();
         vars.set("a", "x".repeat(SPEC_BYTES));
         // Without a check during the expansion, this would be 250 GB.
-        assert!(vars.fill(&"{a}".repeat(1_000_000)).unwrap_err().contains("256 KiB"));
+        assert!(
+            vars.fill(&"{a}".repeat(1_000_000))
+                .unwrap_err()
+                .contains("256 KiB")
+        );
         let refused = (0..1_000).find_map(|_| vars.fill("{a}").err());
         assert!(refused.unwrap().contains("128 MiB"));
     }

@@ -48,7 +48,10 @@ pub struct One<F>(F);
 
 impl<F: Form> One<F> {
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<F::Value>, D::Error> {
-        F::deserialize(from)?.parse().map(Some).map_err(Error::custom)
+        F::deserialize(from)?
+            .parse()
+            .map(Some)
+            .map_err(Error::custom)
     }
 
     pub fn serialize<S: Serializer>(value: &Option<F::Value>, to: S) -> Result<S::Ok, S::Error> {
@@ -66,7 +69,10 @@ impl<F: Form> List<F> {
         #[derive(Deserialize)]
         #[serde(transparent, bound = "")]
         struct Item<F: Form>(#[serde(with = "One::<F>")] Option<F::Value>);
-        Ok(Vec::<Item<F>>::deserialize(from)?.into_iter().filter_map(|item| item.0).collect())
+        Ok(Vec::<Item<F>>::deserialize(from)?
+            .into_iter()
+            .filter_map(|item| item.0)
+            .collect())
     }
 
     pub fn serialize<S: Serializer>(values: &[F::Value], to: S) -> Result<S::Ok, S::Error> {
@@ -144,7 +150,11 @@ impl<F: EntryForm> EntryForm for OneOrMore<F> {
     type Entry = F::Entry;
 
     fn parse_entry(self, key: &str) -> Result<Vec<F::Entry>, Malformed> {
-        let entries: Result<Vec<_>, _> = self.all().into_iter().map(|form| form.parse_entry(key)).collect();
+        let entries: Result<Vec<_>, _> = self
+            .all()
+            .into_iter()
+            .map(|form| form.parse_entry(key))
+            .collect();
         Ok(entries?.into_iter().flatten().collect())
     }
 
@@ -155,5 +165,7 @@ impl<F: EntryForm> EntryForm for OneOrMore<F> {
 
 /// One schema for each key, which requires that key.
 pub fn required_each(keys: &[&str]) -> Value {
-    keys.iter().map(|key| json!({ "required": [key] })).collect()
+    keys.iter()
+        .map(|key| json!({ "required": [key] }))
+        .collect()
 }

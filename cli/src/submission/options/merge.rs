@@ -34,7 +34,13 @@ impl Options {
     pub fn over(mut self, mut below: Self) -> Self {
         // The limit on running tasks can be given in two ways.
         match (&self.tasks.array, &mut below.tasks.array) {
-            (Some(Array { max_running: Some(_), .. }), _) => below.max_running = None,
+            (
+                Some(Array {
+                    max_running: Some(_),
+                    ..
+                }),
+                _,
+            ) => below.max_running = None,
             (None, Some(array)) if self.max_running.is_some() => array.max_running = None,
             _ => {}
         }
@@ -46,7 +52,9 @@ impl Options {
         if let Some(option) = self.environment_choices().first() {
             below.keep_environment(option);
         }
-        below.env.retain(|theirs| !self.env.iter().any(|mine| mine.name() == theirs.name()));
+        below
+            .env
+            .retain(|theirs| !self.env.iter().any(|mine| mine.name() == theirs.name()));
         self.env.splice(..0, take(&mut below.env));
         self.label.splice(..0, take(&mut below.label));
         self.secret.splice(..0, take(&mut below.secret));

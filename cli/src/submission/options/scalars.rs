@@ -105,11 +105,18 @@ fn number_or(number: Value, pattern: &str) -> Schema {
 }
 
 fn thousandths(count: u64) -> Value {
-    if count.is_multiple_of(1000) { json!(count / 1000) } else { json!(count as f64 / 1000.0) }
+    if count.is_multiple_of(1000) {
+        json!(count / 1000)
+    } else {
+        json!(count as f64 / 1000.0)
+    }
 }
 
 fn checkpoint(Checkpoint { path, interval }: Checkpoint) -> String {
-    match interval.and_then(|time| Duration::try_from(time).ok()).filter(|time| !time.is_zero()) {
+    match interval
+        .and_then(|time| Duration::try_from(time).ok())
+        .filter(|time| !time.is_zero())
+    {
         Some(interval) => format!("{path}:{}", duration::exact(interval)),
         None => path,
     }
@@ -131,7 +138,12 @@ impl<const MIN: i64, const MAX: i64, T: TryFrom<i64> + Serialize> Form for Whole
     type Value = T;
 
     fn parse(self) -> Result<T, Malformed> {
-        let number = self.0.0.parse().ok().filter(|number: &i64| (MIN..=MAX).contains(number));
+        let number = self
+            .0
+            .0
+            .parse()
+            .ok()
+            .filter(|number: &i64| (MIN..=MAX).contains(number));
         let number = number.and_then(|number| T::try_from(number).ok());
         number.ok_or_else(|| Malformed::new(format!("not a whole number from {MIN} to {MAX}")))
     }
@@ -147,6 +159,9 @@ impl<const MIN: i64, const MAX: i64, T> JsonSchema for Whole<MIN, MAX, T> {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        number_or(json!({ "type": "integer", "minimum": MIN, "maximum": MAX }), "^-?[0-9]+$")
+        number_or(
+            json!({ "type": "integer", "minimum": MIN, "maximum": MAX }),
+            "^-?[0-9]+$",
+        )
     }
 }

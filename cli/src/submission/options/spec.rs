@@ -42,30 +42,73 @@ impl Options {
 
     /// The options of a submitted job, without its array and dependencies. Uploads are named by the job's number.
     pub fn of_job(job: u64, spec: &JobSpec) -> Self {
-        let (prefer, constraint) = spec.constraints.iter().cloned().partition(|one| one.preferred);
-        let (image, retry) = (spec.image.clone().unwrap_or_default(), spec.retry.clone().unwrap_or_default());
-        let [min, max] = [retry.min_backoff, retry.max_backoff].map(|time| Option::<Duration>::from_spec(&time));
-        let archives = spec.archives.iter().map(|archive| &archive.path).filter(|path| *path != PROJECT_PATH);
+        let (prefer, constraint) = spec
+            .constraints
+            .iter()
+            .cloned()
+            .partition(|one| one.preferred);
+        let (image, retry) = (
+            spec.image.clone().unwrap_or_default(),
+            spec.retry.clone().unwrap_or_default(),
+        );
+        let [min, max] =
+            [retry.min_backoff, retry.max_backoff].map(|time| Option::<Duration>::from_spec(&time));
+        let archives = spec
+            .archives
+            .iter()
+            .map(|archive| &archive.path)
+            .filter(|path| *path != PROJECT_PATH);
         let uploads = spec.files.iter().map(|file| &file.path).chain(archives);
-        let uploads = uploads.map(|path| StagedInput::Former { job, path: path.clone() });
+        let uploads = uploads.map(|path| StagedInput::Former {
+            job,
+            path: path.clone(),
+        });
         let wanted = spec.python_environment.clone().unwrap_or_default();
-        let PythonEnvironment { requirements, python, extras, groups, package, conda, pixi } = wanted;
+        let PythonEnvironment {
+            requirements,
+            python,
+            extras,
+            groups,
+            package,
+            conda,
+            pixi,
+        } = wanted;
         // No option sets the version of Python, so such an environment is named by its job too.
         let is_former = !requirements.is_empty() || !python.is_empty();
-        let uv = spec.python_environment.is_some() && !is_former && conda.is_empty() && pixi.is_empty();
-        let (extra, group, package) = if uv { (extras, groups, package) } else { Default::default() };
+        let uv =
+            spec.python_environment.is_some() && !is_former && conda.is_empty() && pixi.is_empty();
+        let (extra, group, package) = if uv {
+            (extras, groups, package)
+        } else {
+            Default::default()
+        };
         Self {
             resources: ResourceOptions::from_spec(&spec.resources.unwrap_or_default()),
             retry: RetryOptions {
                 retries: SpecValue::from_spec(&retry.retries),
-                retry_on: retry.rules.into_iter().map(|rule| RetryOn(vec![rule])).collect(),
+                retry_on: retry
+                    .rules
+                    .into_iter()
+                    .map(|rule| RetryOn(vec![rule]))
+                    .collect(),
                 backoff: min.zip(max).map(|(min, max)| Backoff { min, max }),
                 mem_growth: None,
             },
             constraint,
             prefer,
-            env: spec.env.clone().into_iter().map(|(name, value)| Variable::Given(name, value)).collect(),
-            input: spec.inputs.iter().cloned().map(StagedInput::Fetched).chain(uploads).collect(),
+            env: spec
+                .env
+                .clone()
+                .into_iter()
+                .map(|(name, value)| Variable::Given(name, value))
+                .collect(),
+            input: spec
+                .inputs
+                .iter()
+                .cloned()
+                .map(StagedInput::Fetched)
+                .chain(uploads)
+                .collect(),
             ship: spec.project().map(|_| Upload::Former(job)),
             uv,
             extra,
@@ -90,10 +133,14 @@ fn variables(variables: Vec<Variable>) -> Result<BTreeMap<String, String>, Failu
         Variable::Given(name, value) => Ok((name, value)),
         Variable::Copied(name) => match env::var(&name) {
             Ok(value) => Ok((name, proto::template::literal(&value).into_owned())),
-            Err(env::VarError::NotPresent) => Err(Failure::usage("env", format!("`{name}` is not set here"))
-                .hint(format!("give its value, `--env {name}=VALUE`"))),
-            Err(env::VarError::NotUnicode(_)) => Err(Failure::usage("env", format!("`{name}` is not UTF-8 text"))
-                .hint("give the value in a file, with `--in FILE`")),
+            Err(env::VarError::NotPresent) => {
+                Err(Failure::usage("env", format!("`{name}` is not set here"))
+                    .hint(format!("give its value, `--env {name}=VALUE`")))
+            }
+            Err(env::VarError::NotUnicode(_)) => {
+                Err(Failure::usage("env", format!("`{name}` is not UTF-8 text"))
+                    .hint("give the value in a file, with `--in FILE`"))
+            }
         },
     };
     variables.into_iter().map(value).collect()
@@ -143,7 +190,9 @@ impl SpecValue<Option<prost_types::Duration>> for Option<Duration> {
     }
 
     fn from_spec(value: &Option<prost_types::Duration>) -> Self {
-        Duration::try_from((*value)?).ok().filter(|time| !time.is_zero())
+        Duration::try_from((*value)?)
+            .ok()
+            .filter(|time| !time.is_zero())
     }
 }
 
@@ -163,7 +212,9 @@ impl SpecValue<i32> for Option<Launch> {
     }
 
     fn from_spec(value: &i32) -> Self {
-        Launch::try_from(*value).ok().filter(|launch| *launch != Launch::Unspecified)
+        Launch::try_from(*value)
+            .ok()
+            .filter(|launch| *launch != Launch::Unspecified)
     }
 }
 

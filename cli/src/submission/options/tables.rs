@@ -79,7 +79,9 @@ impl EntryForm for VariableValue {
     }
 
     fn write_entry(variable: &Variable) -> Option<(String, Value)> {
-        let Variable::Given(name, value) = variable else { return None };
+        let Variable::Given(name, value) = variable else {
+            return None;
+        };
         Some((name.clone(), json!(value)))
     }
 
@@ -138,7 +140,10 @@ impl EntryForm for LabelValues {
             Self::Flag(true) => key.to_owned(),
             Self::Flag(false) => format!("!{key}"),
             Self::Other(values) => {
-                format!("{key}={}", Vec::from_iter(values.all().into_iter().map(|word| word.0)).join(","))
+                format!(
+                    "{key}={}",
+                    Vec::from_iter(values.all().into_iter().map(|word| word.0)).join(",")
+                )
             }
         })?])
     }
@@ -153,7 +158,9 @@ impl<const MIN: i64> Form for ExitCodes<MIN> {
     fn parse(self) -> Result<Vec<u32>, Malformed> {
         let codes = self.all();
         if !(1..=MAX_EXIT_CODES).contains(&codes.len()) {
-            return Err(Malformed::new(format!("expected 1 to {MAX_EXIT_CODES} exit codes")));
+            return Err(Malformed::new(format!(
+                "expected 1 to {MAX_EXIT_CODES} exit codes"
+            )));
         }
         codes.into_iter().map(Form::parse).collect()
     }
@@ -195,14 +202,30 @@ impl Form for RetryCause {
     type Value = RetryOn;
 
     fn parse(self) -> Result<RetryOn, Malformed> {
-        let rule = |cause: Cause| RetryRule { cause: cause.into(), ..RetryRule::default() };
+        let rule = |cause: Cause| RetryRule {
+            cause: cause.into(),
+            ..RetryRule::default()
+        };
         match self {
             Self::Text(causes) => retrying::retry_on(&causes),
-            Self::Table { out_of_memory: Some(Growth { mem_factor: None, max: Some(_) }), .. } => {
-                Err(Malformed::new("`max` needs `mem_factor`, the factor by which memory grows"))
-            }
-            Self::Table { exit_code, out_of_memory } => {
-                let codes = exit_code.map(|exit_codes| RetryRule { exit_codes, ..rule(Cause::ExitCode) });
+            Self::Table {
+                out_of_memory:
+                    Some(Growth {
+                        mem_factor: None,
+                        max: Some(_),
+                    }),
+                ..
+            } => Err(Malformed::new(
+                "`max` needs `mem_factor`, the factor by which memory grows",
+            )),
+            Self::Table {
+                exit_code,
+                out_of_memory,
+            } => {
+                let codes = exit_code.map(|exit_codes| RetryRule {
+                    exit_codes,
+                    ..rule(Cause::ExitCode)
+                });
                 let memory = out_of_memory.map(|growth| RetryRule {
                     memory_factor_milli: growth.mem_factor.to_spec(),
                     max_memory_mib: growth.max.to_spec(),
@@ -260,7 +283,10 @@ impl EntryForm for FileSource {
             Self::Text(source) => staging::staged(&source, path)?,
             Self::Table { file_of } => {
                 staging::check_path(path, "the destination")?;
-                StagedInput::Former { job: file_of.parse()?, path: path.to_owned() }
+                StagedInput::Former {
+                    job: file_of.parse()?,
+                    path: path.to_owned(),
+                }
             }
         }])
     }
@@ -302,16 +328,32 @@ impl EntryForm for Destination {
 
     fn parse_entry(self, glob: &str) -> Result<Vec<Output>, Malformed> {
         Ok(vec![match self {
-            Self::Table { to, optional, stream } => {
-                Output { optional, stream, ..staging::published(glob, to.as_deref())? }
-            }
+            Self::Table {
+                to,
+                optional,
+                stream,
+            } => Output {
+                optional,
+                stream,
+                ..staging::published(glob, to.as_deref())?
+            },
             Self::Flag(true) => staging::published(glob, None)?,
-            Self::Flag(false) => return Err(Malformed::new("expected `true`, an S3 prefix or a table")),
+            Self::Flag(false) => {
+                return Err(Malformed::new("expected `true`, an S3 prefix or a table"));
+            }
             Self::Text(to) => staging::published(glob, Some(&to))?,
         }])
     }
 
-    fn write_entry(Output { glob, prefix, optional, stream, to_grid }: &Output) -> Option<(String, Value)> {
+    fn write_entry(
+        Output {
+            glob,
+            prefix,
+            optional,
+            stream,
+            to_grid,
+        }: &Output,
+    ) -> Option<(String, Value)> {
         let value = match (*to_grid, *optional || *stream) {
             (true, false) => json!(true),
             (true, true) => json!({ "optional": optional, "stream": stream }),
@@ -341,7 +383,10 @@ impl EntryForm for SweepValues {
             Self::Text(text) => sweep::values_of(&text)?,
             Self::Other(value) => Values::List(vec![value.0]),
         };
-        Ok(vec![Axis { name: name.to_owned(), values }])
+        Ok(vec![Axis {
+            name: name.to_owned(),
+            values,
+        }])
     }
 
     fn keys() -> Value {

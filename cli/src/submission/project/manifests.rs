@@ -15,27 +15,50 @@ use crate::{failure::Failure, local::files, submission::archive};
 /// The most local paths that are followed.
 const MAX_FILES: usize = 256;
 /// The options of a requirements file that take a path. The first four include another such file.
-const PATH_OPTIONS: [&str; 8] = ["--requirement", "--constraint", "-r", "-c", "--editable", "--find-links", "-e", "-f"];
+const PATH_OPTIONS: [&str; 8] = [
+    "--requirement",
+    "--constraint",
+    "-r",
+    "-c",
+    "--editable",
+    "--find-links",
+    "-e",
+    "-f",
+];
 const FOREIGN_LOCKS: [&str; 4] = ["poetry.lock", "pdm.lock", "Pipfile.lock", "pixi.lock"];
 
 /// Checks a uv project at its canonical path, and returns warnings.
 pub fn uv(project: &Path) -> Result<Vec<String>, Failure> {
     if !project.join("pyproject.toml").is_file() {
-        return Err(Failure::usage("uv", format!("there is no `pyproject.toml` in `{}`", project.display()))
-            .hint("ship the directory that has it, or name a requirements file with `--requirements`"));
+        return Err(Failure::usage(
+            "uv",
+            format!("there is no `pyproject.toml` in `{}`", project.display()),
+        )
+        .hint(
+            "ship the directory that has it, or name a requirements file with `--requirements`",
+        ));
     }
     // uv explains a malformed file better.
-    let Some(manifest) = read(&project.join("pyproject.toml")) else { return Ok(Vec::new()) };
+    let Some(manifest) = read(&project.join("pyproject.toml")) else {
+        return Ok(Vec::new());
+    };
     let (has, mut notes) = (|key| get(&manifest, key).is_some(), Vec::new());
-    let is_standard =
-        has("project.dependencies") || strings(&manifest, "project.dynamic").any(|key| key == "dependencies");
+    let is_standard = has("project.dependencies")
+        || strings(&manifest, "project.dynamic").any(|key| key == "dependencies");
     let poetry = get(&manifest, "tool.poetry.dependencies").and_then(Value::as_table);
     if !is_standard && poetry.is_some_and(|names| names.keys().any(|name| name != "python")) {
-        return Err(Failure::usage("uv", "this is a Poetry project, and uv would install none of its dependencies")
-            .hint("run `poetry export -o requirements.txt`, and pass that file with `--requirements`"));
+        return Err(Failure::usage(
+            "uv",
+            "this is a Poetry project, and uv would install none of its dependencies",
+        )
+        .hint(
+            "run `poetry export -o requirements.txt`, and pass that file with `--requirements`",
+        ));
     }
     if let Some(root) = workspace_of(project).filter(|_| !has("tool.uv.workspace")) {
-        let name = get(&manifest, "project.name").and_then(Value::as_str).unwrap_or("NAME");
+        let name = get(&manifest, "project.name")
+            .and_then(Value::as_str)
+            .unwrap_or("NAME");
         let message = format!(
             "the project is a member of the uv workspace `{}`, whose lock file and settings are not shipped",
             root.display()
@@ -46,17 +69,33 @@ pub fn uv(project: &Path) -> Result<Vec<String>, Failure> {
         }
         notes.push(format!("{message}; {hint}"));
     }
-    if !["project", "tool.uv.workspace", "dependency-groups"].into_iter().any(has) {
+    if !["project", "tool.uv.workspace", "dependency-groups"]
+        .into_iter()
+        .any(has)
+    {
         notes.push("`pyproject.toml` has no `[project]` table, so uv installs nothing; use a requirements file, in which `-e .` installs the project".to_owned());
     }
-    if let Some(lock) =
-        FOREIGN_LOCKS.iter().find(|lock| project.join(lock).exists() && !project.join("uv.lock").exists())
+    if let Some(lock) = FOREIGN_LOCKS
+        .iter()
+        .find(|lock| project.join(lock).exists() && !project.join("uv.lock").exists())
     {
-        notes.push(format!("uv doesn't read `{lock}`, so each worker chooses its own versions; run `uv lock`"));
+        notes.push(format!(
+            "uv doesn't read `{lock}`, so each worker chooses its own versions; run `uv lock`"
+        ));
     }
-    let mut paths = get(&manifest, "tool.uv.sources").map(paths_in).unwrap_or_default();
-    paths.extend(strings(&manifest, "tool.uv.workspace.members").chain(strings(&manifest, "tool.uv.find-links")));
-    notes.extend(paths.iter().take(MAX_FILES).find_map(|path| ignored(project, Path::new(path))));
+    let mut paths = get(&manifest, "tool.uv.sources")
+        .map(paths_in)
+        .unwrap_or_default();
+    paths.extend(
+        strings(&manifest, "tool.uv.workspace.members")
+            .chain(strings(&manifest, "tool.uv.find-links")),
+    );
+    notes.extend(
+        paths
+            .iter()
+            .take(MAX_FILES)
+            .find_map(|path| ignored(project, Path::new(path))),
+    );
     notes.extend(outside("pyproject.toml", paths));
     Ok(notes)
 }
@@ -66,38 +105,66 @@ pub fn pixi(project: &Path) -> Result<Vec<String>, Failure> {
     let (name, manifest) = if project.join("pixi.toml").is_file() {
         ("pixi.toml", read(&project.join("pixi.toml")))
     } else {
-        let table = read(&project.join("pyproject.toml")).and_then(|manifest| get(&manifest, "tool.pixi").cloned());
-        let message =
-            format!("there is no `pixi.toml`, or `pyproject.toml` with `[tool.pixi]`, in `{}`", project.display());
+        let table = read(&project.join("pyproject.toml"))
+            .and_then(|manifest| get(&manifest, "tool.pixi").cloned());
+        let message = format!(
+            "there is no `pixi.toml`, or `pyproject.toml` with `[tool.pixi]`, in `{}`",
+            project.display()
+        );
         (
             "pyproject.toml",
-            Some(table.ok_or_else(|| Failure::usage("pixi", message).hint("ship the directory that has it"))?),
+            Some(table.ok_or_else(|| {
+                Failure::usage("pixi", message).hint("ship the directory that has it")
+            })?),
         )
     };
-    Ok(Vec::from_iter(outside(name, manifest.iter().flat_map(paths_in))))
+    Ok(Vec::from_iter(outside(
+        name,
+        manifest.iter().flat_map(paths_in),
+    )))
 }
 
 /// Warns of the first path in a requirements or conda file that workers won't have. `place` is the file's own path there.
 pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String> {
-    let is_yaml = |path: &Path| path.extension().is_some_and(|suffix| suffix == "yml" || suffix == "yaml");
+    let is_yaml = |path: &Path| {
+        path.extension()
+            .is_some_and(|suffix| suffix == "yml" || suffix == "yaml")
+    };
     let place = PathBuf::from(place);
     // Packages are relative to the installer's directory. conda starts pip beside the environment's file.
-    let start = if is_yaml(&place) { place.with_file_name("") } else { PathBuf::new() };
+    let start = if is_yaml(&place) {
+        place.with_file_name("")
+    } else {
+        PathBuf::new()
+    };
     let (mut seen, mut pending) = (BTreeSet::new(), vec![(file.to_owned(), place)]);
     while let Some((file, place)) = pending.pop() {
         for line in text(&file).unwrap_or_default().lines() {
-            let line = if is_yaml(&place) { line.trim().strip_prefix("- ").unwrap_or_default() } else { line };
-            let Some((path, is_include)) = path_of(line) else { continue };
+            let line = if is_yaml(&place) {
+                line.trim().strip_prefix("- ").unwrap_or_default()
+            } else {
+                line
+            };
+            let Some((path, is_include)) = path_of(line) else {
+                continue;
+            };
             let (beside, from_start) = (place.with_file_name("").join(path), start.join(path));
             // uv looks for a directory of `--find-links` in both places.
-            let is_links = ["-f", "--find-links"].iter().any(|option| line.trim().starts_with(option));
+            let is_links = ["-f", "--find-links"]
+                .iter()
+                .any(|option| line.trim().starts_with(option));
             let shipped = |path: &Path| {
-                below(path).zip(project).map(|(path, root)| (root.join(&path), path)).filter(|(file, _)| file.exists())
+                below(path)
+                    .zip(project)
+                    .map(|(path, root)| (root.join(&path), path))
+                    .filter(|(file, _)| file.exists())
             };
             let found = shipped(&beside)
                 .filter(|_| is_include || is_links)
                 .or_else(|| shipped(&from_start).filter(|_| !is_include));
-            let Some(next) = found else { return Some(not_shipped(&place.to_string_lossy(), path)) };
+            let Some(next) = found else {
+                return Some(not_shipped(&place.to_string_lossy(), path));
+            };
             if seen.len() == MAX_FILES || !seen.insert(next.1.clone()) {
                 continue;
             }
@@ -112,35 +179,66 @@ pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String
 
 /// The local path on a line of a requirements file, and whether it is another such file.
 fn path_of(line: &str) -> Option<(&str, bool)> {
-    let line = line.split(['#', ';', '[']).next()?.split(" --").next()?.trim_matches([' ', '\t', '"', '\'', '\\']);
-    let option = PATH_OPTIONS.iter().enumerate().find_map(|(at, option)| Some((line.strip_prefix(option)?, at < 4)));
-    let (value, is_include) = option.unwrap_or((line.split_once('@').map_or(line, |(_, source)| source), false));
+    let line = line
+        .split(['#', ';', '['])
+        .next()?
+        .split(" --")
+        .next()?
+        .trim_matches([' ', '\t', '"', '\'', '\\']);
+    let option = PATH_OPTIONS
+        .iter()
+        .enumerate()
+        .find_map(|(at, option)| Some((line.strip_prefix(option)?, at < 4)));
+    let (value, is_include) = option.unwrap_or((
+        line.split_once('@').map_or(line, |(_, source)| source),
+        false,
+    ));
     let value = value.trim_start_matches([' ', '\t', '=', '"', '\'']);
-    let path = value.trim_start_matches("file://").trim_start_matches("file:");
-    let is_path = option.is_some() || path.starts_with(['.', '/']) || (path.ends_with(".whl") && !line.contains("://"));
+    let path = value
+        .trim_start_matches("file://")
+        .trim_start_matches("file:");
+    let is_path = option.is_some()
+        || path.starts_with(['.', '/'])
+        || (path.ends_with(".whl") && !line.contains("://"));
     (is_path && !path.contains([':', '$'])).then_some((path, is_include))
 }
 
 /// The root of the uv workspace that has the project as a member. As in uv, only the nearest manifest above it counts.
 fn workspace_of(project: &Path) -> Option<&Path> {
-    let root = project.ancestors().skip(1).find(|folder| folder.join("pyproject.toml").is_file())?;
-    let (manifest, member) = (read(&root.join("pyproject.toml"))?, project.strip_prefix(root).ok()?);
+    let root = project
+        .ancestors()
+        .skip(1)
+        .find(|folder| folder.join("pyproject.toml").is_file())?;
+    let (manifest, member) = (
+        read(&root.join("pyproject.toml"))?,
+        project.strip_prefix(root).ok()?,
+    );
     let lists = |key| {
         let patterns = strings(&manifest, key).filter_map(|pattern| below(Path::new(pattern)));
-        let mut globs =
-            patterns.flat_map(|pattern| GlobBuilder::new(&pattern.to_string_lossy()).literal_separator(true).build());
+        let mut globs = patterns.flat_map(|pattern| {
+            GlobBuilder::new(&pattern.to_string_lossy())
+                .literal_separator(true)
+                .build()
+        });
         globs.any(|glob| glob.compile_matcher().is_match(member))
     };
     (lists("tool.uv.workspace.members") && !lists("tool.uv.workspace.exclude")).then_some(root)
 }
 
 fn outside<'a>(file: &str, paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
-    paths.into_iter().find(|path| below(Path::new(path)).is_none()).map(|path| not_shipped(file, path))
+    paths
+        .into_iter()
+        .find(|path| below(Path::new(path)).is_none())
+        .map(|path| not_shipped(file, path))
 }
 
 fn ignored(project: &Path, path: &Path) -> Option<String> {
     let lines = archive::lines_to_ship(project, path).filter(|lines| !lines.is_empty())?;
-    let lines = Vec::from_iter(lines.iter().map(|(line, file)| format!("`{line}` to `{}`", file.display())));
+    let lines = Vec::from_iter(
+        lines
+            .iter()
+            .map(|(line, file)| format!("`{line}` to `{}`", file.display())),
+    );
     Some(format!(
         "the environment needs `{}`, which is left out of the project; add {}",
         path.display(),
@@ -156,31 +254,40 @@ fn not_shipped(file: &str, path: &str) -> String {
 
 /// A relative path without `.` and `..`; `None` if it leaves its directory.
 fn below(path: &Path) -> Option<PathBuf> {
-    path.components().try_fold(PathBuf::new(), |mut below, part| match part {
-        Component::Normal(name) => Some(below.join(name)),
-        Component::CurDir => Some(below),
-        Component::ParentDir => below.pop().then_some(below),
-        Component::RootDir | Component::Prefix(_) => None,
-    })
+    path.components()
+        .try_fold(PathBuf::new(), |mut below, part| match part {
+            Component::Normal(name) => Some(below.join(name)),
+            Component::CurDir => Some(below),
+            Component::ParentDir => below.pop().then_some(below),
+            Component::RootDir | Component::Prefix(_) => None,
+        })
 }
 
 /// The values of all keys `path`, at any depth.
 fn paths_in(value: &Value) -> Vec<&str> {
     match value {
-        Value::Table(table) => {
-            table.get("path").and_then(Value::as_str).into_iter().chain(table.values().flat_map(paths_in)).collect()
-        }
+        Value::Table(table) => table
+            .get("path")
+            .and_then(Value::as_str)
+            .into_iter()
+            .chain(table.values().flat_map(paths_in))
+            .collect(),
         Value::Array(values) => values.iter().flat_map(paths_in).collect(),
         _ => Vec::new(),
     }
 }
 
 fn get<'a>(manifest: &'a Value, key: &str) -> Option<&'a Value> {
-    key.split('.').try_fold(manifest, |value, name| value.get(name))
+    key.split('.')
+        .try_fold(manifest, |value, name| value.get(name))
 }
 
 fn strings<'a>(manifest: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    get(manifest, key).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+    get(manifest, key)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
 }
 
 fn read(file: &Path) -> Option<Value> {

@@ -20,7 +20,9 @@ pub(super) fn read(
     writer: &mut Writer<'_>,
 ) -> Result<ReadSummary, Failure> {
     let used = placeholders::used(spec).filter(|name| !placeholders::built_in(spec).contains(name));
-    let mut wanted: Vec<&str> = used.map(|name| name.strip_prefix("row.").unwrap_or(name)).collect();
+    let mut wanted: Vec<&str> = used
+        .map(|name| name.strip_prefix("row.").unwrap_or(name))
+        .collect();
     wanted.sort_unstable();
     wanted.dedup();
     let mut sheet = Sheet::open(origin.clone(), content, form, &wanted)?;
@@ -28,15 +30,27 @@ pub(super) fn read(
     placeholders::check(spec, &super::names_of(&columns))?;
     let (mut record, mut row) = (StringRecord::new(), Vec::new());
     while let Some(line) = sheet.next(&mut record)? {
-        writer.add(object(&sheet.columns, &record, &mut row), || format!("{}:{line}", origin.name))?;
+        writer.add(object(&sheet.columns, &record, &mut row), || {
+            format!("{}:{line}", origin.name)
+        })?;
     }
-    Ok(ReadSummary { columns, notes: sheet.into_notes() })
+    Ok(ReadSummary {
+        columns,
+        notes: sheet.into_notes(),
+    })
 }
 
 /// The record as a JSON object of texts, written into `buffer`. A field whose column has no name is left out.
-fn object<'b>(columns: &[Option<String>], record: &StringRecord, buffer: &'b mut Vec<u8>) -> &'b str {
+fn object<'b>(
+    columns: &[Option<String>],
+    record: &StringRecord,
+    buffer: &'b mut Vec<u8>,
+) -> &'b str {
     buffer.clear();
-    let members = columns.iter().zip(record).filter_map(|(name, field)| Some((name.as_ref()?, field)));
+    let members = columns
+        .iter()
+        .zip(record)
+        .filter_map(|(name, field)| Some((name.as_ref()?, field)));
     let mut json = serde_json::Serializer::new(&mut *buffer);
     serde::Serializer::collect_map(&mut json, members).expect("texts can be written to memory");
     str::from_utf8(buffer).expect("JSON is UTF-8")

@@ -14,27 +14,45 @@ use crate::{
 /// Bytes of consecutive blank lines in a file for `--each-jsonl`.
 const MAX_BLANK_BYTES: usize = 1 << 20;
 
-pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<ReadSummary, Failure> {
+pub(super) fn read(
+    input: &mut Input,
+    spec: &JobSpec,
+    writer: &mut Writer<'_>,
+) -> Result<ReadSummary, Failure> {
     let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
     needed.retain(|name| !placeholders::built_in(spec).contains(name));
     let (mut buffer, mut first, mut blank_bytes) = (Vec::new(), None, 0);
     while let Some(line) = input.next_line(&mut buffer)? {
         let (length, line) = (line.len() + 1, line.trim_ascii());
-        blank_bytes = if line.is_empty() { blank_bytes + length } else { 0 };
+        blank_bytes = if line.is_empty() {
+            blank_bytes + length
+        } else {
+            0
+        };
         if blank_bytes > MAX_BLANK_BYTES {
-            let message = format!("{}: more than {} MiB of blank lines in a row", input.place(), MAX_BLANK_BYTES >> 20);
-            return Err(Failure::usage("each-jsonl", message).hint("check the program that writes the file"));
+            let message = format!(
+                "{}: more than {} MiB of blank lines in a row",
+                input.place(),
+                MAX_BLANK_BYTES >> 20
+            );
+            return Err(Failure::usage("each-jsonl", message)
+                .hint("check the program that writes the file"));
         }
         if line.is_empty() {
             continue;
         }
         let marked = |span| excerpt::of(input.line, line, span);
         let at = |problem: String| {
-            Failure::usage("each-jsonl", format!("{}{problem}", input.place())).excerpt(marked(0..line.len()))
+            Failure::usage("each-jsonl", format!("{}{problem}", input.place()))
+                .excerpt(marked(0..line.len()))
         };
         let row: Value = line.parse().map_err(|error: serde_json::Error| {
             let (text, column) = (error.to_string(), error.column());
-            let problem = text.split(" at line ").next().unwrap_or_default().to_owned();
+            let problem = text
+                .split(" at line ")
+                .next()
+                .unwrap_or_default()
+                .to_owned();
             at(format!(":{column}: not JSON: {problem}"))
                 .excerpt(marked(column.saturating_sub(1)..column))
                 .hint(r#"write an object a line, e.g. `{"lr": 0.1, "seed": 3}`"#)
@@ -46,14 +64,22 @@ pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -
         if first.is_none() {
             let columns: Vec<String> = keys.keys().cloned().collect();
             placeholders::check(spec, &names_of(&columns))?;
-            first = Some(ReadSummary { columns, notes: Vec::new() });
+            first = Some(ReadSummary {
+                columns,
+                notes: Vec::new(),
+            });
         }
-        let has =
-            |name: &str| name.strip_prefix("row.").is_some_and(|key| keys.contains_key(key)) || keys.contains_key(name);
+        let has = |name: &str| {
+            name.strip_prefix("row.")
+                .is_some_and(|key| keys.contains_key(key))
+                || keys.contains_key(name)
+        };
         if let Some(missing) = needed.iter().find(|name| !has(name)) {
             let key = missing.strip_prefix("row.").unwrap_or(missing);
-            return Err(at(format!(": there is no `{key}`, which `{{{missing}}}` needs"))
-                .hint("give it in each line; `null` stands for an empty string"));
+            return Err(at(format!(
+                ": there is no `{key}`, which `{{{missing}}}` needs"
+            ))
+            .hint("give it in each line; `null` stands for an empty string"));
         }
         writer.add(line, || input.place())?;
     }

@@ -6,7 +6,11 @@ use serde_json::Value;
 use super::{Input, ReadSummary, Writer};
 use crate::{failure::Failure, submission::placeholders};
 
-pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<ReadSummary, Failure> {
+pub(super) fn read(
+    input: &mut Input,
+    spec: &JobSpec,
+    writer: &mut Writer<'_>,
+) -> Result<ReadSummary, Failure> {
     let columns = vec!["line".to_owned()];
     placeholders::check(spec, &columns)?;
     let (mut buffer, mut note) = (Vec::new(), None);
@@ -18,7 +22,12 @@ pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -
             _ => None,
         };
         note = note.or_else(|| doubt.map(|doubt| format!("{}: this line {doubt}", input.place())));
-        writer.add(&Value::String(line.to_owned()).to_string(), || input.place())?;
+        writer.add(&Value::String(line.to_owned()).to_string(), || {
+            input.place()
+        })?;
     }
-    Ok(ReadSummary { columns, notes: note.into_iter().collect() })
+    Ok(ReadSummary {
+        columns,
+        notes: note.into_iter().collect(),
+    })
 }

@@ -9,29 +9,55 @@ fn csv(file: std::path::PathBuf) -> Source {
 }
 
 /// Reads a file's rows for a command of these words; the rows, or the message and the hint.
-fn read_text(source: fn(std::path::PathBuf) -> Source, content: &[u8], words: &[&str]) -> Result<Vec<String>, String> {
+fn read_text(
+    source: fn(std::path::PathBuf) -> Source,
+    content: &[u8],
+    words: &[&str],
+) -> Result<Vec<String>, String> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("f");
     fs::write(&path, content).unwrap();
-    let spec = JobSpec { command: words.iter().map(|word| (*word).to_owned()).collect(), ..JobSpec::default() };
+    let spec = JobSpec {
+        command: words.iter().map(|word| (*word).to_owned()).collect(),
+        ..JobSpec::default()
+    };
     let mut chunks = Chunks::default();
     let table = read(&source(path.clone()), &spec, &mut chunks)
         .map_err(|failure| failure.to_string().replace(&*path.to_string_lossy(), "f"))?;
     let rows = table.array.rows.unwrap();
     let content: Vec<Bytes> = chunks.read().unwrap().collect::<Result<_, _>>().unwrap();
     let text = String::from_utf8(content.concat()).unwrap();
-    assert_eq!(rows.rows_in_chunk.iter().sum::<u32>() as usize, text.lines().count());
-    assert_eq!(table.array.ranges, [IndexRange { first: 0, last: text.lines().count() as u64 - 1, step: 1 }]);
+    assert_eq!(
+        rows.rows_in_chunk.iter().sum::<u32>() as usize,
+        text.lines().count()
+    );
+    assert_eq!(
+        table.array.ranges,
+        [IndexRange {
+            first: 0,
+            last: text.lines().count() as u64 - 1,
+            step: 1
+        }]
+    );
     Ok(text.lines().map(str::to_owned).collect())
 }
 
 #[track_caller]
 fn check(source: fn(std::path::PathBuf) -> Source, content: &str, expected: &[&str]) {
-    assert_eq!(read_text(source, content.as_bytes(), &[]).unwrap(), expected, "{content:?}");
+    assert_eq!(
+        read_text(source, content.as_bytes(), &[]).unwrap(),
+        expected,
+        "{content:?}"
+    );
 }
 
 #[track_caller]
-fn refused(source: fn(std::path::PathBuf) -> Source, content: impl AsRef<[u8]>, words: &[&str], expected: &str) {
+fn refused(
+    source: fn(std::path::PathBuf) -> Source,
+    content: impl AsRef<[u8]>,
+    words: &[&str],
+    expected: &str,
+) {
     let message = read_text(source, content.as_ref(), words).unwrap_err();
     assert!(message.contains(expected), "{message}");
 }
@@ -39,38 +65,81 @@ fn refused(source: fn(std::path::PathBuf) -> Source, content: impl AsRef<[u8]>, 
 #[test]
 fn every_line_is_a_row() {
     check(Source::Lines, "a\nb\n", &[r#""a""#, r#""b""#]);
-    check(Source::Lines, "a\r\n\r\nb \"q\" {x}", &[r#""a""#, r#""""#, r#""b \"q\" {x}""#]);
+    check(
+        Source::Lines,
+        "a\r\n\r\nb \"q\" {x}",
+        &[r#""a""#, r#""""#, r#""b \"q\" {x}""#],
+    );
     check(Source::Lines, "\n", &[r#""""#]);
     check(Source::Lines, "\u{feff}a\nb", &[r#""a""#, r#""b""#]);
     refused(Source::Lines, "", &[], "empty");
     refused(Source::Lines, "a\n", &["{nosuch}"], "`{line}`");
-    refused(Source::Lines, b"a\nb\xff", &[], "f:2:2: it is not UTF-8 text");
-    assert_eq!(read_text(Source::Lines, b"\xff\xfea\0\r\0b\0", &[]).unwrap(), [r#""a""#, r#""b""#]);
-    refused(Source::Lines, "x".repeat(CHUNK_BYTES), &[], "f:1 has more than 256 KiB");
-    refused(Source::Lines, "x".repeat(CHUNK_BYTES * 2), &[], "f:1 has more than 256 KiB");
+    refused(
+        Source::Lines,
+        b"a\nb\xff",
+        &[],
+        "f:2:2: it is not UTF-8 text",
+    );
+    assert_eq!(
+        read_text(Source::Lines, b"\xff\xfea\0\r\0b\0", &[]).unwrap(),
+        [r#""a""#, r#""b""#]
+    );
+    refused(
+        Source::Lines,
+        "x".repeat(CHUNK_BYTES),
+        &[],
+        "f:1 has more than 256 KiB",
+    );
+    refused(
+        Source::Lines,
+        "x".repeat(CHUNK_BYTES * 2),
+        &[],
+        "f:1 has more than 256 KiB",
+    );
 }
 
 #[test]
 fn a_row_never_spans_chunks() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("f");
-    fs::write(&path, format!("{0}\n{0}\n{0}\nshort\n", "x".repeat(100_000))).unwrap();
+    fs::write(
+        &path,
+        format!("{0}\n{0}\n{0}\nshort\n", "x".repeat(100_000)),
+    )
+    .unwrap();
     let mut chunks = Chunks::default();
     let table = read(&Source::Lines(path), &JobSpec::default(), &mut chunks).unwrap();
     let rows = table.array.rows.unwrap();
     assert_eq!((rows.rows_in_chunk, table.first.len()), (vec![2, 2], 3));
-    assert!(chunks.read().unwrap().all(|chunk| chunk.unwrap().ends_with(b"\n")));
+    assert!(
+        chunks
+            .read()
+            .unwrap()
+            .all(|chunk| chunk.unwrap().ends_with(b"\n"))
+    );
     assert_eq!(rows.blob.unwrap().chunk_hashes.len(), 2);
 }
 
 #[test]
 fn a_table_is_read_as_spreadsheets_and_pandas_write_it() {
     check(csv, "a,b\n1,x y\n", &[r#"{"a":"1","b":"x y"}"#]);
-    check(csv, "a,b\r\n1,2\r\n\r\n3,\r\n", &[r#"{"a":"1","b":"2"}"#, r#"{"a":"3","b":""}"#]);
+    check(
+        csv,
+        "a,b\r\n1,2\r\n\r\n3,\r\n",
+        &[r#"{"a":"1","b":"2"}"#, r#"{"a":"3","b":""}"#],
+    );
     check(csv, "\u{feff}a , größe\n1,ü", &[r#"{"a":"1","größe":"ü"}"#]);
-    check(csv, "a,b\n\"x, \"\"y\"\"\",\"1\n2\"\n", &[r#"{"a":"x, \"y\"","b":"1\n2"}"#]);
+    check(
+        csv,
+        "a,b\n\"x, \"\"y\"\"\",\"1\n2\"\n",
+        &[r#"{"a":"x, \"y\"","b":"1\n2"}"#],
+    );
     // The index of a data frame, and columns that a spreadsheet adds, have no name.
-    check(csv, ",a,,\n0,x,,\n1,\"\",,\n", &[r#"{"a":"x"}"#, r#"{"a":""}"#]);
+    check(
+        csv,
+        ",a,,\n0,x,,\n1,\"\",,\n",
+        &[r#"{"a":"x"}"#, r#"{"a":""}"#],
+    );
     check(csv, "index\n7", &[r#"{"index":"7"}"#]);
 }
 
@@ -82,62 +151,150 @@ fn a_mistake_in_a_table_is_told_with_its_place() {
         ("a,b\n", "there is no row"),
         ("a,a\n1,2\n", "f:1: columns 1 and 2 have the same name, `a`"),
         ("a,b\n1,2\n1\n", "f:3: 1 field, but the header has 2"),
-        ("a,b\n\"1\n\",2\n1,2,3\n", "f:4: 3 fields, but the header has 2"),
+        (
+            "a,b\n\"1\n\",2\n1,2,3\n",
+            "f:4: 3 fields, but the header has 2",
+        ),
         ("a,b\n1,2\n\n\n1\n", "f:5: 1 field, but the header has 2"),
-        ("a,b\n1,2\n1,\"2\n3,4\n", "f:3: a quote is opened here and never closed"),
+        (
+            "a,b\n1,2\n1,\"2\n3,4\n",
+            "f:3: a quote is opened here and never closed",
+        ),
         ("a\n\"", "f:2: a quote is opened here and never closed"),
     ] {
         refused(csv, content, &[], expected);
     }
-    refused(csv, b"a,b\n1,2\n1,\xe4\n", &[], "f:3, column 2: it is not UTF-8 text");
-    refused(csv, b"a,b\r\n1,\xe4\r\n", &[], "f:2, column 2: it is not UTF-8 text");
-    refused(csv, "a,b\r\n\"1\r\n\",2\r\n1\r\n2,3\r\n", &[], "f:4: 1 field");
-    refused(csv, format!("a,b\n1,2\n1,\"{}", "x\n".repeat(CHUNK_BYTES * 2)), &[], ": a row has more than 256 KiB");
-    refused(csv, "a,b\n1,2\n", &["{c}"], "there are `{index}`, `{job}`, `{attempt}`, `{a}`, `{b}`");
+    refused(
+        csv,
+        b"a,b\n1,2\n1,\xe4\n",
+        &[],
+        "f:3, column 2: it is not UTF-8 text",
+    );
+    refused(
+        csv,
+        b"a,b\r\n1,\xe4\r\n",
+        &[],
+        "f:2, column 2: it is not UTF-8 text",
+    );
+    refused(
+        csv,
+        "a,b\r\n\"1\r\n\",2\r\n1\r\n2,3\r\n",
+        &[],
+        "f:4: 1 field",
+    );
+    refused(
+        csv,
+        format!("a,b\n1,2\n1,\"{}", "x\n".repeat(CHUNK_BYTES * 2)),
+        &[],
+        ": a row has more than 256 KiB",
+    );
+    refused(
+        csv,
+        "a,b\n1,2\n",
+        &["{c}"],
+        "there are `{index}`, `{job}`, `{attempt}`, `{a}`, `{b}`",
+    );
     assert!(read_text(csv, b"index,a b,1st\n1,2,3\n", &["{row.index} {row.1st}"]).is_ok());
 }
 
 #[test]
 fn objects_are_rows_as_they_stand() {
-    check(Source::Jsonl, "{\"a\": 1.50}\n\n  {\"a\":[1,{}]} \r\n", &[r#"{"a": 1.50}"#, r#"{"a":[1,{}]}"#]);
-    refused(Source::Jsonl, "{\"a\":1}\n{\"a\":1\n", &[], "f:2:6: not JSON: EOF");
-    refused(Source::Jsonl, "[1]\n", &[], "f:1: a list instead of an object");
-    refused(Source::Jsonl, "{\"a\":1}\n{\"b\":1}\n", &["{row.a}"], "f:2: there is no `a`, which `{row.a}` needs");
-    refused(Source::Jsonl, "{\"a\":1}\n", &["{b}"], "there are `{index}`, `{job}`, `{attempt}`, `{a}`");
+    check(
+        Source::Jsonl,
+        "{\"a\": 1.50}\n\n  {\"a\":[1,{}]} \r\n",
+        &[r#"{"a": 1.50}"#, r#"{"a":[1,{}]}"#],
+    );
+    refused(
+        Source::Jsonl,
+        "{\"a\":1}\n{\"a\":1\n",
+        &[],
+        "f:2:6: not JSON: EOF",
+    );
+    refused(
+        Source::Jsonl,
+        "[1]\n",
+        &[],
+        "f:1: a list instead of an object",
+    );
+    refused(
+        Source::Jsonl,
+        "{\"a\":1}\n{\"b\":1}\n",
+        &["{row.a}"],
+        "f:2: there is no `a`, which `{row.a}` needs",
+    );
+    refused(
+        Source::Jsonl,
+        "{\"a\":1}\n",
+        &["{b}"],
+        "there are `{index}`, `{job}`, `{attempt}`, `{a}`",
+    );
     refused(Source::Jsonl, "\n", &[], "there is no row");
 }
 
 #[test]
 fn the_first_name_of_a_sweep_varies_slowest() {
     let swept = |words: &[&str], zip| {
-        let axes = words.iter().map(|word| crate::grammar::sweep::axis(word).unwrap()).collect();
+        let axes = words
+            .iter()
+            .map(|word| crate::grammar::sweep::axis(word).unwrap())
+            .collect();
         let mut chunks = Chunks::default();
-        read(&Source::Sweep { axes, zip }, &JobSpec::default(), &mut chunks).unwrap();
+        read(
+            &Source::Sweep { axes, zip },
+            &JobSpec::default(),
+            &mut chunks,
+        )
+        .unwrap();
         let content: Vec<Bytes> = chunks.read().unwrap().collect::<Result<_, _>>().unwrap();
-        String::from_utf8(content.concat()).unwrap().lines().collect::<Vec<_>>().join(" ")
+        String::from_utf8(content.concat())
+            .unwrap()
+            .lines()
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     assert_eq!(
         swept(&["a=x,y", "b=0..2"], false),
         r#"{"a":"x","b":0} {"a":"x","b":1} {"a":"x","b":2} {"a":"y","b":0} {"a":"y","b":1} {"a":"y","b":2}"#
     );
-    assert_eq!(swept(&["a=x,y", "b=0.5,1"], true), r#"{"a":"x","b":0.5} {"a":"y","b":1}"#);
+    assert_eq!(
+        swept(&["a=x,y", "b=0.5,1"], true),
+        r#"{"a":"x","b":0.5} {"a":"y","b":1}"#
+    );
 }
 
 #[test]
 fn a_column_that_braces_cannot_hold_is_told() {
-    let spec = |word: &str| JobSpec { command: vec![word.to_owned()], ..JobSpec::default() };
+    let spec = |word: &str| JobSpec {
+        command: vec![word.to_owned()],
+        ..JobSpec::default()
+    };
     let columns = ["größe", "a b", "ok", "index"].map(str::to_owned);
     assert_eq!(remark(&spec("{row.größe} {ok}"), &columns).len(), 1);
-    assert_eq!(remark(&spec("{ok} {other} {index} {row.index}"), &columns).len(), 0);
+    assert_eq!(
+        remark(&spec("{ok} {other} {index} {row.index}"), &columns).len(),
+        0
+    );
     assert!(remark(&spec("{index}"), &columns)[0].contains("write `{row.index}`"));
 }
 
 #[test]
 fn an_empty_value_makes_no_input() {
     let row = r#"{"id":"A1","mate":"","suffix":""}"#;
-    assert_eq!(check_sources(&["s3://b/{id}{suffix}.fq", "s3://b/{id}/{suffix}/"], &[], row), Ok(()));
+    assert_eq!(
+        check_sources(
+            &["s3://b/{id}{suffix}.fq", "s3://b/{id}/{suffix}/"],
+            &[],
+            row
+        ),
+        Ok(())
+    );
     for source in ["{mate}", "s3://b/reads/{row.mate}"] {
-        assert!(check_sources(&[source], &[], row).unwrap_err().contains("mate}` is empty"), "{source}");
+        assert!(
+            check_sources(&[source], &[], row)
+                .unwrap_err()
+                .contains("mate}` is empty"),
+            "{source}"
+        );
     }
 }
 
@@ -156,10 +313,20 @@ proptest::proptest! {
 #[test]
 fn endless_input_without_rows_is_not_read_to_its_end() {
     refused(Source::Jsonl, " \n".repeat(1 << 20), &[], "blank lines");
-    refused(csv, "a\n".to_owned() + &"\n".repeat(1 << 20), &[], "256 KiB");
+    refused(
+        csv,
+        "a\n".to_owned() + &"\n".repeat(1 << 20),
+        &[],
+        "256 KiB",
+    );
     refused(Source::Jsonl, "[".repeat(100_000), &[], "not JSON");
     for source in [Source::Lines as fn(_) -> _, csv, Source::Jsonl] {
-        let failure = read(&source("/dev/zero".into()), &JobSpec::default(), &mut Chunks::default()).unwrap_err();
+        let failure = read(
+            &source("/dev/zero".into()),
+            &JobSpec::default(),
+            &mut Chunks::default(),
+        )
+        .unwrap_err();
         assert!(failure.to_string().contains("256 KiB"), "{failure}");
     }
 }

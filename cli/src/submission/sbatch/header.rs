@@ -40,20 +40,32 @@ pub struct Header<'s> {
 impl<'s> Header<'s> {
     /// Reads the lines; `None` without any.
     pub fn read(name: &'s str, script: &'s str) -> Result<Option<Self>, Failure> {
-        let is_comment = |line: &&str| line.trim_start().is_empty() || line.trim_start().starts_with('#');
+        let is_comment =
+            |line: &&str| line.trim_start().is_empty() || line.trim_start().starts_with('#');
         let mut header = None;
         for (number, line) in (1..).zip(script.lines().take_while(is_comment)) {
             let is_directive = |rest: &&str| rest.is_empty() || rest.starts_with([' ', '\t', '-']);
-            let Some(rest) = line.strip_prefix(PREFIX).filter(is_directive) else { continue };
+            let Some(rest) = line.strip_prefix(PREFIX).filter(is_directive) else {
+                continue;
+            };
             let at = |problem: String| failure(name, (number, line), &problem);
             let words = words(rest).ok_or_else(|| at("a quote is not closed".to_owned()))?;
-            let given = SYNTAX.parse(words).map_err(|failure| at(failure.to_string()))?;
+            let given = SYNTAX
+                .parse(words)
+                .map_err(|failure| at(failure.to_string()))?;
             if let Some(word) = given.words.first() {
-                return Err(at(format!("Invalid directive found in batch script: {word}")));
+                return Err(at(format!(
+                    "Invalid directive found in batch script: {word}"
+                )));
             }
-            let header =
-                header.get_or_insert_with(|| Self { given: ParsedArgs::default(), name, lines: BTreeMap::new() });
-            header.lines.extend(given.names().map(|option| (option, (number, line))));
+            let header = header.get_or_insert_with(|| Self {
+                given: ParsedArgs::default(),
+                name,
+                lines: BTreeMap::new(),
+            });
+            header
+                .lines
+                .extend(given.names().map(|option| (option, (number, line))));
             header.given = given.over(std::mem::take(&mut header.given));
         }
         Ok(header)
@@ -61,7 +73,11 @@ impl<'s> Header<'s> {
 
     /// The error for an option's value, with the line that has it.
     pub fn failure(&self, OptionError { option, problem }: &OptionError) -> Failure {
-        failure(self.name, self.lines.get(option).copied().unwrap_or_default(), &format!("--{option}: {problem}"))
+        failure(
+            self.name,
+            self.lines.get(option).copied().unwrap_or_default(),
+            &format!("--{option}: {problem}"),
+        )
     }
 }
 
@@ -103,7 +119,11 @@ mod tests {
             (" --partition=a ##one, \"a", Some("--partition=a")),
             (" -J it's", None),
         ] {
-            assert_eq!(words(line).map(|words| words.join("|")).as_deref(), expected, "{line}");
+            assert_eq!(
+                words(line).map(|words| words.join("|")).as_deref(),
+                expected,
+                "{line}"
+            );
         }
     }
 }

@@ -25,8 +25,14 @@ pub fn read(script: &str) -> (ParsedArgs, Option<String>) {
         commands += usize::from(!line.starts_with('#'));
         commands <= MAX_COMMAND_LINES
     });
-    for (number, line) in (1..).zip(head).filter(|(_, line)| line.starts_with("#PBS") || line.starts_with("#BSUB")) {
-        let words = line.strip_prefix("#PBS").and_then(header::words).and_then(|words| translate(&words));
+    for (number, line) in (1..)
+        .zip(head)
+        .filter(|(_, line)| line.starts_with("#PBS") || line.starts_with("#BSUB"))
+    {
+        let words = line
+            .strip_prefix("#PBS")
+            .and_then(header::words)
+            .and_then(|words| translate(&words));
         match words.and_then(|words| SYNTAX.parse(words).ok()) {
             Some(options) => given = options.over(given),
             None if ignored.len() < MAX_NAMED_LINES => ignored.push(format!("{number}")),
@@ -44,7 +50,9 @@ pub fn read(script: &str) -> (ParsedArgs, Option<String>) {
 
 /// The note of `submit` about a script that has such lines.
 pub fn unread(name: &str, script: &str) -> Option<String> {
-    let is_foreign = script.lines().any(|line| line.starts_with("#PBS") || line.starts_with("#BSUB"));
+    let is_foreign = script
+        .lines()
+        .any(|line| line.starts_with("#PBS") || line.starts_with("#BSUB"));
     is_foreign
         .then(|| format!("`{name}`: its #PBS or #BSUB lines are ignored; write them as #MILLGRID or #SBATCH lines"))
 }
@@ -53,14 +61,30 @@ fn translate(words: &[String]) -> Option<Vec<String>> {
     let (mut words, mut options) = (words.iter(), Vec::new());
     while let Some(word) = words.next() {
         let (letter, attached) = word.split_at_checked(2)?;
-        let mut value = || if attached.is_empty() { words.next().map(String::as_str) } else { Some(attached) };
+        let mut value = || {
+            if attached.is_empty() {
+                words.next().map(String::as_str)
+            } else {
+                Some(attached)
+            }
+        };
         match letter {
             "-h" => options.push("--hold".to_owned()),
             // Passing on the environment, and joining errors with output, are the defaults.
             "-V" => {}
             "-j" => _ = value()?,
-            "-l" => options.extend(value()?.split(',').map(resource).collect::<Option<Vec<_>>>()?.concat()),
-            _ => options.push(format!("--{}={}", OPTIONS.iter().find(|(known, _)| *known == letter)?.1, value()?)),
+            "-l" => options.extend(
+                value()?
+                    .split(',')
+                    .map(resource)
+                    .collect::<Option<Vec<_>>>()?
+                    .concat(),
+            ),
+            _ => options.push(format!(
+                "--{}={}",
+                OPTIONS.iter().find(|(known, _)| *known == letter)?.1,
+                value()?
+            )),
         }
     }
     Some(options)
@@ -69,11 +93,17 @@ fn translate(words: &[String]) -> Option<Vec<String>> {
 fn resource(text: &str) -> Option<Vec<String>> {
     match text.split_once('=')? {
         ("walltime", time) => Some(vec![format!("--time={time}")]),
-        ("mem", size) => Some(vec![format!("--mem={}", size.to_ascii_uppercase().trim_end_matches('B'))]),
+        ("mem", size) => Some(vec![format!(
+            "--mem={}",
+            size.to_ascii_uppercase().trim_end_matches('B')
+        )]),
         ("nodes", shape) => {
             let (nodes, each) = shape.split_once(":ppn=").unwrap_or((shape, "1"));
             let tasks = nodes.parse::<u32>().ok()?.checked_mul(each.parse().ok()?)?;
-            Some(vec![format!("--nodes={nodes}"), format!("--ntasks={tasks}")])
+            Some(vec![
+                format!("--nodes={nodes}"),
+                format!("--ntasks={tasks}"),
+            ])
         }
         _ => None,
     }

@@ -4,8 +4,8 @@ use proto::{
     constraint::WORKER_LABEL,
     limits, template,
     v1::{
-        Capacity, Constraint, Dependency, DependencyCondition, GetQueueRequest, JobSpec, JobState, ListJobsRequest,
-        ListPoolsRequest, PlanJobsRequest, Worker,
+        Capacity, Constraint, Dependency, DependencyCondition, GetQueueRequest, JobSpec, JobState,
+        ListJobsRequest, ListPoolsRequest, PlanJobsRequest, Worker,
     },
 };
 use tonic::Code;
@@ -39,15 +39,29 @@ pub struct Placement {
 
 impl Placement {
     /// Completes a job's spec, and returns notes for its submitter.
-    pub async fn resolve(&self, spec: &mut JobSpec, grid: &client::Grid) -> Result<Vec<String>, Failure> {
+    pub async fn resolve(
+        &self,
+        spec: &mut JobSpec,
+        grid: &client::Grid,
+    ) -> Result<Vec<String>, Failure> {
         let mut notes = Vec::new();
         self.choose_queue(spec, grid, &mut notes).await?;
-        let needs_workers = self.all_cpus || self.all_memory || !self.nodes.is_empty() || !self.excluded.is_empty();
-        let workers = if needs_workers { grid.workers().all().await? } else { Vec::new() };
-        for (option, names, negated) in [("nodelist", &self.nodes, false), ("exclude", &self.excluded, true)] {
+        let needs_workers =
+            self.all_cpus || self.all_memory || !self.nodes.is_empty() || !self.excluded.is_empty();
+        let workers = if needs_workers {
+            grid.workers().all().await?
+        } else {
+            Vec::new()
+        };
+        for (option, names, negated) in [
+            ("nodelist", &self.nodes, false),
+            ("exclude", &self.excluded, true),
+        ] {
             // A script from another cluster names that cluster's nodes.
-            let (values, unknown): (Vec<String>, Vec<String>) =
-                names.iter().cloned().partition(|name| workers.iter().any(|worker| worker.name == *name));
+            let (values, unknown): (Vec<String>, Vec<String>) = names
+                .iter()
+                .cloned()
+                .partition(|name| workers.iter().any(|worker| worker.name == *name));
             notes.extend(unknown.first().map(|name| {
                 format!("--{option}: names that are not workers of this grid, such as `{name}`, are ignored")
             }));
@@ -65,7 +79,10 @@ impl Placement {
         if self.all_cpus || self.all_memory {
             match whole_machine(spec, &machines(spec, workers, grid).await?) {
                 Some(machine) => self.grow(spec, machine),
-                None => notes.push("--exclusive and --mem=0 are ignored: no known machine fits this job".to_owned()),
+                None => notes.push(
+                    "--exclusive and --mem=0 are ignored: no known machine fits this job"
+                        .to_owned(),
+                ),
             }
         }
         if self.singleton && spec.labels.contains_key(SCHEDULE_LABEL) {
@@ -87,7 +104,11 @@ impl Placement {
     ) -> Result<(), Failure> {
         let (mut queues, mut unknown) = (Vec::new(), Vec::new());
         for name in &self.partitions {
-            match grid.queues().get(GetQueueRequest { name: name.clone() }).await {
+            match grid
+                .queues()
+                .get(GetQueueRequest { name: name.clone() })
+                .await
+            {
                 Ok(queue) => queues.push(queue),
                 Err(error) if matches!(error.code(), Code::NotFound | Code::InvalidArgument) => {
                     unknown.push(name.as_str())
@@ -96,20 +117,37 @@ impl Placement {
             }
         }
         if let Some(name) = unknown.first() {
-            let hint =
-                format!("a partition is a queue here, which an operator creates with `millgrid queue create {name}`");
+            let hint = format!(
+                "a partition is a queue here, which an operator creates with `millgrid queue create {name}`"
+            );
             if queues.is_empty() && self.needs_partition {
-                return Err(Failure::usage("", format!("invalid partition specified: {name}")).hint(hint));
+                return Err(
+                    Failure::usage("", format!("invalid partition specified: {name}")).hint(hint),
+                );
             }
-            notes.push(format!("`--partition={}` is ignored: there is no such queue; {hint}", unknown.join(",")));
+            notes.push(format!(
+                "`--partition={}` is ignored: there is no such queue; {hint}",
+                unknown.join(",")
+            ));
         }
         queues.sort_by_key(|queue| queue.paused || queue.draining);
         let mut chosen = queues.first();
         for queue in queues.iter().filter(|_| queues.len() > 1) {
-            let specs = vec![JobSpec { queue: queue.name.clone(), ..spec.clone() }];
+            let specs = vec![JobSpec {
+                queue: queue.name.clone(),
+                ..spec.clone()
+            }];
             // A queue that refuses the job is passed over.
-            let answer = grid.jobs().plan(PlanJobsRequest { specs, ..PlanJobsRequest::default() }).await;
-            if answer.is_ok_and(|answer| answer.plans.iter().any(|plan| plan.tasks_startable_now > 0)) {
+            let answer = grid
+                .jobs()
+                .plan(PlanJobsRequest {
+                    specs,
+                    ..PlanJobsRequest::default()
+                })
+                .await;
+            if answer
+                .is_ok_and(|answer| answer.plans.iter().any(|plan| plan.tasks_startable_now > 0))
+            {
                 chosen = Some(queue);
                 break;
             }
@@ -125,7 +163,10 @@ impl Placement {
         if self.all_cpus {
             resources.cpu_milli = machine.cpu_milli;
             resources.gpus = if resources.gpus > 0 { machine.gpus } else { 0 };
-            let scaled = self.shape.memory(resources.cpu_milli, resources.gpus).unwrap_or_default();
+            let scaled = self
+                .shape
+                .memory(resources.cpu_milli, resources.gpus)
+                .unwrap_or_default();
             resources.memory_mib = resources.memory_mib.max(scaled.min(machine.memory_mib));
         }
         if self.all_memory {
@@ -135,16 +176,36 @@ impl Placement {
 }
 
 /// The sizes of the workers, and of the pools' machines, that meet a job's constraints.
-async fn machines(spec: &JobSpec, mut workers: Vec<Worker>, grid: &client::Grid) -> Result<Vec<Capacity>, Failure> {
-    for pool in grid.workers().pools(ListPoolsRequest::default()).await?.pools {
-        workers.extend(pool.groups.into_iter().map(|group| Worker {
-            pool: pool.name.clone(),
-            labels: pool.labels.clone().into_iter().chain(group.labels).collect(),
-            capacity: group.machine,
-            ..Worker::default()
+async fn machines(
+    spec: &JobSpec,
+    mut workers: Vec<Worker>,
+    grid: &client::Grid,
+) -> Result<Vec<Capacity>, Failure> {
+    for pool in grid
+        .workers()
+        .pools(ListPoolsRequest::default())
+        .await?
+        .pools
+    {
+        workers.extend(pool.groups.into_iter().map(|group| {
+            Worker {
+                pool: pool.name.clone(),
+                labels: pool
+                    .labels
+                    .clone()
+                    .into_iter()
+                    .chain(group.labels)
+                    .collect(),
+                capacity: group.machine,
+                ..Worker::default()
+            }
         }));
     }
-    let queue = if spec.queue.is_empty() { "default" } else { &spec.queue };
+    let queue = if spec.queue.is_empty() {
+        "default"
+    } else {
+        &spec.queue
+    };
     let is_eligible = |worker: &&Worker| {
         let value_of = |label: &str| match label {
             "pool" => Some(worker.pool.as_str()),
@@ -152,9 +213,16 @@ async fn machines(spec: &JobSpec, mut workers: Vec<Worker>, grid: &client::Grid)
             label => worker.labels.get(label).map(String::as_str),
         };
         value_of(QUEUE_LABEL).is_none_or(|only| only == queue)
-            && spec.constraints.iter().all(|one| one.preferred || one.holds(value_of))
+            && spec
+                .constraints
+                .iter()
+                .all(|one| one.preferred || one.holds(value_of))
     };
-    Ok(workers.iter().filter(is_eligible).filter_map(|worker| worker.capacity).collect())
+    Ok(workers
+        .iter()
+        .filter(is_eligible)
+        .filter_map(|worker| worker.capacity)
+        .collect())
 }
 
 /// The machine that a job gets as a whole. It has the most cpus, since a smaller share could land beside other tasks on a
@@ -168,7 +236,11 @@ fn whole_machine(spec: &JobSpec, machines: &[Capacity]) -> Option<Capacity> {
             && machine.scratch_gib >= asked.scratch_gib
     };
     let rank = |machine: &&Capacity| {
-        ((machine.gpus > 0) == (asked.gpus > 0), machine.cpu_milli, std::cmp::Reverse(machine.memory_mib))
+        (
+            (machine.gpus > 0) == (asked.gpus > 0),
+            machine.cpu_milli,
+            std::cmp::Reverse(machine.memory_mib),
+        )
     };
     machines.iter().filter(fits).max_by_key(rank).copied()
 }
@@ -176,14 +248,30 @@ fn whole_machine(spec: &JobSpec, machines: &[Capacity]) -> Option<Capacity> {
 /// Makes a job wait for the end of the caller's unfinished jobs of the same name, the newest first.
 async fn wait_for_namesakes(spec: &mut JobSpec, grid: &client::Grid) -> Result<(), Failure> {
     let name = template::expand(&spec.name, |_| None).unwrap_or_default();
-    let states = [JobState::Waiting, JobState::Queued, JobState::Running].map(i32::from).to_vec();
-    let jobs = grid.jobs().list_up_to(ListJobsRequest { states, ..ListJobsRequest::default() }, None).await?;
+    let states = [JobState::Waiting, JobState::Queued, JobState::Running]
+        .map(i32::from)
+        .to_vec();
+    let jobs = grid
+        .jobs()
+        .list_up_to(
+            ListJobsRequest {
+                states,
+                ..ListJobsRequest::default()
+            },
+            None,
+        )
+        .await?;
     let room = limits::DEPENDENCIES.saturating_sub(spec.after.len());
-    spec.after.extend(jobs.iter().filter(|job| job.name == name).take(room).map(|job| Dependency {
-        job_id: job.id,
-        condition: DependencyCondition::Any.into(),
-        ..Dependency::default()
-    }));
+    spec.after.extend(
+        jobs.iter()
+            .filter(|job| job.name == name)
+            .take(room)
+            .map(|job| Dependency {
+                job_id: job.id,
+                condition: DependencyCondition::Any.into(),
+                ..Dependency::default()
+            }),
+    );
     Ok(())
 }
 
@@ -195,14 +283,36 @@ mod tests {
 
     #[test]
     fn a_whole_machine_is_the_largest_of_the_right_kind() {
-        let machine =
-            |cpus: u64, memory_mib, gpus| Capacity { cpu_milli: cpus * 1000, memory_mib, gpus, scratch_gib: 0 };
-        let machines = [machine(4, 100, 0), machine(8, 201, 0), machine(8, 200, 0), machine(64, 900, 4)];
-        let whole = |memory_mib, gpus| {
-            let resources = Some(Resources { memory_mib, gpus, ..Resources::default() });
-            whole_machine(&JobSpec { resources, ..JobSpec::default() }, &machines)
+        let machine = |cpus: u64, memory_mib, gpus| Capacity {
+            cpu_milli: cpus * 1000,
+            memory_mib,
+            gpus,
+            scratch_gib: 0,
         };
-        assert_eq!([whole(0, 0), whole(0, 1), whole(500, 0)], [machines[2], machines[3], machines[3]].map(Some));
+        let machines = [
+            machine(4, 100, 0),
+            machine(8, 201, 0),
+            machine(8, 200, 0),
+            machine(64, 900, 4),
+        ];
+        let whole = |memory_mib, gpus| {
+            let resources = Some(Resources {
+                memory_mib,
+                gpus,
+                ..Resources::default()
+            });
+            whole_machine(
+                &JobSpec {
+                    resources,
+                    ..JobSpec::default()
+                },
+                &machines,
+            )
+        };
+        assert_eq!(
+            [whole(0, 0), whole(0, 1), whole(500, 0)],
+            [machines[2], machines[3], machines[3]].map(Some)
+        );
         assert_eq!(whole(1000, 0), None);
     }
 }

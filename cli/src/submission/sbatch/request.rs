@@ -33,7 +33,10 @@ pub struct OptionError {
 impl OptionError {
     /// The error in the words of Slurm's commands.
     pub fn into_failure(self) -> Failure {
-        Failure::usage("", format!("Invalid --{} specification: {}", self.option, self.problem))
+        Failure::usage(
+            "",
+            format!("Invalid --{} specification: {}", self.option, self.problem),
+        )
     }
 }
 
@@ -52,9 +55,13 @@ impl Request {
     /// Takes every option that it knows out of `given`.
     pub fn take(given: &mut ParsedArgs) -> Result<Self, OptionError> {
         let mut options = Options {
-            name: given.take("job-name").map(|name| template::literal(&name).into_owned()),
+            name: given
+                .take("job-name")
+                .map(|name| template::literal(&name).into_owned()),
             tasks: ArrayOptions {
-                array: read(given, "array", |text| array::parse(without_brackets(text).as_str()))?,
+                array: read(given, "array", |text| {
+                    array::parse(without_brackets(text).as_str())
+                })?,
                 ..ArrayOptions::default()
             },
             time: read(given, "time", slurm::time_limit)?.flatten(),
@@ -80,7 +87,14 @@ impl Request {
         options.prefer = read_list(given, "prefer", slurm::constraints)?;
         options.license = read_list(given, "licenses", slurm::licenses)?;
         let dependencies = read_list(given, "dependency", slurm::dependencies)?;
-        let of = |kind| dependencies.jobs.iter().filter(|(one, _)| *one == kind).map(|(_, job)| *job).collect();
+        let of = |kind| {
+            dependencies
+                .jobs
+                .iter()
+                .filter(|(one, _)| *one == kind)
+                .map(|(_, job)| *job)
+                .collect()
+        };
         (options.after, options.after_any) = (of(After::Success), of(After::Any));
         (options.after_failed, options.after_element) = (of(After::Failure), of(After::Element));
         let mut placement = Placement {
@@ -91,7 +105,11 @@ impl Request {
             ..Placement::default()
         };
         let shape = Shape::take(given, &mut options, &mut placement)?;
-        Ok(Self { options, shape, placement })
+        Ok(Self {
+            options,
+            shape,
+            placement,
+        })
     }
 }
 
@@ -101,7 +119,11 @@ pub fn read<T>(
     option: &'static str,
     parse: impl Fn(&str) -> Result<T, Malformed>,
 ) -> Result<Option<T>, OptionError> {
-    given.take(option).map(|text| parse(&text)).transpose().map_err(|problem| OptionError { option, problem })
+    given
+        .take(option)
+        .map(|text| parse(&text))
+        .transpose()
+        .map_err(|problem| OptionError { option, problem })
 }
 
 /// The value of an option that holds a list, which may be empty.
@@ -110,32 +132,53 @@ fn read_list<T: Default>(
     option: &'static str,
     parse: impl Fn(&str) -> Result<T, Malformed>,
 ) -> Result<T, OptionError> {
-    Ok(read(given, option, |text| if text.is_empty() { Ok(T::default()) } else { parse(text) })?.unwrap_or_default())
+    Ok(read(given, option, |text| {
+        if text.is_empty() {
+            Ok(T::default())
+        } else {
+            parse(text)
+        }
+    })?
+    .unwrap_or_default())
 }
 
 /// Slurm also takes an array as it prints one: `[1-5]`.
 pub fn without_brackets(array: &str) -> String {
-    array.strip_prefix('[').map_or_else(|| array.to_owned(), |rest| rest.replacen(']', "", 1))
+    array
+        .strip_prefix('[')
+        .map_or_else(|| array.to_owned(), |rest| rest.replacen(']', "", 1))
 }
 
 fn partitions(text: &str) -> Result<Vec<String>, Malformed> {
     let names = text.split(',').filter(|name| !name.is_empty());
     if names.clone().count() > MAX_PARTITIONS {
-        return Err(Malformed::new(format!("name at most {MAX_PARTITIONS} partitions")));
+        return Err(Malformed::new(format!(
+            "name at most {MAX_PARTITIONS} partitions"
+        )));
     }
     Ok(names.map(str::to_owned).collect())
 }
 
 /// The names in a list of nodes.
 pub fn hosts(text: &str) -> Result<Vec<String>, Malformed> {
-    slurm::hosts(text).ok_or_else(|| Malformed::new(format!("`{text}` is not a list of nodes, such as `n[01-04],m1`")))
+    slurm::hosts(text).ok_or_else(|| {
+        Malformed::new(format!(
+            "`{text}` is not a list of nodes, such as `n[01-04],m1`"
+        ))
+    })
 }
 
 /// `--nice` lowers the priority, by 100 if it has no value.
 fn priority(given: &mut ParsedArgs) -> Result<Option<i32>, OptionError> {
     read(given, "nice", |text| {
-        let nice: i32 = if text.is_empty() { Ok(100) } else { text.parse() }
-            .map_err(|_| Malformed::new("expected a whole number"))?;
-        Ok(nice.saturating_neg().clamp(*PRIORITY.start(), *PRIORITY.end()))
+        let nice: i32 = if text.is_empty() {
+            Ok(100)
+        } else {
+            text.parse()
+        }
+        .map_err(|_| Malformed::new("expected a whole number"))?;
+        Ok(nice
+            .saturating_neg()
+            .clamp(*PRIORITY.start(), *PRIORITY.end()))
     })
 }

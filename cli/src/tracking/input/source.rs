@@ -29,7 +29,12 @@ pub struct Piece {
 
 impl Source {
     pub fn open() -> Result<Self, Failure> {
-        let mut file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(unreadable)?);
+        let mut file = File::from(
+            io::stdin()
+                .as_fd()
+                .try_clone_to_owned()
+                .map_err(unreadable)?,
+        );
         if file.metadata().is_ok_and(|metadata| metadata.is_file())
             && let Ok(start) = file.stream_position()
         {
@@ -43,9 +48,14 @@ impl Source {
         match self {
             Self::File { file, start } => {
                 let mut data = vec![0; INPUT_PIECE_BYTES];
-                let length = file.read_at(&mut data, start.saturating_add(offset)).map_err(unreadable)?;
+                let length = file
+                    .read_at(&mut data, start.saturating_add(offset))
+                    .map_err(unreadable)?;
                 data.truncate(length);
-                Ok(Some(Piece { data: data.into(), end: length == 0 }))
+                Ok(Some(Piece {
+                    data: data.into(),
+                    end: length == 0,
+                }))
             }
             Self::Stream(stream) => stream.at(offset),
         }
@@ -67,14 +77,15 @@ impl Source {
     /// Consumes the input up to this offset. Returns the bytes consumed in all, which are more if a stream was past it.
     pub fn consume(self, offset: u64) -> u64 {
         match self {
-            Self::File { mut file, start } => {
-                file.seek(SeekFrom::Start(start.saturating_add(offset))).map_or(0, |_| offset)
-            }
+            Self::File { mut file, start } => file
+                .seek(SeekFrom::Start(start.saturating_add(offset)))
+                .map_or(0, |_| offset),
             Self::Stream(mut stream) => stream.consume(offset),
         }
     }
 }
 
 pub fn unreadable(error: io::Error) -> Failure {
-    Failure::local(format!("can't read standard input: {error}")).hint("pass `-n` to run the task without input")
+    Failure::local(format!("can't read standard input: {error}"))
+        .hint("pass `-n` to run the task without input")
 }

@@ -49,20 +49,32 @@ pub struct Stream {
 
 impl Stream {
     pub fn new(input: File) -> Result<Self, Failure> {
-        let is_pipe = input.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
-        let copies = (is_pipe && cfg!(target_os = "linux")).then(io::pipe).transpose().map_err(unreadable)?;
+        let is_pipe = input
+            .metadata()
+            .is_ok_and(|metadata| metadata.file_type().is_fifo());
+        let copies = (is_pipe && cfg!(target_os = "linux"))
+            .then(io::pipe)
+            .transpose()
+            .map_err(unreadable)?;
         let (input, peeks) = (Arc::new(input), copies.is_some());
         let (sender, pieces) = mpsc::channel(1);
         let (fetch, wanted) = threads::channel();
         let shared = Arc::clone(&input);
         let reader = move || {
-            while wanted.recv().is_ok() && sender.blocking_send(next_piece(&shared, copies.as_ref())).is_ok() {}
+            while wanted.recv().is_ok()
+                && sender
+                    .blocking_send(next_piece(&shared, copies.as_ref()))
+                    .is_ok()
+            {}
         };
         // A thread of its own, which nobody waits for: a wait for input can't be broken off.
-        std::thread::Builder::new().name("stdin".to_owned()).spawn(reader).map_err(|error| {
-            Failure::local(format!("can't start a thread: {error}"))
-                .hint("end some of your processes, or raise `ulimit -u`")
-        })?;
+        std::thread::Builder::new()
+            .name("stdin".to_owned())
+            .spawn(reader)
+            .map_err(|error| {
+                Failure::local(format!("can't start a thread: {error}"))
+                    .hint("end some of your processes, or raise `ulimit -u`")
+            })?;
         Ok(Self {
             input,
             peeks,
@@ -90,21 +102,37 @@ impl Stream {
     /// The piece at this offset; `None` if it hasn't been seen yet.
     pub fn at(&self, offset: u64) -> Result<Option<Piece>, Failure> {
         if offset >= self.length() {
-            return Ok(self.ended.then(|| Piece { data: Bytes::new(), end: true }));
+            return Ok(self.ended.then(|| Piece {
+                data: Bytes::new(),
+                end: true,
+            }));
         }
         if offset >= self.newest_at {
-            return Ok(Some(Piece { data: self.newest.slice((offset - self.newest_at) as usize..), end: self.ended }));
+            return Ok(Some(Piece {
+                data: self.newest.slice((offset - self.newest_at) as usize..),
+                end: self.ended,
+            }));
         }
-        let Some(kept) = self.kept.as_ref().filter(|_| self.newest_at <= self.kept_to) else {
+        let Some(kept) = self
+            .kept
+            .as_ref()
+            .filter(|_| self.newest_at <= self.kept_to)
+        else {
             let message = "the task has restarted, and its piped input was too large to keep";
-            return Err(Failure::local(message).hint("put the data on S3, and pass it with `--in s3://...`"));
+            return Err(Failure::local(message)
+                .hint("put the data on S3, and pass it with `--in s3://...`"));
         };
         let mut data = vec![0; (self.newest_at - offset).min(INPUT_PIECE_BYTES as u64) as usize];
         kept.read_exact_at(&mut data, offset).map_err(|error| {
-            Failure::local(format!("can't read the temporary copy of standard input: {error}"))
-                .hint("set TMPDIR to a directory with free space")
+            Failure::local(format!(
+                "can't read the temporary copy of standard input: {error}"
+            ))
+            .hint("set TMPDIR to a directory with free space")
         })?;
-        Ok(Some(Piece { data: data.into(), end: false }))
+        Ok(Some(Piece {
+            data: data.into(),
+            end: false,
+        }))
     }
 
     /// Consumes all that has been seen, and waits for the next piece. Cancel-safe.
@@ -115,13 +143,20 @@ impl Stream {
             self.is_fetching = true;
             let _ = self.fetch.send(());
         }
-        let piece = self.pieces.recv().await.unwrap_or_else(|| Err(io::ErrorKind::BrokenPipe.into()));
+        let piece = self
+            .pieces
+            .recv()
+            .await
+            .unwrap_or_else(|| Err(io::ErrorKind::BrokenPipe.into()));
         self.is_fetching = false;
         let Piece { data, end } = piece.map_err(unreadable)?;
         // A piece that can't be stored is still delivered; only a restarted task would miss it.
         if at == self.kept_to
             && at < MAX_KEPT_BYTES
-            && self.kept.as_ref().is_some_and(|kept| kept.write_all_at(&data, at).is_ok())
+            && self
+                .kept
+                .as_ref()
+                .is_some_and(|kept| kept.write_all_at(&data, at).is_ok())
         {
             self.kept_to = at + data.len() as u64;
         }
@@ -154,26 +189,45 @@ fn next_piece(mut input: &File, copies: Option<&(PipeReader, PipeWriter)>) -> io
     loop {
         // The caller may have made the input non-blocking.
         let mut readable = [PollFd::from_borrowed_fd(AsFd::as_fd(input), PollFlags::IN)];
-        let length = poll(&mut readable, None).map_err(io::Error::from).and_then(|_| match copies {
-            Some(copies) => peek(input, copies, &mut data),
-            None => input.read(&mut data),
-        });
+        let length =
+            poll(&mut readable, None)
+                .map_err(io::Error::from)
+                .and_then(|_| match copies {
+                    Some(copies) => peek(input, copies, &mut data),
+                    None => input.read(&mut data),
+                });
         match length {
             Ok(length) => {
                 let is_closed = copies.is_some() && readable[0].revents().contains(PollFlags::HUP);
                 let end = length == 0 || (is_closed && ioctl_fionread(input) == Ok(length as u64));
                 data.truncate(length);
-                return Ok(Piece { data: data.into(), end });
+                return Ok(Piece {
+                    data: data.into(),
+                    end,
+                });
             }
-            Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
+                ) => {}
             Err(error) => return Err(error),
         }
     }
 }
 
 #[cfg(target_os = "linux")]
-fn peek(input: &File, (reader, writer): &(PipeReader, PipeWriter), data: &mut [u8]) -> io::Result<usize> {
-    let length = rustix::pipe::tee(input, writer, data.len(), rustix::pipe::SpliceFlags::NONBLOCK)?;
+fn peek(
+    input: &File,
+    (reader, writer): &(PipeReader, PipeWriter),
+    data: &mut [u8],
+) -> io::Result<usize> {
+    let length = rustix::pipe::tee(
+        input,
+        writer,
+        data.len(),
+        rustix::pipe::SpliceFlags::NONBLOCK,
+    )?;
     let mut reader: &PipeReader = reader;
     reader.read_exact(&mut data[..length])?;
     Ok(length)

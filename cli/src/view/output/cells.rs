@@ -10,7 +10,12 @@ use crate::{failure::Failure, terminal};
 const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 /// Writes a record for each row, after the header if one is wanted. Columns are paths such as `tasks.running`.
-pub fn write(out: impl Write, columns: &[&str], header: bool, rows: &[Value]) -> Result<(), Failure> {
+pub fn write(
+    out: impl Write,
+    columns: &[&str],
+    header: bool,
+    rows: &[Value],
+) -> Result<(), Failure> {
     write_to(out, io::stdout().is_terminal(), columns, header, rows)
 }
 
@@ -24,17 +29,24 @@ pub fn write_to(
 ) -> Result<(), Failure> {
     let mut writer = csv::Writer::from_writer(out);
     if header {
-        writer.write_record(columns.iter().map(|column| text(column, on_terminal))).map_err(failure)?;
+        writer
+            .write_record(columns.iter().map(|column| text(column, on_terminal)))
+            .map_err(failure)?;
     }
     for row in rows {
-        writer.write_record(columns.iter().map(|column| cell(row, column, on_terminal))).map_err(failure)?;
+        writer
+            .write_record(columns.iter().map(|column| cell(row, column, on_terminal)))
+            .map_err(failure)?;
     }
     Ok(writer.flush()?)
 }
 
 /// The value under a key or at a path: empty for null, JSON for anything but a string.
 fn cell(row: &Value, path: &str, on_terminal: bool) -> String {
-    match row.get(path).or_else(|| path.split('.').try_fold(row, |value, key| value.get(key))) {
+    match row
+        .get(path)
+        .or_else(|| path.split('.').try_fold(row, |value, key| value.get(key)))
+    {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(value)) => text(value, on_terminal),
         Some(other) => terminal::escape_json(other.to_string()),
@@ -44,7 +56,11 @@ fn cell(row: &Value, path: &str, on_terminal: bool) -> String {
 /// Newlines and tabs are data inside a quoted cell, but would forge a record on a terminal.
 fn text(value: &str, on_terminal: bool) -> String {
     let mark = if is_formula(value) { "'" } else { "" };
-    let value = if on_terminal { terminal::one_line(value) } else { terminal::many_lines(value) };
+    let value = if on_terminal {
+        terminal::one_line(value)
+    } else {
+        terminal::many_lines(value)
+    };
     format!("{mark}{value}")
 }
 

@@ -38,10 +38,16 @@ impl ParameterTable {
             pages.await?;
         }
         if columns.len() > MAX_COLUMNS {
-            return Err(Failure::local(format!("the tasks' parameters need more than {MAX_COLUMNS} columns"))
-                .hint("list them with `millgrid show JOB --tasks -o jsonl`"));
+            return Err(Failure::local(format!(
+                "the tasks' parameters need more than {MAX_COLUMNS} columns"
+            ))
+            .hint("list them with `millgrid show JOB --tasks -o jsonl`"));
         }
-        Ok(Self { columns, on_terminal, begun: false })
+        Ok(Self {
+            columns,
+            on_terminal,
+            begun: false,
+        })
     }
 
     /// Writes a record for each task; `view` gives an object with the first columns.
@@ -54,15 +60,25 @@ impl ParameterTable {
         let mut records = Vec::new();
         for task in tasks {
             let mut record = value(&view(task))?;
-            parameters(task).into_iter().for_each(|(name, text)| record[name] = text.into());
+            parameters(task)
+                .into_iter()
+                .for_each(|(name, text)| record[name] = text.into());
             records.push(record);
         }
         let columns: Vec<&str> = self.columns.iter().map(String::as_str).collect();
-        cells::write_to(&mut out, self.on_terminal, &columns, !std::mem::replace(&mut self.begun, true), &records)
+        cells::write_to(
+            &mut out,
+            self.on_terminal,
+            &columns,
+            !std::mem::replace(&mut self.begun, true),
+            &records,
+        )
     }
 }
 
 fn parameters(task: &Task) -> Vec<(String, String)> {
     let row = Row::parse(&task.row).unwrap_or_default();
-    row.columns().map(|(name, value)| (format!("row.{name}"), value.to_owned())).collect()
+    row.columns()
+        .map(|(name, value)| (format!("row.{name}"), value.to_owned()))
+        .collect()
 }

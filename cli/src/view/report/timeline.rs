@@ -39,13 +39,24 @@ struct Bar<'a> {
 /// The picture, and a paragraph that says what it leaves out.
 pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
     let (mut workers, drawn) = by_worker(tasks, now);
-    let times = || workers.values().flatten().flat_map(|bar| [bar.start, bar.end]);
+    let times = || {
+        workers
+            .values()
+            .flatten()
+            .flat_map(|bar| [bar.start, bar.end])
+    };
     let mut notes = Vec::new();
     if drawn < job.task_count {
-        notes.push(format!("Only the first {drawn} of {} tasks are shown.", job.task_count));
+        notes.push(format!(
+            "Only the first {drawn} of {} tasks are shown.",
+            job.task_count
+        ));
     }
     if workers.len() > MAX_WORKERS {
-        notes.push(format!("Only {MAX_WORKERS} of {} workers are shown.", workers.len()));
+        notes.push(format!(
+            "Only {MAX_WORKERS} of {} workers are shown.",
+            workers.len()
+        ));
     }
     let notes = notes.join(" ");
     let Some((first, last)) = times().min().zip(times().max()) else {
@@ -59,11 +70,22 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
         let lanes = lanes(bars);
         let count = lanes.iter().max().map_or(1, |last| last + 1) as f64;
         let height = LANE.min(BAND / count);
-        shapes.push(format!(r#"<text y="{:.1}">{}</text>"#, y + 11.0, escaped(&terminal::cut(worker, 24))));
+        shapes.push(format!(
+            r#"<text y="{:.1}">{}</text>"#,
+            y + 11.0,
+            escaped(&terminal::cut(worker, 24))
+        ));
         for (bar, lane) in bars.iter().zip(lanes) {
-            let (left, top, width) =
-                (x(bar.start), y + lane as f64 * height, (x(bar.end) - x(bar.start) - 1.0).max(1.0));
-            let (state, height, label) = (or_dash(bar.attempt.state().word()), height * 0.85, bar.label(job.id));
+            let (left, top, width) = (
+                x(bar.start),
+                y + lane as f64 * height,
+                (x(bar.end) - x(bar.start) - 1.0).max(1.0),
+            );
+            let (state, height, label) = (
+                or_dash(bar.attempt.state().word()),
+                height * 0.85,
+                bar.label(job.id),
+            );
             shapes.push(format!(
                 r#"<rect class="{state}" x="{left:.1}" y="{top:.1}" width="{width:.1}" height="{height:.2}">"#
             ));
@@ -71,7 +93,11 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
         }
         y += count * height + LANE / 2.0;
     }
-    let (first, axis, shapes) = (local(Some(first)), legend_and_axis(seconds, y), shapes.join("\n"));
+    let (first, axis, shapes) = (
+        local(Some(first)),
+        legend_and_axis(seconds, y),
+        shapes.join("\n"),
+    );
     format!(
         r#"<p>Each bar is an attempt; hover over it for details. Times are relative to {first}. {notes}</p>
 <svg viewBox="0 0 1000 {y:.0}" role="img" aria-label="attempts by worker over time">
@@ -91,9 +117,19 @@ fn by_worker(tasks: &[Task], now: Timestamp) -> (BTreeMap<&str, Vec<Bar<'_>>>, u
         }
         drawn += 1;
         for attempt in &task.attempts {
-            let Some(start) = moment(attempt.start_time) else { continue };
+            let Some(start) = moment(attempt.start_time) else {
+                continue;
+            };
             let end = moment(attempt.end_time).unwrap_or(now).max(start);
-            workers.entry(attempt.worker.as_str()).or_default().push(Bar { index: task.index, attempt, start, end });
+            workers
+                .entry(attempt.worker.as_str())
+                .or_default()
+                .push(Bar {
+                    index: task.index,
+                    attempt,
+                    start,
+                    end,
+                });
         }
     }
     (workers, drawn)
@@ -103,7 +139,10 @@ fn by_worker(tasks: &[Task], now: Timestamp) -> (BTreeMap<&str, Vec<Bar<'_>>>, u
 fn lanes(bars: &[Bar]) -> Vec<usize> {
     let mut ends = Vec::new();
     let place = |bar: &Bar| {
-        let lane = ends.iter().position(|end| *end <= bar.start).unwrap_or(ends.len());
+        let lane = ends
+            .iter()
+            .position(|end| *end <= bar.start)
+            .unwrap_or(ends.len());
         ends.resize(ends.len().max(lane + 1), bar.end);
         ends[lane] = bar.end;
         lane
@@ -113,15 +152,26 @@ fn lanes(bars: &[Bar]) -> Vec<usize> {
 
 fn legend_and_axis(seconds: f64, bottom: f64) -> String {
     let mut shapes = Vec::new();
-    for (at, state) in ["succeeded", "failed", "running", "cancelled"].iter().enumerate() {
+    for (at, state) in ["succeeded", "failed", "running", "cancelled"]
+        .iter()
+        .enumerate()
+    {
         let x = LEFT + 110.0 * at as f64;
-        shapes.push(format!(r#"<rect class="{state}" x="{x}" y="2" width="12" height="12"/>"#));
+        shapes.push(format!(
+            r#"<rect class="{state}" x="{x}" y="2" width="12" height="12"/>"#
+        ));
         shapes.push(format!(r#"<text x="{}" y="12">{state}</text>"#, x + 18.0));
     }
     for part in [0.0, 0.25, 0.5, 0.75, 1.0] {
         let (x, y) = (LEFT + PLOT * part, TOP - 6.0);
-        shapes.push(format!(r#"<line x1="{x}" x2="{x}" y1="{y}" y2="{bottom:.0}"/>"#));
-        shapes.push(format!(r#"<text x="{x}" y="{}" text-anchor="middle">{}</text>"#, y - 4.0, span(seconds * part)));
+        shapes.push(format!(
+            r#"<line x1="{x}" x2="{x}" y1="{y}" y2="{bottom:.0}"/>"#
+        ));
+        shapes.push(format!(
+            r#"<text x="{x}" y="{}" text-anchor="middle">{}</text>"#,
+            y - 4.0,
+            span(seconds * part)
+        ));
     }
     shapes.join("\n")
 }
@@ -129,11 +179,20 @@ fn legend_and_axis(seconds: f64, bottom: f64) -> String {
 impl Bar<'_> {
     /// `42.7, attempt 1: exit_code 3, 12.5s`
     fn label(&self, job: u64) -> String {
-        let Self { index, attempt, start, end } = self;
+        let Self {
+            index,
+            attempt,
+            start,
+            end,
+        } = self;
         let outcome = match attempt.state() {
             TaskState::Failed => details::cause(attempt.cause(), attempt.exit_code, attempt.signal),
             state => or_dash(state.word()),
         };
-        format!("{job}.{index}, attempt {}: {outcome}, {}", attempt.number, span(between(*start, *end).as_secs_f64()))
+        format!(
+            "{job}.{index}, attempt {}: {outcome}, {}",
+            attempt.number,
+            span(between(*start, *end).as_secs_f64())
+        )
     }
 }

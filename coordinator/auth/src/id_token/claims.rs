@@ -46,30 +46,64 @@ impl Audience {
 }
 
 /// The token's identity, if the token was issued for this grid: OpenID Connect Core 1.0, section 3.1.3.7.
-pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) -> Result<Proven, ProofError> {
+pub fn accept(
+    claims: Claims,
+    settings: &Settings,
+    binding: &str,
+    now_s: u64,
+) -> Result<Proven, ProofError> {
     if claims.iss != settings.issuer {
-        let message = format!("the id token was issued by `{}`", claims.iss.escape_default());
-        return Err(refused(message, format!("the grid trusts `{}`", settings.issuer)));
+        let message = format!(
+            "the id token was issued by `{}`",
+            claims.iss.escape_default()
+        );
+        return Err(refused(
+            message,
+            format!("the grid trusts `{}`", settings.issuer),
+        ));
     }
     if claims.iat > (now_s + SKEW_S) as f64 {
-        return Err(refused("the id token was issued in the future", "clocks may differ by a minute at most"));
+        return Err(refused(
+            "the id token was issued in the future",
+            "clocks may differ by a minute at most",
+        ));
     }
     match &claims.nonce {
         Some(nonce) => person(&claims, nonce, settings, binding, now_s)?,
         None => machine(&claims, settings)?,
     }
     let name = format!("oidc:{}/{}", settings.alias, claims.sub);
-    if claims.sub.is_empty() || !claims.sub.bytes().all(|byte| byte.is_ascii_graphic()) || name.len() > MAX_NAME_BYTES {
+    if claims.sub.is_empty()
+        || !claims.sub.bytes().all(|byte| byte.is_ascii_graphic())
+        || name.len() > MAX_NAME_BYTES
+    {
         let most = MAX_NAME_BYTES - (name.len() - claims.sub.len());
-        let message = format!("the subject of the id token isn't 1 to {most} printable characters without blanks");
-        return Err(refused(message, "have the provider choose a shorter or a plainer `sub`"));
+        let message = format!(
+            "the subject of the id token isn't 1 to {most} printable characters without blanks"
+        );
+        return Err(refused(
+            message,
+            "have the provider choose a shorter or a plainer `sub`",
+        ));
     }
     let groups = groups(claims.others.get(&settings.groups_claim), &name);
-    Ok(Proven { role: Role::Client, name, groups, pool: String::new(), labels: Default::default() })
+    Ok(Proven {
+        role: Role::Client,
+        name,
+        groups,
+        pool: String::new(),
+        labels: Default::default(),
+    })
 }
 
 /// Checks a person's token, as obtained by `millgrid login`.
-fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_s: u64) -> Result<(), ProofError> {
+fn person(
+    claims: &Claims,
+    nonce: &str,
+    settings: &Settings,
+    binding: &str,
+    now_s: u64,
+) -> Result<(), ProofError> {
     let audience = claims.aud.as_slice();
     let issued_to_client = match &claims.azp {
         Some(party) => *party == settings.client_id,
@@ -83,14 +117,20 @@ fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_
     }
     if !audience.contains(&settings.client_id) || !issued_to_client {
         let message = "the id token was issued for another program";
-        return Err(refused(message, format!("log in as the client `{}`", settings.client_id)));
+        return Err(refused(
+            message,
+            format!("log in as the client `{}`", settings.client_id),
+        ));
     }
     if nonce != binding {
         let message = "the id token was issued for another key or another grid: its nonce differs";
         return Err(refused(message, "log in again"));
     }
     if claims.iat + ((OLDEST_S + SKEW_S) as f64) < now_s as f64 {
-        return Err(refused("the id token was issued more than an hour ago", "log in again"));
+        return Err(refused(
+            "the id token was issued more than an hour ago",
+            "log in again",
+        ));
     }
     Ok(())
 }
@@ -106,7 +146,10 @@ fn machine(claims: &Claims, settings: &Settings) -> Result<(), ProofError> {
     };
     let audience = claims.aud.as_slice();
     if audience.contains(&settings.client_id) || claims.azp.as_ref() == Some(&settings.client_id) {
-        return Err(refused("the id token is a person's, and has no nonce", "log in with `millgrid login`"));
+        return Err(refused(
+            "the id token is a person's, and has no nonce",
+            "log in with `millgrid login`",
+        ));
     }
     if !audience.contains(wanted) {
         return Err(refused(
@@ -125,12 +168,21 @@ fn groups(claim: Option<&Value>, name: &str) -> Vec<String> {
         None => &[],
     };
     let plain = |group: &&str| {
-        (1..=MAX_GROUP_BYTES).contains(&group.len()) && group.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        (1..=MAX_GROUP_BYTES).contains(&group.len())
+            && group.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     };
-    let kept = listed.iter().filter_map(Value::as_str).filter(plain).take(MAX_GROUPS);
+    let kept = listed
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(plain)
+        .take(MAX_GROUPS);
     let kept: Vec<String> = kept.map(str::to_owned).collect();
     if kept.len() < listed.len() {
-        tracing::debug!("{} of {} groups of `{name}` are left out", listed.len() - kept.len(), listed.len());
+        tracing::debug!(
+            "{} of {} groups of `{name}` are left out",
+            listed.len() - kept.len(),
+            listed.len()
+        );
     }
     kept
 }

@@ -6,7 +6,9 @@ use jsonwebtoken::{
     errors::ErrorKind,
     signature::{Error, Verifier},
 };
-use ring::signature::{self as by, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use ring::signature::{
+    self as by, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 
 /// A provider that only verifies: signing and key utilities are not implemented.
 static RING: CryptoProvider = CryptoProvider {
@@ -53,9 +55,18 @@ struct Check {
     key: DecodingKey,
 }
 
-fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> jsonwebtoken::errors::Result<Box<dyn JwtVerifier>> {
-    let way = way(*algorithm).filter(|_| key.family() == algorithm.family()).ok_or(ErrorKind::InvalidAlgorithm)?;
-    Ok(Box::new(Check { algorithm: *algorithm, way, key: key.clone() }))
+fn verifier(
+    algorithm: &Algorithm,
+    key: &DecodingKey,
+) -> jsonwebtoken::errors::Result<Box<dyn JwtVerifier>> {
+    let way = way(*algorithm)
+        .filter(|_| key.family() == algorithm.family())
+        .ok_or(ErrorKind::InvalidAlgorithm)?;
+    Ok(Box::new(Check {
+        algorithm: *algorithm,
+        way,
+        key: key.clone(),
+    }))
 }
 
 impl Verifier<Vec<u8>> for Check {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proto::{
     ErrorReason,
     internal::{
-        AdmitRequest, AllowedResponse, Caller, CreateToken, Refusal, Request, UseToken, admit_request::Proof,
-        call_response::Response, command::Command,
+        AdmitRequest, AllowedResponse, Caller, CreateToken, Refusal, Request, UseToken,
+        admit_request::Proof, call_response::Response, command::Command,
     },
     v1::{self, Role},
 };
@@ -31,16 +31,33 @@ pub(crate) fn get_caller(context: &Context, asker: &CallOrigin) -> Response {
     let caller = &asker.caller;
     Response::Caller(v1::CallerInfo {
         name: caller.name.clone(),
-        groups: caller.grant.as_ref().map(|grant| grant.groups.clone()).unwrap_or_default(),
+        groups: caller
+            .grant
+            .as_ref()
+            .map(|grant| grant.groups.clone())
+            .unwrap_or_default(),
         roles: Rights::of(context.state(), caller).roles(),
         certificate_expire_time: None,
     })
 }
 
-pub(crate) fn create_token(asker: &CallOrigin, mut asked: v1::CreateTokenRequest) -> Result<Command, Refusal> {
+pub(crate) fn create_token(
+    asker: &CallOrigin,
+    mut asked: v1::CreateTokenRequest,
+) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let lifetime_ms = duration_ms(asked.lifetime.as_ref(), "lifetime")?.unwrap_or(TOKEN_MS);
-    let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, labels, name, .. } = asked;
+    let v1::CreateTokenRequest {
+        secret_hash,
+        description,
+        pool,
+        role,
+        queue,
+        uses,
+        labels,
+        name,
+        ..
+    } = asked;
     Ok(Command::CreateToken(CreateToken {
         request,
         secret_hash,
@@ -57,13 +74,19 @@ pub(crate) fn create_token(asker: &CallOrigin, mut asked: v1::CreateTokenRequest
 
 /// Normalizes a revocation's subject: the serial number `0A:3F` becomes `a3f`, the form used for lookups.
 pub(crate) fn subject_of(text: &str) -> String {
-    let Some(number) = text.strip_prefix("serial:") else { return text.to_owned() };
+    let Some(number) = text.strip_prefix("serial:") else {
+        return text.to_owned();
+    };
     let digits = number.replace(':', "").to_ascii_lowercase();
     format!("serial:{}", digits.trim_start_matches('0'))
 }
 
 /// Refuses a job with secrets or folders that aren't its owner's.
-pub(crate) fn check_job(context: &Context, caller: &Caller, spec: &v1::JobSpec) -> Result<(), Refusal> {
+pub(crate) fn check_job(
+    context: &Context,
+    caller: &Caller,
+    spec: &v1::JobSpec,
+) -> Result<(), Refusal> {
     authorization::check_secrets(context.state(), caller, spec)?;
     folders::check_job(&context.settings().folders, &caller.name, spec)
 }
@@ -73,7 +96,11 @@ pub(crate) fn allowed() -> Response {
 }
 
 /// Decides whether a caller may have a certificate.
-pub(crate) fn admit(context: &mut Context, asker: &CallOrigin, asked: AdmitRequest) -> Result<(), Refusal> {
+pub(crate) fn admit(
+    context: &mut Context,
+    asker: &CallOrigin,
+    asked: AdmitRequest,
+) -> Result<(), Refusal> {
     if !context.state().has(Feature::AccessControl) {
         // An older coordinator would take every such certificate for an admin's.
         let message = "not all coordinators know certificates with roles yet";
@@ -103,9 +130,17 @@ pub(crate) fn admit(context: &mut Context, asker: &CallOrigin, asked: AdmitReque
 /// Refuses a login of a client without a role, since a provider may know the whole world.
 fn check_welcome(state: &State, caller: &Caller) -> Result<(), Refusal> {
     if caller.role() == Role::Client && Rights::of(state, caller).roles().is_empty() {
-        let hint = format!("an admin can give one: `millgrid role grant {} submitter`", caller.name);
+        let hint = format!(
+            "an admin can give one: `millgrid role grant {} submitter`",
+            caller.name
+        );
         let message = format!("`{}` has no role here", caller.name);
-        return Err(refusal::refusal(Code::PermissionDenied, ErrorReason::NoRole, message, &hint));
+        return Err(refusal::refusal(
+            Code::PermissionDenied,
+            ErrorReason::NoRole,
+            message,
+            &hint,
+        ));
     }
     check_believed(state, caller)
 }
@@ -118,24 +153,49 @@ pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refus
         return Ok(());
     }
     let message = format!("`{}` was revoked", caller.name);
-    Err(refusal::refusal(Code::PermissionDenied, ErrorReason::Revoked, message, "ask an admin"))
+    Err(refusal::refusal(
+        Code::PermissionDenied,
+        ErrorReason::Revoked,
+        message,
+        "ask an admin",
+    ))
 }
 
 /// The submitter of a stored spec, which may be a task.
 pub(crate) fn submitter(owner: &str, spec: &Bytes) -> Caller {
     let mut grant = authorization::grant_of_task(spec);
     grant.task = proto::parent::of(spec).is_some();
-    Caller { role: Role::Client.into(), name: owner.to_owned(), grant: Some(grant), ..Caller::default() }
+    Caller {
+        role: Role::Client.into(),
+        name: owner.to_owned(),
+        grant: Some(grant),
+        ..Caller::default()
+    }
 }
 
 /// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.
-fn use_token(context: &mut Context, asker: &CallOrigin, secret_hash: Bytes, key_hash: &Bytes) -> Result<(), Refusal> {
+fn use_token(
+    context: &mut Context,
+    asker: &CallOrigin,
+    secret_hash: Bytes,
+    key_hash: &Bytes,
+) -> Result<(), Refusal> {
     let owner = format!("{TOKEN}{}", token_id(&secret_hash));
     let id = hex::encode(key_hash);
     let payload_hash = secret_hash.clone();
-    let request = Some(Request { owner, id, payload_hash, from: asker.caller.address.clone() });
-    let command = Command::UseToken(UseToken { request, secret_hash });
-    let command = proto::internal::Command { command: Some(command) };
+    let request = Some(Request {
+        owner,
+        id,
+        payload_hash,
+        from: asker.caller.address.clone(),
+    });
+    let command = Command::UseToken(UseToken {
+        request,
+        secret_hash,
+    });
+    let command = proto::internal::Command {
+        command: Some(command),
+    };
     context.state().check_command(&command)?;
     let command = command.command.expect("it was made above");
     context.propose(command, Waiter::Write(asker.call))

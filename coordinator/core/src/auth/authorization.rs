@@ -45,7 +45,11 @@ pub(crate) enum Permission {
     /// The right to this action on these jobs.
     Jobs(Action, Vec<u64>),
     /// The rights to submit to `queues`, to see the `awaited` jobs, and to read the outputs of the `read` jobs.
-    Submit { queues: Vec<String>, awaited: Vec<u64>, read: Vec<u64> },
+    Submit {
+        queues: Vec<String>,
+        awaited: Vec<u64>,
+        read: Vec<u64>,
+    },
     /// The operator role for this queue; with an empty name, for the whole grid.
     Operate(String),
     /// The operator role for the whole grid, to change this queue's share of it.
@@ -101,15 +105,27 @@ impl Permission {
             max_queued: _,
             placement: _,
         } = asked.settings.unwrap_or_default();
-        let guarantees = [guaranteed_running, guaranteed_cpu_milli, guaranteed_memory_mib, guaranteed_gpus];
+        let guarantees = [
+            guaranteed_running,
+            guaranteed_cpu_milli,
+            guaranteed_memory_mib,
+            guaranteed_gpus,
+        ];
         let caps = [max_running, max_cpu_milli, max_memory_mib, max_gpus];
         // A queue that borrows the grid on condition that it yields must not be able to lift that condition.
         let preemption = tier.is_some()
             || preemptible.is_some()
             || auto_preempt_after
-            || [preempt_after, min_run, max_grace, patience].iter().any(Option::is_some);
-        let moves_shares = preemption || weight.is_some() || guarantees.iter().chain(&caps).any(Option::is_some);
-        if moves_shares { Self::Share(asked.name.clone()) } else { Self::Operate(asked.name.clone()) }
+            || [preempt_after, min_run, max_grace, patience]
+                .iter()
+                .any(Option::is_some);
+        let moves_shares =
+            preemption || weight.is_some() || guarantees.iter().chain(&caps).any(Option::is_some);
+        if moves_shares {
+            Self::Share(asked.name.clone())
+        } else {
+            Self::Operate(asked.name.clone())
+        }
     }
 
     /// The rights needed to submit these specs.
@@ -121,9 +137,17 @@ impl Permission {
                 queues.push(queue.to_owned());
             }
             awaited.extend(spec.after.iter().map(|edge| edge.job_id));
-            read.extend(spec.inputs.iter().filter_map(|input| output_of(&input.source)));
+            read.extend(
+                spec.inputs
+                    .iter()
+                    .filter_map(|input| output_of(&input.source)),
+            );
         }
-        Self::Submit { queues, awaited, read }
+        Self::Submit {
+            queues,
+            awaited,
+            read,
+        }
     }
 
     /// The jobs that the call names, which may be in the history.
@@ -131,16 +155,24 @@ impl Permission {
         match self {
             Self::Jobs(_, jobs) => jobs.clone(),
             Self::Submit { awaited, read, .. } => awaited.iter().chain(read).copied().collect(),
-            Self::Nothing | Self::AnyRole | Self::SubmitSomewhere | Self::Operate(_) | Self::Share(_) | Self::Admin => {
-                Vec::new()
-            }
+            Self::Nothing
+            | Self::AnyRole
+            | Self::SubmitSomewhere
+            | Self::Operate(_)
+            | Self::Share(_)
+            | Self::Admin => Vec::new(),
         }
     }
 }
 
 /// The job in `job:41/PATH` or `job:41.7/PATH`. A placeholder is checked later, when the worker resolves it.
 pub(crate) fn output_of(source: &str) -> Option<u64> {
-    source.strip_prefix("job:")?.split(['.', '/']).next()?.parse().ok()
+    source
+        .strip_prefix("job:")?
+        .split(['.', '/'])
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// The rights of one caller.
@@ -165,35 +197,55 @@ impl<'c> Rights<'c> {
             });
             grant.roles.iter().cloned().chain(bound).collect()
         });
-        Self { name: &caller.name, roles, task: caller.grant.as_ref().is_some_and(|grant| grant.task) }
+        Self {
+            name: &caller.name,
+            roles,
+            task: caller.grant.as_ref().is_some_and(|grant| grant.task),
+        }
     }
 
     /// The caller's effective roles, for display.
     pub fn roles(&self) -> Vec<RoleBinding> {
-        let admin = || RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
+        let admin = || RoleBinding {
+            role: UserRole::Admin.into(),
+            ..RoleBinding::default()
+        };
         self.roles.clone().unwrap_or_else(|| vec![admin()])
     }
 
     /// Whether the caller has a role in a queue; with an empty name, in all queues.
     fn has(&self, wanted: UserRole, queue: &str) -> bool {
-        let Some(roles) = &self.roles else { return true };
+        let Some(roles) = &self.roles else {
+            return true;
+        };
         // A task may submit and view, but never acts as operator or admin, even if its owner is one.
         if self.task && matches!(wanted, UserRole::Operator | UserRole::Admin) {
             return false;
         }
-        roles.iter().any(|bound| includes(bound.role(), wanted) && (bound.queue.is_empty() || bound.queue == queue))
+        roles.iter().any(|bound| {
+            includes(bound.role(), wanted) && (bound.queue.is_empty() || bound.queue == queue)
+        })
     }
 
     /// Whether the caller may do this to a job of this owner in this queue.
     pub fn may(&self, deed: Action, (owner, queue): (&str, &str)) -> bool {
-        let is_own = owner == self.name && self.roles.as_ref().is_none_or(|roles| !roles.is_empty());
+        let is_own =
+            owner == self.name && self.roles.as_ref().is_none_or(|roles| !roles.is_empty());
         match deed {
             Action::See => is_own || self.has(UserRole::Viewer, queue),
             Action::Read | Action::Stop => is_own || self.has(UserRole::Operator, queue),
-            Action::Change => self.has(if is_own { UserRole::Submitter } else { UserRole::Operator }, queue),
+            Action::Change => self.has(
+                if is_own {
+                    UserRole::Submitter
+                } else {
+                    UserRole::Operator
+                },
+                queue,
+            ),
             // A task may not run commands in tasks: one worker could then enter the owner's tasks on all others.
             Action::Enter | Action::Clean => {
-                self.has(UserRole::Admin, "") || (is_own && !self.task && self.has(UserRole::Submitter, queue))
+                self.has(UserRole::Admin, "")
+                    || (is_own && !self.task && self.has(UserRole::Submitter, queue))
             }
         }
     }
@@ -205,19 +257,34 @@ impl<'c> Rights<'c> {
 
     /// Whether a budget is the grid's, the caller's own or that of one of their queues. Operators see all.
     pub fn may_see_budget(&self, Budget { owner, queue, .. }: &Budget) -> bool {
-        let in_queue = queue.is_empty() || self.has(UserRole::Viewer, queue) || self.has(UserRole::Submitter, queue);
+        let in_queue = queue.is_empty()
+            || self.has(UserRole::Viewer, queue)
+            || self.has(UserRole::Submitter, queue);
         in_queue && (owner.is_empty() || owner == self.name || self.operates_grid())
     }
 
     /// The filter for lists: the jobs on which the caller may do `deed`. `None` means all jobs.
     pub fn sight(&self, deed: Action) -> Option<Visibility> {
-        let needed = if deed == Action::See { UserRole::Viewer } else { UserRole::Operator };
+        let needed = if deed == Action::See {
+            UserRole::Viewer
+        } else {
+            UserRole::Operator
+        };
         if self.has(needed, "") {
             return None;
         }
-        let roles = self.roles.iter().flatten().filter(|bound| !bound.queue.is_empty());
-        let queues = roles.filter(|bound| self.has(needed, &bound.queue)).map(|bound| bound.queue.clone());
-        Some(Visibility { owner: self.name.to_owned(), queues: queues.collect() })
+        let roles = self
+            .roles
+            .iter()
+            .flatten()
+            .filter(|bound| !bound.queue.is_empty());
+        let queues = roles
+            .filter(|bound| self.has(needed, &bound.queue))
+            .map(|bound| bound.queue.clone());
+        Some(Visibility {
+            owner: self.name.to_owned(),
+            queues: queues.collect(),
+        })
     }
 
     /// Refuses a caller who doesn't meet `need`. `whose` returns the owner and queue of an existing job.
@@ -226,35 +293,63 @@ impl<'c> Rights<'c> {
         need: &Permission,
         whose: impl Fn(u64) -> Option<(&'s str, &'s str)>,
     ) -> Result<(), Refusal> {
-        let Some(roles) = &self.roles else { return Ok(()) };
+        let Some(roles) = &self.roles else {
+            return Ok(());
+        };
         let job = |deed: Action, jobs: &[u64]| -> Result<(), Refusal> {
             // A missing job passes here; the call's handler reports it.
-            let refused =
-                jobs.iter().find_map(|job| Some((*job, whose(*job).filter(|place| !self.may(deed, *place))?)));
-            refused.map_or(Ok(()), |(job, place)| Err(self.refused_job(deed, job, place)))
+            let refused = jobs
+                .iter()
+                .find_map(|job| Some((*job, whose(*job).filter(|place| !self.may(deed, *place))?)));
+            refused.map_or(Ok(()), |(job, place)| {
+                Err(self.refused_job(deed, job, place))
+            })
         };
         match need {
             Permission::Nothing => Ok(()),
-            _ if roles.is_empty() => Err(self.refused("use this grid without a role", "submitter", "")),
+            _ if roles.is_empty() => {
+                Err(self.refused("use this grid without a role", "submitter", ""))
+            }
             Permission::AnyRole => Ok(()),
-            Permission::SubmitSomewhere if roles.iter().any(|bound| includes(bound.role(), UserRole::Submitter)) => {
+            Permission::SubmitSomewhere
+                if roles
+                    .iter()
+                    .any(|bound| includes(bound.role(), UserRole::Submitter)) =>
+            {
                 Ok(())
             }
             Permission::SubmitSomewhere => Err(self.refused("submit jobs", "submitter", "")),
             Permission::Jobs(deed, jobs) => job(*deed, jobs),
-            Permission::Submit { queues, awaited, read } => {
-                if let Some(queue) = queues.iter().find(|queue| !self.has(UserRole::Submitter, queue)) {
-                    return Err(self.refused(&format!("submit jobs to queue `{queue}`"), "submitter", queue));
+            Permission::Submit {
+                queues,
+                awaited,
+                read,
+            } => {
+                if let Some(queue) = queues
+                    .iter()
+                    .find(|queue| !self.has(UserRole::Submitter, queue))
+                {
+                    return Err(self.refused(
+                        &format!("submit jobs to queue `{queue}`"),
+                        "submitter",
+                        queue,
+                    ));
                 }
                 job(Action::See, awaited)?;
                 job(Action::Read, read)
             }
             Permission::Operate(queue) if self.has(UserRole::Operator, queue) => Ok(()),
-            Permission::Operate(queue) if queue.is_empty() => Err(self.refused("operate the grid", "operator", "")),
-            Permission::Operate(queue) => Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue)),
+            Permission::Operate(queue) if queue.is_empty() => {
+                Err(self.refused("operate the grid", "operator", ""))
+            }
+            Permission::Operate(queue) => {
+                Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue))
+            }
             Permission::Share(_) if self.has(UserRole::Operator, "") => Ok(()),
             Permission::Share(queue) => {
-                let what = format!("change the weight, guarantees, resource limits or preemption of queue `{queue}`");
+                let what = format!(
+                    "change the weight, guarantees, resource limits or preemption of queue `{queue}`"
+                );
                 Err(self.refused(&what, "operator", ""))
             }
             Permission::Admin if self.has(UserRole::Admin, "") => Ok(()),
@@ -269,22 +364,50 @@ impl<'c> Rights<'c> {
             Action::Stop | Action::Change if owner == self.name => ("change", "submitter"),
             Action::Stop | Action::Change => ("change", "operator"),
             Action::Clean if owner == self.name => ("clean", "submitter"),
-            Action::Clean => return self.refused(&format!("clean job {job}, which is `{owner}`'s"), "admin", ""),
+            Action::Clean => {
+                return self.refused(
+                    &format!("clean job {job}, which is `{owner}`'s"),
+                    "admin",
+                    "",
+                );
+            }
             Action::Enter if owner == self.name => ("enter", "submitter"),
-            Action::Enter => return self.refused(&format!("enter job {job}, which is `{owner}`'s"), "admin", ""),
+            Action::Enter => {
+                return self.refused(
+                    &format!("enter job {job}, which is `{owner}`'s"),
+                    "admin",
+                    "",
+                );
+            }
         };
-        self.refused(&format!("{verb} job {job}, which is `{owner}`'s"), role, queue)
+        self.refused(
+            &format!("{verb} job {job}, which is `{owner}`'s"),
+            role,
+            queue,
+        )
     }
 
     fn refused(&self, what: &str, role: &str, queue: &str) -> Refusal {
         let who = self.name;
         let denied = |message: String, hint: &str| {
-            refusal::refusal(Code::PermissionDenied, ErrorReason::PermissionDenied, message, hint)
+            refusal::refusal(
+                Code::PermissionDenied,
+                ErrorReason::PermissionDenied,
+                message,
+                hint,
+            )
         };
         if self.task {
-            return denied(format!("a task may not {what}"), "call it from outside, with a certificate of your own");
+            return denied(
+                format!("a task may not {what}"),
+                "call it from outside, with a certificate of your own",
+            );
         }
-        let place = if queue.is_empty() { String::new() } else { format!(" --queue {queue}") };
+        let place = if queue.is_empty() {
+            String::new()
+        } else {
+            format!(" --queue {queue}")
+        };
         let hint = format!("an admin can allow it: `millgrid role grant {who} {role}{place}`");
         denied(format!("`{who}` may not {what}"), &hint)
     }
@@ -292,9 +415,14 @@ impl<'c> Rights<'c> {
 
 /// Refuses a job with secrets that nobody granted to its owner or its queue.
 pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), Refusal> {
-    let of_image = spec.image.as_ref().map(|image| &image.secret).filter(|source| !source.is_empty());
+    let of_image = spec
+        .image
+        .as_ref()
+        .map(|image| &image.secret)
+        .filter(|source| !source.is_empty());
     // A malformed webhook may be the secret URL itself. Validation refuses it without quoting it.
-    let webhook = Some(&spec.webhook).filter(|source| proto::secrets::Source::parse(source).is_some());
+    let webhook =
+        Some(&spec.webhook).filter(|source| proto::secrets::Source::parse(source).is_some());
     if spec.secrets.is_empty() && of_image.is_none() && webhook.is_none() {
         return Ok(());
     }
@@ -311,15 +439,28 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
     let mut sources = spec.secrets.values().chain(of_image).chain(webhook);
     let refused = sources.find(|source| !state.may_have(source, owner, queue));
     // Admins are exempt, since they could grant themselves the secret.
-    let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, "")) else { return Ok(()) };
-    let message = format!("the jobs of `{owner}` in queue `{queue}` may not have the secret `{source}`");
+    let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, ""))
+    else {
+        return Ok(());
+    };
+    let message =
+        format!("the jobs of `{owner}` in queue `{queue}` may not have the secret `{source}`");
     let hint = format!("an admin can allow it: `millgrid secret grant {source} {owner}`");
-    Err(refusal::refusal(Code::PermissionDenied, ErrorReason::SecretNotGranted, message, &hint))
+    Err(refusal::refusal(
+        Code::PermissionDenied,
+        ErrorReason::SecretNotGranted,
+        message,
+        &hint,
+    ))
 }
 
 /// The queue that a job goes to.
 pub(crate) fn queue_of(spec: &JobSpec) -> &str {
-    if spec.queue.is_empty() { "default" } else { &spec.queue }
+    if spec.queue.is_empty() {
+        "default"
+    } else {
+        &spec.queue
+    }
 }
 
 /// Whether the role `has` includes the rights of the role `wanted`.
@@ -327,7 +468,10 @@ fn includes(has: UserRole, wanted: UserRole) -> bool {
     match wanted {
         UserRole::Unspecified => false,
         UserRole::Viewer => matches!(has, UserRole::Viewer | UserRole::Operator | UserRole::Admin),
-        UserRole::Submitter => matches!(has, UserRole::Submitter | UserRole::Operator | UserRole::Admin),
+        UserRole::Submitter => matches!(
+            has,
+            UserRole::Submitter | UserRole::Operator | UserRole::Admin
+        ),
         UserRole::Operator => matches!(has, UserRole::Operator | UserRole::Admin),
         UserRole::Admin => has == UserRole::Admin,
     }
@@ -342,19 +486,37 @@ struct SpecGrant {
 
 /// The submitter's grant, encoded for the job's spec. It is empty only for a hand-signed certificate.
 pub(crate) fn encoded_grant(caller: &Caller) -> Bytes {
-    let grant = caller.grant.as_ref().map(|grant| Grant { task: true, ..grant.clone() });
-    grant.map(|grant| grant.encode_to_vec()).unwrap_or_default().into()
+    let grant = caller.grant.as_ref().map(|grant| Grant {
+        task: true,
+        ..grant.clone()
+    });
+    grant
+        .map(|grant| grant.encode_to_vec())
+        .unwrap_or_default()
+        .into()
 }
 
 /// The grant that a job's tasks call with: the submitter's, as stored in the spec.
 pub(crate) fn grant_of_task(spec: &[u8]) -> Grant {
-    let written = SpecGrant::decode(spec).map(|grounds| grounds.grant).unwrap_or_default();
+    let written = SpecGrant::decode(spec)
+        .map(|grounds| grounds.grant)
+        .unwrap_or_default();
     if written.is_empty() {
-        let admin = RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
-        return Grant { task: true, roles: vec![admin], ..Grant::default() };
+        let admin = RoleBinding {
+            role: UserRole::Admin.into(),
+            ..RoleBinding::default()
+        };
+        return Grant {
+            task: true,
+            roles: vec![admin],
+            ..Grant::default()
+        };
     }
     // An undecodable grant carries no roles or groups.
-    Grant { task: true, ..Grant::decode(&written[..]).unwrap_or_default() }
+    Grant {
+        task: true,
+        ..Grant::decode(&written[..]).unwrap_or_default()
+    }
 }
 
 #[cfg(test)]

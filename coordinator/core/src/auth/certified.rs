@@ -13,14 +13,17 @@ pub(crate) fn impose(grant: &Grant, open: &mut OpenSession) {
     open.pool.clone_from(&grant.pool);
     open.labels.retain(|name, _| is_self_reported(name));
     open.labels.extend(grant.labels.clone());
-    open.labels.extend(queue(grant).map(|queue| (QUEUE_LABEL.to_owned(), queue.clone())));
+    open.labels
+        .extend(queue(grant).map(|queue| (QUEUE_LABEL.to_owned(), queue.clone())));
 }
 
 /// The record of a worker's certificate in a new session. The session's labels can't stand in for it: they include the
 /// machine's facts and the labels that the pool had then.
 pub(crate) fn record(state: &State, grant: Option<&Grant>) -> Bytes {
     let grant = grant.filter(|_| state.has(Feature::CertifiedSessions));
-    grant.map(|grant| Bytes::copy_from_slice(&terms(grant))).unwrap_or_default()
+    grant
+        .map(|grant| Bytes::copy_from_slice(&terms(grant)))
+        .unwrap_or_default()
 }
 
 /// Whether a certificate entitles to a session. A worker's name comes from its key or its instance, so the session of
@@ -30,9 +33,13 @@ pub(crate) fn covers(state: &State, grant: Option<&Grant>, session: u64) -> bool
     if let Some(recorded) = state.certified(session) {
         return recorded == terms(grant).as_slice();
     }
-    state.session(session).and_then(|session| state.worker(&session.worker)).is_none_or(|known| {
-        known.pool == grant.pool && queue(grant).is_none_or(|queue| known.labels.get(QUEUE_LABEL) == Some(queue))
-    })
+    state
+        .session(session)
+        .and_then(|session| state.worker(&session.worker))
+        .is_none_or(|known| {
+            known.pool == grant.pool
+                && queue(grant).is_none_or(|queue| known.labels.get(QUEUE_LABEL) == Some(queue))
+        })
 }
 
 /// The session for whose attempts a worker may make calls.
@@ -43,15 +50,27 @@ pub(crate) fn session_of(state: &State, worker: &Caller) -> Option<u64> {
 
 /// A hash of pool, queue and labels. Sessions outlive releases, so its form must not change.
 fn terms(grant: &Grant) -> [u8; 32] {
-    let labels = grant.labels.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()]);
+    let labels = grant
+        .labels
+        .iter()
+        .flat_map(|(name, value)| [name.as_str(), value.as_str()]);
     let mut hasher = blake3::Hasher::new();
-    for text in [grant.pool.as_str(), queue(grant).map_or("", String::as_str)].into_iter().chain(labels) {
-        hasher.update(&(text.len() as u64).to_le_bytes()).update(text.as_bytes());
+    for text in [grant.pool.as_str(), queue(grant).map_or("", String::as_str)]
+        .into_iter()
+        .chain(labels)
+    {
+        hasher
+            .update(&(text.len() as u64).to_le_bytes())
+            .update(text.as_bytes());
     }
     *hasher.finalize().as_bytes()
 }
 
 /// The only queue that the worker serves.
 fn queue(grant: &Grant) -> Option<&String> {
-    grant.roles.first().map(|bound| &bound.queue).or(grant.labels.get(QUEUE_LABEL))
+    grant
+        .roles
+        .first()
+        .map(|bound| &bound.queue)
+        .or(grant.labels.get(QUEUE_LABEL))
 }

@@ -40,17 +40,25 @@ impl Patterns {
     pub fn check(pattern: &str, grid_prefix: &str) -> Result<(), &'static str> {
         let is_name = |part: &str| {
             !matches!(part, "" | "." | "..")
-                && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=@".contains(&byte))
+                && part
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_.=@".contains(&byte))
         };
-        let path = pattern.strip_prefix("s3://").and_then(|path| path.strip_suffix('/'));
+        let path = pattern
+            .strip_prefix("s3://")
+            .and_then(|path| path.strip_suffix('/'));
         let mut parts = path.unwrap_or_default().split('/');
-        if !parts.next().is_some_and(is_name) || !parts.all(|part| is_name(part) || part == OWNER || part == QUEUE) {
+        if !parts.next().is_some_and(is_name)
+            || !parts.all(|part| is_name(part) || part == OWNER || part == QUEUE)
+        {
             return Err(
                 "write s3://BUCKET/FOLDER/.../, where a folder is {owner}, {queue}, or letters, digits and -_.=@",
             );
         }
         let fixed = pattern.split('{').next().unwrap_or_default();
-        if !grid_prefix.is_empty() && (grid_prefix.starts_with(fixed) || fixed.starts_with(grid_prefix)) {
+        if !grid_prefix.is_empty()
+            && (grid_prefix.starts_with(fixed) || fixed.starts_with(grid_prefix))
+        {
             return Err("choose a folder that is neither inside nor around `grid_prefix`");
         }
         Ok(())
@@ -60,17 +68,26 @@ impl Patterns {
     /// that begins with another is nested on purpose, whatever the names, and doesn't count.
     pub fn overlap(&self) -> Option<(&str, &str)> {
         let all = || self.read.iter().chain(&self.write).map(String::as_str);
-        let mut pairs = all().enumerate().flat_map(|(index, one)| all().skip(index + 1).map(move |other| (one, other)));
+        let mut pairs = all()
+            .enumerate()
+            .flat_map(|(index, one)| all().skip(index + 1).map(move |other| (one, other)));
         pairs.find(|(one, other)| {
             let mut parts = one.split_terminator('/').zip(other.split_terminator('/'));
             let is_nested = one.starts_with(*other) || other.starts_with(*one);
-            !is_nested && parts.all(|(left, right)| left == right || left.starts_with('{') || right.starts_with('{'))
+            !is_nested
+                && parts.all(|(left, right)| {
+                    left == right || left.starts_with('{') || right.starts_with('{')
+                })
         })
     }
 
     /// The writable folder in which an owner's results are kept: the first that is theirs alone, or else the first.
     pub(crate) fn home_of(&self, owner: &str, queue: &str) -> Option<String> {
-        let position = self.write.iter().position(|pattern| pattern.contains(OWNER)).unwrap_or_default();
+        let position = self
+            .write
+            .iter()
+            .position(|pattern| pattern.contains(OWNER))
+            .unwrap_or_default();
         self.of(owner, queue).write.into_iter().nth(position)
     }
 
@@ -80,11 +97,25 @@ impl Patterns {
             return Folders::default();
         }
         let fill = |patterns: &[String]| {
-            let usable = patterns.iter().filter(|pattern| !queue.is_empty() || !pattern.contains(QUEUE));
-            usable.map(|pattern| pattern.replace(OWNER, &escaped(owner)).replace(QUEUE, &escaped(queue))).collect()
+            let usable = patterns
+                .iter()
+                .filter(|pattern| !queue.is_empty() || !pattern.contains(QUEUE));
+            usable
+                .map(|pattern| {
+                    pattern
+                        .replace(OWNER, &escaped(owner))
+                        .replace(QUEUE, &escaped(queue))
+                })
+                .collect()
         };
         let (read, write) = (fill(&self.read), fill(&self.write));
-        Folders { limited: true, owner: owner.to_owned(), read, write, credentials: None }
+        Folders {
+            limited: true,
+            owner: owner.to_owned(),
+            read,
+            write,
+            credentials: None,
+        }
     }
 }
 
@@ -108,7 +139,10 @@ pub(crate) fn need(asked: &GetFoldersRequest) -> Permission {
     if asked.queue.is_empty() {
         return Permission::SubmitSomewhere;
     }
-    Permission::submit([&JobSpec { queue: asked.queue.clone(), ..JobSpec::default() }])
+    Permission::submit([&JobSpec {
+        queue: asked.queue.clone(),
+        ..JobSpec::default()
+    }])
 }
 
 /// Answers `GetFolders`; the front adds the credentials.
@@ -119,7 +153,11 @@ pub(crate) fn get(
     asked: &GetFoldersRequest,
 ) -> Result<Response, Refusal> {
     if !asked.queue.is_empty() && state.queue(&asked.queue).is_none() {
-        return Err(refusal::not_found("queue", "there is no such queue", "list them with `millgrid queue ls`"));
+        return Err(refusal::not_found(
+            "queue",
+            "there is no such queue",
+            "list them with `millgrid queue ls`",
+        ));
     }
     Ok(Response::Folders(patterns.of(owner, &asked.queue)))
 }
@@ -131,28 +169,52 @@ pub(crate) fn check_job(patterns: &Patterns, owner: &str, spec: &JobSpec) -> Res
         return Ok(());
     }
     let folders = patterns.of(owner, authorization::queue_of(spec));
-    let inputs = spec.inputs.iter().map(|input| ("inputs", Use::Read, &input.source));
-    let outputs =
-        spec.outputs.iter().filter(|output| !output.to_grid).map(|output| ("outputs", Use::Write, &output.prefix));
-    let layout = spec.image.as_ref().and_then(|image| match Reference::parse(&image.reference).ok()?.location {
-        Location::S3(folder) => Some(format!("{folder}/")),
-        Location::Registry { .. } | Location::Disk(_) => None,
+    let inputs = spec
+        .inputs
+        .iter()
+        .map(|input| ("inputs", Use::Read, &input.source));
+    let outputs = spec
+        .outputs
+        .iter()
+        .filter(|output| !output.to_grid)
+        .map(|output| ("outputs", Use::Write, &output.prefix));
+    let layout = spec.image.as_ref().and_then(|image| {
+        match Reference::parse(&image.reference).ok()?.location {
+            Location::S3(folder) => Some(format!("{folder}/")),
+            Location::Registry { .. } | Location::Disk(_) => None,
+        }
     });
     let image = layout.iter().map(|folder| ("image", Use::Read, folder));
-    for (field, wanted, url) in inputs.chain(outputs).chain(image).filter(|(.., url)| url.starts_with("s3://")) {
+    for (field, wanted, url) in inputs
+        .chain(outputs)
+        .chain(image)
+        .filter(|(.., url)| url.starts_with("s3://"))
+    {
         let possible = match url.split_once('{') {
             None => folders.allow(wanted, url),
-            Some((fixed, _)) => folders.open_to(wanted).any(|one| one.starts_with(fixed) || fixed.starts_with(one)),
+            Some((fixed, _)) => folders
+                .open_to(wanted)
+                .any(|one| one.starts_with(fixed) || fixed.starts_with(one)),
         };
         if !possible {
             let message = format!("this job may not use `{url:.200}`");
             let way_out = match wanted {
-                Use::Read => "an operator can add it to `data_read`, and a public object can be an `https://` input",
+                Use::Read => {
+                    "an operator can add it to `data_read`, and a public object can be an `https://` input"
+                }
                 Use::Write => "an operator can add it to `data_write`",
             };
             let hint = format!("{}; {way_out}", folders.describe(wanted));
-            let refused = refusal::refusal(Code::PermissionDenied, ErrorReason::ForeignFolder, message, &hint);
-            return Err(Refusal { field: field.to_owned(), ..refused });
+            let refused = refusal::refusal(
+                Code::PermissionDenied,
+                ErrorReason::ForeignFolder,
+                message,
+                &hint,
+            );
+            return Err(Refusal {
+                field: field.to_owned(),
+                ..refused
+            });
         }
     }
     Ok(())
@@ -178,11 +240,23 @@ mod tests {
 
     #[test]
     fn an_image_on_s3_lies_in_a_folder_of_its_owner() {
-        let patterns = Patterns { has_role: false, read: vec!["s3://b/{owner}/".to_owned()], write: Vec::new() };
-        for (reference, allowed) in [("s3://b/ann/tool:v1", true), ("s3://b/bob/tool:v1", false), ("debian", true)] {
+        let patterns = Patterns {
+            has_role: false,
+            read: vec!["s3://b/{owner}/".to_owned()],
+            write: Vec::new(),
+        };
+        for (reference, allowed) in [
+            ("s3://b/ann/tool:v1", true),
+            ("s3://b/bob/tool:v1", false),
+            ("debian", true),
+        ] {
             let mut spec = JobSpec::default();
             spec.image.get_or_insert_default().reference = reference.into();
-            assert_eq!(check_job(&patterns, "ann", &spec).is_ok(), allowed, "{reference}");
+            assert_eq!(
+                check_job(&patterns, "ann", &spec).is_ok(),
+                allowed,
+                "{reference}"
+            );
         }
     }
 
@@ -201,8 +275,19 @@ mod tests {
             ("b/{owner}", "c/{owner}", false),
         ] {
             let [one, other] = [one, other].map(|path| format!("s3://{path}/"));
-            let apart = Patterns { has_role: false, read: vec![one.clone()], write: vec![other.clone()] };
-            for patterns in [apart, Patterns { has_role: false, read: Vec::new(), write: vec![other, one] }] {
+            let apart = Patterns {
+                has_role: false,
+                read: vec![one.clone()],
+                write: vec![other.clone()],
+            };
+            for patterns in [
+                apart,
+                Patterns {
+                    has_role: false,
+                    read: Vec::new(),
+                    write: vec![other, one],
+                },
+            ] {
                 assert_eq!(patterns.overlap().is_some(), expected, "{patterns:?}");
             }
         }

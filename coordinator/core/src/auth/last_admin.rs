@@ -29,7 +29,9 @@ enum Loss<'a> {
 pub(crate) fn check(state: &State, caller: &Caller, request: &Request) -> Result<(), Refusal> {
     let loss = match request {
         Request::RevokeToken(asked) if !asked.force => Loss::Token(&asked.id),
-        Request::SetRevocation(asked) if !asked.force && !asked.lifted => Loss::Subject(subject_of(&asked.subject)),
+        Request::SetRevocation(asked) if !asked.force && !asked.lifted => {
+            Loss::Subject(subject_of(&asked.subject))
+        }
         Request::SetRole(asked) if !asked.force && asked.revoked => match &asked.binding {
             Some(binding) if is_admin(binding) => Loss::Role(&binding.subject),
             _ => return Ok(()),
@@ -39,11 +41,19 @@ pub(crate) fn check(state: &State, caller: &Caller, request: &Request) -> Result
     if loss.leaves_an_admin(state, caller) {
         return Ok(());
     }
-    let message = format!("`{}` is the last known admin, and would lose access", caller.name);
+    let message = format!(
+        "`{}` is the last known admin, and would lose access",
+        caller.name
+    );
     let hint = "create another admin first (`millgrid token create --role admin`), or pass `--force`; without an admin, \
                 the only way back in is a certificate from the root CA's key: `millgrid cluster issue-cert --role \
                 client --name NEW_NAME`";
-    Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::LastAdmin, message, hint))
+    Err(refusal::refusal(
+        Code::FailedPrecondition,
+        ErrorReason::LastAdmin,
+        message,
+        hint,
+    ))
 }
 
 fn is_admin(binding: &RoleBinding) -> bool {
@@ -53,30 +63,49 @@ fn is_admin(binding: &RoleBinding) -> bool {
 impl Loss<'_> {
     fn leaves_an_admin(&self, state: &State, caller: &Caller) -> bool {
         let revoked = state.revocations();
-        let is_admitted = |name: &str, source: &str| !revoked.covers(name, source) && !self.revokes(name, source);
+        let is_admitted =
+            |name: &str, source: &str| !revoked.covers(name, source) && !self.revokes(name, source);
         let mut bound = state.roles();
-        bound.retain(|binding| is_admin(binding) && !matches!(self, Self::Role(lost) if *lost == binding.subject));
+        bound.retain(|binding| {
+            is_admin(binding) && !matches!(self, Self::Role(lost) if *lost == binding.subject)
+        });
         let is_bound = |subject: &str| bound.iter().any(|binding| binding.subject == subject);
 
         let grant = caller.grant.as_ref();
         let own_source = grant.map_or("", |grant| &grant.source);
-        let groups = grant.iter().flat_map(|grant| &grant.groups).map(|group| format!("group:{group}"));
+        let groups = grant
+            .iter()
+            .flat_map(|grant| &grant.groups)
+            .map(|group| format!("group:{group}"));
         let own_subjects: Vec<String> = groups.chain([caller.name.clone()]).collect();
         let keeps_role = grant.is_none_or(|grant| grant.roles.iter().any(is_admin))
             || own_subjects.iter().any(|subject| is_bound(subject));
         let keeps_certificate = is_admitted(&caller.name, own_source)
-            && !caller.serials.iter().any(|serial| self.revokes(&format!("serial:{serial}"), ""));
+            && !caller
+                .serials
+                .iter()
+                .any(|serial| self.revokes(&format!("serial:{serial}"), ""));
         if keeps_role && keeps_certificate {
             return true;
         }
 
-        let by_token = state.tokens().iter().filter(|token| token.pool.is_empty()).any(|token| {
-            let (name, source) = (token_identity(token), format!("{TOKEN}{}", token.id));
-            source != own_source && is_admitted(&name, &source) && (token.role() == UserRole::Admin || is_bound(&name))
-        });
+        let by_token = state
+            .tokens()
+            .iter()
+            .filter(|token| token.pool.is_empty())
+            .any(|token| {
+                let (name, source) = (token_identity(token), format!("{TOKEN}{}", token.id));
+                source != own_source
+                    && is_admitted(&name, &source)
+                    && (token.role() == UserRole::Admin || is_bound(&name))
+            });
         // The role of a `token:` identity is of no use without a token, and those were counted above.
-        let is_another = |subject: &String| !subject.starts_with(TOKEN) && !own_subjects.contains(subject);
-        by_token || bound.iter().any(|binding| is_another(&binding.subject) && is_admitted(&binding.subject, ""))
+        let is_another =
+            |subject: &String| !subject.starts_with(TOKEN) && !own_subjects.contains(subject);
+        by_token
+            || bound
+                .iter()
+                .any(|binding| is_another(&binding.subject) && is_admitted(&binding.subject, ""))
     }
 
     fn revokes(&self, name: &str, source: &str) -> bool {

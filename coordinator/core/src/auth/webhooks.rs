@@ -18,7 +18,11 @@ impl WebhookClaim {
     /// The claim of a stored spec.
     pub fn of(owner: &str, spec: &Bytes) -> Self {
         let JobSpec { queue, webhook, .. } = JobSpec::decode(spec.clone()).unwrap_or_default();
-        Self { source: webhook, submitter: access::submitter(owner, spec), queue }
+        Self {
+            source: webhook,
+            submitter: access::submitter(owner, spec),
+            queue,
+        }
     }
 
     /// The reference to the secret that holds the URL.
@@ -28,7 +32,11 @@ impl WebhookClaim {
 
     /// Whether neither the job's submitter nor the secret's grant has been revoked.
     pub fn is_granted(&self, state: &State) -> bool {
-        let spec = JobSpec { queue: self.queue.clone(), webhook: self.source.clone(), ..JobSpec::default() };
+        let spec = JobSpec {
+            queue: self.queue.clone(),
+            webhook: self.source.clone(),
+            ..JobSpec::default()
+        };
         access::check_believed(state, &self.submitter).is_ok()
             && authorization::check_secrets(state, &self.submitter, &spec).is_ok()
     }

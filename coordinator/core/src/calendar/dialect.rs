@@ -14,21 +14,56 @@ struct Field {
 }
 
 const FIELDS: [Field; 5] = [
-    Field { first: 0, last: 59, names: "", units: ("minute", "hour") },
-    Field { first: 0, last: 23, names: "", units: ("hour", "day") },
-    Field { first: 1, last: 31, names: "", units: ("day", "month") },
-    Field { first: 1, last: 12, names: "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC", units: ("month", "year") },
-    Field { first: 0, last: 7, names: "SUN MON TUE WED THU FRI SAT", units: ("day", "week") },
+    Field {
+        first: 0,
+        last: 59,
+        names: "",
+        units: ("minute", "hour"),
+    },
+    Field {
+        first: 0,
+        last: 23,
+        names: "",
+        units: ("hour", "day"),
+    },
+    Field {
+        first: 1,
+        last: 31,
+        names: "",
+        units: ("day", "month"),
+    },
+    Field {
+        first: 1,
+        last: 12,
+        names: "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC",
+        units: ("month", "year"),
+    },
+    Field {
+        first: 0,
+        last: 7,
+        names: "SUN MON TUE WED THU FRI SAT",
+        units: ("day", "week"),
+    },
 ];
 
 /// The form in which a new expression is stored. Invalid parts are left for the parser to refuse.
 pub(crate) fn translate(cron: &str, tz: &str) -> String {
     let given: Vec<&str> = cron.split_whitespace().collect();
-    let [minute, hour, day, _, weekday] = given[..] else { return cron.to_owned() };
-    let mut fields: Vec<String> = FIELDS.iter().zip(&given).map(|(field, text)| field.close_ranges(text)).collect();
+    let [minute, hour, day, _, weekday] = given[..] else {
+        return cron.to_owned();
+    };
+    let mut fields: Vec<String> = FIELDS
+        .iter()
+        .zip(&given)
+        .map(|(field, text)| field.close_ranges(text))
+        .collect();
     // When clocks change, cron keeps the times of day unless a field begins with `*`. The parser keeps only those of lists.
     if tz != "UTC" && !minute.starts_with('*') && !hour.starts_with('*') {
-        for (field, text) in FIELDS[..2].iter().zip(&mut fields).filter(|(_, text)| text.contains(['*', '/'])) {
+        for (field, text) in FIELDS[..2]
+            .iter()
+            .zip(&mut fields)
+            .filter(|(_, text)| text.contains(['*', '/']))
+        {
             if let Some(list) = field.list(text) {
                 *text = list;
             }
@@ -50,7 +85,9 @@ fn lacks_plus(day: &str, weekday: &str) -> bool {
 /// Sentences about the parts of a stored expression that are unlikely to fire as their author expects.
 pub(crate) fn warnings(cron: &str) -> Vec<String> {
     let fields: Vec<&str> = cron.split_whitespace().collect();
-    let [minute, hour, day, month, weekday] = fields[..] else { return Vec::new() };
+    let [minute, hour, day, month, weekday] = fields[..] else {
+        return Vec::new();
+    };
     let mut warnings = Vec::new();
     if lacks_plus(day, weekday) {
         warnings.push(format!(
@@ -60,7 +97,10 @@ pub(crate) fn warnings(cron: &str) -> Vec<String> {
     }
     for (field, text) in FIELDS.iter().zip(fields).skip(2) {
         let step = |part: &str| part.split_once('/')?.1.parse::<u32>().ok();
-        if let Some(part) = text.split(',').find(|part| step(part) > Some(field.last.into())) {
+        if let Some(part) = text
+            .split(',')
+            .find(|part| step(part) > Some(field.last.into()))
+        {
             let (unit, period) = field.units;
             warnings.push(format!(
                 "`{part}` matches one {unit} of every {period}, because a step starts again in each {period}"
@@ -73,8 +113,9 @@ pub(crate) fn warnings(cron: &str) -> Vec<String> {
 /// Explains a range such as `FRI-MON`, if the expression has one.
 pub(super) fn backward_range(cron: &str) -> Option<String> {
     let fields = FIELDS.iter().zip(cron.split_whitespace());
-    fields.flat_map(|(field, text)| text.split([',', '/', '+']).map(move |part| (field, part))).find_map(
-        |(field, part)| {
+    fields
+        .flat_map(|(field, text)| text.split([',', '/', '+']).map(move |part| (field, part)))
+        .find_map(|(field, part)| {
             let (from, to) = part.split_once('-')?;
             // The parser reads `SUN` at the end of a range as 7.
             if field.value(from)? <= field.value(to)? || to.eq_ignore_ascii_case("SUN") {
@@ -86,16 +127,20 @@ pub(super) fn backward_range(cron: &str) -> Option<String> {
                 }
                 _ => format!("{from}-{},{}-{to}", field.last, field.first),
             };
-            Some(format!("the range `{part}` runs backwards; write it in two parts, `{parts}`"))
-        },
-    )
+            Some(format!(
+                "the range `{part}` runs backwards; write it in two parts, `{parts}`"
+            ))
+        })
 }
 
 impl Field {
     fn value(&self, text: &str) -> Option<u8> {
         let mut names = self.names.split_whitespace().zip(self.first..);
-        let named = names.find_map(|(name, value)| name.eq_ignore_ascii_case(text).then_some(value));
-        named.or_else(|| text.parse().ok()).filter(|value| (self.first..=self.last).contains(value))
+        let named =
+            names.find_map(|(name, value)| name.eq_ignore_ascii_case(text).then_some(value));
+        named
+            .or_else(|| text.parse().ok())
+            .filter(|value| (self.first..=self.last).contains(value))
     }
 
     /// Turns `1/6` into `1-23/6`.
@@ -118,9 +163,18 @@ impl Field {
                 _ if range == "*" => (self.first, self.last),
                 (from, to) => (self.value(from)?, self.value(to)?),
             };
-            let step = step.parse::<u8>().ok().filter(|step| from <= to && (1..=self.last + 1).contains(step))?;
+            let step = step
+                .parse::<u8>()
+                .ok()
+                .filter(|step| from <= to && (1..=self.last + 1).contains(step))?;
             values.extend((from..=to).step_by(step.into()));
         }
-        Some(values.iter().map(u8::to_string).collect::<Vec<_>>().join(","))
+        Some(
+            values
+                .iter()
+                .map(u8::to_string)
+                .collect::<Vec<_>>()
+                .join(","),
+        )
     }
 }

@@ -9,7 +9,8 @@ use std::borrow::Cow;
 use proto::{
     ErrorReason,
     internal::{
-        Caller, Entry, MemberReport, Refusal, call_request::Request, call_response::Response, command::Command,
+        Caller, Entry, MemberReport, Refusal, call_request::Request, call_response::Response,
+        command::Command,
     },
     v1::{CoordinatorMessage, coordinator_message::Message},
 };
@@ -127,9 +128,9 @@ impl Context {
     /// Log time, as far as this coordinator knows it.
     pub(crate) fn log_ms(&self) -> u64 {
         match self.leadership {
-            Leadership::Leading { log_ms, local_ms, .. } => {
-                (log_ms + (self.now_ms - local_ms)).max(self.state.time_ms())
-            }
+            Leadership::Leading {
+                log_ms, local_ms, ..
+            } => (log_ms + (self.now_ms - local_ms)).max(self.state.time_ms()),
             Leadership::Following | Leadership::Elected { .. } => self.state.time_ms(),
         }
     }
@@ -141,7 +142,8 @@ impl Context {
 
     /// The wall clock time that a majority of the voters agree on, if there is one.
     pub(crate) fn agreed_wall_ms(&self) -> Option<i64> {
-        self.wall.agreed_at(self.now_ms, self.settings.member, &self.settings.members)
+        self.wall
+            .agreed_at(self.now_ms, self.settings.member, &self.settings.members)
     }
 
     /// The reading of this machine's wall clock, which may be wrong.
@@ -171,20 +173,27 @@ impl Context {
     pub(crate) fn propose(&mut self, command: Command, waiter: Waiter) -> Result<(), Refusal> {
         self.state.admit_kind(&command)?;
         // A command that is too large for an entry is refused for its size, with a better hint.
-        if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_))
-            && let Err(rejection) = self.state.admit(&command)
+        if matches!(
+            waiter,
+            Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_)
+        ) && let Err(rejection) = self.state.admit(&command)
             && rejection.code == Code::InvalidArgument
             && command.encoded_len() <= limits::MAX_COMMAND_BYTES
         {
             return Err(rejection.into());
         }
-        self.proposals.push(command, waiter).map_err(|()| refusal::overloaded("writes"))
+        self.proposals
+            .push(command, waiter)
+            .map_err(|()| refusal::overloaded("writes"))
     }
 
     /// Whether a timer has expired, or spending must be metered.
     pub(crate) fn is_tick_due(&self) -> bool {
         let times = [self.state.next_timer_ms(), self.state.next_metering_ms()];
-        times.into_iter().flatten().any(|time_ms| time_ms <= self.log_ms())
+        times
+            .into_iter()
+            .flatten()
+            .any(|time_ms| time_ms <= self.log_ms())
     }
 
     /// Proposes a command that keeps work or sessions going, in front of all submits.
@@ -219,7 +228,12 @@ impl Context {
     }
 
     pub(crate) fn send_worker(&mut self, call: CallId, message: Message) {
-        self.respond(call, Response::Coordinator(CoordinatorMessage { message: Some(message) }));
+        self.respond(
+            call,
+            Response::Coordinator(CoordinatorMessage {
+                message: Some(message),
+            }),
+        );
     }
 
     /// Answers a unary call.
@@ -232,7 +246,10 @@ impl Context {
     pub(crate) fn finish(&mut self, call: CallId, result: Result<(), Refusal>) {
         if self.calls.remove(call) {
             self.ended.push(call);
-            self.effects.push(Effect::Finish { call, result: result.map_err(refusal::shortened) });
+            self.effects.push(Effect::Finish {
+                call,
+                result: result.map_err(refusal::shortened),
+            });
         }
     }
 
@@ -242,11 +259,18 @@ impl Context {
         if !self.disk_is_low {
             return Ok(());
         }
-        let message =
-            format!("the disk of the leader is almost full: {}; no new jobs until there is room", self.settings.disk);
+        let message = format!(
+            "the disk of the leader is almost full: {}; no new jobs until there is room",
+            self.settings.disk
+        );
         let hint = "free or add space there, or move leadership to a coordinator with room: `millgrid cluster \
                     transfer-leader NAME`";
-        Err(refusal::refusal(Code::ResourceExhausted, ErrorReason::DiskLow, message, hint))
+        Err(refusal::refusal(
+            Code::ResourceExhausted,
+            ErrorReason::DiskLow,
+            message,
+            hint,
+        ))
     }
 }
 
@@ -260,11 +284,20 @@ impl Context {
         self.now_ms = self.now_ms.max(now_ms);
         self.wall.read(self.now_ms, wall_ms);
         if self.now_ms - self.wait_measured_ms >= 1_000 {
-            let waited_ms =
-                self.state.oldest_waiting_ms().map_or(0, |since_ms| self.wall_ms().saturating_sub(since_ms));
-            (self.figures.oldest_wait_ms, self.wait_measured_ms) = (waited_ms.max(0) as u64, self.now_ms);
-            let percents: Vec<u64> = self.state.budgets().iter().map(proto::v1::Budget::spent_percent).collect();
-            self.figures.spent_budgets = percents.iter().filter(|percent| **percent >= 100).count() as u64;
+            let waited_ms = self
+                .state
+                .oldest_waiting_ms()
+                .map_or(0, |since_ms| self.wall_ms().saturating_sub(since_ms));
+            (self.figures.oldest_wait_ms, self.wait_measured_ms) =
+                (waited_ms.max(0) as u64, self.now_ms);
+            let percents: Vec<u64> = self
+                .state
+                .budgets()
+                .iter()
+                .map(proto::v1::Budget::spent_percent)
+                .collect();
+            self.figures.spent_budgets =
+                percents.iter().filter(|percent| **percent >= 100).count() as u64;
             self.figures.highest_budget_percent = percents.into_iter().max().unwrap_or(0);
         }
     }
@@ -279,7 +312,8 @@ impl Context {
 
     /// Notes the clock in a member's report. Returns false for a stranger's report.
     pub(super) fn hear(&mut self, report: &MemberReport) -> bool {
-        let is_member = report.cluster_id == self.settings.cluster_id && self.settings.members.contains(&report.from);
+        let is_member = report.cluster_id == self.settings.cluster_id
+            && self.settings.members.contains(&report.from);
         if is_member {
             self.wall.heard(report.from, self.now_ms, report.wall_ms);
         }
@@ -310,9 +344,18 @@ impl Context {
         self.applied = index;
         self.figures.applied_entries += 1;
         self.figures.applied_commands += entry.commands.len() as u64;
-        self.figures.rejected_commands += applied.outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
+        self.figures.rejected_commands += applied
+            .outcomes
+            .iter()
+            .filter(|outcome| outcome.is_err())
+            .count() as u64;
         for event in &applied.events {
-            if let Event::AttemptEnded { cause, end: End::Failed | End::Retried { .. }, .. } = event {
+            if let Event::AttemptEnded {
+                cause,
+                end: End::Failed | End::Retried { .. },
+                ..
+            } = event
+            {
                 self.figures.failed_attempts.count(*cause);
             }
         }
@@ -334,8 +377,9 @@ impl Context {
     pub(super) fn check_rules(&mut self) -> bool {
         let (rules, newest) = (self.state.rules_version(), self.settings.newest_rules);
         if rules > newest {
-            let reason =
-                format!("the grid follows rules {rules}, this coordinator no more than {newest}: run a newer release");
+            let reason = format!(
+                "the grid follows rules {rules}, this coordinator no more than {newest}: run a newer release"
+            );
             self.emit(Effect::Halt { reason });
         }
         rules <= newest
@@ -354,7 +398,11 @@ impl Context {
     }
 
     pub(super) fn start_leading(&mut self, term: u64) {
-        self.leadership = Leadership::Leading { term, log_ms: self.state.time_ms(), local_ms: self.now_ms };
+        self.leadership = Leadership::Leading {
+            term,
+            log_ms: self.state.time_ms(),
+            local_ms: self.now_ms,
+        };
     }
 
     /// Ends leadership, and returns the waiters of all commands that are not applied yet.
@@ -364,8 +412,14 @@ impl Context {
     }
 
     /// Opens a call, unless its caller has too many.
-    pub(super) fn open(&mut self, call: CallId, caller: &Caller, request: &Request) -> Result<(), Refusal> {
-        self.calls.add(call, caller, matches!(request, Request::TaskCall(_)))
+    pub(super) fn open(
+        &mut self,
+        call: CallId,
+        caller: &Caller,
+        request: &Request,
+    ) -> Result<(), Refusal> {
+        self.calls
+            .add(call, caller, matches!(request, Request::TaskCall(_)))
     }
 
     pub(super) fn hang_up(&mut self, call: CallId) {
@@ -383,7 +437,10 @@ impl Context {
         let (proposer, time_ms, wall_ms) = (self.settings.proposer, self.log_ms(), self.wall_ms());
         while let Some((sequence, entry)) = self.proposals.next_entry(proposer, time_ms, wall_ms) {
             self.figures.proposed_entries += 1;
-            self.emit(Effect::Propose { sequence, data: proto::entry::encode(&entry) });
+            self.emit(Effect::Propose {
+                sequence,
+                data: proto::entry::encode(&entry),
+            });
         }
     }
 
@@ -445,7 +502,9 @@ impl Context {
         if self.led {
             self.begin_round();
         }
-        let late = self.reads.late(self.now_ms.saturating_sub(limits::FOLLOWER_WAIT_MS));
+        let late = self
+            .reads
+            .late(self.now_ms.saturating_sub(limits::FOLLOWER_WAIT_MS));
         self.turn_away(late);
     }
 

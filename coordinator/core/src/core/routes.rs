@@ -3,7 +3,9 @@
 
 use proto::{
     ErrorReason,
-    internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command},
+    internal::{
+        Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command,
+    },
     v1::{self, Role},
 };
 use scheduler::{Feature, Outcome};
@@ -18,8 +20,9 @@ use crate::{
     calls::CallOrigin,
     history::{self, History, Purpose},
     jobs::{
-        archives, definitions, inputs::Inputs, insights, inspect, logs::Logs, operations, progress::Progress, queries,
-        rate_limit::SubmitRateLimiter, requests, results, revisions, spending, streams::Streams,
+        archives, definitions, inputs::Inputs, insights, inspect, logs::Logs, operations,
+        progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results, revisions,
+        spending, streams::Streams,
     },
     limits,
     messages::CallId,
@@ -358,7 +361,12 @@ pub fn answered_anywhere(request: &Request) -> bool {
 
 fn not_here() -> Result<(), Refusal> {
     let message = "this call is not supported on this route";
-    Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::NotHere, message, ""))
+    Err(refusal::refusal(
+        Code::FailedPrecondition,
+        ErrorReason::NotHere,
+        message,
+        "",
+    ))
 }
 
 impl Parts<'_> {
@@ -371,7 +379,14 @@ impl Parts<'_> {
         if !self.is_allowed(call, &caller, &request) {
             return;
         }
-        let (asker, request) = match self.unfold(CallOrigin { call, caller, parent: None }, request) {
+        let (asker, request) = match self.unfold(
+            CallOrigin {
+                call,
+                caller,
+                parent: None,
+            },
+            request,
+        ) {
             Ok(asked) => asked,
             Err(refused) => return self.context.finish(call, Err(refused)),
         };
@@ -388,7 +403,14 @@ impl Parts<'_> {
             return;
         }
         if self.context.is_led() && answered_anywhere(&request) {
-            self.context.read(Reader::Query { asker: CallOrigin { call, caller, parent: None }, request });
+            self.context.read(Reader::Query {
+                asker: CallOrigin {
+                    call,
+                    caller,
+                    parent: None,
+                },
+                request,
+            });
         } else {
             self.context.finish(call, Err(refusal::not_leader()));
         }
@@ -396,9 +418,20 @@ impl Parts<'_> {
 
     /// Answers a write, once the jobs that it shows are at hand.
     pub(super) fn answer_write(&mut self, call: CallId, waiter: Waiter, outcome: Outcome) {
-        let purpose = self.history.fetch_first(self.context, call, Purpose::Write(waiter, outcome), &[]);
-        let Some(Purpose::Write(waiter, outcome)) = purpose else { return };
-        outcomes::answer(self.context, self.history, self.pools.needs(), call, waiter, outcome);
+        let purpose =
+            self.history
+                .fetch_first(self.context, call, Purpose::Write(waiter, outcome), &[]);
+        let Some(Purpose::Write(waiter, outcome)) = purpose else {
+            return;
+        };
+        outcomes::answer(
+            self.context,
+            self.history,
+            self.pools.needs(),
+            call,
+            waiter,
+            outcome,
+        );
     }
 
     /// Answers a read from the state as it is now.
@@ -411,9 +444,15 @@ impl Parts<'_> {
         // At a follower, a task's call arrives here still wrapped in its worker's call.
         match self.unfold(asker, request) {
             Ok((asker, request)) => {
-                let asked = if asker.caller.grant.is_some() { need_of(&request).jobs() } else { Vec::new() };
+                let asked = if asker.caller.grant.is_some() {
+                    need_of(&request).jobs()
+                } else {
+                    Vec::new()
+                };
                 let purpose = Purpose::Query(asker, request);
-                let purpose = self.history.fetch_first(self.context, call, purpose, &asked);
+                let purpose = self
+                    .history
+                    .fetch_first(self.context, call, purpose, &asked);
                 if let Some(Purpose::Query(asker, request)) = purpose {
                     self.take_up(asker, request);
                 }
@@ -423,13 +462,24 @@ impl Parts<'_> {
     }
 
     /// Unwraps a task's call into a call of the task's owner.
-    fn unfold(&mut self, asker: CallOrigin, request: Request) -> Result<(CallOrigin, Request), Refusal> {
+    fn unfold(
+        &mut self,
+        asker: CallOrigin,
+        request: Request,
+    ) -> Result<(CallOrigin, Request), Refusal> {
         match request {
-            Request::TaskCall(asked) => {
-                task_calls::unfold((self.context.state(), &mut *self.specs), asker.call, &asker.caller, *asked)
-            }
+            Request::TaskCall(asked) => task_calls::unfold(
+                (self.context.state(), &mut *self.specs),
+                asker.call,
+                &asker.caller,
+                *asked,
+            ),
             Request::ListOutputs(asked) if asker.caller.role() == Role::Worker => {
-                let call = task_calls::of_input((self.context.state(), &mut *self.specs), &asker.caller, asked)?;
+                let call = task_calls::of_input(
+                    (self.context.state(), &mut *self.specs),
+                    &asker.caller,
+                    asked,
+                )?;
                 self.unfold(asker, Request::TaskCall(Box::new(call)))
             }
             request => Ok((asker, request)),
@@ -447,8 +497,12 @@ impl Parts<'_> {
 
     /// Refuses what the caller may not do, and notes the refusal in the log.
     fn check_rights(&mut self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
-        let checked = self.check_roles(asker, request).and_then(|()| self.check_jobs(asker, request));
-        let Err(refused) = checked.and_then(|()| schedules::check_rights(self.context.state(), asker, request)) else {
+        let checked = self
+            .check_roles(asker, request)
+            .and_then(|()| self.check_jobs(asker, request));
+        let Err(refused) =
+            checked.and_then(|()| schedules::check_rights(self.context.state(), asker, request))
+        else {
             return last_admin::check(self.context.state(), &asker.caller, request);
         };
         if refused.code == Code::PermissionDenied as i32 {
@@ -457,7 +511,13 @@ impl Parts<'_> {
                 return Err(refusal::not_leader());
             }
             let jobs = need_of(request).jobs();
-            audit::note_refusal(self.context, &asker.caller, (call_name(request), request), &jobs, &refused);
+            audit::note_refusal(
+                self.context,
+                &asker.caller,
+                (call_name(request), request),
+                &jobs,
+                &refused,
+            );
         }
         Err(refused)
     }
@@ -471,14 +531,21 @@ impl Parts<'_> {
             return Ok(());
         }
         let need = need_of(request);
-        let whose = |job: u64| self.history.state_for(self.context, asker.call, job).whose(job);
+        let whose = |job: u64| {
+            self.history
+                .state_for(self.context, asker.call, job)
+                .whose(job)
+        };
         Rights::of(self.context.state(), caller).check(&need, whose)?;
-        self.future_job(&need).map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
+        self.future_job(&need)
+            .map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
 
     fn check_jobs(&self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
         let specs = match request {
-            Request::SubmitJob(asked) => asked.spec.as_deref().map_or(&[][..], std::slice::from_ref),
+            Request::SubmitJob(asked) => {
+                asked.spec.as_deref().map_or(&[][..], std::slice::from_ref)
+            }
             Request::SubmitJobs(asked) => &asked.specs,
             Request::PlanJobs(asked) => &asked.specs,
             Request::SetSchedule(asked) => &asked.specs,
@@ -496,17 +563,20 @@ impl Parts<'_> {
     /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land
     /// right behind somebody else's submit.
     fn future_job(&self, need: &Permission) -> Option<u64> {
-        let Permission::Jobs(Action::Stop | Action::Change, jobs) = need else { return None };
+        let Permission::Jobs(Action::Stop | Action::Change, jobs) = need else {
+            return None;
+        };
         let state = self.context.state();
-        jobs.iter()
-            .copied()
-            .find(|&job| state.whose(job).is_none() && state.gone(job).is_none() && !state.was_removed(job))
+        jobs.iter().copied().find(|&job| {
+            state.whose(job).is_none() && state.gone(job).is_none() && !state.was_removed(job)
+        })
     }
 
     /// Whether it takes a confirmed read, perhaps of the history, to know if the caller may do this.
     fn needs_read(&self, caller: &Caller, request: &Request) -> bool {
         let is_gone = |job: &u64| self.context.state().gone(*job).is_some();
-        let is_elsewhere = |need: Permission| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
+        let is_elsewhere =
+            |need: Permission| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
         caller.grant.is_some() && caller.role() == Role::Client && is_elsewhere(need_of(request))
     }
 
@@ -515,8 +585,12 @@ impl Parts<'_> {
         let allowed = allows(request).contains(&Role::try_from(caller.role).unwrap_or_default());
         if !allowed {
             let message = "this certificate's role may not make this call";
-            let refused =
-                refusal::refusal(Code::PermissionDenied, ErrorReason::WrongRole, message, "use another certificate");
+            let refused = refusal::refusal(
+                Code::PermissionDenied,
+                ErrorReason::WrongRole,
+                message,
+                "use another certificate",
+            );
             self.context.finish(call, Err(refused));
         }
         allowed

@@ -27,7 +27,10 @@ pub(super) struct WriteGate {
 
 impl Default for WriteGate {
     fn default() -> Self {
-        Self { until_ms: u64::MAX, open: BTreeSet::new() }
+        Self {
+            until_ms: u64::MAX,
+            open: BTreeSet::new(),
+        }
     }
 }
 
@@ -70,9 +73,11 @@ impl WriteGate {
 
 fn is_users_write(request: &Request) -> bool {
     match request {
-        Request::TaskCall(call) => {
-            call.request.as_ref().and_then(|call| call.request.as_ref()).is_some_and(is_users_write)
-        }
+        Request::TaskCall(call) => call
+            .request
+            .as_ref()
+            .and_then(|call| call.request.as_ref())
+            .is_some_and(is_users_write),
         // These serve attempts that are already running, and promise nothing that outlives them.
         Request::ReportProgress(_) | Request::WriteInput(_) | Request::ExecTask(_) => false,
         request => row(request).1 == Kind::Write && allows(request).contains(&Role::Client),
@@ -80,8 +85,14 @@ fn is_users_write(request: &Request) -> bool {
 }
 
 fn unconfirmed() -> Refusal {
-    let message = "writes are paused until S3 confirms that no restored cluster has replaced this one";
+    let message =
+        "writes are paused until S3 confirms that no restored cluster has replaced this one";
     let hint = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, an admin can resume \
                 writes with `millgrid cluster confirm-active`";
-    refusal::refusal(refusal::Code::Unavailable, ErrorReason::ActiveUnconfirmed, message, hint)
+    refusal::refusal(
+        refusal::Code::Unavailable,
+        ErrorReason::ActiveUnconfirmed,
+        message,
+        hint,
+    )
 }

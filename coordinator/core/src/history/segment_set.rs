@@ -36,7 +36,11 @@ impl SegmentSet {
 
     /// The runs that hold any number from `first` to `last`.
     fn overlapping(&self, first: u32, last: u32) -> Vec<(u32, u32)> {
-        let runs = self.0.range(..=last).rev().map(|(start, end)| (*start, *end));
+        let runs = self
+            .0
+            .range(..=last)
+            .rev()
+            .map(|(start, end)| (*start, *end));
         runs.take_while(|(_, end)| *end >= first).collect()
     }
 
@@ -61,7 +65,10 @@ mod tests {
         for (first, last) in [(3, 4), (8, 9), (1, 1), (5, 6)] {
             held.insert(first, last);
         }
-        assert_eq!((held.through(), held.first(), held.0.len()), (1, Some(1), 3));
+        assert_eq!(
+            (held.through(), held.first(), held.0.len()),
+            (1, Some(1), 3)
+        );
         held.insert(2, 2);
         assert_eq!((held.through(), held.0.len()), (6, 2));
         held.insert(4, 12);

@@ -32,7 +32,11 @@ pub(crate) fn take(report: &mut Report) -> Vec<TaskAnswer> {
             && let Some(content) = ended.answer.take()
             && content.len() <= limits::ANSWER_BYTES
         {
-            answers.push(TaskAnswer { sequence, attempt, content });
+            answers.push(TaskAnswer {
+                sequence,
+                attempt,
+                content,
+            });
         }
     }
     answers
@@ -50,8 +54,15 @@ impl AnswerCache {
     /// Stores the answers whose ends were accepted, now or earlier. `verdicts` lists the report items that were not
     /// simply accepted, sorted by sequence number.
     pub(crate) fn accept(&mut self, answers: Vec<TaskAnswer>, verdicts: &[(u64, Verdict)]) {
-        for TaskAnswer { sequence, attempt, content } in answers {
-            let verdict = verdicts.binary_search_by_key(&sequence, |(sequence, _)| *sequence).map(|at| verdicts[at].1);
+        for TaskAnswer {
+            sequence,
+            attempt,
+            content,
+        } in answers
+        {
+            let verdict = verdicts
+                .binary_search_by_key(&sequence, |(sequence, _)| *sequence)
+                .map(|at| verdicts[at].1);
             if verdict != Ok(Verdict::Fenced) {
                 self.keep(&attempt, content);
             }
@@ -69,7 +80,10 @@ impl AnswerCache {
         while self.bytes > limits::MAX_ANSWERS_BYTES
             && let Some(oldest) = self.order.pop_front()
         {
-            self.bytes -= self.held.remove(&oldest).map_or(0, |answer| weight(&answer));
+            self.bytes -= self
+                .held
+                .remove(&oldest)
+                .map_or(0, |answer| weight(&answer));
         }
     }
 
@@ -77,7 +91,9 @@ impl AnswerCache {
     pub(crate) fn tell(&self, tasks: &mut [(u32, Task)], mut room: usize) {
         for (ordinal, task) in tasks {
             let ended = task.end_time.is_some();
-            if let Some(answer) = self.held.get(&(task.job_id, (*ordinal).into(), task.attempt))
+            if let Some(answer) = self
+                .held
+                .get(&(task.job_id, (*ordinal).into(), task.attempt))
                 && ended
                 && answer.len() <= room
             {
@@ -104,13 +120,31 @@ mod tests {
     use super::*;
 
     fn report(ordinal: u32, answer: Vec<u8>) -> Report {
-        let attempt = Some(AttemptKey { job_id: 7, ordinal, attempt: 1 });
-        let ended = Ended { answer: Some(answer.into()), ..Default::default() };
-        Report { first_sequence: 1, items: vec![ReportItem { attempt, item: Some(Item::Ended(ended)) }] }
+        let attempt = Some(AttemptKey {
+            job_id: 7,
+            ordinal,
+            attempt: 1,
+        });
+        let ended = Ended {
+            answer: Some(answer.into()),
+            ..Default::default()
+        };
+        Report {
+            first_sequence: 1,
+            items: vec![ReportItem {
+                attempt,
+                item: Some(Item::Ended(ended)),
+            }],
+        }
     }
 
     fn told(answers: &AnswerCache, ordinal: u32, attempt: u32, room: usize) -> Option<Bytes> {
-        let task = Task { job_id: 7, attempt, end_time: Some(Default::default()), ..Default::default() };
+        let task = Task {
+            job_id: 7,
+            attempt,
+            end_time: Some(Default::default()),
+            ..Default::default()
+        };
         let mut tasks = [(ordinal, task)];
         answers.tell(&mut tasks, room);
         let [(_, task)] = tasks;
@@ -123,9 +157,20 @@ mod tests {
         let mut sent = report(3, b"42".to_vec());
         let taken = take(&mut sent);
         answers.accept(taken.clone(), &[(1, Verdict::Fenced)]);
-        assert_eq!(told(&answers, 3, 1, 100), None, "it wasn't its worker's to say");
+        assert_eq!(
+            told(&answers, 3, 1, 100),
+            None,
+            "it wasn't its worker's to say"
+        );
         answers.accept(taken, &[(2, Verdict::Fenced)]);
-        assert_eq!(sent, Report { items: report(3, Vec::new()).items, first_sequence: 1 }.without_answers());
+        assert_eq!(
+            sent,
+            Report {
+                items: report(3, Vec::new()).items,
+                first_sequence: 1
+            }
+            .without_answers()
+        );
         assert_eq!(told(&answers, 3, 1, 100).as_deref(), Some(&b"42"[..]));
         assert_eq!(told(&answers, 3, 2, 100), None);
         assert_eq!(told(&answers, 2, 1, 100), None);
@@ -137,11 +182,22 @@ mod tests {
         let mut answers = AnswerCache::default();
         let count = 2 * limits::MAX_ANSWERS_BYTES / limits::ANSWER_BYTES;
         for ordinal in 0..count as u32 {
-            answers.accept(take(&mut report(ordinal, vec![0; limits::ANSWER_BYTES])), &[]);
-            answers.accept(take(&mut report(ordinal, vec![0; limits::ANSWER_BYTES])), &[]);
+            answers.accept(
+                take(&mut report(ordinal, vec![0; limits::ANSWER_BYTES])),
+                &[],
+            );
+            answers.accept(
+                take(&mut report(ordinal, vec![0; limits::ANSWER_BYTES])),
+                &[],
+            );
         }
-        answers.accept(take(&mut report(count as u32, vec![0; limits::ANSWER_BYTES + 1])), &[]);
-        assert!(answers.bytes <= limits::MAX_ANSWERS_BYTES && answers.held.len() == answers.order.len());
+        answers.accept(
+            take(&mut report(count as u32, vec![0; limits::ANSWER_BYTES + 1])),
+            &[],
+        );
+        assert!(
+            answers.bytes <= limits::MAX_ANSWERS_BYTES && answers.held.len() == answers.order.len()
+        );
         assert!(told(&answers, count as u32 - 1, 1, limits::ANSWER_BYTES).is_some());
         assert!(told(&answers, count as u32, 1, limits::MAX_ANSWERS_BYTES).is_none());
         assert!(told(&answers, 0, 1, limits::ANSWER_BYTES).is_none());

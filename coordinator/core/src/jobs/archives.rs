@@ -9,8 +9,8 @@ use bytes::Bytes;
 use proto::{
     ErrorReason, archives,
     internal::{
-        FindArchiveRequest, FindArchiveResponse, PinArchiveRequest, PutBlob, Refusal, call_response::Response,
-        command::Command,
+        FindArchiveRequest, FindArchiveResponse, PinArchiveRequest, PutBlob, Refusal,
+        call_response::Response, command::Command,
     },
     limits,
     skew::NewField,
@@ -33,9 +33,16 @@ pub fn is_pinned(state: &State, key: &str) -> bool {
     state.blob(blake3::hash(&pin_of(key)).as_bytes()).is_some()
 }
 
-pub(crate) fn find(context: &Context, asker: &CallOrigin, asked: &FindArchiveRequest) -> Result<Response, Refusal> {
+pub(crate) fn find(
+    context: &Context,
+    asker: &CallOrigin,
+    asked: &FindArchiveRequest,
+) -> Result<Response, Refusal> {
     let key = checked_key(context, asker, &asked.hash, asked.size)?;
-    Ok(Response::FindArchive(FindArchiveResponse { pinned: is_pinned(context.state(), &key), key }))
+    Ok(Response::FindArchive(FindArchiveResponse {
+        pinned: is_pinned(context.state(), &key),
+        key,
+    }))
 }
 
 pub(crate) fn pin(
@@ -46,7 +53,10 @@ pub(crate) fn pin(
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
     let key = checked_key(context, asker, &asked.hash, asked.size)?;
-    Ok(Command::PutBlob(PutBlob { data: pin_of(&key), owner: asker.caller.name.clone() }))
+    Ok(Command::PutBlob(PutBlob {
+        data: pin_of(&key),
+        owner: asker.caller.name.clone(),
+    }))
 }
 
 /// Whether a blob has the form of a pin.
@@ -56,10 +66,14 @@ pub(crate) fn is_pin(data: &[u8]) -> bool {
 
 /// The hashes of the pins that a job of this owner refers to.
 pub(crate) fn pins(owner: &str, spec: &JobSpec) -> Vec<Bytes> {
-    let hash = |archive: &Archive| blake3::hash(&pin_of(&archives::key(owner, &archive.hash, archive.size)));
+    let hash = |archive: &Archive| {
+        blake3::hash(&pin_of(&archives::key(owner, &archive.hash, archive.size)))
+    };
     // A job with more archives is refused.
     let archives = spec.archives.iter().take(limits::ARCHIVES_OF_A_JOB);
-    let mut hashes: Vec<Bytes> = archives.map(|one| Bytes::copy_from_slice(hash(one).as_bytes())).collect();
+    let mut hashes: Vec<Bytes> = archives
+        .map(|one| Bytes::copy_from_slice(hash(one).as_bytes()))
+        .collect();
     hashes.sort_unstable();
     hashes.dedup();
     hashes
@@ -67,7 +81,10 @@ pub(crate) fn pins(owner: &str, spec: &JobSpec) -> Vec<Bytes> {
 
 /// Makes pins look absent among the blobs that a submitter has named as files or rows.
 pub(crate) fn hide_pins(state: &State, hashes: &mut [Bytes]) {
-    for hash in hashes.iter_mut().filter(|hash| state.blob(hash).is_some_and(|data| is_pin(&data))) {
+    for hash in hashes
+        .iter_mut()
+        .filter(|hash| state.blob(hash).is_some_and(|data| is_pin(&data)))
+    {
         hash.clear();
     }
 }
@@ -78,26 +95,57 @@ pub(crate) fn check_store(grid_prefix: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = "this grid has no S3 prefix in which to store directories and large files";
-    let hint = "set `grid_prefix = \"s3://BUCKET/PREFIX/\"` in the configuration of the coordinators";
-    Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::NoArchiveStore, message, hint))
+    let hint =
+        "set `grid_prefix = \"s3://BUCKET/PREFIX/\"` in the configuration of the coordinators";
+    Err(refusal::refusal(
+        Code::FailedPrecondition,
+        ErrorReason::NoArchiveStore,
+        message,
+        hint,
+    ))
 }
 
 pub(crate) fn check_content(field: &str, hash: &[u8], size: u64) -> Result<(), Refusal> {
     if hash.len() != blake3::OUT_LEN {
-        return Err(invalid(field, "an archive's hash must have 32 bytes", "pass the BLAKE3 hash of its content"));
+        return Err(invalid(
+            field,
+            "an archive's hash must have 32 bytes",
+            "pass the BLAKE3 hash of its content",
+        ));
     }
     if size == 0 || size > limits::ARCHIVE_BYTES {
-        let message =
-            format!("an archive has {size} bytes; the range is 1 byte to {} GiB", limits::ARCHIVE_BYTES >> 30);
-        return Err(invalid(field, message, "copy large data to S3, and stage it with `--in s3://...`"));
+        let message = format!(
+            "an archive has {size} bytes; the range is 1 byte to {} GiB",
+            limits::ARCHIVE_BYTES >> 30
+        );
+        return Err(invalid(
+            field,
+            message,
+            "copy large data to S3, and stage it with `--in s3://...`",
+        ));
     }
     Ok(())
 }
 
-fn checked_key(context: &Context, asker: &CallOrigin, hash: &[u8], size: u64) -> Result<String, Refusal> {
-    let sample = JobSpec { archives: vec![Archive::default()], ..JobSpec::default() };
-    if let Some(message) = NewField::of(&sample).and_then(|field| field.problem(context.state().rules_version())) {
-        return Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::RulesTooOld, message, NewField::HINT));
+fn checked_key(
+    context: &Context,
+    asker: &CallOrigin,
+    hash: &[u8],
+    size: u64,
+) -> Result<String, Refusal> {
+    let sample = JobSpec {
+        archives: vec![Archive::default()],
+        ..JobSpec::default()
+    };
+    if let Some(message) =
+        NewField::of(&sample).and_then(|field| field.problem(context.state().rules_version()))
+    {
+        return Err(refusal::refusal(
+            Code::FailedPrecondition,
+            ErrorReason::RulesTooOld,
+            message,
+            NewField::HINT,
+        ));
     }
     check_store(&context.settings().grid_prefix)?;
     check_content("", hash, size)?;

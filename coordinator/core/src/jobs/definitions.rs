@@ -2,8 +2,8 @@
 
 use proto::{
     internal::{
-        Caller, DeregisterDefinition, Refusal, RegisterDefinition, ShareDefinition, call_response::Response,
-        command::Command,
+        Caller, DeregisterDefinition, Refusal, RegisterDefinition, ShareDefinition,
+        call_response::Response, command::Command,
     },
     v1,
 };
@@ -25,11 +25,21 @@ pub(crate) fn register(
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Ok(Command::RegisterDefinition(RegisterDefinition { request, name: asked.name, body: asked.body }))
+    Ok(Command::RegisterDefinition(RegisterDefinition {
+        request,
+        name: asked.name,
+        body: asked.body,
+    }))
 }
 
-pub(crate) fn list(state: &State, caller: &Caller, asked: &v1::ListDefinitionsRequest) -> Result<Response, Refusal> {
-    Ok(Response::ListDefinitions(state.definitions(&caller.name, asked)?))
+pub(crate) fn list(
+    state: &State,
+    caller: &Caller,
+    asked: &v1::ListDefinitionsRequest,
+) -> Result<Response, Refusal> {
+    Ok(Response::ListDefinitions(
+        state.definitions(&caller.name, asked)?,
+    ))
 }
 
 /// Refuses a caller who names another owner and doesn't operate the grid.
@@ -52,15 +62,34 @@ pub(crate) fn deregister(
         revision: asked.revision,
         by_operator: Rights::of(context.state(), &asker.caller).operates_grid(),
     };
-    context.propose(Command::DeregisterDefinition(command), Waiter::Removal(asker.call))
+    context.propose(
+        Command::DeregisterDefinition(command),
+        Waiter::Removal(asker.call),
+    )
 }
 
 pub(crate) fn share(asker: &CallOrigin, mut asked: v1::ShareDefinitionRequest) -> Command {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    let v1::ShareDefinitionRequest { name, revision, owner, shared, .. } = asked;
-    Command::ShareDefinition(ShareDefinition { request, owner: owner_or_caller(owner, asker), name, revision, shared })
+    let v1::ShareDefinitionRequest {
+        name,
+        revision,
+        owner,
+        shared,
+        ..
+    } = asked;
+    Command::ShareDefinition(ShareDefinition {
+        request,
+        owner: owner_or_caller(owner, asker),
+        name,
+        revision,
+        shared,
+    })
 }
 
 fn owner_or_caller(owner: String, asker: &CallOrigin) -> String {
-    if owner.is_empty() { asker.caller.name.clone() } else { owner }
+    if owner.is_empty() {
+        asker.caller.name.clone()
+    } else {
+        owner
+    }
 }

@@ -15,8 +15,8 @@ use proto::{
     ErrorReason,
     internal::{CancelTasks, Refusal, call_response::Response, command::Command},
     v1::{
-        AttemptKey, InputData, Report, WantInput, WriteInputRequest, WriteInputResponse, coordinator_message::Message,
-        report_item::Item,
+        AttemptKey, InputData, Report, WantInput, WriteInputRequest, WriteInputResponse,
+        coordinator_message::Message, report_item::Item,
     },
 };
 use scheduler::Event;
@@ -94,13 +94,18 @@ impl Inputs {
     fn add(&mut self, job: u64, writer: Writer, now_ms: u64) {
         self.bytes += writer.data.len();
         self.by_call.insert(writer.call, job);
-        self.due.push_back((now_ms + limits::INPUT_WAIT_MS, writer.call));
+        self.due
+            .push_back((now_ms + limits::INPUT_WAIT_MS, writer.call));
         self.writers.insert(job, writer);
     }
 
     /// The buffered bytes of this owner's input.
     fn bytes_of(&self, owner: &str) -> usize {
-        self.writers.values().filter(|writer| writer.owner == owner).map(|writer| writer.data.len()).sum()
+        self.writers
+            .values()
+            .filter(|writer| writer.owner == owner)
+            .map(|writer| writer.data.len())
+            .sum()
     }
 
     /// The jobs whose tasks wait and to which nobody writes any more.
@@ -139,11 +144,20 @@ impl Inputs {
 
     /// The answer to the writer of a job that has ended.
     fn over(&self, job: u64, offset: u64) -> WriteInputResponse {
-        WriteInputResponse { over: true, read_bytes: self.read.get(&job).copied().flatten(), ..go_on_at(offset) }
+        WriteInputResponse {
+            over: true,
+            read_bytes: self.read.get(&job).copied().flatten(),
+            ..go_on_at(offset)
+        }
     }
 
     /// Takes the counts of bytes read out of a report, so that they stay out of the log.
-    pub(crate) fn take_counts(&mut self, context: &Context, session: Option<u64>, report: &mut Report) {
+    pub(crate) fn take_counts(
+        &mut self,
+        context: &Context,
+        session: Option<u64>,
+        report: &mut Report,
+    ) {
         for item in &mut report.items {
             if let Some(Item::Ended(ended)) = &mut item.item
                 && let Some(bytes) = ended.input_read.take()
@@ -169,24 +183,53 @@ impl Inputs {
         CallOrigin { call, caller, .. }: &CallOrigin,
         request: WriteInputRequest,
     ) -> Result<(), Refusal> {
-        let WriteInputRequest { job_id, offset, data, end, writer, number, wait_until_read } = request;
+        let WriteInputRequest {
+            job_id,
+            offset,
+            data,
+            end,
+            writer,
+            number,
+            wait_until_read,
+        } = request;
         if data.len() > limits::INPUT_PIECE_BYTES {
-            let message = format!("{} bytes in one piece, {} at most", data.len(), limits::INPUT_PIECE_BYTES);
+            let message = format!(
+                "{} bytes in one piece, {} at most",
+                data.len(),
+                limits::INPUT_PIECE_BYTES
+            );
             return Err(invalid("data", message, "send smaller pieces"));
         }
         let known = context.state().ranges(job_id).is_some();
-        if context.state().gone(job_id).is_some() || (known && context.state().job_has_ended(job_id)) {
+        if context.state().gone(job_id).is_some()
+            || (known && context.state().job_has_ended(job_id))
+        {
             self.answer(context, *call, self.over(job_id, offset));
             return Ok(());
         }
-        let job = context.state().job(job_id).ok_or_else(|| refusal::job_not_found(job_id))?;
+        let job = context
+            .state()
+            .job(job_id)
+            .ok_or_else(|| refusal::job_not_found(job_id))?;
         if job.owner != caller.name {
-            let message = format!("job {job_id} belongs to `{}`, and only its owner can write to its task", job.owner);
-            return Err(refusal::refusal(refusal::Code::PermissionDenied, ErrorReason::NotOwner, message, ""));
+            let message = format!(
+                "job {job_id} belongs to `{}`, and only its owner can write to its task",
+                job.owner
+            );
+            return Err(refusal::refusal(
+                refusal::Code::PermissionDenied,
+                ErrorReason::NotOwner,
+                message,
+                "",
+            ));
         }
         if offset == 0 && !specs.takes_input(context.state(), job_id) {
             let hint = "submit it with `takes_input`, as `millgrid run` does when its own input is a pipe or a file";
-            return Err(invalid("job_id", format!("the task of job {job_id} has an empty standard input"), hint));
+            return Err(invalid(
+                "job_id",
+                format!("the task of job {job_id} has an empty standard input"),
+                hint,
+            ));
         }
         let mine = self.bytes_of(&caller.name);
         if mine + data.len() > share(limits::MAX_INPUTS_BYTES, self.bytes - mine) {
@@ -194,7 +237,12 @@ impl Inputs {
         }
         if let Some(known) = self.writers.get(&job_id) {
             let message = "a newer call writes to this task";
-            let newer = refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::NewerCall, message, "");
+            let newer = refusal::refusal(
+                refusal::Code::FailedPrecondition,
+                ErrorReason::NewerCall,
+                message,
+                "",
+            );
             // Calls may arrive in another order than they were made.
             if known.writer == writer && known.number > number {
                 return Err(newer);
@@ -203,7 +251,16 @@ impl Inputs {
             self.remove(known);
             context.finish(known, Err(newer));
         }
-        let writer = Writer { call: *call, writer, number, owner: job.owner, offset, data, end, wait_until_read };
+        let writer = Writer {
+            call: *call,
+            writer,
+            number,
+            owner: job.owner,
+            offset,
+            data,
+            end,
+            wait_until_read,
+        };
         self.add(job_id, writer, context.now_ms());
         self.pass(context, sessions, job_id);
         Ok(())
@@ -219,19 +276,33 @@ impl Inputs {
         session: u64,
         want: WantInput,
     ) {
-        let Some(attempt) = want.attempt.filter(|attempt| context.state().holds(session, attempt)) else { return };
+        let Some(attempt) = want
+            .attempt
+            .filter(|attempt| context.state().holds(session, attempt))
+        else {
+            return;
+        };
         let job = attempt.job_id;
         if !specs.takes_input(context.state(), job) {
             return;
         }
         self.read.entry(job).and_modify(|read| *read = None);
-        self.wanted.insert(job, InputDemand { session, attempt, offset: want.offset, heard_ms: context.now_ms() });
+        self.wanted.insert(
+            job,
+            InputDemand {
+                session,
+                attempt,
+                offset: want.offset,
+                heard_ms: context.now_ms(),
+            },
+        );
         self.pass(context, sessions, job);
     }
 
     /// Forwards a job's piece of input if both a writer and a worker's request are present.
     fn pass(&mut self, context: &mut Context, sessions: &Sessions, job: u64) {
-        let (Some(writer), Some(wanted)) = (self.writers.get_mut(&job), self.wanted.get(&job)) else {
+        let (Some(writer), Some(wanted)) = (self.writers.get_mut(&job), self.wanted.get(&job))
+        else {
             return;
         };
         let call = writer.call;
@@ -243,14 +314,29 @@ impl Inputs {
         if writer.is_empty() {
             return;
         }
-        let Some(worker) = sessions.stream_of(wanted.session) else { return };
-        let (offset, wait_until_read, attempt) = (writer.offset, writer.wait_until_read, Some(wanted.attempt));
-        let (data, end) = (std::mem::take(&mut writer.data), std::mem::take(&mut writer.end));
+        let Some(worker) = sessions.stream_of(wanted.session) else {
+            return;
+        };
+        let (offset, wait_until_read, attempt) =
+            (writer.offset, writer.wait_until_read, Some(wanted.attempt));
+        let (data, end) = (
+            std::mem::take(&mut writer.data),
+            std::mem::take(&mut writer.end),
+        );
         let behind = offset.saturating_add(data.len() as u64);
         writer.offset = behind;
         self.bytes -= data.len();
         self.wanted.remove(&job);
-        context.send_worker(worker, Message::Input(InputData { attempt, offset, data, end, wait_until_read }));
+        context.send_worker(
+            worker,
+            Message::Input(InputData {
+                attempt,
+                offset,
+                data,
+                end,
+                wait_until_read,
+            }),
+        );
         // Otherwise the call stays as an empty one, which the worker's next request answers.
         if !wait_until_read {
             self.answer(context, call, go_on_at(behind));
@@ -263,7 +349,9 @@ impl Inputs {
             return;
         }
         for event in events {
-            let Event::JobChanged { job, .. } = event else { continue };
+            let Event::JobChanged { job, .. } = event else {
+                continue;
+            };
             if !context.state().job_has_ended(*job) && context.state().gone(*job).is_none() {
                 continue;
             }
@@ -277,13 +365,26 @@ impl Inputs {
     /// Answers writers that have waited long, so that they call again, and cancels jobs whose writer is gone.
     pub(crate) fn tick(&mut self, context: &mut Context) {
         while let Some((call, job)) = self.next_late(context.now_ms()) {
-            let Some(writer) = self.writers.get(&job) else { continue };
+            let Some(writer) = self.writers.get(&job) else {
+                continue;
+            };
             let unread = writer.wait_until_read && writer.is_empty();
-            self.answer(context, call, WriteInputResponse { unread, ..go_on_at(writer.offset) });
+            self.answer(
+                context,
+                call,
+                WriteInputResponse {
+                    unread,
+                    ..go_on_at(writer.offset)
+                },
+            );
         }
         for job_id in self.next_forsaken(context.now_ms()) {
             let reason = "the client that sent its standard input is gone".to_owned();
-            let cancel = CancelTasks { job_id, reason, ..CancelTasks::default() };
+            let cancel = CancelTasks {
+                job_id,
+                reason,
+                ..CancelTasks::default()
+            };
             // If the proposal queue is full, the cancel is retried after another timeout.
             let _ = context.propose(Command::CancelTasks(cancel), Waiter::Nobody);
         }
@@ -292,5 +393,8 @@ impl Inputs {
 
 /// The answer that has the writer continue at `offset`.
 fn go_on_at(offset: u64) -> WriteInputResponse {
-    WriteInputResponse { offset, ..WriteInputResponse::default() }
+    WriteInputResponse {
+        offset,
+        ..WriteInputResponse::default()
+    }
 }

@@ -36,21 +36,48 @@ pub(crate) fn count_jobs(
             Some(Grouping::Label(request.label))
         }
         Ok(GroupBy::Label) => {
-            let message = format!("a label's name has 1 to {} bytes", limits::JOB_LABEL_NAME_BYTES);
+            let message = format!(
+                "a label's name has 1 to {} bytes",
+                limits::JOB_LABEL_NAME_BYTES
+            );
             return Err(invalid("label", message, "name the label to group by"));
         }
-        Err(_) => return Err(invalid("group_by", "unknown grouping", "group by owner, queue, label or name")),
+        Err(_) => {
+            return Err(invalid(
+                "group_by",
+                "unknown grouping",
+                "group by owner, queue, label or name",
+            ));
+        }
     };
-    let filter =
-        queries::job_filter(&asker.caller, sight(context, &asker.caller), &request.filter.unwrap_or_default())?;
+    let filter = queries::job_filter(
+        &asker.caller,
+        sight(context, &asker.caller),
+        &request.filter.unwrap_or_default(),
+    )?;
     summarize(context, asker, Question::Counts { filter, grouping }, None);
     Ok(())
 }
 
-pub(crate) fn task_map(context: &mut Context, history: &History, asker: &CallOrigin, request: &v1::GetTaskMapRequest) {
+pub(crate) fn task_map(
+    context: &mut Context,
+    history: &History,
+    asker: &CallOrigin,
+    request: &v1::GetTaskMapRequest,
+) {
     let cells = bounded(request.cells, 4_096, limits::TASK_MAP_CELLS);
-    let question = Question::TaskMap { job: request.job_id, first: request.first, count: request.count, cells };
-    summarize(context, asker, question, history.moved(asker.call, request.job_id));
+    let question = Question::TaskMap {
+        job: request.job_id,
+        first: request.first,
+        count: request.count,
+        cells,
+    };
+    summarize(
+        context,
+        asker,
+        question,
+        history.moved(asker.call, request.job_id),
+    );
 }
 
 pub(crate) fn timeline(
@@ -60,11 +87,23 @@ pub(crate) fn timeline(
     request: v1::GetTimelineRequest,
 ) -> Result<(), Refusal> {
     if request.job_id == 0 && request.worker.is_empty() {
-        return Err(invalid("job_id", "a timeline needs a job or a worker", "set `job_id`, `worker` or both"));
+        return Err(invalid(
+            "job_id",
+            "a timeline needs a job or a worker",
+            "set `job_id`, `worker` or both",
+        ));
     }
-    let [start_ms, end_ms] = [request.start_time, request.end_time].map(|time| time.as_ref().map(queries::wall_ms));
-    if start_ms.zip(end_ms).is_some_and(|(start, end)| end <= start) {
-        return Err(invalid("end_time", "the window is empty", "give an `end_time` after the `start_time`"));
+    let [start_ms, end_ms] =
+        [request.start_time, request.end_time].map(|time| time.as_ref().map(queries::wall_ms));
+    if start_ms
+        .zip(end_ms)
+        .is_some_and(|(start, end)| end <= start)
+    {
+        return Err(invalid(
+            "end_time",
+            "the window is empty",
+            "give an `end_time` after the `start_time`",
+        ));
     }
     let query = TimelineQuery {
         job: (request.job_id != 0).then_some(request.job_id),
@@ -72,10 +111,19 @@ pub(crate) fn timeline(
         sight: sight(context, &asker.caller),
         start_ms,
         end_ms,
-        max_attempts: bounded(request.max_attempts, limits::TIMELINE_ATTEMPTS, limits::TIMELINE_ATTEMPTS),
+        max_attempts: bounded(
+            request.max_attempts,
+            limits::TIMELINE_ATTEMPTS,
+            limits::TIMELINE_ATTEMPTS,
+        ),
         intervals: bounded(request.intervals, 200, limits::TIMELINE_INTERVALS),
     };
-    summarize(context, asker, Question::Timeline(query), history.moved(asker.call, request.job_id));
+    summarize(
+        context,
+        asker,
+        Question::Timeline(query),
+        history.moved(asker.call, request.job_id),
+    );
     Ok(())
 }
 
@@ -85,13 +133,34 @@ pub(crate) fn job_usage(
     asker: &CallOrigin,
     request: &v1::GetJobUsageRequest,
 ) {
-    summarize(context, asker, Question::Usage { job: request.job_id }, history.moved(asker.call, request.job_id));
+    summarize(
+        context,
+        asker,
+        Question::Usage {
+            job: request.job_id,
+        },
+        history.moved(asker.call, request.job_id),
+    );
 }
 
-pub(crate) fn flow(context: &mut Context, history: &History, asker: &CallOrigin, request: &v1::GetFlowRequest) {
+pub(crate) fn flow(
+    context: &mut Context,
+    history: &History,
+    asker: &CallOrigin,
+    request: &v1::GetFlowRequest,
+) {
     let max_jobs = bounded(request.max_jobs, 1_000, limits::FLOW_JOBS);
-    let question = Question::Flow { job: request.job_id, sight: sight(context, &asker.caller), max_jobs };
-    summarize(context, asker, question, history.moved(asker.call, request.job_id));
+    let question = Question::Flow {
+        job: request.job_id,
+        sight: sight(context, &asker.caller),
+        max_jobs,
+    };
+    summarize(
+        context,
+        asker,
+        question,
+        history.moved(asker.call, request.job_id),
+    );
 }
 
 pub(crate) fn series(
@@ -100,45 +169,98 @@ pub(crate) fn series(
     asker: &CallOrigin,
     request: &v1::GetSeriesRequest,
 ) -> Result<(), Refusal> {
-    let (state, name) = (context.state(), queries::filter_text("name", &request.name)?.unwrap_or_default());
+    let (state, name) = (
+        context.state(),
+        queries::filter_text("name", &request.name)?.unwrap_or_default(),
+    );
     let missing = |kind: &str| {
         let hint = format!("see the {kind}s with `millgrid {kind} ls`");
-        Err(refusal::not_found("name", format!("{kind} `{name}` doesn't exist"), &hint))
+        Err(refusal::not_found(
+            "name",
+            format!("{kind} `{name}` doesn't exist"),
+            &hint,
+        ))
     };
     let scope = match SeriesScope::try_from(request.scope) {
         Ok(SeriesScope::Unspecified | SeriesScope::Grid) if name.is_empty() => SeriesScope::Grid,
-        Ok(SeriesScope::Queue) if !name.is_empty() && state.queue(&name).is_none() => return missing("queue"),
-        Ok(SeriesScope::Pool) if !name.is_empty() && !state.pool_names().contains(&name) => return missing("pool"),
+        Ok(SeriesScope::Queue) if !name.is_empty() && state.queue(&name).is_none() => {
+            return missing("queue");
+        }
+        Ok(SeriesScope::Pool) if !name.is_empty() && !state.pool_names().contains(&name) => {
+            return missing("pool");
+        }
         Ok(scope @ (SeriesScope::Queue | SeriesScope::Pool)) => scope,
         Ok(SeriesScope::Unspecified | SeriesScope::Grid) | Err(_) => {
-            return Err(invalid("scope", "invalid scope", "ask for a queue, a pool, or without a name for the grid"));
+            return Err(invalid(
+                "scope",
+                "invalid scope",
+                "ask for a queue, a pool, or without a name for the grid",
+            ));
         }
     };
     let window_s = u32::try_from(request.window.map_or(3_600, |window| window.seconds)).ok();
     let Some(window_s) = window_s.filter(|seconds| (1..=series::SPAN_S).contains(seconds)) else {
-        return Err(invalid("window", "the window is out of range", "ask for 1 second to 7 days"));
+        return Err(invalid(
+            "window",
+            "the window is out of range",
+            "ask for 1 second to 7 days",
+        ));
     };
     let max_points = bounded(request.max_points, 360, limits::SERIES_POINTS);
-    let question = Question::Series { scope, name, window_s, max_points, needed: needed(context, needs) };
+    let question = Question::Series {
+        scope,
+        name,
+        window_s,
+        max_points,
+        needed: needed(context, needs),
+    };
     summarize(context, asker, question, None);
     Ok(())
 }
 
 /// The leader's present view of the grid.
 pub(crate) fn reading(context: &Context, needs: &Needs) -> GridReading {
-    GridReading::new(context.state().clone(), needed(context, needs), context.wall_ms())
+    GridReading::new(
+        context.state().clone(),
+        needed(context, needs),
+        context.wall_ms(),
+    )
 }
 
 /// The machines that each pool needs.
 fn needed(context: &Context, needs: &Needs) -> BTreeMap<String, u32> {
-    let pools = context.state().pool_names().into_iter().map(|name| v1::Pool { name, ..v1::Pool::default() });
-    pools.map(|pool| needs.view(pool)).map(|pool| (pool.name, pool.needed)).collect()
+    let pools = context
+        .state()
+        .pool_names()
+        .into_iter()
+        .map(|name| v1::Pool {
+            name,
+            ..v1::Pool::default()
+        });
+    pools
+        .map(|pool| needs.view(pool))
+        .map(|pool| (pool.name, pool.needed))
+        .collect()
 }
 
-fn summarize(context: &mut Context, asker: &CallOrigin, question: Question, archived: Option<&scheduler::State>) {
+fn summarize(
+    context: &mut Context,
+    asker: &CallOrigin,
+    question: Question,
+    archived: Option<&scheduler::State>,
+) {
     let (caller, state) = (asker.caller.name.clone(), context.state().clone());
-    let summary = Box::new(Summary::new(caller, question, state, archived.cloned(), context.wall_ms()));
-    context.emit(Effect::Summarize { call: asker.call, summary });
+    let summary = Box::new(Summary::new(
+        caller,
+        question,
+        state,
+        archived.cloned(),
+        context.wall_ms(),
+    ));
+    context.emit(Effect::Summarize {
+        call: asker.call,
+        summary,
+    });
 }
 
 fn sight(context: &Context, caller: &Caller) -> Option<Visibility> {

@@ -4,7 +4,9 @@ use prost::Message;
 use proto::{
     internal::{Refusal, call_response::Response},
     limits::INSPECTED_JOBS,
-    v1::{self, JobState, TaskState, inspect_jobs_request::Target, inspect_jobs_response::Inspection},
+    v1::{
+        self, JobState, TaskState, inspect_jobs_request::Target, inspect_jobs_response::Inspection,
+    },
 };
 
 use crate::{
@@ -35,13 +37,18 @@ pub(crate) fn inspect(
     for target in history::inspectable(context.state(), targets) {
         let inspection = inspect_one(context, history, leader, asker, target).unwrap_or_default();
         bytes += inspection.encoded_len();
-        steps += inspection.explanation.as_ref().map_or(0, |explanation| steps_of(context, explanation));
+        steps += inspection
+            .explanation
+            .as_ref()
+            .map_or(0, |explanation| steps_of(context, explanation));
         inspections.push(inspection);
         if bytes >= limits::MAX_INSPECTION_BYTES || steps >= limits::MAX_INSPECTION_STEPS {
             break;
         }
     }
-    Ok(Response::InspectJobs(v1::InspectJobsResponse { inspections }))
+    Ok(Response::InspectJobs(v1::InspectJobsResponse {
+        inspections,
+    }))
 }
 
 /// `None` if the target doesn't exist, or the caller may not see it.
@@ -53,7 +60,9 @@ fn inspect_one(
     &Target { job_id, index }: &Target,
 ) -> Option<Inspection> {
     let state = history.state_for(context, asker.call, job_id);
-    state.whose(job_id).filter(|place| Rights::of(context.state(), &asker.caller).may(Action::See, *place))?;
+    state
+        .whose(job_id)
+        .filter(|place| Rights::of(context.state(), &asker.caller).may(Action::See, *place))?;
     let ranges = state.ranges(job_id)?;
     let ordinal = index.map_or(Some(0), |index| proto::ranges::ordinal_of(ranges, index))?;
     let task = state.task(job_id, ordinal, true)?;
@@ -62,8 +71,21 @@ fn inspect_one(
         Some(_) => matches!(task.state(), TaskState::Waiting | TaskState::Queued),
         None => matches!(job.state(), JobState::Waiting | JobState::Queued),
     };
-    let explain = || queries::explain(context, history, leader, asker, &v1::ExplainJobRequest { job_id, index }).ok();
-    Some(Inspection { job: Some(job), task: Some(task), explanation: waits.then(explain).flatten() })
+    let explain = || {
+        queries::explain(
+            context,
+            history,
+            leader,
+            asker,
+            &v1::ExplainJobRequest { job_id, index },
+        )
+        .ok()
+    };
+    Some(Inspection {
+        job: Some(job),
+        task: Some(task),
+        explanation: waits.then(explain).flatten(),
+    })
 }
 
 /// The approximate work behind an explanation, which counts the jobs ahead and looks at every worker and its tasks.
@@ -71,6 +93,8 @@ fn steps_of(context: &Context, explanation: &v1::Explanation) -> usize {
     const STEPS_PER_WORKER: usize = 20;
     /// A job that is further back than this has no position.
     const COUNTED_AHEAD: u64 = 50_000;
-    let ahead = explanation.ahead.map_or(0, |_| explanation.position.unwrap_or(COUNTED_AHEAD));
+    let ahead = explanation
+        .ahead
+        .map_or(0, |_| explanation.position.unwrap_or(COUNTED_AHEAD));
     ahead as usize + context.state().sessions().len() * STEPS_PER_WORKER
 }

@@ -15,8 +15,8 @@ use proto::{
 use scheduler::{Detail, Event, LogLocation, State};
 
 use crate::{
-    calls::leave, core::context::Context, history::History, limits, messages::CallId, observer::Work, refusal,
-    watches::flow_control::UnreadMessages, workers::sessions::Sessions,
+    calls::leave, core::context::Context, history::History, limits, messages::CallId,
+    observer::Work, refusal, watches::flow_control::UnreadMessages, workers::sessions::Sessions,
 };
 
 /// Interval between checks for abandoned reads, in milliseconds.
@@ -71,7 +71,9 @@ struct PendingLogRead {
 
 impl Logs {
     pub(crate) fn remove(&mut self, call: CallId) {
-        let Some(read) = self.reads.remove(&call) else { return };
+        let Some(read) = self.reads.remove(&call) else {
+            return;
+        };
         for asked in read.streams.iter().filter_map(|stream| stream.asked) {
             self.requests.remove(&asked.request);
         }
@@ -100,7 +102,8 @@ impl Logs {
         }
         for event in events {
             if let Event::JobChanged { job, .. } | Event::TasksChanged { job, .. } = event {
-                self.stirred.extend(self.by_job.get(job).into_iter().flatten());
+                self.stirred
+                    .extend(self.by_job.get(job).into_iter().flatten());
             }
         }
     }
@@ -141,12 +144,20 @@ impl Read {
             return self.behind_attempt(state);
         }
         let location = state.logs(self.job, self.ordinal, self.attempt);
-        let Some(location) = location else { return Step::Lost };
+        let Some(location) = location else {
+            return Step::Lost;
+        };
         if let Some(worker) = sessions.stream_of(location.session) {
-            Step::Ask { worker, session: location.session, ended: location.ended }
+            Step::Ask {
+                worker,
+                session: location.session,
+                ended: location.ended,
+            }
         } else if !location.ended && context.state().session(location.session).is_some() {
             Step::Wait
-        } else if (location.stdout_bytes, location.stderr_bytes) == (0, 0) && !(location.lost && self.copies) {
+        } else if (location.stdout_bytes, location.stderr_bytes) == (0, 0)
+            && !(location.lost && self.copies)
+        {
             Step::Lost
         } else {
             Step::Stored(location)
@@ -182,27 +193,39 @@ impl Logs {
         request: &ReadLogsRequest,
     ) -> Result<(), Refusal> {
         let state = history.state_for(context, call, request.job_id);
-        let ranges = state.ranges(request.job_id).ok_or_else(|| refusal::job_not_found(request.job_id))?;
+        let ranges = state
+            .ranges(request.job_id)
+            .ok_or_else(|| refusal::job_not_found(request.job_id))?;
         let ordinal = proto::ranges::ordinal_of(ranges, request.index)
             .ok_or_else(|| refusal::task_not_found(request.job_id, request.index))?;
-        let latest = state.task(request.job_id, ordinal, false).map_or(0, |task| task.attempt);
+        let latest = state
+            .task(request.job_id, ordinal, false)
+            .map_or(0, |task| task.attempt);
         if request.attempt > latest {
-            let message = format!("task {}.{} has no attempt {}", request.job_id, request.index, request.attempt);
+            let message = format!(
+                "task {}.{} has no attempt {}",
+                request.job_id, request.index, request.attempt
+            );
             let hint = "see its attempts with `millgrid show --tasks --attempts`";
             return Err(refusal::not_found("attempt", message, hint));
         }
-        let wanted = |stream: LogStream| request.stream() == LogStream::Unspecified || request.stream() == stream;
-        let streams = [(LogStream::Stdout, request.stdout_offset), (LogStream::Stderr, request.stderr_offset)]
-            .into_iter()
-            .filter(|(stream, _)| wanted(*stream))
-            .map(|(stream, offset)| StreamRead {
-                stream,
-                offset,
-                since_ms: request.since_ms,
-                asked: None,
-                ended: false,
-            })
-            .collect();
+        let wanted = |stream: LogStream| {
+            request.stream() == LogStream::Unspecified || request.stream() == stream
+        };
+        let streams = [
+            (LogStream::Stdout, request.stdout_offset),
+            (LogStream::Stderr, request.stderr_offset),
+        ]
+        .into_iter()
+        .filter(|(stream, _)| wanted(*stream))
+        .map(|(stream, offset)| StreamRead {
+            stream,
+            offset,
+            since_ms: request.since_ms,
+            asked: None,
+            ended: false,
+        })
+        .collect();
         let only = (request.attempt > 0).then_some(request.attempt);
         let read = Read {
             job: request.job_id,
@@ -222,11 +245,19 @@ impl Logs {
     }
 
     /// Advances every read that is ready.
-    pub(crate) fn tick(&mut self, context: &mut Context, sessions: &Sessions, history: &mut History) {
+    pub(crate) fn tick(
+        &mut self,
+        context: &mut Context,
+        sessions: &Sessions,
+        history: &mut History,
+    ) {
         let now_ms = context.now_ms();
         if now_ms >= self.looked_ms + CHECK_INTERVAL_MS {
             self.looked_ms = now_ms;
-            let forgotten = self.reads.iter().filter(|(_, read)| read.untaken.is_forgotten(now_ms));
+            let forgotten = self
+                .reads
+                .iter()
+                .filter(|(_, read)| read.untaken.is_forgotten(now_ms));
             for call in forgotten.map(|(call, _)| *call).collect::<Vec<_>>() {
                 self.remove(call);
                 context.finish(call, Err(refusal::not_read()));
@@ -239,19 +270,35 @@ impl Logs {
         context.begin(Work::Upkeep);
     }
 
-    fn go_on(&mut self, context: &mut Context, sessions: &Sessions, history: &mut History, call: CallId) {
+    fn go_on(
+        &mut self,
+        context: &mut Context,
+        sessions: &Sessions,
+        history: &mut History,
+        call: CallId,
+    ) {
         loop {
             // The job may have ended and left since the read began.
-            let Some(read) = self.reads.get(&call) else { return };
+            let Some(read) = self.reads.get(&call) else {
+                return;
+            };
             if context.state().was_removed(read.job) {
                 return context.finish(call, Err(refusal::job_not_found(read.job)));
             }
             if !history.has_or_fetches(context, call, [read.job], Detail::Tasks) {
                 return;
             }
-            match read.next_step(context, sessions, history.state_for(context, call, read.job)) {
+            match read.next_step(
+                context,
+                sessions,
+                history.state_for(context, call, read.job),
+            ) {
                 Step::Wait => return,
-                Step::Ask { worker, session, ended } => return self.ask(context, call, (worker, session), ended),
+                Step::Ask {
+                    worker,
+                    session,
+                    ended,
+                } => return self.ask(context, call, (worker, session), ended),
                 Step::Stored(location) => self.refer_to_store(context, call, location),
                 Step::Lost => self.end_streams(context, call),
                 Step::NextAttempt(attempt) => {
@@ -267,8 +314,16 @@ impl Logs {
         }
     }
 
-    fn ask(&mut self, context: &mut Context, call: CallId, (worker, session): (CallId, u64), ended: bool) {
-        let Some(read) = self.reads.get_mut(&call) else { return };
+    fn ask(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        (worker, session): (CallId, u64),
+        ended: bool,
+    ) {
+        let Some(read) = self.reads.get_mut(&call) else {
+            return;
+        };
         for stream in &mut read.streams {
             if stream.ended || stream.asked.is_some() || !read.untaken.has_room() {
                 continue;
@@ -279,7 +334,11 @@ impl Logs {
             self.requests.insert(request, (call, stream.stream));
             let question = ReadLog {
                 request,
-                attempt: Some(AttemptKey { job_id: read.job, ordinal: read.ordinal, attempt: read.attempt }),
+                attempt: Some(AttemptKey {
+                    job_id: read.job,
+                    ordinal: read.ordinal,
+                    attempt: read.attempt,
+                }),
                 stream: stream.stream as i32,
                 offset: stream.offset,
                 since_ms: stream.since_ms,
@@ -292,12 +351,28 @@ impl Logs {
     }
 
     /// Handles log data from a worker. Data from a session that was not asked for it is ignored.
-    pub(crate) fn data(&mut self, context: &mut Context, history: &History, session: u64, mut data: LogData) {
-        let Some((call, stream)) = self.requests.get(&data.request).copied() else { return };
-        let Some(read) = self.reads.get_mut(&call) else { return };
-        let Some(position) = read.streams.iter().position(|one| one.stream == stream) else { return };
+    pub(crate) fn data(
+        &mut self,
+        context: &mut Context,
+        history: &History,
+        session: u64,
+        mut data: LogData,
+    ) {
+        let Some((call, stream)) = self.requests.get(&data.request).copied() else {
+            return;
+        };
+        let Some(read) = self.reads.get_mut(&call) else {
+            return;
+        };
+        let Some(position) = read.streams.iter().position(|one| one.stream == stream) else {
+            return;
+        };
         let one = &mut read.streams[position];
-        if one.asked.take_if(|asked| asked.session == session && asked.request == data.request).is_none() {
+        if one
+            .asked
+            .take_if(|asked| asked.session == session && asked.request == data.request)
+            .is_none()
+        {
             return;
         }
         self.requests.remove(&data.request);
@@ -309,10 +384,14 @@ impl Logs {
         if data.gone {
             let (job, ordinal, attempt) = (read.job, read.ordinal, read.attempt);
             let state = history.state_for(context, call, job);
-            match state.logs(job, ordinal, attempt).filter(|location| location.ended) {
+            match state
+                .logs(job, ordinal, attempt)
+                .filter(|location| location.ended)
+            {
                 Some(location) => self.refer_to_store(context, call, location),
                 // The job has left the state. The read's next step fetches it from the history, or fails.
-                None if context.state().gone(job).is_some() || context.state().was_removed(job) => {}
+                None if context.state().gone(job).is_some() || context.state().was_removed(job) => {
+                }
                 // The attempt's end is not applied yet. Its event wakes this read again.
                 None => {
                     self.stirred.remove(&call);
@@ -320,7 +399,8 @@ impl Logs {
             }
             return;
         }
-        one.offset = i64::try_from(data.offset.saturating_add(data.data.len() as u64)).unwrap_or(i64::MAX);
+        one.offset =
+            i64::try_from(data.offset.saturating_add(data.data.len() as u64)).unwrap_or(i64::MAX);
         // Without `follow`, an empty answer ends the stream.
         one.ended = data.end || (!read.follow && data.data.is_empty());
         if data.data.is_empty() && !data.end {
@@ -335,21 +415,35 @@ impl Logs {
             data: data.data,
             lost_bytes: 0,
             end: data.end,
-            times: data.times.into_iter().take(proto::limits::LOG_TIMES).collect(),
+            times: data
+                .times
+                .into_iter()
+                .take(proto::limits::LOG_TIMES)
+                .collect(),
         };
         context.respond(call, Response::ReadLogs(response));
     }
 
     /// The front reads the rest of this attempt from S3.
     fn refer_to_store(&mut self, context: &mut Context, call: CallId, location: LogLocation) {
-        let Some(read) = self.reads.get_mut(&call) else { return };
-        let open: Vec<&mut StreamRead> = read.streams.iter_mut().filter(|stream| !stream.ended).collect();
+        let Some(read) = self.reads.get_mut(&call) else {
+            return;
+        };
+        let open: Vec<&mut StreamRead> = read
+            .streams
+            .iter_mut()
+            .filter(|stream| !stream.ended)
+            .collect();
         let stream = match &open[..] {
             [] => return,
             [one] => one.stream,
             _ => LogStream::Unspecified,
         };
-        let since_ms = open.iter().map(|stream| stream.since_ms).max().unwrap_or_default();
+        let since_ms = open
+            .iter()
+            .map(|stream| stream.since_ms)
+            .max()
+            .unwrap_or_default();
         let (mut stdout_offset, mut stderr_offset) = (0, 0);
         for stream in open {
             match stream.stream {
@@ -361,8 +455,20 @@ impl Logs {
                 self.requests.remove(&asked.request);
             }
         }
-        let attempt = Some(AttemptKey { job_id: read.job, ordinal: read.ordinal, attempt: read.attempt });
-        let LogLocation { session, bundle, stdout_bytes, stderr_bytes, log_proof, lost, .. } = location;
+        let attempt = Some(AttemptKey {
+            job_id: read.job,
+            ordinal: read.ordinal,
+            attempt: read.attempt,
+        });
+        let LogLocation {
+            session,
+            bundle,
+            stdout_bytes,
+            stderr_bytes,
+            log_proof,
+            lost,
+            ..
+        } = location;
         let stored = StoredLog {
             attempt,
             session,
@@ -382,7 +488,9 @@ impl Logs {
     }
 
     fn end_streams(&mut self, context: &mut Context, call: CallId) {
-        let Some(read) = self.reads.get_mut(&call) else { return };
+        let Some(read) = self.reads.get_mut(&call) else {
+            return;
+        };
         for stream in read.streams.iter_mut().filter(|stream| !stream.ended) {
             stream.ended = true;
             let end = ReadLogsResponse {

@@ -2,9 +2,9 @@
 
 use proto::{
     internal::{
-        CreateQueue, DeleteQueue, DrainWorker, Refusal, RevokeToken, SetCordon, SetFairShare, SetHistory, SetJob,
-        SetLicense, SetPool, SetQueue, SetQuota, SetRevocation, SetRole, SetSecret, call_response::Response,
-        command::Command,
+        CreateQueue, DeleteQueue, DrainWorker, Refusal, RevokeToken, SetCordon, SetFairShare,
+        SetHistory, SetJob, SetLicense, SetPool, SetQueue, SetQuota, SetRevocation, SetRole,
+        SetSecret, call_response::Response, command::Command,
     },
     v1,
 };
@@ -42,7 +42,10 @@ commands! {
     set_revocation(SetRevocationRequest { subject, lifted }) => SetRevocation { subject: subject_of(&subject), lifted };
 }
 
-pub(crate) fn set_job(asker: &CallOrigin, mut asked: v1::SetJobRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_job(
+    asker: &CallOrigin,
+    mut asked: v1::SetJobRequest,
+) -> Result<Command, Refusal> {
     Ok(Command::SetJob(SetJob {
         request: stamp(asker, &mut asked, |asked| &mut asked.request_id),
         job_id: asked.job_id,
@@ -56,19 +59,48 @@ pub(crate) fn set_job(asker: &CallOrigin, mut asked: v1::SetJobRequest) -> Resul
     }))
 }
 
-pub(crate) fn set_fair_share(asker: &CallOrigin, mut asked: v1::SetFairShareRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_fair_share(
+    asker: &CallOrigin,
+    mut asked: v1::SetFairShareRequest,
+) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let half_life_ms = duration_ms(asked.half_life.as_ref(), "half_life")?.unwrap_or_default();
-    Ok(Command::SetFairShare(SetFairShare { request, half_life_ms }))
+    Ok(Command::SetFairShare(SetFairShare {
+        request,
+        half_life_ms,
+    }))
 }
 
-pub(crate) fn set_pool(asker: &CallOrigin, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_pool(
+    asker: &CallOrigin,
+    mut asked: v1::SetPoolRequest,
+) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    let v1::SetPoolRequest { name, settings, create, .. } = asked;
+    let v1::SetPoolRequest {
+        name,
+        settings,
+        create,
+        ..
+    } = asked;
     let settings = settings.unwrap_or_default();
-    let v1::PoolSettings { min, max, idle, boot, machine, groups, prices, backlog, labels, metrics, auto_idle, .. } =
-        settings;
-    let (idle_ms, boot_ms) = (duration_ms(idle.as_ref(), "idle")?, duration_ms(boot.as_ref(), "boot")?);
+    let v1::PoolSettings {
+        min,
+        max,
+        idle,
+        boot,
+        machine,
+        groups,
+        prices,
+        backlog,
+        labels,
+        metrics,
+        auto_idle,
+        ..
+    } = settings;
+    let (idle_ms, boot_ms) = (
+        duration_ms(idle.as_ref(), "idle")?,
+        duration_ms(boot.as_ref(), "boot")?,
+    );
     Ok(Command::SetPool(SetPool {
         request,
         name,
@@ -91,14 +123,26 @@ pub(crate) fn set_pool(asker: &CallOrigin, mut asked: v1::SetPoolRequest) -> Res
     }))
 }
 
-pub(crate) fn set_history(asker: &CallOrigin, mut asked: v1::SetHistoryRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_history(
+    asker: &CallOrigin,
+    mut asked: v1::SetHistoryRequest,
+) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let keep_ms = duration_ms(asked.keep.as_ref(), "keep")?;
-    Ok(Command::SetHistory(SetHistory { request, keep_ms, keep_jobs: asked.keep_jobs }))
+    Ok(Command::SetHistory(SetHistory {
+        request,
+        keep_ms,
+        keep_jobs: asked.keep_jobs,
+    }))
 }
 
 /// The half-life as the API has it.
 pub(crate) fn fair_share(half_life_ms: u64) -> Response {
-    let (seconds, nanos) = ((half_life_ms / 1_000) as i64, (half_life_ms % 1_000) as i32 * 1_000_000);
-    Response::FairShare(v1::FairShare { half_life: Some(prost_types::Duration { seconds, nanos }) })
+    let (seconds, nanos) = (
+        (half_life_ms / 1_000) as i64,
+        (half_life_ms % 1_000) as i32 * 1_000_000,
+    );
+    Response::FairShare(v1::FairShare {
+        half_life: Some(prost_types::Duration { seconds, nanos }),
+    })
 }

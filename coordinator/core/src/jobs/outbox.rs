@@ -42,7 +42,10 @@ struct Progress {
 impl Outboxes {
     pub(crate) fn record(&mut self, delivery: Delivery) {
         match delivery {
-            Delivery::Sent { destination, positions } => self.progress[destination as usize].sent.extend(positions),
+            Delivery::Sent {
+                destination,
+                positions,
+            } => self.progress[destination as usize].sent.extend(positions),
             Delivery::Webhook { position, status } => {
                 let progress = &mut self.progress[Destination::Webhooks as usize];
                 if status.state() != WebhookState::Pending {
@@ -55,7 +58,10 @@ impl Outboxes {
 
     /// Records another member's settings.
     pub(crate) fn note(&mut self, report: &MemberReport) {
-        self.accounting.insert(report.from, Scope::new(report.accounting, report.accounting_tasks));
+        self.accounting.insert(
+            report.from,
+            Scope::new(report.accounting, report.accounting_tasks),
+        );
     }
 
     /// Proposes a command for each outbox that is out of date.
@@ -64,12 +70,23 @@ impl Outboxes {
             return;
         }
         for destination in Destination::ALL {
-            let needed = if destination == Destination::Events { Feature::Outbox } else { Feature::Destinations };
-            let (outbox, scope) = (context.state().outbox(destination), self.wanted_scope(context, destination));
+            let needed = if destination == Destination::Events {
+                Feature::Outbox
+            } else {
+                Feature::Destinations
+            };
+            let (outbox, scope) = (
+                context.state().outbox(destination),
+                self.wanted_scope(context, destination),
+            );
             let progress = &mut self.progress[destination as usize];
             progress.sent.retain(|position| outbox.holds(*position));
-            progress.statuses.retain(|position, _| outbox.holds(*position));
-            let is_current = scope == Scope::of(outbox) && progress.sent.is_empty() && progress.statuses.is_empty();
+            progress
+                .statuses
+                .retain(|position, _| outbox.holds(*position));
+            let is_current = scope == Scope::of(outbox)
+                && progress.sent.is_empty()
+                && progress.statuses.is_empty();
             if is_current || !context.state().has(needed) {
                 continue;
             }
@@ -89,9 +106,16 @@ impl Outboxes {
             return Scope::new(settings.sends_to(destination), false);
         }
         let present = Scope::of(context.state().outbox(destination));
-        let others = settings.members.iter().chain(&settings.leaving).filter(|member| **member != settings.member);
+        let others = settings
+            .members
+            .iter()
+            .chain(&settings.leaving)
+            .filter(|member| **member != settings.member);
         let scopes = others.map(|member| self.accounting.get(member).copied().unwrap_or(present));
-        scopes.fold(Scope::new(settings.accounting, settings.accounting_tasks), Scope::max)
+        scopes.fold(
+            Scope::new(settings.accounting, settings.accounting_tasks),
+            Scope::max,
+        )
     }
 }
 
@@ -112,13 +136,25 @@ impl Scope {
 impl Progress {
     fn command(&mut self, destination: Destination, outbox: &Outbox, scope: Scope) -> SetOutbox {
         // An end must not leave before its status, so the command stops at the first status that doesn't fit.
-        let end = self.statuses.keys().nth(STATUSES_PER_COMMAND).copied().unwrap_or(outbox.next_position());
-        let unsent = outbox.since(0).map(|(position, _)| position).find(|position| !self.sent.contains(position));
+        let end = self
+            .statuses
+            .keys()
+            .nth(STATUSES_PER_COMMAND)
+            .copied()
+            .unwrap_or(outbox.next_position());
+        let unsent = outbox
+            .since(0)
+            .map(|(position, _)| position)
+            .find(|position| !self.sent.contains(position));
         let sent = unsent.unwrap_or(end).min(end);
-        let webhook_statuses =
-            self.statuses.range(..end).map(|(position, status)| (*position, status.clone())).collect();
+        let webhook_statuses = self
+            .statuses
+            .range(..end)
+            .map(|(position, status)| (*position, status.clone()))
+            .collect();
         // The status of a pending end is proposed only once, since the next try reports it again.
-        self.statuses.retain(|position, _| *position >= end || self.sent.contains(position));
+        self.statuses
+            .retain(|position, _| *position >= end || self.sent.contains(position));
         SetOutbox {
             destination: destination.into(),
             open: scope != Scope::Closed,

@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use proto::{
     ErrorReason,
     internal::{Refusal, call_response::Response},
-    v1::{self, ListProgressRequest, ListProgressResponse, ReportProgressRequest, ReportProgressResponse},
+    v1::{
+        self, ListProgressRequest, ListProgressResponse, ReportProgressRequest,
+        ReportProgressResponse,
+    },
 };
 use scheduler::{End, Event, State};
 
@@ -53,14 +56,33 @@ impl Reports {
 
 impl Progress {
     /// Takes a task's report. Its worker was found to hold the attempt in this same step.
-    pub(crate) fn report(&mut self, asker: &CallOrigin, request: &ReportProgressRequest) -> Result<Response, Refusal> {
+    pub(crate) fn report(
+        &mut self,
+        asker: &CallOrigin,
+        request: &ReportProgressRequest,
+    ) -> Result<Response, Refusal> {
         let Some(task) = asker.parent else {
-            let (message, hint) = ("only a task has progress to report", "call this from inside a task");
-            return Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::NotATask, message, hint));
+            let (message, hint) = (
+                "only a task has progress to report",
+                "call this from inside a task",
+            );
+            return Err(refusal::refusal(
+                refusal::Code::FailedPrecondition,
+                ErrorReason::NotATask,
+                message,
+                hint,
+            ));
         };
         if request.done > request.total {
-            let message = format!("{} is more than the total of {}", request.done, request.total);
-            return Err(invalid("done", message, "give what is done first, e.g. 40 of 100"));
+            let message = format!(
+                "{} is more than the total of {}",
+                request.done, request.total
+            );
+            return Err(invalid(
+                "done",
+                message,
+                "give what is done first, e.g. 40 of 100",
+            ));
         }
         let reports = self.0.entry(task.job_id).or_default();
         let mut report = reports.take(task.index);
@@ -86,17 +108,26 @@ impl Progress {
         request: &ListProgressRequest,
     ) -> Result<Response, Refusal> {
         if request.job_ids.len() > limits::MAX_PAGE_SIZE {
-            let message = format!("{} jobs, {} at most", request.job_ids.len(), limits::MAX_PAGE_SIZE);
+            let message = format!(
+                "{} jobs, {} at most",
+                request.job_ids.len(),
+                limits::MAX_PAGE_SIZE
+            );
             return Err(invalid("job_ids", message, "ask in several calls"));
         }
         let rights = Rights::of(state, &asker.caller);
         let silent = Reports::default();
         let of_job = |job_id: &u64| {
             let reports = self.0.get(job_id).unwrap_or(&silent);
-            let whose = state.whose(*job_id).filter(|whose| rights.may(Action::See, *whose))?;
+            let whose = state
+                .whose(*job_id)
+                .filter(|whose| rights.may(Action::See, *whose))?;
             let fitted = |sum: u128| u64::try_from(sum).unwrap_or(u64::MAX);
             let (done, total) = match request.index {
-                Some(index) => reports.by_index.get(&index).map_or((0, 0), |report| (report.done, report.total)),
+                Some(index) => reports
+                    .by_index
+                    .get(&index)
+                    .map_or((0, 0), |report| (report.done, report.total)),
                 None => (fitted(reports.done), fitted(reports.total)),
             };
             let message_index = request.index.unwrap_or(reports.speaker);
@@ -104,7 +135,10 @@ impl Progress {
                 Some(index) => reports.by_index.get(&index).map(|report| &report.message),
                 None => Some(&reports.newest),
             };
-            let message = said.filter(|_| rights.may(Action::Read, whose)).cloned().unwrap_or_default();
+            let message = said
+                .filter(|_| rights.may(Action::Read, whose))
+                .cloned()
+                .unwrap_or_default();
             // Each job costs a look at every session.
             let staging = match request.staging && request.job_ids.len() == 1 {
                 true => staging::sentences(state, sessions.staging_of(*job_id), request.index),
@@ -114,15 +148,16 @@ impl Progress {
                 true => usage_of(state, sessions, *job_id, request.index),
                 false => Vec::new(),
             };
-            (total > 0 || !message.is_empty() || !usage.is_empty() || !staging.is_empty()).then_some(v1::Progress {
-                job_id: *job_id,
-                done,
-                total,
-                message,
-                message_index,
-                staging,
-                usage,
-            })
+            (total > 0 || !message.is_empty() || !usage.is_empty() || !staging.is_empty())
+                .then_some(v1::Progress {
+                    job_id: *job_id,
+                    done,
+                    total,
+                    message,
+                    message_index,
+                    staging,
+                    usage,
+                })
         };
         Ok(Response::ListProgress(ListProgressResponse {
             progress: request.job_ids.iter().filter_map(of_job).collect(),
@@ -136,19 +171,33 @@ impl Progress {
         }
         for event in events {
             let (job, ordinal) = match event {
-                Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. } => (key.job_id, Some(key.ordinal)),
+                Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. } => {
+                    (key.job_id, Some(key.ordinal))
+                }
                 Event::JobChanged { job } => (*job, None),
                 _ => continue,
             };
-            let Some(reports) = self.0.get_mut(&job) else { continue };
+            let Some(reports) = self.0.get_mut(&job) else {
+                continue;
+            };
             if let Some(index) = ordinal.and_then(|ordinal| state.index_of(job, ordinal)) {
                 reports.take(index);
                 // The message would pass for one of the next attempt.
-                if index == reports.speaker && matches!(event, Event::AttemptEnded { end: End::Retried { .. }, .. }) {
+                if index == reports.speaker
+                    && matches!(
+                        event,
+                        Event::AttemptEnded {
+                            end: End::Retried { .. },
+                            ..
+                        }
+                    )
+                {
                     reports.newest.clear();
                 }
             }
-            if state.job_has_ended(job) || (reports.by_index.is_empty() && reports.newest.is_empty()) {
+            if state.job_has_ended(job)
+                || (reports.by_index.is_empty() && reports.newest.is_empty())
+            {
                 self.0.remove(&job);
             }
         }
@@ -158,11 +207,23 @@ impl Progress {
 /// The current usage of a job's tasks, or of the one with this index. Only the worker that holds a task is believed.
 fn usage_of(state: &State, sessions: &Sessions, job: u64, only: Option<u64>) -> Vec<v1::TaskUsage> {
     let of_task = |(session, report): (u64, &v1::AttemptUsage)| {
-        let key = report.attempt.filter(|key| key.job_id == job && state.holds(session, key))?;
-        let index = state.index_of(job, key.ordinal).filter(|index| only.is_none_or(|only| only == *index))?;
-        Some(v1::TaskUsage { index, cpu_milli: report.cpu_milli, memory_mib: report.memory_mib })
+        let key = report
+            .attempt
+            .filter(|key| key.job_id == job && state.holds(session, key))?;
+        let index = state
+            .index_of(job, key.ordinal)
+            .filter(|index| only.is_none_or(|only| only == *index))?;
+        Some(v1::TaskUsage {
+            index,
+            cpu_milli: report.cpu_milli,
+            memory_mib: report.memory_mib,
+        })
     };
-    let mut usage: Vec<_> = sessions.usage().filter_map(of_task).take(limits::MAX_PAGE_SIZE).collect();
+    let mut usage: Vec<_> = sessions
+        .usage()
+        .filter_map(of_task)
+        .take(limits::MAX_PAGE_SIZE)
+        .collect();
     usage.sort_by_key(|task| task.index);
     usage
 }

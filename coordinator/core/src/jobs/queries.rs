@@ -31,35 +31,69 @@ pub(crate) fn get_queue(
     request: &v1::GetQueueRequest,
 ) -> Result<Response, Refusal> {
     let hint = "see the queues with `millgrid queue ls`";
-    let missing = || refusal::not_found("name", format!("queue `{}` doesn't exist", request.name), hint);
+    let missing = || {
+        refusal::not_found(
+            "name",
+            format!("queue `{}` doesn't exist", request.name),
+            hint,
+        )
+    };
     let mut queue = context.state().queue(&request.name).ok_or_else(missing)?;
     let rights = Rights::of(context.state(), &asker.caller);
     let uses = context.state().uses_of(&queue.name);
-    queue.uses = uses.filter(|one| rights.may(Action::Read, (&one.owner, &queue.name))).collect();
-    queue.uses.sort_by_key(|one| Reverse((one.cpu_milli, one.running, one.queued)));
+    queue.uses = uses
+        .filter(|one| rights.may(Action::Read, (&one.owner, &queue.name)))
+        .collect();
+    queue
+        .uses
+        .sort_by_key(|one| Reverse((one.cpu_milli, one.running, one.queued)));
     queue.uses.truncate(limits::MAX_LISTED_OWNERS);
     Ok(Response::Queue(queue))
 }
 
 pub(crate) fn list_queues(context: &Context) -> Response {
     let queues = context.state().queues();
-    Response::ListQueues(v1::ListQueuesResponse { queues, next_page_token: String::new() })
+    Response::ListQueues(v1::ListQueuesResponse {
+        queues,
+        next_page_token: String::new(),
+    })
 }
 
 pub(crate) fn list_licenses(context: &Context) -> Response {
-    Response::ListLicenses(v1::ListLicensesResponse { licenses: context.state().licenses() })
+    Response::ListLicenses(v1::ListLicensesResponse {
+        licenses: context.state().licenses(),
+    })
 }
 
-pub(crate) fn get_pool(context: &Context, needs: &Needs, request: &v1::GetPoolRequest) -> Result<Response, Refusal> {
+pub(crate) fn get_pool(
+    context: &Context,
+    needs: &Needs,
+    request: &v1::GetPoolRequest,
+) -> Result<Response, Refusal> {
     let hint = "see the pools with `millgrid pool ls`";
-    let missing = || refusal::not_found("name", format!("pool `{}` doesn't exist", request.name), hint);
-    context.state().pool(&request.name).map(|pool| Response::Pool(needs.view(pool))).ok_or_else(missing)
+    let missing = || {
+        refusal::not_found(
+            "name",
+            format!("pool `{}` doesn't exist", request.name),
+            hint,
+        )
+    };
+    context
+        .state()
+        .pool(&request.name)
+        .map(|pool| Response::Pool(needs.view(pool)))
+        .ok_or_else(missing)
 }
 
 pub(crate) fn list_pools(context: &Context, needs: &Needs) -> Response {
     let names = context.state().pool_names();
-    let all = names.iter().filter_map(|name| context.state().pool(name)).map(|pool| needs.view(pool));
-    Response::ListPools(v1::ListPoolsResponse { pools: all.collect() })
+    let all = names
+        .iter()
+        .filter_map(|name| context.state().pool(name))
+        .map(|pool| needs.view(pool));
+    Response::ListPools(v1::ListPoolsResponse {
+        pools: all.collect(),
+    })
 }
 
 pub(crate) fn get_worker(
@@ -68,7 +102,13 @@ pub(crate) fn get_worker(
     request: &v1::GetWorkerRequest,
 ) -> Result<Response, Refusal> {
     let hint = "see the workers with `millgrid worker ls`";
-    let missing = || refusal::not_found("name", format!("worker `{}` doesn't exist", request.name), hint);
+    let missing = || {
+        refusal::not_found(
+            "name",
+            format!("worker `{}` doesn't exist", request.name),
+            hint,
+        )
+    };
     let worker = context.state().worker(&request.name).ok_or_else(missing)?;
     Ok(Response::Worker(with_certificate(sessions, worker)))
 }
@@ -93,44 +133,81 @@ pub(crate) fn get_job(
     request: &v1::GetJobRequest,
 ) -> Result<Response, Refusal> {
     let id = if request.last {
-        let missing = || refusal::not_found("last", "you have not submitted a job yet", "submit one first");
-        context.state().newest_job_of(&asker.caller.name).ok_or_else(missing)?
+        let missing = || {
+            refusal::not_found(
+                "last",
+                "you have not submitted a job yet",
+                "submit one first",
+            )
+        };
+        context
+            .state()
+            .newest_job_of(&asker.caller.name)
+            .ok_or_else(missing)?
     } else {
         request.job_id
     };
-    job_with_spec(context, history, asker, id).map(Response::Job).ok_or_else(|| refusal::job_not_found(id))
+    job_with_spec(context, history, asker, id)
+        .map(Response::Job)
+        .ok_or_else(|| refusal::job_not_found(id))
 }
 
 /// A job that the caller may see, with as much of its spec as they may read.
-pub(crate) fn job_with_spec(context: &Context, history: &History, asker: &CallOrigin, id: u64) -> Option<v1::Job> {
-    let (state, rights) = (history.state_for(context, asker.call, id), Rights::of(context.state(), &asker.caller));
+pub(crate) fn job_with_spec(
+    context: &Context,
+    history: &History,
+    asker: &CallOrigin,
+    id: u64,
+) -> Option<v1::Job> {
+    let (state, rights) = (
+        history.state_for(context, asker.call, id),
+        Rights::of(context.state(), &asker.caller),
+    );
     let mut job = state.job(id)?;
     if job.end_time.is_none() {
         job.budget_warnings = spending::warnings(context.state(), &job.owner, &job.queue);
-        job.budget_warnings.retain(|budget| rights.may_see_budget(budget));
+        job.budget_warnings
+            .retain(|budget| rights.may_see_budget(budget));
     }
     let spec = state.spec(id).zip(state.submission(id));
-    let is_legacy = spec.as_ref().is_some_and(|(spec, _)| context.state().has_legacy_syntax(id, spec));
-    job.spec = spec.and_then(|(spec, view)| submission::write(&spec, &view)).map(Box::new);
+    let is_legacy = spec
+        .as_ref()
+        .is_some_and(|(spec, _)| context.state().has_legacy_syntax(id, spec));
+    job.spec = spec
+        .and_then(|(spec, view)| submission::write(&spec, &view))
+        .map(Box::new);
     if let Some(spec) = job.spec.as_mut().filter(|_| is_legacy) {
         // A client may submit this spec again.
         proto::legacy::to_current_syntax(spec);
     }
-    job.spec.iter_mut().for_each(|spec| steps::resolve(spec, id));
+    job.spec
+        .iter_mut()
+        .for_each(|spec| steps::resolve(spec, id));
     let may_read = rights.may(Action::Read, (&job.owner, &job.queue));
     job.revisions = revisions::list(state, id, may_read);
     job.webhook_status = context.state().webhook_status(id).filter(|_| may_read);
     if let Some(spec) = job.spec.as_mut().filter(|_| !may_read) {
         // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
         let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());
-        let rows = spec.array.iter_mut().filter_map(|array| array.rows.as_mut()?.blob.as_mut());
+        let rows = spec
+            .array
+            .iter_mut()
+            .filter_map(|array| array.rows.as_mut()?.blob.as_mut());
         files.chain(rows).for_each(|blob| blob.chunk_hashes.clear());
-        spec.env.values_mut().chain(spec.secrets.values_mut()).for_each(String::clear);
+        spec.env
+            .values_mut()
+            .chain(spec.secrets.values_mut())
+            .for_each(String::clear);
         spec.script.clear();
         spec.annotation.clear();
         spec.webhook.clear();
-        spec.node_overrides.iter_mut().flat_map(|nodes| nodes.env.values_mut()).for_each(String::clear);
-        spec.archives.iter_mut().for_each(|archive| archive.hash.clear());
+        spec.node_overrides
+            .iter_mut()
+            .flat_map(|nodes| nodes.env.values_mut())
+            .for_each(String::clear);
+        spec.archives
+            .iter_mut()
+            .for_each(|archive| archive.hash.clear());
         spec.image.iter_mut().for_each(|image| image.secret.clear());
     }
     job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
@@ -145,20 +222,35 @@ pub(crate) fn explain(
     request: &v1::ExplainJobRequest,
 ) -> Result<v1::Explanation, Refusal> {
     let state = history.state_for(context, asker.call, request.job_id);
-    let ranges = state.ranges(request.job_id).ok_or_else(|| refusal::job_not_found(request.job_id))?;
+    let ranges = state
+        .ranges(request.job_id)
+        .ok_or_else(|| refusal::job_not_found(request.job_id))?;
     let ordinal = match request.index {
         Some(index) => Some(
-            proto::ranges::ordinal_of(ranges, index).ok_or_else(|| refusal::task_not_found(request.job_id, index))?,
+            proto::ranges::ordinal_of(ranges, index)
+                .ok_or_else(|| refusal::task_not_found(request.job_id, index))?,
         ),
         None => None,
     };
     let ceilings = state.ceilings(&context.settings().pools);
-    let explanation = state.as_of(context.log_ms()).explain(request.job_id, ordinal, &ceilings);
+    let explanation = state
+        .as_of(context.log_ms())
+        .explain(request.job_id, ordinal, &ceilings);
     let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
     let rights = Rights::of(context.state(), &asker.caller);
-    let may_see = |job: &u64| context.state().whose(*job).is_some_and(|place| rights.may(Action::See, place));
+    let may_see = |job: &u64| {
+        context
+            .state()
+            .whose(*job)
+            .is_some_and(|place| rights.may(Action::See, place))
+    };
     explanation.evicted_for = explanation.evicted_for.filter(may_see);
-    staging::explain(context.state(), sessions.staging_of(request.job_id), ordinal, &mut explanation);
+    staging::explain(
+        context.state(),
+        sessions.staging_of(request.job_id),
+        ordinal,
+        &mut explanation,
+    );
     pools::explain(context, needs, &mut explanation);
     Ok(explanation)
 }
@@ -172,36 +264,59 @@ pub(crate) fn plan_jobs(
     // The fixed cost of a job equals that of checking 500 workers.
     let most = (limits::MAX_PLAN_CHECKS / (context.state().sessions().len() + 500)).max(1);
     if request.specs.len() > most {
-        let message =
-            format!("{} jobs in one request, {most} at most with this number of workers", request.specs.len());
+        let message = format!(
+            "{} jobs in one request, {most} at most with this number of workers",
+            request.specs.len()
+        );
         return Err(invalid("specs", message, "ask for some of them"));
     }
     steps::check(&request.specs)?;
     let mut effort = Effort::of_a_request();
     let admit = |spec| submission::admit_any_size(spec, context, Some(asker), &mut effort);
-    let mut jobs = request.specs.into_iter().map(admit).collect::<Result<Vec<_>, _>>()?;
+    let mut jobs = request
+        .specs
+        .into_iter()
+        .map(admit)
+        .collect::<Result<Vec<_>, _>>()?;
     requests::add_edges(&mut jobs, request.edges)?;
     if !jobs.is_empty() {
-        context.state().check_submit(&asker.caller.name, &mut jobs)?;
+        context
+            .state()
+            .check_submit(&asker.caller.name, &mut jobs)?;
     }
     let ceilings = context.state().ceilings(&context.settings().pools);
-    let mut plans = context.state().as_of(context.log_ms()).plan_jobs(&jobs, &ceilings);
+    let mut plans = context
+        .state()
+        .as_of(context.log_ms())
+        .plan_jobs(&jobs, &ceilings);
     if context.ceilings().is_empty() {
         // A worker of any size may join such a grid, so a submit wouldn't be refused either.
         plans.iter_mut().for_each(|plan| plan.infeasible.clear());
     }
     // The jobs that a running task submits start even under a spent budget.
-    for (job, plan) in jobs.iter().zip(&mut plans).filter(|_| asker.parent.is_none()) {
-        context.state().limit_plan_by_budgets(&asker.caller.name, &job.queue, plan);
+    for (job, plan) in jobs
+        .iter()
+        .zip(&mut plans)
+        .filter(|_| asker.parent.is_none())
+    {
+        context
+            .state()
+            .limit_plan_by_budgets(&asker.caller.name, &job.queue, plan);
     }
-    let warnings =
-        jobs.iter().zip(&mut plans).map(|(job, plan)| (&*asker.caller.name, &*job.queue, &mut plan.budget_warnings));
+    let warnings = jobs
+        .iter()
+        .zip(&mut plans)
+        .map(|(job, plan)| (&*asker.caller.name, &*job.queue, &mut plan.budget_warnings));
     spending::add_warnings(context.state(), warnings);
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
 }
 
 fn page_size(asked: u32, default: usize) -> usize {
-    if asked == 0 { default } else { (asked as usize).min(limits::MAX_PAGE_SIZE) }
+    if asked == 0 {
+        default
+    } else {
+        (asked as usize).min(limits::MAX_PAGE_SIZE)
+    }
 }
 
 /// Removes repeated states, since every job or task is compared with the whole list.
@@ -219,8 +334,13 @@ fn page_start<T: std::str::FromStr>(token: &str) -> Result<Option<T>, Refusal> {
     if token.is_empty() {
         return Ok(None);
     }
-    let malformed =
-        |_| invalid("page_token", format!("invalid page token `{token}`"), "start again without a page token");
+    let malformed = |_| {
+        invalid(
+            "page_token",
+            format!("invalid page token `{token}`"),
+            "start again without a page token",
+        )
+    };
     token.parse().map(Some).map_err(malformed)
 }
 
@@ -233,14 +353,26 @@ pub(crate) fn list_owners(context: &Context) -> Response {
     let mut owners: Vec<v1::Owner> = context
         .state()
         .owners()
-        .map(|(name, Holdings { jobs, tasks, job_bytes, blob_bytes, streams, .. })| v1::Owner {
-            name: name.to_owned(),
-            jobs,
-            unended_tasks: tasks,
-            job_bytes,
-            blob_bytes,
-            streams,
-        })
+        .map(
+            |(
+                name,
+                Holdings {
+                    jobs,
+                    tasks,
+                    job_bytes,
+                    blob_bytes,
+                    streams,
+                    ..
+                },
+            )| v1::Owner {
+                name: name.to_owned(),
+                jobs,
+                unended_tasks: tasks,
+                job_bytes,
+                blob_bytes,
+                streams,
+            },
+        )
         .collect();
     owners.sort_by_key(|owner| Reverse((owner.unended_tasks, owner.job_bytes + owner.blob_bytes)));
     owners.truncate(limits::MAX_PAGE_SIZE);
@@ -255,7 +387,12 @@ pub(crate) fn list_jobs(
     request: &v1::ListJobsRequest,
 ) -> Result<(), Refusal> {
     let sight = Rights::of(context.state(), &asker.caller).sight(Action::See);
-    let (response, missing) = page_of_jobs(history.state_for_page(context, asker.call), &asker.caller, sight, request)?;
+    let (response, missing) = page_of_jobs(
+        history.state_for_page(context, asker.call),
+        &asker.caller,
+        sight,
+        request,
+    )?;
     if !missing.is_some_and(|missing| history.fetch_page(context, asker, missing, request)) {
         context.reply(asker.call, Response::ListJobs(response));
     }
@@ -273,7 +410,13 @@ fn page_of_jobs(
     let filter = job_filter(caller, sight, request)?;
     let limit = page_size(request.page_size, limits::DEFAULT_PAGE_SIZE);
     let page = state.jobs(&filter, before, limit);
-    Ok((v1::ListJobsResponse { jobs: page.jobs, next_page_token: token(page.next) }, page.missing))
+    Ok((
+        v1::ListJobsResponse {
+            jobs: page.jobs,
+            next_page_token: token(page.next),
+        },
+        page.missing,
+    ))
 }
 
 /// The filter of a list or a count of jobs.
@@ -283,14 +426,16 @@ pub(crate) fn job_filter(
     request: &v1::ListJobsRequest,
 ) -> Result<JobFilter, Refusal> {
     Ok(JobFilter {
-        owner: filter_text("owner", &request.owner)?.or_else(|| (!request.all).then(|| caller.name.clone())),
+        owner: filter_text("owner", &request.owner)?
+            .or_else(|| (!request.all).then(|| caller.name.clone())),
         sight,
         ended: request.all,
         states: distinct(request.states()),
         queue: request.queue.clone(),
         labels: request.labels.clone(),
         created_after_ms: request.created_after.as_ref().map(wall_ms),
-        name_contains: filter_text("name_contains", &request.name_contains)?.map(|text| text.to_ascii_lowercase()),
+        name_contains: filter_text("name_contains", &request.name_contains)?
+            .map(|text| text.to_ascii_lowercase()),
         worker: filter_text("worker", &request.worker)?,
     })
 }
@@ -298,8 +443,11 @@ pub(crate) fn job_filter(
 /// A name to filter by; `None` if it is empty.
 pub(crate) fn filter_text(field: &str, text: &str) -> Result<Option<String>, Refusal> {
     if text.len() > proto::limits::NAME_BYTES {
-        let message =
-            format!("`{field}` has {} bytes, and a name has {} at most", text.len(), proto::limits::NAME_BYTES);
+        let message = format!(
+            "`{field}` has {} bytes, and a name has {} at most",
+            text.len(),
+            proto::limits::NAME_BYTES
+        );
         return Err(invalid(field, message, "shorten it"));
     }
     Ok((!text.is_empty()).then(|| text.to_owned()))
@@ -307,7 +455,9 @@ pub(crate) fn filter_text(field: &str, text: &str) -> Result<Option<String>, Ref
 
 /// Converts a time to milliseconds since the Unix epoch.
 pub(crate) fn wall_ms(time: &proto::Timestamp) -> i64 {
-    time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000))
+    time.seconds
+        .saturating_mul(1_000)
+        .saturating_add(i64::from(time.nanos / 1_000_000))
 }
 
 pub(crate) fn list_tasks(
@@ -323,16 +473,32 @@ pub(crate) fn list_tasks(
     let states = distinct(request.states());
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
-    let (mut tasks, mut next) =
-        state.tasks(request.job_id, &selection, &states, request.attempts, from, limit).ok_or_else(missing)?;
+    let (mut tasks, mut next) = state
+        .tasks(
+            request.job_id,
+            &selection,
+            &states,
+            request.attempts,
+            from,
+            limit,
+        )
+        .ok_or_else(missing)?;
     // Rows are as private as the job's environment.
-    let may_read =
-        |job: v1::Job| Rights::of(context.state(), &asker.caller).may(Action::Read, (&job.owner, &job.queue));
+    let may_read = |job: v1::Job| {
+        Rights::of(context.state(), &asker.caller).may(Action::Read, (&job.owner, &job.queue))
+    };
     if request.rows && state.job(request.job_id).is_some_and(may_read) {
-        let spec = state.spec(request.job_id).and_then(|spec| v1::JobSpec::decode(spec).ok());
-        next = spec.and_then(|spec| rows::fill(context.state(), &spec, ranges, &mut tasks)).or(next);
+        let spec = state
+            .spec(request.job_id)
+            .and_then(|spec| v1::JobSpec::decode(spec).ok());
+        next = spec
+            .and_then(|spec| rows::fill(context.state(), &spec, ranges, &mut tasks))
+            .or(next);
     }
-    Ok(Response::ListTasks(v1::ListTasksResponse { tasks, next_page_token: token(next) }))
+    Ok(Response::ListTasks(v1::ListTasksResponse {
+        tasks,
+        next_page_token: token(next),
+    }))
 }
 
 pub(crate) fn list_outputs(
@@ -348,13 +514,23 @@ pub(crate) fn list_outputs(
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
     let succeeded = [v1::TaskState::Succeeded];
-    let (ordinals, next) = state.ordinals(request.job_id, &selection, &succeeded, from, limit).ok_or_else(missing)?;
+    let (ordinals, next) = state
+        .ordinals(request.job_id, &selection, &succeeded, from, limit)
+        .ok_or_else(missing)?;
     let (mut objects, mut stored) = (Vec::new(), Vec::new());
     for ordinal in ordinals {
-        let Some((attempt, manifest, etags)) = state.published(request.job_id, ordinal) else { continue };
+        let Some((attempt, manifest, etags)) = state.published(request.job_id, ordinal) else {
+            continue;
+        };
         let index = state.index_of(request.job_id, ordinal).unwrap_or_default();
         if !manifest.hash.is_empty() {
-            stored.push(stored_manifest(index, attempt, &manifest, &etags, &context.settings().grid_prefix));
+            stored.push(stored_manifest(
+                index,
+                attempt,
+                &manifest,
+                &etags,
+                &context.settings().grid_prefix,
+            ));
             continue;
         }
         for (position, entry) in manifest.entries.into_iter().enumerate() {
@@ -368,7 +544,11 @@ pub(crate) fn list_outputs(
             });
         }
     }
-    Ok(Response::ListOutputs(v1::ListOutputsResponse { objects, next_page_token: token(next), stored }))
+    Ok(Response::ListOutputs(v1::ListOutputsResponse {
+        objects,
+        next_page_token: token(next),
+        stored,
+    }))
 }
 
 /// The location of a task's manifest, and the ETags of the objects in it.
@@ -381,7 +561,9 @@ fn stored_manifest(
 ) -> v1::StoredManifest {
     let url = |hash: &blake3::Hash| format!("{grid_prefix}manifests/{}", hash.to_hex());
     let hash = blake3::Hash::from_slice(&manifest.hash).ok();
-    let etags_hash = etags.first().and_then(|text| blake3::Hash::from_hex(text).ok());
+    let etags_hash = etags
+        .first()
+        .and_then(|text| blake3::Hash::from_hex(text).ok());
     v1::StoredManifest {
         index,
         attempt,
@@ -389,17 +571,33 @@ fn stored_manifest(
         url: hash.as_ref().map(url).unwrap_or_default(),
         hash: manifest.hash.clone(),
         etags_url: etags_hash.as_ref().map(url).unwrap_or_default(),
-        etags_hash: etags_hash.map(|hash| Bytes::copy_from_slice(hash.as_bytes())).unwrap_or_default(),
+        etags_hash: etags_hash
+            .map(|hash| Bytes::copy_from_slice(hash.as_bytes()))
+            .unwrap_or_default(),
     }
 }
 
-pub(crate) fn list_workers(context: &Context, sessions: &Sessions, request: &v1::ListWorkersRequest) -> Response {
+pub(crate) fn list_workers(
+    context: &Context,
+    sessions: &Sessions,
+    request: &v1::ListWorkersRequest,
+) -> Response {
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
     // No worker has an empty name.
     let mut workers = context.state().workers(&request.page_token, limit + 1);
     let more = workers.len() > limit;
     workers.truncate(limit);
-    let next_page_token = workers.last().filter(|_| more).map(|worker| worker.name.clone()).unwrap_or_default();
-    let workers = workers.into_iter().map(|worker| with_certificate(sessions, worker)).collect();
-    Response::ListWorkers(v1::ListWorkersResponse { workers, next_page_token })
+    let next_page_token = workers
+        .last()
+        .filter(|_| more)
+        .map(|worker| worker.name.clone())
+        .unwrap_or_default();
+    let workers = workers
+        .into_iter()
+        .map(|worker| with_certificate(sessions, worker))
+        .collect();
+    Response::ListWorkers(v1::ListWorkersResponse {
+        workers,
+        next_page_token,
+    })
 }

@@ -27,24 +27,39 @@ struct TokenBucket {
 
 impl SubmitRateLimiter {
     /// Counts a submit of an owner into these queues, or refuses it.
-    pub(crate) fn take(&mut self, context: &Context, owner: &str, queues: BTreeSet<&str>) -> Result<(), Refusal> {
+    pub(crate) fn take(
+        &mut self,
+        context: &Context,
+        owner: &str,
+        queues: BTreeSet<&str>,
+    ) -> Result<(), Refusal> {
         queues.into_iter().try_for_each(|queue| {
             let most = context.state().max_submits(queue, owner);
             if most == 0 || self.has_room(queue, owner, u64::from(most), context.now_ms()) {
                 return Ok(());
             }
-            let message = format!("`{owner}` submits to queue `{queue}` more than {most} times a second");
+            let message =
+                format!("`{owner}` submits to queue `{queue}` more than {most} times a second");
             let hint = "submit many jobs in one call, or the tasks of an array";
-            Err(refusal::refusal(Code::ResourceExhausted, ErrorReason::TooOften, message, hint))
+            Err(refusal::refusal(
+                Code::ResourceExhausted,
+                ErrorReason::TooOften,
+                message,
+                hint,
+            ))
         })
     }
 
     fn has_room(&mut self, queue: &str, owner: &str, most: u64, now_ms: u64) -> bool {
         if self.0.len() >= PRUNE_THRESHOLD {
-            self.0.retain(|_, pace| now_ms.saturating_sub(pace.at_ms) < 1_000);
+            self.0
+                .retain(|_, pace| now_ms.saturating_sub(pace.at_ms) < 1_000);
         }
         let pace = self.0.entry((queue.to_owned(), owner.to_owned()));
-        let pace = pace.or_insert(TokenBucket { left: most * SUBMIT_COST, at_ms: now_ms });
+        let pace = pace.or_insert(TokenBucket {
+            left: most * SUBMIT_COST,
+            at_ms: now_ms,
+        });
         // A rate of `most` submits a second is `most` thousandths a millisecond.
         let grown = now_ms.saturating_sub(pace.at_ms).saturating_mul(most);
         pace.left = pace.left.saturating_add(grown).min(most * SUBMIT_COST);
@@ -62,9 +77,16 @@ mod tests {
     #[test]
     fn so_many_at_once_and_then_at_that_pace() {
         let mut paces = SubmitRateLimiter::default();
-        let mut taken = |owner: &str, now_ms: u64| (0..10).filter(|_| paces.has_room("q", owner, 4, now_ms)).count();
+        let mut taken = |owner: &str, now_ms: u64| {
+            (0..10)
+                .filter(|_| paces.has_room("q", owner, 4, now_ms))
+                .count()
+        };
         assert_eq!((taken("ann", 0), taken("bob", 0)), (4, 4));
-        assert_eq!((taken("ann", 249), taken("ann", 250), taken("ann", 1_250)), (0, 1, 4));
+        assert_eq!(
+            (taken("ann", 249), taken("ann", 250), taken("ann", 1_250)),
+            (0, 1, 4)
+        );
         assert_eq!(taken("ann", 100_000), 4);
     }
 

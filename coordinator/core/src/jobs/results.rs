@@ -27,8 +27,17 @@ pub(crate) fn find(
     asker: &CallOrigin,
     asked: &FindResultsRequest,
 ) -> Result<Response, Refusal> {
-    let (job, state) = (asked.job_id, history.state_for(context, asker.call, asked.job_id));
-    select(job, state.ranges(job).ok_or_else(|| refusal::job_not_found(job))?, &asked.ranges)?;
+    let (job, state) = (
+        asked.job_id,
+        history.state_for(context, asker.call, asked.job_id),
+    );
+    select(
+        job,
+        state
+            .ranges(job)
+            .ok_or_else(|| refusal::job_not_found(job))?,
+        &asked.ranges,
+    )?;
     place_of(context.settings(), state, job).map(Response::ResultPlace)
 }
 
@@ -40,38 +49,83 @@ pub(crate) fn allow_delete(
     asker: &CallOrigin,
     job: u64,
 ) -> Result<Response, Refusal> {
-    let place = place_of(context.settings(), history.state_for(context, asker.call, job), job)?;
+    let place = place_of(
+        context.settings(),
+        history.state_for(context, asker.call, job),
+        job,
+    )?;
     let state = context.state();
     let in_use = |reason, message: String, user: u64| {
         let hint = format!("wait for it with `millgrid wait {user}`, or cancel it");
         Err(refusal(Code::FailedPrecondition, reason, message, &hint))
     };
     if !state.job_has_ended(job) {
-        return in_use(ErrorReason::JobNotEnded, format!("job {job} has not ended"), job);
+        return in_use(
+            ErrorReason::JobNotEnded,
+            format!("job {job} has not ended"),
+            job,
+        );
     }
     // Another owner's job must not keep this owner's quota full.
-    let is_own = |other: u64| state.whose(other).is_some_and(|(owner, _)| owner == place.owner);
+    let is_own = |other: u64| {
+        state
+            .whose(other)
+            .is_some_and(|(owner, _)| owner == place.owner)
+    };
     let reads = |other: &u64| is_own(*other) && specs.reads_from(state, *other, job);
-    if let Some(reader) = state.open_dependents(job).take(DEPENDENTS_LOOKED_AT).find(reads) {
-        return in_use(ErrorReason::JobNeeded, format!("job {reader} still needs the results of job {job}"), reader);
+    if let Some(reader) = state
+        .open_dependents(job)
+        .take(DEPENDENTS_LOOKED_AT)
+        .find(reads)
+    {
+        return in_use(
+            ErrorReason::JobNeeded,
+            format!("job {reader} still needs the results of job {job}"),
+            reader,
+        );
     }
-    audit::note(context, &asker.caller, "", "DeleteResults", &format!("job {job}"), "");
+    audit::note(
+        context,
+        &asker.caller,
+        "",
+        "DeleteResults",
+        &format!("job {job}"),
+        "",
+    );
     Ok(Response::ResultPlace(place))
 }
 
 fn place_of(settings: &Settings, state: &State, job: u64) -> Result<ResultPlace, Refusal> {
-    let Settings { folders, grid_prefix, cluster_id, .. } = settings;
-    let (owner, queue) = state.whose(job).ok_or_else(|| refusal::job_not_found(job))?;
-    let outputs = state.spec(job).and_then(|spec| JobSpec::decode(spec).ok()).unwrap_or_default().outputs;
+    let Settings {
+        folders,
+        grid_prefix,
+        cluster_id,
+        ..
+    } = settings;
+    let (owner, queue) = state
+        .whose(job)
+        .ok_or_else(|| refusal::job_not_found(job))?;
+    let outputs = state
+        .spec(job)
+        .and_then(|spec| JobSpec::decode(spec).ok())
+        .unwrap_or_default()
+        .outputs;
     let has_store = !grid_prefix.is_empty();
     // The owner may have lost a `data_write` prefix since the submit.
-    let is_open =
-        |url: &&str| (has_store && url.starts_with(grid_prefix)) || folders.of(owner, queue).allow(Use::Write, url);
-    let parent =
-        outputs.iter().find(|output| output.to_grid).and_then(|output| output.prefix.strip_suffix("{job}/{index}/"));
+    let is_open = |url: &&str| {
+        (has_store && url.starts_with(grid_prefix))
+            || folders.of(owner, queue).allow(Use::Write, url)
+    };
+    let parent = outputs
+        .iter()
+        .find(|output| output.to_grid)
+        .and_then(|output| output.prefix.strip_suffix("{job}/{index}/"));
     Ok(ResultPlace {
         owner: owner.to_owned(),
-        published: parent.filter(is_open).map(|parent| format!("{parent}{job}/")).unwrap_or_default(),
+        published: parent
+            .filter(is_open)
+            .map(|parent| format!("{parent}{job}/"))
+            .unwrap_or_default(),
         failed: if has_store && !outputs.is_empty() {
             job_prefix(FAILED, owner, cluster_id, job)
         } else {

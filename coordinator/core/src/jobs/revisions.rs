@@ -38,12 +38,20 @@ pub(crate) fn retry(
     mut request: RetryJobRequest,
 ) -> Result<Command, Refusal> {
     if let Some(changed) = &request.resources {
-        let now = context.state().needs(request.job_id).map(|(resources, _)| resources).unwrap_or_default();
+        let now = context
+            .state()
+            .needs(request.job_id)
+            .map(|(resources, _)| resources)
+            .unwrap_or_default();
         let pick = |new: u64, old: u64| if new == 0 { old } else { new };
         let resources = Resources {
             cpu_milli: pick(changed.cpu_milli, now.cpu_milli),
             memory_mib: pick(changed.memory_mib, now.memory_mib),
-            gpus: if changed.gpus == 0 { now.gpus } else { changed.gpus },
+            gpus: if changed.gpus == 0 {
+                now.gpus
+            } else {
+                changed.gpus
+            },
             scratch_gib: pick(changed.scratch_gib, now.scratch_gib),
         };
         submission::check_feasible(context, Some(&resources), &[])?;
@@ -51,7 +59,12 @@ pub(crate) fn retry(
     if specs.takes_input(context.state(), request.job_id) {
         let message = format!("the standard input of job {} is gone", request.job_id);
         let hint = "run it again, with its input";
-        return Err(refusal(Code::FailedPrecondition, ErrorReason::InputGone, message, hint));
+        return Err(refusal(
+            Code::FailedPrecondition,
+            ErrorReason::InputGone,
+            message,
+            hint,
+        ));
     }
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;
@@ -75,22 +88,40 @@ pub(crate) fn retry(
 
 /// Refuses a change unless the caller owns the job and could submit the changed job now. Not even an admin may change
 /// another's job, because the new code runs in the owner's name and with the owner's secrets.
-pub(crate) fn check_rights(context: &Context, asker: &CallOrigin, asked: &RetryJobRequest) -> Result<(), Refusal> {
+pub(crate) fn check_rights(
+    context: &Context,
+    asker: &CallOrigin,
+    asked: &RetryJobRequest,
+) -> Result<(), Refusal> {
     let (state, job) = (context.state(), asked.job_id);
-    let Some((change, (owner, _))) = asked.change.as_ref().zip(state.whose(job)) else { return Ok(()) };
+    let Some((change, (owner, _))) = asked.change.as_ref().zip(state.whose(job)) else {
+        return Ok(());
+    };
     let spec = changed(current_spec(state, job)?, change.clone());
     // A job that a task has submitted has fewer rights than one that a person has.
     if owner != asker.caller.name || (asker.parent.is_some() && spec.parent.is_none()) {
-        let message = format!("only `{owner}` in person may change the project, image or environment of job {job}");
+        let message = format!(
+            "only `{owner}` in person may change the project, image or environment of job {job}"
+        );
         let hint = "retry it without these options, or submit a job of your own";
-        return Err(refusal(Code::PermissionDenied, ErrorReason::NotOwner, message, hint));
+        return Err(refusal(
+            Code::PermissionDenied,
+            ErrorReason::NotOwner,
+            message,
+            hint,
+        ));
     }
     Rights::of(state, &asker.caller).check(&Permission::submit([&spec]), |job| state.whose(job))?;
     access::check_job(context, &asker.caller, &spec)
 }
 
 /// The job's new spec, validated like a submit; `None` if nothing changes.
-fn admit(context: &Context, asker: &CallOrigin, job: u64, change: JobChange) -> Result<Option<SpecChange>, Refusal> {
+fn admit(
+    context: &Context,
+    asker: &CallOrigin,
+    job: u64,
+    change: JobChange,
+) -> Result<Option<SpecChange>, Refusal> {
     let state = context.state();
     let before = current_spec(state, job)?;
     // The same tag may name another image by now, which workers look up for each revision.
@@ -107,16 +138,30 @@ fn admit(context: &Context, asker: &CallOrigin, job: u64, change: JobChange) -> 
     }
     let spec = encoded.into();
     // The submit's own spec isn't used: the job keeps its parent and its place for results.
-    let whole = state.submission(job).and_then(|view| submission::write(&spec, &view)).unwrap_or_default();
-    let mut checked = submission::admit_any_size(whole, context, Some(asker), &mut Effort::of_a_request())?;
+    let whole = state
+        .submission(job)
+        .and_then(|view| submission::write(&spec, &view))
+        .unwrap_or_default();
+    let mut checked =
+        submission::admit_any_size(whole, context, Some(asker), &mut Effort::of_a_request())?;
     submission::require_label(&mut checked, proto::results::LABEL);
     let base_revision = state.current_revision(job);
-    Ok(Some(SpecChange { base_revision, spec, blobs: checked.blobs, constraints: checked.constraints }))
+    Ok(Some(SpecChange {
+        base_revision,
+        spec,
+        blobs: checked.blobs,
+        constraints: checked.constraints,
+    }))
 }
 
 /// Refuses a first project or image for a job whose paths were fixed without one.
 fn check_additions(job: u64, before: &JobSpec, after: &JobSpec) -> Result<(), Refusal> {
-    let added = match (before.project(), after.project(), &before.image, &after.image) {
+    let added = match (
+        before.project(),
+        after.project(),
+        &before.image,
+        &after.image,
+    ) {
         (None, Some(_), ..) => "a project",
         (.., None, Some(_)) => "an image",
         _ => return Ok(()),
@@ -126,30 +171,55 @@ fn check_additions(job: u64, before: &JobSpec, after: &JobSpec) -> Result<(), Re
         ("", Some(_)) => "its Python calls have fixed import paths".to_owned(),
         (directory, _) => format!("it runs in `{directory}`"),
     };
-    Err(refusal::invalid("change", format!("a retry can't add {added} to job {job}: {why}"), "submit it as a new job"))
+    Err(refusal::invalid(
+        "change",
+        format!("a retry can't add {added} to job {job}: {why}"),
+        "submit it as a new job",
+    ))
 }
 
 /// All revisions of a job; none if it was never changed. `may_read` is whether the caller may read the job's spec.
 pub(crate) fn list(state: &State, job: u64, may_read: bool) -> Vec<Revision> {
-    let newest @ 1.. = state.current_revision(job) else { return Vec::new() };
-    let mut revisions: Vec<Revision> = (0..=newest).filter_map(|number| state.revision(job, number)).collect();
+    let newest @ 1.. = state.current_revision(job) else {
+        return Vec::new();
+    };
+    let mut revisions: Vec<Revision> = (0..=newest)
+        .filter_map(|number| state.revision(job, number))
+        .collect();
     if !may_read {
         return revisions;
     }
     // Many revisions may share one large spec, which is decoded once.
     let encoded = |number| state.spec_of_revision(job, number).unwrap_or_default();
     let distinct: BTreeSet<&[u8]> = (0..=newest).map(encoded).collect();
-    let specs: BTreeMap<_, _> =
-        distinct.into_iter().map(|spec| (spec, JobSpec::decode(spec).unwrap_or_default())).collect();
+    let specs: BTreeMap<_, _> = distinct
+        .into_iter()
+        .map(|spec| (spec, JobSpec::decode(spec).unwrap_or_default()))
+        .collect();
     // A change never removes a variable, so the newest spec has them all.
     let variables = specs[encoded(newest)].env.iter();
-    let differing = variables.filter(|(name, value)| specs.values().any(|spec| spec.env.get(*name) != Some(value)));
-    let names: Vec<&String> = differing.map(|(name, _)| name).take(MAX_SHOWN_VARIABLES).collect();
+    let differing = variables.filter(|(name, value)| {
+        specs
+            .values()
+            .any(|spec| spec.env.get(*name) != Some(value))
+    });
+    let names: Vec<&String> = differing
+        .map(|(name, _)| name)
+        .take(MAX_SHOWN_VARIABLES)
+        .collect();
     for revision in &mut revisions {
         let spec = &specs[encoded(revision.number)];
-        revision.project_hash = spec.project().map(|project| project.hash.clone()).unwrap_or_default();
-        revision.image = spec.image.as_ref().map(|image| image.reference.clone()).unwrap_or_default();
-        let shown = |name: &&String| Some((staging::line(name), staging::line(spec.env.get(*name)?)));
+        revision.project_hash = spec
+            .project()
+            .map(|project| project.hash.clone())
+            .unwrap_or_default();
+        revision.image = spec
+            .image
+            .as_ref()
+            .map(|image| image.reference.clone())
+            .unwrap_or_default();
+        let shown =
+            |name: &&String| Some((staging::line(name), staging::line(spec.env.get(*name)?)));
         revision.env = names.iter().filter_map(shown).collect();
     }
     revisions
@@ -165,18 +235,37 @@ fn current_spec(state: &State, job: u64) -> Result<JobSpec, Refusal> {
     Ok(spec)
 }
 
-fn changed(mut spec: JobSpec, JobChange { project, files, image, env, script }: JobChange) -> JobSpec {
+fn changed(
+    mut spec: JobSpec,
+    JobChange {
+        project,
+        files,
+        image,
+        env,
+        script,
+    }: JobChange,
+) -> JobSpec {
     if !script.is_empty() && !spec.script.is_empty() {
         spec.script = script;
     }
     if let Some(project) = project {
-        let project = Archive { path: PROJECT_PATH.to_owned(), ..project };
-        match spec.archives.iter_mut().find(|archive| archive.path == PROJECT_PATH) {
+        let project = Archive {
+            path: PROJECT_PATH.to_owned(),
+            ..project
+        };
+        match spec
+            .archives
+            .iter_mut()
+            .find(|archive| archive.path == PROJECT_PATH)
+        {
             Some(former) => *former = project,
             None => spec.archives.insert(0, project),
         }
     }
-    let mut files: BTreeMap<_, _> = files.into_iter().map(|file| (file.path.clone(), file)).collect();
+    let mut files: BTreeMap<_, _> = files
+        .into_iter()
+        .map(|file| (file.path.clone(), file))
+        .collect();
     for former in &mut spec.files {
         if let Some(file) = files.remove(&former.path) {
             *former = file;
@@ -184,11 +273,14 @@ fn changed(mut spec: JobSpec, JobChange { project, files, image, env, script }: 
     }
     spec.files.extend(files.into_values());
     // The new values hold on all nodes.
-    spec.node_overrides.iter_mut().for_each(|nodes| nodes.env.retain(|name, _| !env.contains_key(name)));
+    spec.node_overrides
+        .iter_mut()
+        .for_each(|nodes| nodes.env.retain(|name, _| !env.contains_key(name)));
     spec.env.extend(env);
     if !image.is_empty() {
         // Without any of these, the job's staging was never decided.
-        spec.current_staging |= spec.outputs.is_empty() && spec.checkpoint.is_none() && spec.image.is_none();
+        spec.current_staging |=
+            spec.outputs.is_empty() && spec.checkpoint.is_none() && spec.image.is_none();
         spec.reveal_reuse();
         let former = spec.image.get_or_insert_default();
         if registry_of(&former.reference) != registry_of(&image) {

@@ -12,13 +12,20 @@ const CALLS_VARIABLE: &str = "MILLGRID_CALLS";
 const CALL_MEMBER: &str = r#","millgrid.call":"#;
 
 /// Gives a page of tasks their rows. If that takes too many bytes, the page is cut, and the next page's ordinal is returned.
-pub(crate) fn fill(state: &State, spec: &JobSpec, ranges: &[IndexRange], tasks: &mut Vec<Task>) -> Option<u32> {
+pub(crate) fn fill(
+    state: &State,
+    spec: &JobSpec,
+    ranges: &[IndexRange],
+    tasks: &mut Vec<Task>,
+) -> Option<u32> {
     let rows = spec.array.as_ref()?.rows.as_ref()?;
     let has_calls = spec.env.contains_key(CALLS_VARIABLE);
     let (mut reader, mut row_bytes) = (RowReader::default(), 0);
     for (position, task) in tasks.iter_mut().enumerate() {
         let ordinal = proto::ranges::ordinal_of(ranges, task.index)?;
-        if row_bytes > limits::MAX_PAGE_ROW_BYTES || reader.split_bytes() > limits::MAX_PAGE_SPLIT_BYTES {
+        if row_bytes > limits::MAX_PAGE_ROW_BYTES
+            || reader.split_bytes() > limits::MAX_PAGE_SPLIT_BYTES
+        {
             tasks.truncate(position);
             return Some(ordinal);
         }
@@ -31,7 +38,9 @@ pub(crate) fn fill(state: &State, spec: &JobSpec, ranges: &[IndexRange], tasks: 
 
 /// The parameters of a Python call's row; empty if the row holds nothing but the call.
 fn without_call(row: &str) -> String {
-    row.rfind(CALL_MEMBER).map(|end| format!("{}}}", &row[..end])).unwrap_or_default()
+    row.rfind(CALL_MEMBER)
+        .map(|end| format!("{}}}", &row[..end]))
+        .unwrap_or_default()
 }
 
 /// The chunk that was last read, split into lines: neighbours are granted together.
@@ -58,14 +67,22 @@ impl RowReader {
     /// The row of a task, or nothing when its blob is not in the state.
     pub(crate) fn row(&mut self, state: &State, rows: &Rows, ordinal: u32) -> Option<String> {
         let (number, line) = locate(&rows.rows_in_chunk, ordinal)?;
-        if self.chunk.as_ref().is_none_or(|chunk| chunk.number != number) {
+        if self
+            .chunk
+            .as_ref()
+            .is_none_or(|chunk| chunk.number != number)
+        {
             let data = state.blob(rows.blob.as_ref()?.chunk_hashes.get(number)?)?;
             let ends = line_ends(&data);
             self.split_bytes += data.len();
             self.chunk = Some(SplitChunk { number, data, ends });
         }
         let chunk = self.chunk.as_ref()?;
-        let start = if line == 0 { 0 } else { *chunk.ends.get(line - 1)? as usize + 1 };
+        let start = if line == 0 {
+            0
+        } else {
+            *chunk.ends.get(line - 1)? as usize + 1
+        };
         let end = *chunk.ends.get(line)? as usize;
         String::from_utf8(chunk.data.get(start..end)?.to_vec()).ok()
     }
@@ -84,7 +101,11 @@ fn locate(rows_in_chunk: &[u32], ordinal: u32) -> Option<(usize, usize)> {
 }
 
 fn line_ends(data: &[u8]) -> Vec<u32> {
-    let newlines = data.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(offset, _)| offset as u32);
+    let newlines = data
+        .iter()
+        .enumerate()
+        .filter(|(_, byte)| **byte == b'\n')
+        .map(|(offset, _)| offset as u32);
     let last = (!data.ends_with(b"\n") && !data.is_empty()).then_some(data.len() as u32);
     newlines.chain(last).collect()
 }
@@ -95,7 +116,10 @@ mod tests {
 
     #[test]
     fn a_pickled_call_is_no_parameter() {
-        assert_eq!(without_call(r#"{"lr":0.1,"millgrid.call":"gAWV"}"#), r#"{"lr":0.1}"#);
+        assert_eq!(
+            without_call(r#"{"lr":0.1,"millgrid.call":"gAWV"}"#),
+            r#"{"lr":0.1}"#
+        );
         assert_eq!(without_call(r#"{"millgrid.call":"gAWV"}"#), "");
         assert_eq!(without_call(r#""gAWV""#), "");
     }

@@ -3,20 +3,36 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use proto::{
-    internal::{Caller, DeleteBudget, Refusal, SetBudget, call_response::Response, command::Command},
+    internal::{
+        Caller, DeleteBudget, Refusal, SetBudget, call_response::Response, command::Command,
+    },
     v1,
 };
 use scheduler::State;
 
 use crate::{
-    auth::authorization::Rights, calls::CallOrigin, core::context::Context, jobs::requests::stamp, limits,
-    raft::proposals::Waiter,
+    auth::authorization::Rights, calls::CallOrigin, core::context::Context, jobs::requests::stamp,
+    limits, raft::proposals::Waiter,
 };
 
 pub(crate) fn set(asker: &CallOrigin, mut asked: v1::SetBudgetRequest) -> Command {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    let v1::SetBudgetRequest { name, owner, queue, period, limit_nanos, .. } = asked;
-    Command::SetBudget(SetBudget { request, name, owner, queue, period, limit_nanos })
+    let v1::SetBudgetRequest {
+        name,
+        owner,
+        queue,
+        period,
+        limit_nanos,
+        ..
+    } = asked;
+    Command::SetBudget(SetBudget {
+        request,
+        name,
+        owner,
+        queue,
+        period,
+        limit_nanos,
+    })
 }
 
 pub(crate) fn delete(
@@ -25,7 +41,13 @@ pub(crate) fn delete(
     mut asked: v1::DeleteBudgetRequest,
 ) -> Result<(), Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    context.propose(Command::DeleteBudget(DeleteBudget { request, name: asked.name }), Waiter::Removal(asker.call))
+    context.propose(
+        Command::DeleteBudget(DeleteBudget {
+            request,
+            name: asked.name,
+        }),
+        Waiter::Removal(asker.call),
+    )
 }
 
 pub(crate) fn list(state: &State, caller: &Caller) -> Response {
@@ -44,7 +66,10 @@ pub(crate) fn warnings(state: &State, owner: &str, queue: &str) -> Vec<v1::Budge
 
 /// Fills in the warnings of one request's jobs, given as owner, queue and field. Only the first job of each queue gets
 /// them, which keeps the answer to a large submit small.
-pub(crate) fn add_warnings<'a>(state: &State, jobs: impl Iterator<Item = (&'a str, &'a str, &'a mut Vec<v1::Budget>)>) {
+pub(crate) fn add_warnings<'a>(
+    state: &State,
+    jobs: impl Iterator<Item = (&'a str, &'a str, &'a mut Vec<v1::Budget>)>,
+) {
     let mut seen = BTreeSet::new();
     for (owner, queue, field) in jobs.filter(|(_, queue, _)| seen.insert(*queue)) {
         *field = warnings(state, owner, queue);

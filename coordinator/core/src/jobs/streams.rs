@@ -54,7 +54,14 @@ impl Streams {
 
     /// A stream has begun; its first message says which one it is.
     pub(crate) fn connected(&mut self, asker: CallOrigin) {
-        self.0.insert(asker.call, Connection { asker, id: String::new(), next: 0 });
+        self.0.insert(
+            asker.call,
+            Connection {
+                asker,
+                id: String::new(),
+                next: 0,
+            },
+        );
     }
 
     /// The stream's next message.
@@ -66,27 +73,60 @@ impl Streams {
         call: CallId,
         message: StreamJobsRequest,
     ) {
-        let Some(connection) = self.0.get_mut(&call) else { return };
+        let Some(connection) = self.0.get_mut(&call) else {
+            return;
+        };
         if connection.id.is_empty() {
             // The rules would refuse the id too, but only after it has reached the log and the audit trail.
             let (bytes, most) = (message.stream_id.len(), proto::limits::REQUEST_ID_BYTES);
             if bytes > most {
                 let text = format!("the stream's id has {bytes} bytes, {most} at most");
-                return context.finish(call, Err(invalid("stream_id", text, "use a short one, such as a UUID")));
+                return context.finish(
+                    call,
+                    Err(invalid(
+                        "stream_id",
+                        text,
+                        "use a short one, such as a UUID",
+                    )),
+                );
             }
             connection.id = message.stream_id;
             connection.next = message.first_sequence;
         }
         if message.first_sequence != connection.next {
-            let text = format!("{} is not the next number, {}", message.first_sequence, connection.next);
-            return context.finish(call, Err(invalid("first_sequence", text, "number the jobs one by one")));
+            let text = format!(
+                "{} is not the next number, {}",
+                message.first_sequence, connection.next
+            );
+            return context.finish(
+                call,
+                Err(invalid(
+                    "first_sequence",
+                    text,
+                    "number the jobs one by one",
+                )),
+            );
         }
         if message.specs.len() > limits::JOBS_IN_A_MESSAGE {
-            let text = format!("{} jobs in one message, at most {}", message.specs.len(), limits::JOBS_IN_A_MESSAGE);
-            return context.finish(call, Err(invalid("specs", text, "split them into several messages")));
+            let text = format!(
+                "{} jobs in one message, at most {}",
+                message.specs.len(),
+                limits::JOBS_IN_A_MESSAGE
+            );
+            return context.finish(
+                call,
+                Err(invalid("specs", text, "split them into several messages")),
+            );
         }
         let Some(next) = connection.next.checked_add(message.specs.len() as u64) else {
-            return context.finish(call, Err(invalid("first_sequence", "the number is too high", "number from 1")));
+            return context.finish(
+                call,
+                Err(invalid(
+                    "first_sequence",
+                    "the number is too high",
+                    "number from 1",
+                )),
+            );
         };
         connection.next = next;
         let asker = &connection.asker;
@@ -129,7 +169,12 @@ impl Streams {
                 let first_sequence = command.first_sequence;
                 command.first_sequence += items.len() as u64;
                 bytes = 0;
-                let part = StreamJobs { items, first_sequence, close: false, ..command.clone() };
+                let part = StreamJobs {
+                    items,
+                    first_sequence,
+                    close: false,
+                    ..command.clone()
+                };
                 if !propose(context, call, part) {
                     return;
                 }
@@ -142,10 +187,18 @@ impl Streams {
 }
 
 /// Validates one job of a stream. An invalid job keeps its number and is refused without affecting the others.
-fn item(context: &Context, spec: JobSpec, asker: &CallOrigin, effort: &mut Effort) -> stream_jobs::Item {
-    let checked = check_rights(context, asker, &spec).and_then(|()| steps::check(std::slice::from_ref(&spec)));
+fn item(
+    context: &Context,
+    spec: JobSpec,
+    asker: &CallOrigin,
+    effort: &mut Effort,
+) -> stream_jobs::Item {
+    let checked = check_rights(context, asker, &spec)
+        .and_then(|()| steps::check(std::slice::from_ref(&spec)));
     match checked.and_then(|()| submission::admit(spec, context, Some(asker), effort)) {
-        Ok(job) => stream_jobs::Item { item: Some(stream_jobs::item::Item::Job(job)) },
+        Ok(job) => stream_jobs::Item {
+            item: Some(stream_jobs::item::Item::Job(job)),
+        },
         Err(why) => refused(why),
     }
 }
@@ -157,7 +210,11 @@ fn check_rights(context: &Context, asker: &CallOrigin, spec: &JobSpec) -> Result
         return Ok(());
     }
     let need = Permission::submit([spec]);
-    if need.jobs().into_iter().any(|job| context.state().gone(job).is_some()) {
+    if need
+        .jobs()
+        .into_iter()
+        .any(|job| context.state().gone(job).is_some())
+    {
         let message = "a job that it names is in the history, which a stream can't read";
         return Err(invalid("after", message, "submit this one by itself"));
     }
@@ -165,15 +222,29 @@ fn check_rights(context: &Context, asker: &CallOrigin, spec: &JobSpec) -> Result
 }
 
 fn propose(context: &mut Context, call: CallId, command: StreamJobs) -> bool {
-    let waiter = Waiter::Stream { call, closing: command.close };
+    let waiter = Waiter::Stream {
+        call,
+        closing: command.close,
+    };
     let proposed = context.propose(Command::StreamJobs(command), waiter);
-    proposed.map_err(|refused| context.finish(call, Err(refused))).is_ok()
+    proposed
+        .map_err(|refused| context.finish(call, Err(refused)))
+        .is_ok()
 }
 
 /// A message's jobs are decided.
-pub(crate) fn decided(context: &mut Context, call: CallId, closing: bool, outcome: Result<Outcome, Rejection>) {
+pub(crate) fn decided(
+    context: &mut Context,
+    call: CallId,
+    closing: bool,
+    outcome: Result<Outcome, Rejection>,
+) {
     let (last, whole, decided) = match outcome {
-        Ok(Outcome::Streamed { last, whole, decided }) => (last, whole, decided),
+        Ok(Outcome::Streamed {
+            last,
+            whole,
+            decided,
+        }) => (last, whole, decided),
         Ok(_) => return context.finish(call, Err(refusal::leader_changed())),
         Err(rejection) => return context.finish(call, Err(rejection.into())),
     };
@@ -190,11 +261,21 @@ pub(crate) fn decided(context: &mut Context, call: CallId, closing: bool, outcom
         let refused = if none {
             let message = format!("the grid knows this stream up to number {last} only");
             let hint = "check which jobs were accepted, and send the others in a new stream";
-            refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::StreamForgotten, message, hint)
+            refusal::refusal(
+                refusal::Code::FailedPrecondition,
+                ErrorReason::StreamForgotten,
+                message,
+                hint,
+            )
         } else {
             let hint = "acknowledge the received answers with `answered_sequence`, and continue from there";
             let message = "too many jobs of this stream are unanswered";
-            refusal::refusal(refusal::Code::Unavailable, ErrorReason::StreamFull, message, hint)
+            refusal::refusal(
+                refusal::Code::Unavailable,
+                ErrorReason::StreamFull,
+                message,
+                hint,
+            )
         };
         context.finish(call, Err(refused));
     }
@@ -202,25 +283,54 @@ pub(crate) fn decided(context: &mut Context, call: CallId, closing: bool, outcom
 
 /// The item for a refused job. Its texts are shortened, as they stay in the state until the client acknowledges them.
 fn refused(why: Refusal) -> stream_jobs::Item {
-    stream_jobs::Item { item: Some(stream_jobs::item::Item::Refusal(refusal::shortened(why))) }
+    stream_jobs::Item {
+        item: Some(stream_jobs::item::Item::Refusal(refusal::shortened(why))),
+    }
 }
 
 fn too_large(bytes: usize) -> Refusal {
-    let message = format!("the job takes {bytes} bytes, {} at most", limits::MAX_STREAM_JOB_BYTES);
-    invalid("specs", message, "put large scripts and tables on S3 and stage them in with `--in`")
+    let message = format!(
+        "the job takes {bytes} bytes, {} at most",
+        limits::MAX_STREAM_JOB_BYTES
+    );
+    invalid(
+        "specs",
+        message,
+        "put large scripts and tables on S3 and stage them in with `--in`",
+    )
 }
 
 fn response(sequence: u64, decided: Vec<StreamDecision>) -> StreamJobsResponse {
-    let mut response = StreamJobsResponse { sequence, ..StreamJobsResponse::default() };
+    let mut response = StreamJobsResponse {
+        sequence,
+        ..StreamJobsResponse::default()
+    };
     for one in decided {
         match one {
             StreamDecision::Jobs { first, count, job } => {
-                let accepted = stream_jobs_response::Accepted { first_sequence: first, count, first_job_id: job };
+                let accepted = stream_jobs_response::Accepted {
+                    first_sequence: first,
+                    count,
+                    first_job_id: job,
+                };
                 response.accepted.push(accepted);
             }
             StreamDecision::Refused { sequence, refusal } => {
-                let Refusal { code, reason, message, hint, field } = refusal.as_ref().clone();
-                response.refused.push(stream_jobs_response::Refused { sequence, code, reason, message, hint, field });
+                let Refusal {
+                    code,
+                    reason,
+                    message,
+                    hint,
+                    field,
+                } = refusal.as_ref().clone();
+                response.refused.push(stream_jobs_response::Refused {
+                    sequence,
+                    code,
+                    reason,
+                    message,
+                    hint,
+                    field,
+                });
             }
         }
     }

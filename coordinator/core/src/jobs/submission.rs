@@ -51,7 +51,9 @@ pub(crate) fn admit_any_size(
     asker: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
-    if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version())) {
+    if let Some(message) =
+        NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version()))
+    {
         return Err(refusal::refusal(
             refusal::Code::FailedPrecondition,
             ErrorReason::RulesTooOld,
@@ -59,9 +61,18 @@ pub(crate) fn admit_any_size(
             NewField::HINT,
         ));
     }
-    let names_worker = spec.constraints.iter().any(|one| one.labels().any(|label| label == WORKER_LABEL));
-    let by_name = NewField { name: WORKER_LABEL, rules: scheduler::Feature::WorkerNames.since() };
-    if let Some(message) = by_name.problem(context.state().rules_version()).filter(|_| names_worker) {
+    let names_worker = spec
+        .constraints
+        .iter()
+        .any(|one| one.labels().any(|label| label == WORKER_LABEL));
+    let by_name = NewField {
+        name: WORKER_LABEL,
+        rules: scheduler::Feature::WorkerNames.since(),
+    };
+    if let Some(message) = by_name
+        .problem(context.state().rules_version())
+        .filter(|_| names_worker)
+    {
         return Err(refusal::refusal(
             refusal::Code::FailedPrecondition,
             ErrorReason::RulesTooOld,
@@ -71,7 +82,8 @@ pub(crate) fn admit_any_size(
     }
     spec.current_staging = context.state().has(scheduler::Feature::CompleteOutputs)
         && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
-    let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
+    let needs_marker =
+        !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
     let owner = asker.map_or("", |asker| &asker.caller.name);
     let pins = archives::pins(owner, &spec);
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
@@ -101,10 +113,17 @@ pub(crate) fn check_feasible(
     alternatives: &[Resources],
 ) -> Result<(), Refusal> {
     let ceilings = context.ceilings();
-    let Some(resources) = resources.filter(|_| !ceilings.is_empty()) else { return Ok(()) };
+    let Some(resources) = resources.filter(|_| !ceilings.is_empty()) else {
+        return Ok(());
+    };
     scheduler::Pool::feasible(&ceilings, resources, alternatives).map_err(|message| {
         let hint = "ask for less, or add a pool with larger workers";
-        refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::Infeasible, message, hint)
+        refusal::refusal(
+            refusal::Code::FailedPrecondition,
+            ErrorReason::Infeasible,
+            message,
+            hint,
+        )
     })
 }
 
@@ -118,21 +137,45 @@ pub(crate) fn read(
 ) -> Result<JobSubmission, Refusal> {
     // These two fields are always overwritten, so that a submitter can't forge them.
     spec.parent = asker.and_then(|asker| asker.parent);
-    spec.grant = asker.map(|asker| authorization::encoded_grant(&asker.caller)).unwrap_or_default();
+    spec.grant = asker
+        .map(|asker| authorization::encoded_grant(&asker.caller))
+        .unwrap_or_default();
     if spec.takes_input && spec.array.is_some() {
         let message = "the tasks of an array can't share one standard input";
-        return Err(invalid("takes_input", message, "give them files, `--in`, or rows, `--each-line`"));
+        return Err(invalid(
+            "takes_input",
+            message,
+            "give them files, `--in`, or rows, `--each-line`",
+        ));
     }
     if spec.command.is_empty() && spec.script.is_empty() && spec.image.is_none() {
-        return Err(invalid("command", "there is neither a command nor a script", "pass a command after `--`"));
+        return Err(invalid(
+            "command",
+            "there is neither a command nor a script",
+            "pass a command after `--`",
+        ));
     }
-    if spec.command.first().is_some_and(|program| program.is_empty() && spec.script.is_empty()) {
-        return Err(invalid("command", "the command is an empty string", "name a program"));
+    if spec
+        .command
+        .first()
+        .is_some_and(|program| program.is_empty() && spec.script.is_empty())
+    {
+        return Err(invalid(
+            "command",
+            "the command is an empty string",
+            "name a program",
+        ));
     }
     // The size is checked before any text is parsed. Ranges and dependencies don't count; they are taken out later.
-    let of_ranges = |array: &TaskArray| array.encoded_len() - array.rows.as_ref().map_or(0, |rows| rows.encoded_len());
-    let apart =
-        spec.array.as_ref().map_or(0, of_ranges) + spec.after.iter().map(|edge| edge.encoded_len() + 8).sum::<usize>();
+    let of_ranges = |array: &TaskArray| {
+        array.encoded_len() - array.rows.as_ref().map_or(0, |rows| rows.encoded_len())
+    };
+    let apart = spec.array.as_ref().map_or(0, of_ranges)
+        + spec
+            .after
+            .iter()
+            .map(|edge| edge.encoded_len() + 8)
+            .sum::<usize>();
     let bytes = spec.encoded_len();
     if bytes > limits::SPEC_BYTES + apart + 64 {
         return Err(too_large(bytes));
@@ -162,9 +205,17 @@ pub(crate) fn read(
     for file in &spec.files {
         check_path("files", &file.path)?;
         // A spec that was copied from a job that the caller may not read has sizes, but no hashes.
-        if file.blob.as_ref().is_some_and(|blob| blob.size > 0 && blob.chunk_hashes.is_empty()) {
+        if file
+            .blob
+            .as_ref()
+            .is_some_and(|blob| blob.size > 0 && blob.chunk_hashes.is_empty())
+        {
             let message = format!("file `{}` has a size but no content", file.path);
-            return Err(invalid("files", message, "upload the file, or take it from a job that you may read"));
+            return Err(invalid(
+                "files",
+                message,
+                "upload the file, or take it from a job that you may read",
+            ));
         }
     }
     if spec.reuse {
@@ -173,25 +224,45 @@ pub(crate) fn read(
     spec.hide_reuse_by_tag();
     if let Some(missing) = missing_of_server(&spec) {
         let message = format!("it names `{missing}`, which isn't among the job's files");
-        return Err(invalid("fork_server.files", message, "name 1 to 16 of the files that are uploaded with the job"));
+        return Err(invalid(
+            "fork_server.files",
+            message,
+            "name 1 to 16 of the files that are uploaded with the job",
+        ));
     }
-    if let Some(length) = spec.fork_server.as_ref().map(|server| server.group.len()).filter(|length| *length > 64) {
-        return Err(invalid("fork_server.group", format!("it has {length} bytes"), "give 64 at most"));
+    if let Some(length) = spec
+        .fork_server
+        .as_ref()
+        .map(|server| server.group.len())
+        .filter(|length| *length > 64)
+    {
+        return Err(invalid(
+            "fork_server.group",
+            format!("it has {length} bytes"),
+            "give 64 at most",
+        ));
     }
     let time_limit_ms = time_limit(spec.time_limit.as_ref(), "time_limit")?;
     let queue_time_limit_ms = time_limit(spec.queue_time_limit.as_ref(), "queue_time_limit")?;
     let total_time_limit_ms = time_limit(spec.total_time_limit.as_ref(), "total_time_limit")?;
-    let alternatives =
-        spec.alternatives.iter().map(|one| resources(Some(*one))).collect::<Result<Vec<Resources>, Refusal>>()?;
+    let alternatives = spec
+        .alternatives
+        .iter()
+        .map(|one| resources(Some(*one)))
+        .collect::<Result<Vec<Resources>, Refusal>>()?;
     spec.alternatives.clone_from(&alternatives);
     duration_ms(spec.grace.as_ref(), "grace")?;
     let retry = spec.retry.clone().unwrap_or_default();
-    let min_backoff_ms =
-        duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?.unwrap_or(limits::MIN_BACKOFF_MS);
+    let min_backoff_ms = duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?
+        .unwrap_or(limits::MIN_BACKOFF_MS);
     let max_backoff_ms = duration_ms(retry.max_backoff.as_ref(), "retry.max_backoff")?
         .unwrap_or(limits::MAX_BACKOFF_MS.max(min_backoff_ms));
     if max_backoff_ms < min_backoff_ms {
-        return Err(invalid("retry.max_backoff", "the longest back-off is below the shortest", "swap the two"));
+        return Err(invalid(
+            "retry.max_backoff",
+            "the longest back-off is below the shortest",
+            "swap the two",
+        ));
     }
     let (ranges, is_array) = ranges(&mut spec, effort)?;
     let after = std::mem::take(&mut spec.after);
@@ -245,17 +316,31 @@ pub(crate) fn read(
         retry_rules: retry.rules,
         ..JobSubmission::default()
     };
-    gang::add_terms(&spec, duration_ms(spec.ready_time.as_ref(), "ready_time")?, &mut submission);
+    gang::add_terms(
+        &spec,
+        duration_ms(spec.ready_time.as_ref(), "ready_time")?,
+        &mut submission,
+    );
     let spec = spec.encode_to_vec();
     if spec.len() > limits::SPEC_BYTES {
         return Err(too_large(spec.len()));
     }
-    Ok(JobSubmission { spec: spec.into(), ..submission })
+    Ok(JobSubmission {
+        spec: spec.into(),
+        ..submission
+    })
 }
 
 fn too_large(bytes: usize) -> Refusal {
-    let message = format!("the job takes {bytes} bytes, {} at most", limits::SPEC_BYTES);
-    invalid("spec", message, "put scripts and tables on S3 and stage them in with `--in`")
+    let message = format!(
+        "the job takes {bytes} bytes, {} at most",
+        limits::SPEC_BYTES
+    );
+    invalid(
+        "spec",
+        message,
+        "put scripts and tables on S3 and stage them in with `--in`",
+    )
 }
 
 /// The spec as it was submitted, with the resources that hold now.
@@ -274,7 +359,8 @@ pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option
     spec.time_limit = limit(terms.time_limit_ms);
     spec.queue_time_limit = limit(terms.queue_time_limit_ms);
     spec.total_time_limit = limit(terms.total_time_limit_ms);
-    (spec.priority, spec.max_running, spec.max_failures) = (terms.priority, terms.max_running, terms.max_failures);
+    (spec.priority, spec.max_running, spec.max_failures) =
+        (terms.priority, terms.max_running, terms.max_failures);
     spec.max_cost_nanos = terms.max_cost_nanos;
     spec.after = view.after.clone();
     spec.hold = view.held;
@@ -283,13 +369,20 @@ pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option
 
 fn span(milliseconds: u64) -> prost_types::Duration {
     let nanos = (milliseconds % 1_000) as i32 * 1_000_000;
-    prost_types::Duration { seconds: (milliseconds / 1_000) as i64, nanos }
+    prost_types::Duration {
+        seconds: (milliseconds / 1_000) as i64,
+        nanos,
+    }
 }
 
 /// A time limit in milliseconds; 0 means no limit.
 fn time_limit(limit: Option<&prost_types::Duration>, field: &str) -> Result<u64, Refusal> {
     match duration_ms(limit, field)? {
-        Some(0) => Err(invalid(field, "the time limit is zero", "leave it out for none, or give e.g. `90s`")),
+        Some(0) => Err(invalid(
+            field,
+            "the time limit is zero",
+            "leave it out for none, or give e.g. `90s`",
+        )),
         limit => Ok(limit.unwrap_or_default()),
     }
 }
@@ -300,21 +393,35 @@ fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
         resources.cpu_milli = 1_000;
     }
     if resources.cpu_milli > limits::CPU_MILLI {
-        return Err(invalid("resources.cpu_milli", "more than 10^6 cpus", "give cpus from 0.001 to 1000000"));
+        return Err(invalid(
+            "resources.cpu_milli",
+            "more than 10^6 cpus",
+            "give cpus from 0.001 to 1000000",
+        ));
     }
     if resources.memory_mib > limits::MEMORY_MIB {
-        return Err(invalid("resources.memory_mib", "more than 4096T of memory", "give at most 4096T"));
+        return Err(invalid(
+            "resources.memory_mib",
+            "more than 4096T of memory",
+            "give at most 4096T",
+        ));
     }
     if resources.scratch_gib > limits::SCRATCH_GIB {
-        return Err(invalid("resources.scratch_gib", "more than 4096T of scratch", "give at most 4096T"));
+        return Err(invalid(
+            "resources.scratch_gib",
+            "more than 4096T of scratch",
+            "give at most 4096T",
+        ));
     }
     Ok(resources)
 }
 
 fn check_input(input: &Input) -> Result<(), Refusal> {
     let source = &input.source;
-    let known =
-        source.strip_prefix("s3://").map(|rest| rest.split_once('/').is_some_and(|(bucket, _)| !bucket.is_empty()));
+    let known = source.strip_prefix("s3://").map(|rest| {
+        rest.split_once('/')
+            .is_some_and(|(bucket, _)| !bucket.is_empty())
+    });
     let known = known.or_else(|| source.strip_prefix("job:").map(|rest| rest.contains('/')));
     let known = known.or_else(|| proto::web::is_source(source).then_some(true));
     // A source that begins with a placeholder is checked by the worker, which knows the value.
@@ -332,10 +439,20 @@ fn check_input(input: &Input) -> Result<(), Refusal> {
 }
 
 fn check_output(output: &Output) -> Result<(), Refusal> {
-    let bucket = output.prefix.strip_prefix("s3://").map(|rest| rest.split('/').next().unwrap_or_default());
+    let bucket = output
+        .prefix
+        .strip_prefix("s3://")
+        .map(|rest| rest.split('/').next().unwrap_or_default());
     if bucket.is_none_or(str::is_empty) {
-        let message = format!("the output prefix `{}` is not an S3 location", output.prefix);
-        return Err(invalid("outputs", message, "write GLOB=s3://bucket/prefix/"));
+        let message = format!(
+            "the output prefix `{}` is not an S3 location",
+            output.prefix
+        );
+        return Err(invalid(
+            "outputs",
+            message,
+            "write GLOB=s3://bucket/prefix/",
+        ));
     }
     check_path("outputs", &output.glob)
 }
@@ -352,10 +469,20 @@ fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
     }
     check_path("checkpoint", path)?;
     if path.split('/').all(|part| matches!(part, "" | ".")) {
-        return Err(invalid("checkpoint", "the task's whole directory can't be its checkpoint", hint));
+        return Err(invalid(
+            "checkpoint",
+            "the task's whole directory can't be its checkpoint",
+            hint,
+        ));
     }
-    if duration_ms(checkpoint.interval.as_ref(), "checkpoint")?.is_some_and(|interval_ms| interval_ms < 1_000) {
-        return Err(invalid("checkpoint", "the interval is below a second", "give e.g. `5m`"));
+    if duration_ms(checkpoint.interval.as_ref(), "checkpoint")?
+        .is_some_and(|interval_ms| interval_ms < 1_000)
+    {
+        return Err(invalid(
+            "checkpoint",
+            "the interval is below a second",
+            "give e.g. `5m`",
+        ));
     }
     Ok(())
 }
@@ -377,48 +504,89 @@ fn check_place(field: &str, url: &str, grid_prefix: &str) -> Result<(), Refusal>
     ))
 }
 
-pub(crate) fn duration_ms(duration: Option<&prost_types::Duration>, field: &str) -> Result<Option<u64>, Refusal> {
-    let Some(duration) = duration else { return Ok(None) };
+pub(crate) fn duration_ms(
+    duration: Option<&prost_types::Duration>,
+    field: &str,
+) -> Result<Option<u64>, Refusal> {
+    let Some(duration) = duration else {
+        return Ok(None);
+    };
     let negative = duration.seconds < 0 || duration.nanos < 0;
     // The limit is a thousand years, so that no sum of milliseconds overflows.
     if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
-        return Err(invalid(field, "a duration that is negative or above a thousand years", "give e.g. `1h30m`"));
+        return Err(invalid(
+            field,
+            "a duration that is negative or above a thousand years",
+            "give e.g. `1h30m`",
+        ));
     }
-    Ok(Some(duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000))
+    Ok(Some(
+        duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000,
+    ))
 }
 
 /// The ranges, taken out of the spec, and whether the job is an array.
 fn ranges(spec: &mut JobSpec, effort: &mut Effort) -> Result<(Vec<IndexRange>, bool), Refusal> {
     let Some(TaskArray { ranges, rows }) = spec.array.as_mut() else {
-        return Ok((vec![IndexRange { first: 0, last: 0, step: 1 }], false));
+        return Ok((
+            vec![IndexRange {
+                first: 0,
+                last: 0,
+                step: 1,
+            }],
+            false,
+        ));
     };
     let mut ranges = std::mem::take(ranges);
     if let Some(rows) = rows {
         let count = row_count(rows)?;
         if ranges.is_empty() && count > 0 {
-            ranges = vec![IndexRange { first: 0, last: count - 1, step: 1 }];
+            ranges = vec![IndexRange {
+                first: 0,
+                last: count - 1,
+                step: 1,
+            }];
         }
-        let tasks = ranges.iter().map(IndexRange::count).fold(0, u64::saturating_add);
+        let tasks = ranges
+            .iter()
+            .map(IndexRange::count)
+            .fold(0, u64::saturating_add);
         if tasks != count && count > 0 {
             let message = format!("{tasks} tasks, but {count} rows");
             return Err(invalid("array.rows", message, "give one row for each task"));
         }
     }
-    proto::ranges::validate_within(effort, &ranges)
-        .map_err(|malformed| invalid("array", malformed.to_string(), "write e.g. `--array 0-99` or `0-9,20-30:2`"))?;
+    proto::ranges::validate_within(effort, &ranges).map_err(|malformed| {
+        invalid(
+            "array",
+            malformed.to_string(),
+            "write e.g. `--array 0-99` or `0-9,20-30:2`",
+        )
+    })?;
     Ok((ranges, true))
 }
 
 fn row_count(rows: &Rows) -> Result<u64, Refusal> {
     let chunks = rows.blob.as_ref().map_or(0, |blob| blob.chunk_hashes.len());
     if chunks != rows.rows_in_chunk.len() {
-        let message = format!("{chunks} chunks, but {} row counts", rows.rows_in_chunk.len());
-        return Err(invalid("array.rows", message, "give the number of rows of each chunk"));
+        let message = format!(
+            "{chunks} chunks, but {} row counts",
+            rows.rows_in_chunk.len()
+        );
+        return Err(invalid(
+            "array.rows",
+            message,
+            "give the number of rows of each chunk",
+        ));
     }
     // Chunks are limited because each grant searches them for its row.
     if chunks > limits::BLOBS_OF_A_JOB {
         let message = format!("{chunks} chunks, {} at most", limits::BLOBS_OF_A_JOB);
-        return Err(invalid("array.rows", message, "fill each chunk, or split the table into several jobs"));
+        return Err(invalid(
+            "array.rows",
+            message,
+            "fill each chunk, or split the table into several jobs",
+        ));
     }
     Ok(rows.rows_in_chunk.iter().map(|rows| u64::from(*rows)).sum())
 }
@@ -435,9 +603,19 @@ fn missing_of_server(spec: &JobSpec) -> Option<&str> {
 
 /// Hashes of everything that must live as long as the job.
 fn blobs(spec: &JobSpec) -> Vec<Bytes> {
-    let rows = spec.array.iter().filter_map(|array| array.rows.as_ref()).filter_map(|rows| rows.blob.as_ref());
-    let files = spec.files.iter().filter_map(|file: &LocalFile| file.blob.as_ref());
-    let hashes: BTreeSet<Bytes> = rows.chain(files).flat_map(|blob| blob.chunk_hashes.iter().cloned()).collect();
+    let rows = spec
+        .array
+        .iter()
+        .filter_map(|array| array.rows.as_ref())
+        .filter_map(|rows| rows.blob.as_ref());
+    let files = spec
+        .files
+        .iter()
+        .filter_map(|file: &LocalFile| file.blob.as_ref());
+    let hashes: BTreeSet<Bytes> = rows
+        .chain(files)
+        .flat_map(|blob| blob.chunk_hashes.iter().cloned())
+        .collect();
     hashes.into_iter().collect()
 }
 
@@ -449,29 +627,58 @@ mod tests {
     fn check(source: &str, prefix: &str, refused: Option<&str>) {
         let spec = JobSpec {
             command: vec!["true".into()],
-            inputs: vec![Input { source: source.into(), path: "in".into(), jobs_back: 0 }],
-            outputs: vec![Output { glob: "*".into(), prefix: prefix.into(), ..Output::default() }],
+            inputs: vec![Input {
+                source: source.into(),
+                path: "in".into(),
+                jobs_back: 0,
+            }],
+            outputs: vec![Output {
+                glob: "*".into(),
+                prefix: prefix.into(),
+                ..Output::default()
+            }],
             ..JobSpec::default()
         };
-        let field =
-            read(spec, "s3://dev/.millgrid/", None, &mut Effort::of_a_request()).err().map(|refusal| refusal.field);
+        let field = read(
+            spec,
+            "s3://dev/.millgrid/",
+            None,
+            &mut Effort::of_a_request(),
+        )
+        .err()
+        .map(|refusal| refusal.field);
         assert_eq!(field.as_deref(), refused, "{source} {prefix}");
     }
 
     #[test]
     fn older_workers_never_see_reuse_beside_a_tag() {
         let pinned = format!("tool@sha256:{}", "0".repeat(64));
-        for (reference, reuse, expected) in
-            [("tool:1", true, (false, true)), (pinned.as_str(), true, (true, false)), ("tool:1", false, (false, false))]
-        {
+        for (reference, reuse, expected) in [
+            ("tool:1", true, (false, true)),
+            (pinned.as_str(), true, (true, false)),
+            ("tool:1", false, (false, false)),
+        ] {
             let spec = JobSpec {
-                image: Some(proto::v1::Image { reference: reference.into(), ..Default::default() }),
-                outputs: vec![Output { glob: "*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }],
+                image: Some(proto::v1::Image {
+                    reference: reference.into(),
+                    ..Default::default()
+                }),
+                outputs: vec![Output {
+                    glob: "*".into(),
+                    prefix: "s3://dev/out/".into(),
+                    ..Output::default()
+                }],
                 reuse,
                 reuse_by_tag: true,
                 ..JobSpec::default()
             };
-            let taken = read(spec, "s3://dev/.millgrid/", None, &mut Effort::of_a_request()).expect("the job is valid");
+            let taken = read(
+                spec,
+                "s3://dev/.millgrid/",
+                None,
+                &mut Effort::of_a_request(),
+            )
+            .expect("the job is valid");
             let stored = JobSpec::decode(taken.spec).expect("the spec was encoded");
             assert_eq!((stored.reuse, stored.reuse_by_tag), expected, "{reference}");
         }
@@ -480,8 +687,16 @@ mod tests {
     #[test]
     fn a_job_has_no_business_in_the_grids_own_folder() {
         check("s3://dev/in/{index}", "s3://dev/out/{index}/", None);
-        check("s3://dev/.millgrid/logs/1/1", "s3://dev/out/", Some("inputs"));
-        check("s3://dev/.millgrid/logs/{index}/", "s3://dev/out/", Some("inputs"));
+        check(
+            "s3://dev/.millgrid/logs/1/1",
+            "s3://dev/out/",
+            Some("inputs"),
+        );
+        check(
+            "s3://dev/.millgrid/logs/{index}/",
+            "s3://dev/out/",
+            Some("inputs"),
+        );
         check("s3://dev/x/../.millgrid/", "s3://dev/out/", Some("inputs"));
         check("s3://dev/in", "s3://dev/.millgrid/{job}-", Some("outputs"));
         // A parent prefix or a placeholder passes here; the worker checks the actual keys.

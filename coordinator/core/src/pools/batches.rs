@@ -21,12 +21,19 @@ enum Kind<'a> {
 }
 
 /// Forms batches of up to `size` machines, in the order of their first machines.
-pub(super) fn batches<'a>(machines: Vec<&'a MachineView>, size: usize) -> Vec<Vec<&'a MachineView>> {
+pub(super) fn batches<'a>(
+    machines: Vec<&'a MachineView>,
+    size: usize,
+) -> Vec<Vec<&'a MachineView>> {
     let mut batches: Vec<Vec<&MachineView>> = Vec::new();
     let mut last_of_kind: BTreeMap<Kind<'a>, usize> = BTreeMap::new();
     for machine in machines {
         let kind = kind(machine, size);
-        match last_of_kind.get(&kind).copied().filter(|position| batches[*position].len() < size) {
+        match last_of_kind
+            .get(&kind)
+            .copied()
+            .filter(|position| batches[*position].len() < size)
+        {
             Some(position) => batches[position].push(machine),
             None => {
                 last_of_kind.insert(kind, batches.len());
@@ -42,7 +49,16 @@ fn kind(machine: &MachineView, size: usize) -> Kind<'_> {
     if machine.retired {
         return Kind::Stop { group };
     }
-    let number: u64 = machine.name.rsplit_once('-').and_then(|(_, number)| number.parse().ok()).unwrap_or_default();
+    let number: u64 = machine
+        .name
+        .rsplit_once('-')
+        .and_then(|(_, number)| number.parse().ok())
+        .unwrap_or_default();
     let launch = machine.launch.as_ref().map(|launch| launch.first);
-    Kind::Start { group, requested_ms: machine.since_ms, launch, block: number.saturating_sub(1) / size.max(1) as u64 }
+    Kind::Start {
+        group,
+        requested_ms: machine.since_ms,
+        launch,
+        block: number.saturating_sub(1) / size.max(1) as u64,
+    }
 }

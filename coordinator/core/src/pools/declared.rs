@@ -28,10 +28,25 @@ impl Declared {
     pub fn tick(&mut self, context: &mut Context, term: u64) {
         let rules = Some(context.state().rules_version());
         let reading = self.pending.take_if(|_| self.outdated_rules != rules);
-        let Some(reading) = reading.filter(|reading| reading.term == term) else { return };
-        let missing = context.state().pool_names().into_iter().filter(|name| !reading.pools.contains_key(name));
-        let mut all: Vec<DeclarePool> = missing.map(|name| DeclarePool { name, declaration: None }).collect();
-        let valid = reading.pools.clone().into_iter().filter(|(_, declaration)| declaration.is_some());
+        let Some(reading) = reading.filter(|reading| reading.term == term) else {
+            return;
+        };
+        let missing = context
+            .state()
+            .pool_names()
+            .into_iter()
+            .filter(|name| !reading.pools.contains_key(name));
+        let mut all: Vec<DeclarePool> = missing
+            .map(|name| DeclarePool {
+                name,
+                declaration: None,
+            })
+            .collect();
+        let valid = reading
+            .pools
+            .clone()
+            .into_iter()
+            .filter(|(_, declaration)| declaration.is_some());
         all.extend(valid.map(|(name, declaration)| DeclarePool { name, declaration }));
         all.retain(|declare| context.state().is_declaration_new(declare));
         let reported = std::mem::take(&mut self.refusals);
@@ -48,7 +63,10 @@ impl Declared {
             };
             let reason = rejection.message;
             if reported.get(&pool) != Some(&reason) {
-                context.emit(Effect::DeclarationRefused { pool: pool.clone(), reason: reason.clone() });
+                context.emit(Effect::DeclarationRefused {
+                    pool: pool.clone(),
+                    reason: reason.clone(),
+                });
             }
             self.refusals.insert(pool, reason);
         }

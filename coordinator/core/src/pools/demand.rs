@@ -95,10 +95,15 @@ impl PoolRecord {
     fn note_use(&mut self, look: &PoolEvaluation, group: &str, useful: u32, now_ms: u64) {
         self.taken = look.taken();
         self.rests.retain(|_, (until_ms, _)| now_ms < *until_ms);
-        self.useful.retain(|group, _| look.terms.groups.iter().any(|one| one.name == *group));
+        self.useful
+            .retain(|group, _| look.terms.groups.iter().any(|one| one.name == *group));
         self.useful.insert(group.to_owned(), useful);
         let is_short = self.useful.values().any(|useful| *useful > 0);
-        self.short_since_ms = if is_short { self.short_since_ms.or(Some(now_ms)) } else { None };
+        self.short_since_ms = if is_short {
+            self.short_since_ms.or(Some(now_ms))
+        } else {
+            None
+        };
     }
 }
 
@@ -155,12 +160,24 @@ impl Needs {
         looks: &[PoolEvaluation],
         supplies: &[Supply],
     ) -> bool {
-        let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
+        let groups = looks.iter().flat_map(|look| {
+            look.terms
+                .groups
+                .iter()
+                .map(move |group| (look, &*group.name))
+        });
         let is_compared = |(look, group): (&PoolEvaluation, &str)| {
-            supplies.iter().any(|one| one.pool == look.name && one.group == group)
+            supplies
+                .iter()
+                .any(|one| one.pool == look.name && one.group == group)
         };
         let turn_of_compared = groups.clone().position(is_compared);
-        let Round { next: first, is_repeated, deferred, .. } = std::mem::take(&mut self.round);
+        let Round {
+            next: first,
+            is_repeated,
+            deferred,
+            ..
+        } = std::mem::take(&mut self.round);
         if first > 0 {
             self.round.deferred = deferred;
         }
@@ -178,7 +195,8 @@ impl Needs {
                 self.ask_policy(context, look, lack.map_or(0, |lack| lack.more));
                 None
             } else {
-                self.lack(context, heard, (look, group)).map(|lack| (look, group, lack))
+                self.lack(context, heard, (look, group))
+                    .map(|lack| (look, group, lack))
             };
             if let Some((look, group, lack)) = lack {
                 // The work may have come after the earlier groups had their turn.
@@ -200,15 +218,32 @@ impl Needs {
         }
         let supply = |(pool, group): (String, String)| {
             let known = self.by_name.get(&pool);
-            let fails = look_of(looks, &pool).terms.metrics && known.is_some_and(|known| known.trouble.is_some());
-            let rest =
-                known.and_then(|known| known.rests.get(&group)).filter(|(until_ms, _)| context.now_ms() < *until_ms);
-            let most = if rest.is_some() { 0 } else { MAX_MACHINES_PER_EVALUATION };
+            let fails = look_of(looks, &pool).terms.metrics
+                && known.is_some_and(|known| known.trouble.is_some());
+            let rest = known
+                .and_then(|known| known.rests.get(&group))
+                .filter(|(until_ms, _)| context.now_ms() < *until_ms);
+            let most = if rest.is_some() {
+                0
+            } else {
+                MAX_MACHINES_PER_EVALUATION
+            };
             let failed_ms = known.and_then(|known| known.failed_ms.get(&group));
-            let has_failed = failed_ms.is_some_and(|failed_ms| context.now_ms() < failed_ms + Clearing::DISTRUST_MS);
-            (!fails).then_some(Supply { pool, group, most, has_failed })
+            let has_failed = failed_ms
+                .is_some_and(|failed_ms| context.now_ms() < failed_ms + Clearing::DISTRUST_MS);
+            (!fails).then_some(Supply {
+                pool,
+                group,
+                most,
+                has_failed,
+            })
         };
-        context.state().compared_groups().into_iter().filter_map(supply).collect()
+        context
+            .state()
+            .compared_groups()
+            .into_iter()
+            .filter_map(supply)
+            .collect()
     }
 
     /// The first of the compared groups that lacks machines. The others follow in the next evaluations.
@@ -219,40 +254,97 @@ impl Needs {
         looks: &'a [PoolEvaluation],
         supplies: &'a [Supply],
     ) -> Option<(&'a PoolEvaluation, &'a str, GroupShortfall)> {
-        let Purchase { machines, deferred, clearings, .. } =
-            purchase(context, heard, looks, supplies, &self.gangs.held, &mut self.wake);
+        let Purchase {
+            machines,
+            deferred,
+            clearings,
+            ..
+        } = purchase(
+            context,
+            heard,
+            looks,
+            supplies,
+            &self.gangs.held,
+            &mut self.wake,
+        );
         let mut lacks = Vec::new();
-        let mut needs_publisher =
-            heard.is_empty() && context.state().has_orphans() && looks.iter().all(|look| look.count() == 0);
+        let mut needs_publisher = heard.is_empty()
+            && context.state().has_orphans()
+            && looks.iter().all(|look| look.count() == 0);
         let mut by_price: Vec<(usize, &Supply)> = supplies.iter().enumerate().collect();
         by_price.sort_by_key(|(_, supply)| look_of(looks, &supply.pool).expense());
-        for (position, Supply { pool, group, most, .. }) in by_price {
+        for (
+            position,
+            Supply {
+                pool, group, most, ..
+            },
+        ) in by_price
+        {
             let own = machines.iter().filter(|(supply, _)| *supply == position);
             let purposes: Vec<MachinePurpose> = own.map(|(_, purpose)| purpose.clone()).collect();
-            let room = context.state().room_of_group(pool, group, &self.gangs.held).min(*most);
-            let wanted = (purposes.len() as u32).max((room > 0 && std::mem::take(&mut needs_publisher)).into());
-            let useful = wanted + deferred.iter().filter(|supply| **supply == position).count() as u32;
+            let room = context
+                .state()
+                .room_of_group(pool, group, &self.gangs.held)
+                .min(*most);
+            let wanted = (purposes.len() as u32)
+                .max((room > 0 && std::mem::take(&mut needs_publisher)).into());
+            let useful = wanted
+                + deferred
+                    .iter()
+                    .filter(|supply| **supply == position)
+                    .count() as u32;
             let look = look_of(looks, pool);
-            self.by_name.entry(pool.clone()).or_default().note_use(look, group, useful, context.now_ms());
-            self.round.deferred.push(Deferred { pool: pool.clone(), group: group.clone(), machines: useful });
-            let more = wanted.max(look.terms.min.saturating_sub(look.count())).min(room);
+            self.by_name.entry(pool.clone()).or_default().note_use(
+                look,
+                group,
+                useful,
+                context.now_ms(),
+            );
+            self.round.deferred.push(Deferred {
+                pool: pool.clone(),
+                group: group.clone(),
+                machines: useful,
+            });
+            let more = wanted
+                .max(look.terms.min.saturating_sub(look.count()))
+                .min(room);
             if look.terms.metrics {
                 self.ask_policy(context, look, more);
             } else if more > 0 {
                 // A pool's minimum comes first, since those machines may be enough for the tasks.
-                let turn = machines.iter().position(|(supply, _)| *supply == position).filter(|_| more == wanted);
-                lacks.push((turn, (look, &**group, GroupShortfall { more, wanted, purposes })));
+                let turn = machines
+                    .iter()
+                    .position(|(supply, _)| *supply == position)
+                    .filter(|_| more == wanted);
+                lacks.push((
+                    turn,
+                    (
+                        look,
+                        &**group,
+                        GroupShortfall {
+                            more,
+                            wanted,
+                            purposes,
+                        },
+                    ),
+                ));
             }
         }
         if lacks.is_empty() {
             self.clearings = clearings;
         }
-        lacks.into_iter().min_by_key(|(turn, _)| *turn).map(|(_, lack)| lack)
+        lacks
+            .into_iter()
+            .min_by_key(|(turn, _)| *turn)
+            .map(|(_, lack)| lack)
     }
 
     /// The drains that this look has found necessary under shared limits.
     pub(super) fn take_clearings(&mut self) -> Vec<Clearing> {
-        self.clearings.drain(..).chain(self.gangs.drains.take()).collect()
+        self.clearings
+            .drain(..)
+            .chain(self.gangs.drains.take())
+            .collect()
     }
 
     /// The number of a group's machines that the queued tasks could use, if they are worth their start.
@@ -268,21 +360,36 @@ impl Needs {
         let room = state.room_of_group(name, group, &self.gangs.held);
         let demand = match room == 0 || state.backlog().queued_tasks == 0 {
             true => Demand::default(),
-            false => state.demand(heard, &self.round.deferred, name, group, room.min(MAX_MACHINES_PER_EVALUATION)),
+            false => state.demand(
+                heard,
+                &self.round.deferred,
+                name,
+                group,
+                room.min(MAX_MACHINES_PER_EVALUATION),
+            ),
         };
         self.round.steps += demand.steps;
         let needs_publisher = count == 0 && heard.is_empty() && state.has_orphans();
-        let useful = (demand.machines.len() as u32).max(needs_publisher.into()).min(room);
+        let useful = (demand.machines.len() as u32)
+            .max(needs_publisher.into())
+            .min(room);
         known.note_use(look, group, useful, now_ms);
         let boot_ms = terms.boot_ms.max(MIN_BOOT_MS);
         // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
-        let waited_ms = known.short_since_ms.map_or(u64::MAX, |since_ms| since_ms.saturating_add(2 * boot_ms));
+        let waited_ms = known
+            .short_since_ms
+            .map_or(u64::MAX, |since_ms| since_ms.saturating_add(2 * boot_ms));
         let (waited, share_ms) = (now_ms >= waited_ms, boot_ms.max(terms.backlog_ms));
         // Machines of other groups may be unable to run the queued tasks.
-        let serving = look.kept().filter(|machine| machine.group == group && !machine.draining).count() as u32;
+        let serving = look
+            .kept()
+            .filter(|machine| machine.group == group && !machine.draining)
+            .count() as u32;
         let overdue_ms = overdue_ms(boot_ms, terms.backlog_ms, serving);
-        let is_overdue = |submit_ms: &&i64| waited && context.wall_ms().abs_diff(**submit_ms) >= overdue_ms;
-        let mut worth = (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(serving == 0));
+        let is_overdue =
+            |submit_ms: &&i64| waited && context.wall_ms().abs_diff(**submit_ms) >= overdue_ms;
+        let mut worth =
+            (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(serving == 0));
         worth = worth.max(demand.urgent);
         if worth < useful {
             let (_, work_ms) = state.work_for_a_machine(name, group, context.log_ms());
@@ -295,14 +402,32 @@ impl Needs {
             return None;
         }
         if more == 0 && useful > 0 {
-            self.round.deferred.push(Deferred { pool: name.clone(), group: group.to_owned(), machines: useful });
+            self.round.deferred.push(Deferred {
+                pool: name.clone(),
+                group: group.to_owned(),
+                machines: useful,
+            });
             if context.settings().lazy_pools {
-                let age_ms = demand.machines.iter().map(|submit_ms| context.wall_ms().abs_diff(*submit_ms)).max();
-                self.wake.at(waited_ms.max(now_ms + overdue_ms.saturating_sub(age_ms.unwrap_or_default())));
-                self.wake.when_work_exceeds(context, (name, group), share_ms.saturating_mul(serving.into()));
+                let age_ms = demand
+                    .machines
+                    .iter()
+                    .map(|submit_ms| context.wall_ms().abs_diff(*submit_ms))
+                    .max();
+                self.wake
+                    .at(waited_ms
+                        .max(now_ms + overdue_ms.saturating_sub(age_ms.unwrap_or_default())));
+                self.wake.when_work_exceeds(
+                    context,
+                    (name, group),
+                    share_ms.saturating_mul(serving.into()),
+                );
             }
         }
-        (more > 0).then_some(GroupShortfall { more, wanted, purposes: Vec::new() })
+        (more > 0).then_some(GroupShortfall {
+            more,
+            wanted,
+            purposes: Vec::new(),
+        })
     }
 
     /// Proposes to start the machines that a group lacks.
@@ -310,7 +435,11 @@ impl Needs {
         &mut self,
         context: &mut Context,
         (look, group): (&PoolEvaluation, &str),
-        GroupShortfall { more, wanted, purposes }: GroupShortfall,
+        GroupShortfall {
+            more,
+            wanted,
+            purposes,
+        }: GroupShortfall,
     ) {
         let (name, terms, count) = (&look.name, &look.terms, look.count());
         let known = self.by_name.entry(name.clone()).or_default();
@@ -336,7 +465,12 @@ impl Needs {
     }
 
     /// Retires machines that have been idle for long enough.
-    pub(super) fn shrink(&mut self, context: &mut Context, look: &PoolEvaluation, is_first_look: bool) {
+    pub(super) fn shrink(
+        &mut self,
+        context: &mut Context,
+        look: &PoolEvaluation,
+        is_first_look: bool,
+    ) {
         let (terms, now_ms, mut count) = (&look.terms, context.log_ms(), look.count());
         let (least, idle_ms) = if count > terms.max {
             (terms.max, 0)
@@ -348,7 +482,10 @@ impl Needs {
         let patience_ms = idle_ms.max(MIN_IDLE_MS);
         let mut idle = Vec::new();
         for machine in look.kept() {
-            let is_awaited = machine.is_reserved || machine.session.is_some_and(|id| self.gangs.spared.contains(&id));
+            let is_awaited = machine.is_reserved
+                || machine
+                    .session
+                    .is_some_and(|id| self.gangs.spared.contains(&id));
             if !machine.idle || (is_awaited && !machine.draining) {
                 self.idle_since_ms.remove(&machine.name);
                 continue;
@@ -356,20 +493,36 @@ impl Needs {
             // A new leader goes by the log, or each election would start the wait anew. The log doesn't date every kind of end,
             // so the least wait is kept.
             let logged_ms = machine.worked_ms.max(machine.since_ms + terms.boot_ms);
-            let earliest_ms = if is_first_look { (now_ms + MIN_IDLE_MS).saturating_sub(patience_ms) } else { now_ms };
-            let since_ms =
-                *self.idle_since_ms.entry(machine.name.clone()).or_insert(logged_ms.clamp(earliest_ms, now_ms));
+            let earliest_ms = if is_first_look {
+                (now_ms + MIN_IDLE_MS).saturating_sub(patience_ms)
+            } else {
+                now_ms
+            };
+            let since_ms = *self
+                .idle_since_ms
+                .entry(machine.name.clone())
+                .or_insert(logged_ms.clamp(earliest_ms, now_ms));
             // A short task may have come and gone between two looks.
             let since_ms = since_ms.max(machine.worked_ms);
             let is_in_the_way = machine.draining && context.state().backlog().queued_tasks > 0;
-            let due_ms = since_ms.saturating_add(if is_in_the_way { MIN_IDLE_MS } else { patience_ms });
+            let due_ms = since_ms.saturating_add(if is_in_the_way {
+                MIN_IDLE_MS
+            } else {
+                patience_ms
+            });
             if now_ms < due_ms {
-                self.wake.at(context.now_ms().saturating_add(due_ms - now_ms));
+                self.wake
+                    .at(context.now_ms().saturating_add(due_ms - now_ms));
                 continue;
             }
             if machine.draining {
                 // The pool's minimum doesn't protect this machine: another machine takes its place.
-                self.replace(context, (&look.name, count), &machine.name, "its worker is drained");
+                self.replace(
+                    context,
+                    (&look.name, count),
+                    &machine.name,
+                    "its worker is drained",
+                );
                 count -= 1;
             } else {
                 idle.push((since_ms, &machine.name));
@@ -385,22 +538,43 @@ impl Needs {
         } else {
             format!("idle for {} s", patience_ms / 1_000)
         };
-        self.decide(context, &look.name, (count, count - idle.len() as u32), why.clone());
+        self.decide(
+            context,
+            &look.name,
+            (count, count - idle.len() as u32),
+            why.clone(),
+        );
         for (_, machine) in idle {
             // The retirement fails if the machine got work meanwhile; its idle time must then start over.
             self.idle_since_ms.remove(machine);
-            retire(context, machine, &format!("pool `{}` lets it go: {why}", look.name));
+            retire(
+                context,
+                machine,
+                &format!("pool `{}` lets it go: {why}", look.name),
+            );
         }
     }
 
     /// Notes how many machines the next metrics ask for.
     fn ask_policy(&mut self, context: &Context, look: &PoolEvaluation, for_tasks: u32) {
-        let launches = self.gangs.launches.iter().filter(|launch| launch.pool == look.name);
+        let launches = self
+            .gangs
+            .launches
+            .iter()
+            .filter(|launch| launch.pool == look.name);
         let more = for_tasks + launches.map(|launch| launch.count).sum::<u32>();
-        let before = std::mem::replace(&mut self.by_name.entry(look.name.clone()).or_default().lacking, more);
+        let before = std::mem::replace(
+            &mut self.by_name.entry(look.name.clone()).or_default().lacking,
+            more,
+        );
         if more > before {
             let why = format!("the group's scaling policy is asked for {more} more");
-            self.decide(context, &look.name, (look.count(), look.count() + more), why);
+            self.decide(
+                context,
+                &look.name,
+                (look.count(), look.count() + more),
+                why,
+            );
         }
     }
 
@@ -408,17 +582,46 @@ impl Needs {
     /// a period therefore leaves none without a value.
     pub(super) fn publish(&mut self, context: &mut Context, look: &PoolEvaluation) {
         let known = self.by_name.entry(look.name.clone()).or_default();
-        let Some(group) = look.terms.groups.first().filter(|_| context.now_ms() >= known.publish_ms) else { return };
-        known.publish_ms = context.now_ms() + PERIOD_MS - context.wall_ms().unsigned_abs() % PERIOD_MS;
+        let Some(group) = look
+            .terms
+            .groups
+            .first()
+            .filter(|_| context.now_ms() >= known.publish_ms)
+        else {
+            return;
+        };
+        known.publish_ms =
+            context.now_ms() + PERIOD_MS - context.wall_ms().unsigned_abs() % PERIOD_MS;
         let present = look.count();
-        let needed = if known.lacking > 0 { present + known.lacking } else { look.taken() };
+        let needed = if known.lacking > 0 {
+            present + known.lacking
+        } else {
+            look.taken()
+        };
         let needed = needed.clamp(look.terms.min, look.terms.max);
-        let (queued, _) = context.state().work_for_a_machine(&look.name, &group.name, context.log_ms());
-        tell(context, look, FleetTask::Publish(PoolMetrics { needed, present, queued }), &group.name);
+        let (queued, _) =
+            context
+                .state()
+                .work_for_a_machine(&look.name, &group.name, context.log_ms());
+        tell(
+            context,
+            look,
+            FleetTask::Publish(PoolMetrics {
+                needed,
+                present,
+                queued,
+            }),
+            &group.name,
+        );
     }
 
     /// The fleet has published a pool's metrics. `trouble`: why they will bring no machines.
-    pub(super) fn published(&mut self, context: &Context, look: &PoolEvaluation, trouble: Option<String>) {
+    pub(super) fn published(
+        &mut self,
+        context: &Context,
+        look: &PoolEvaluation,
+        trouble: Option<String>,
+    ) {
         if let Some(why) = &trouble {
             let reason = format!("the scaling policy can't start machines: {why}");
             self.decide(context, &look.name, (look.count(), look.count()), reason);
@@ -433,9 +636,15 @@ impl Needs {
         known.failed_ms.insert(group.to_owned(), now_ms);
         let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
         // Starts that were ordered together are one try.
-        let factor = if known.rests.contains_key(group) { 1 } else { 2 };
+        let factor = if known.rests.contains_key(group) {
+            1
+        } else {
+            2
+        };
         *rest_ms = (*rest_ms * factor).clamp(BACKOFF_MS, MAX_BACKOFF_MS);
-        known.rests.insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
+        known
+            .rests
+            .insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
     }
 
     /// Resets the length of a group's back-off after a successful start.
@@ -448,50 +657,119 @@ impl Needs {
     }
 
     /// Notes that a group's starts are repeated without a back-off.
-    pub(super) fn retry(&mut self, context: &Context, look: &PoolEvaluation, group: &str, why: &str) {
+    pub(super) fn retry(
+        &mut self,
+        context: &Context,
+        look: &PoolEvaluation,
+        group: &str,
+        why: &str,
+    ) {
         let reason = format!("machines can't be started yet: {why}");
         self.decide(context, &look.name, (look.count(), look.count()), reason);
-        self.by_name.entry(look.name.clone()).or_default().retried.insert(group.to_owned(), why.to_owned());
+        self.by_name
+            .entry(look.name.clone())
+            .or_default()
+            .retried
+            .insert(group.to_owned(), why.to_owned());
     }
 
     /// Notes why a group's instances fail after their start, or that they don't.
-    pub(super) fn listed(&mut self, context: &Context, look: &PoolEvaluation, group: &str, trouble: Option<String>) {
+    pub(super) fn listed(
+        &mut self,
+        context: &Context,
+        look: &PoolEvaluation,
+        group: &str,
+        trouble: Option<String>,
+    ) {
         let failing = &mut self.by_name.entry(look.name.clone()).or_default().failing;
-        let Some(why) = trouble else { return drop(failing.remove(group)) };
+        let Some(why) = trouble else {
+            return drop(failing.remove(group));
+        };
         if failing.insert(group.to_owned(), why.clone()).as_ref() != Some(&why) {
-            self.decide(context, &look.name, (look.count(), look.count()), format!("launches fail: {why}"));
+            self.decide(
+                context,
+                &look.name,
+                (look.count(), look.count()),
+                format!("launches fail: {why}"),
+            );
         }
     }
 
     /// The reason why machines that a pool is starting may not come.
     pub(super) fn delay(&self, pool: &v1::Pool) -> Option<&str> {
-        let PoolRecord { retried, failing, never_joined, .. } = self.by_name.get(&pool.name)?;
-        let of_group = pool.groups.iter().find_map(|group| retried.get(&group.name).or(failing.get(&group.name)));
-        of_group.map(String::as_str).or(never_joined.then_some("an earlier one never joined; see its console output"))
+        let PoolRecord {
+            retried,
+            failing,
+            never_joined,
+            ..
+        } = self.by_name.get(&pool.name)?;
+        let of_group = pool
+            .groups
+            .iter()
+            .find_map(|group| retried.get(&group.name).or(failing.get(&group.name)));
+        of_group
+            .map(String::as_str)
+            .or(never_joined.then_some("an earlier one never joined; see its console output"))
     }
 
     /// Retires a machine whose worker hasn't joined in time.
-    pub(super) fn never_joined(&mut self, context: &mut Context, (pool, count): (&str, u32), machine: &str) {
+    pub(super) fn never_joined(
+        &mut self,
+        context: &mut Context,
+        (pool, count): (&str, u32),
+        machine: &str,
+    ) {
         self.replace(context, (pool, count), machine, "its worker never joined");
-        self.by_name.entry(pool.to_owned()).or_default().never_joined = true;
+        self.by_name
+            .entry(pool.to_owned())
+            .or_default()
+            .never_joined = true;
     }
 
     /// Retires an unusable machine; a replacement is requested if it is needed.
-    pub(super) fn replace(&mut self, context: &mut Context, (pool, count): (&str, u32), machine: &str, why: &str) {
-        self.decide(context, pool, (count, count.saturating_sub(1)), format!("{machine}: {why}"));
+    pub(super) fn replace(
+        &mut self,
+        context: &mut Context,
+        (pool, count): (&str, u32),
+        machine: &str,
+        why: &str,
+    ) {
+        self.decide(
+            context,
+            pool,
+            (count, count.saturating_sub(1)),
+            format!("{machine}: {why}"),
+        );
         retire(context, machine, why);
     }
 
-    pub(super) fn decide(&mut self, context: &Context, pool: &str, (from, to): (u32, u32), reason: String) {
+    pub(super) fn decide(
+        &mut self,
+        context: &Context,
+        pool: &str,
+        (from, to): (u32, u32),
+        reason: String,
+    ) {
         let decisions = &mut self.by_name.entry(pool.to_owned()).or_default().decisions;
         // A decision is repeated until it reaches the log, but is recorded only once.
-        if decisions.back().is_some_and(|last| last.reason == reason && last.to == to) {
+        if decisions
+            .back()
+            .is_some_and(|last| last.reason == reason && last.to == to)
+        {
             return;
         }
         let wall_ms = context.wall_ms();
         let nanos = wall_ms.rem_euclid(1_000) as i32 * 1_000_000;
-        let time = Some(prost_types::Timestamp { seconds: wall_ms.div_euclid(1_000), nanos });
-        decisions.push_back(PoolDecision { time, from, to, reason });
+        let time = Some(prost_types::Timestamp {
+            seconds: wall_ms.div_euclid(1_000),
+            nanos,
+        });
+        decisions.push_back(PoolDecision {
+            time,
+            from,
+            to,
+            reason,
+        });
         if decisions.len() > DECISIONS {
             decisions.pop_front();
         }
@@ -499,14 +777,23 @@ impl Needs {
 
     /// Drops the records of pools and machines that no longer exist.
     pub(super) fn keep(&mut self, context: &Context, there: &BTreeSet<&str>) {
-        self.idle_since_ms.retain(|machine, _| there.contains(machine.as_str()));
-        self.by_name.retain(|name, _| context.state().pool_terms(name).is_some());
+        self.idle_since_ms
+            .retain(|machine, _| there.contains(machine.as_str()));
+        self.by_name
+            .retain(|name, _| context.state().pool_terms(name).is_some());
     }
 
     pub(super) fn note_progress(&mut self, context: &Context, look: &PoolEvaluation) {
-        let is_short = context.state().shortages(&look.name).iter().any(|one| context.log_ms() < one.until_ms);
+        let is_short = context
+            .state()
+            .shortages(&look.name)
+            .iter()
+            .any(|one| context.log_ms() < one.until_ms);
         if let Some(known) = self.by_name.get_mut(&look.name) {
-            known.never_joined &= look.machines.iter().all(|machine| machine.session.is_none());
+            known.never_joined &= look
+                .machines
+                .iter()
+                .all(|machine| machine.session.is_none());
             known.stuck.note(
                 context.now_ms(),
                 &look.machines,
@@ -517,12 +804,18 @@ impl Needs {
 
     /// The longest present wait of any pool, as far as this leader has seen it.
     pub(crate) fn stuck_ms(&self, now_ms: u64) -> u64 {
-        self.by_name.values().map(|known| known.stuck.longest_ms(now_ms)).max().unwrap_or_default()
+        self.by_name
+            .values()
+            .map(|known| known.stuck.longest_ms(now_ms))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Adds the leader's unreplicated details to a pool.
     pub(crate) fn view(&self, pool: v1::Pool) -> v1::Pool {
-        let Some(known) = self.by_name.get(&pool.name) else { return pool };
+        let Some(known) = self.by_name.get(&pool.name) else {
+            return pool;
+        };
         let useful = known.useful.values().max().copied().unwrap_or_default();
         let useful = useful + self.gangs.held.get(&pool.name).unwrap_or(&0);
         let price_error = self.prices.error(&pool.name).unwrap_or_default().to_owned();
@@ -536,29 +829,48 @@ impl Needs {
 
     /// Whether a pool waits for its scaling policy to start machines.
     pub(super) fn awaits_policy(&self, pool: &v1::Pool) -> bool {
-        pool.metrics && self.by_name.get(&pool.name).is_some_and(|known| known.lacking > 0)
+        pool.metrics
+            && self
+                .by_name
+                .get(&pool.name)
+                .is_some_and(|known| known.lacking > 0)
     }
 
     /// The reason why a pool can't start a machine now.
     pub(super) fn obstacle(&self, pool: &v1::Pool) -> Option<&String> {
         let PoolRecord { rests, trouble, .. } = self.by_name.get(&pool.name)?;
-        let all_rest = pool.groups.iter().all(|group| rests.contains_key(&group.name));
-        let why = rests.values().next_back().filter(|_| all_rest).map(|(_, why)| why);
+        let all_rest = pool
+            .groups
+            .iter()
+            .all(|group| rests.contains_key(&group.name));
+        let why = rests
+            .values()
+            .next_back()
+            .filter(|_| all_rest)
+            .map(|(_, why)| why);
         why.or(trouble.as_ref().filter(|_| self.awaits_policy(pool)))
     }
 }
 
 fn look_of<'a>(looks: &'a [PoolEvaluation], pool: &str) -> &'a PoolEvaluation {
-    looks.iter().find(|look| look.name == pool).expect("every pool is evaluated")
+    looks
+        .iter()
+        .find(|look| look.name == pool)
+        .expect("every pool is evaluated")
 }
 
 pub(super) fn retire(context: &mut Context, machine: &str, reason: &str) {
-    let retire = RetireMachine { machine: machine.to_owned(), reason: reason.to_owned() };
+    let retire = RetireMachine {
+        machine: machine.to_owned(),
+        reason: reason.to_owned(),
+    };
     context.propose_urgent(Command::RetireMachine(retire), Waiter::Nobody);
 }
 
 /// The wait after which a job gets machines whatever the estimates say: two boot times beside one machine. The more
 /// machines there are, the likelier it is that room comes free, and that another machine would stay half empty.
 fn overdue_ms(boot_ms: u64, backlog_ms: u64, machines: u32) -> u64 {
-    (2 * boot_ms).saturating_mul(u64::from(machines).pow(2)).min(OVERDUE_BACKLOGS * backlog_ms)
+    (2 * boot_ms)
+        .saturating_mul(u64::from(machines).pow(2))
+        .min(OVERDUE_BACKLOGS * backlog_ms)
 }

@@ -28,16 +28,28 @@ pub(super) struct Launches {
 impl Launches {
     /// Notes an answer of the fleet about a group, with the zones that it named.
     pub fn record_fleet_answer(&mut self, pool: &str, group: &str, zones: &[String]) {
-        let known = self.zones.entry((pool.to_owned(), group.to_owned())).or_default();
+        let known = self
+            .zones
+            .entry((pool.to_owned(), group.to_owned()))
+            .or_default();
         if !zones.is_empty() {
             *known = zones.iter().take(ZONES).cloned().collect();
         }
     }
 
     /// What the waiting multi-node jobs need. `looks` are in the order of their prices.
-    pub fn survey(&mut self, context: &Context, heard: &BTreeSet<u64>, looks: &[PoolEvaluation]) -> GangDemand {
-        let groups =
-            looks.iter().flat_map(|look| look.terms.groups.iter().map(|group| (look.name.clone(), group.name.clone())));
+    pub fn survey(
+        &mut self,
+        context: &Context,
+        heard: &BTreeSet<u64>,
+        looks: &[PoolEvaluation],
+    ) -> GangDemand {
+        let groups = looks.iter().flat_map(|look| {
+            look.terms
+                .groups
+                .iter()
+                .map(|group| (look.name.clone(), group.name.clone()))
+        });
         let groups: Vec<(String, String)> = groups.collect();
         self.zones.retain(|key, _| groups.contains(key));
         let offer = |key: &(String, String)| Offer {
@@ -46,10 +58,17 @@ impl Launches {
             zones: self.zones.get(key).cloned().unwrap_or_default(),
         };
         let offers: Vec<Offer> = groups.iter().map(offer).collect();
-        let mut demand = context.state().gang_demand(heard, &offers, context.log_ms());
+        let mut demand = context
+            .state()
+            .gang_demand(heard, &offers, context.log_ms());
         // The zones of an Auto Scaling group come with its first list, a moment after a leader's first look.
-        let is_listed = |pool: &str, group: &str| self.zones.contains_key(&(pool.to_owned(), group.to_owned()));
-        demand.launches.retain(|launch| launch.group.is_empty() || is_listed(&launch.pool, &launch.group));
+        let is_listed = |pool: &str, group: &str| {
+            self.zones
+                .contains_key(&(pool.to_owned(), group.to_owned()))
+        };
+        demand
+            .launches
+            .retain(|launch| launch.group.is_empty() || is_listed(&launch.pool, &launch.group));
         demand
     }
 
@@ -58,19 +77,35 @@ impl Launches {
         let before = std::mem::take(&mut self.begun_ms);
         for look in looks {
             let mut launches: BTreeMap<u64, Vec<&MachineView>> = BTreeMap::new();
-            for (machine, launch) in look.kept().filter_map(|machine| Some((machine, machine.launch.as_ref()?))) {
+            for (machine, launch) in look
+                .kept()
+                .filter_map(|machine| Some((machine, machine.launch.as_ref()?)))
+            {
                 launches.entry(launch.first).or_default().push(machine);
             }
             for (number, machines) in launches {
                 if let Some(stray) = machines.iter().find(|machine| machine.is_astray) {
-                    abandon(context, needs, look, stray, "its worker's label `zone` doesn't name that zone");
+                    abandon(
+                        context,
+                        needs,
+                        look,
+                        stray,
+                        "its worker's label `zone` doesn't name that zone",
+                    );
                 } else if let Some(late) = machines.iter().find(|machine| !machine.joined)
                     && machines.iter().any(|machine| machine.joined)
                 {
                     let begun_ms = before.get(&number).copied().unwrap_or(context.now_ms());
                     self.begun_ms.insert(number, begun_ms);
-                    if context.now_ms() >= begun_ms + (look.terms.boot_ms / 4 * 3).max(STRAGGLER_MS) {
-                        abandon(context, needs, look, late, "its worker didn't join with the others");
+                    if context.now_ms() >= begun_ms + (look.terms.boot_ms / 4 * 3).max(STRAGGLER_MS)
+                    {
+                        abandon(
+                            context,
+                            needs,
+                            look,
+                            late,
+                            "its worker didn't join with the others",
+                        );
                     }
                 }
             }
@@ -81,8 +116,12 @@ impl Launches {
 /// Clears the machines that are in the way of multi-node jobs.
 pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation]) {
     for (name, job) in needs.gangs().displaced.clone() {
-        let found = looks.iter().find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
-        if let Some((look, machine)) = found.filter(|(_, machine)| machine.idle || machine.session.is_none()) {
+        let found = looks
+            .iter()
+            .find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
+        if let Some((look, machine)) =
+            found.filter(|(_, machine)| machine.idle || machine.session.is_none())
+        {
             let reason = format!("multi-node job {job} needs its place in the pool");
             needs.replace(context, (&look.name, look.count()), &machine.name, &reason);
         }
@@ -90,15 +129,37 @@ pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[PoolEvalu
 }
 
 /// Proposes the first launch that does or doesn't yield to ordinary tasks. Returns whether there is one.
-pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation], yields: bool) -> bool {
-    let direct = |launch: &WantedLaunch| looks.iter().find(|look| look.name == launch.pool && !look.terms.metrics);
+pub(super) fn start(
+    context: &mut Context,
+    needs: &mut Needs,
+    looks: &[PoolEvaluation],
+    yields: bool,
+) -> bool {
+    let direct = |launch: &WantedLaunch| {
+        looks
+            .iter()
+            .find(|look| look.name == launch.pool && !look.terms.metrics)
+    };
     let first = needs
         .gangs()
         .launches
         .iter()
         .filter(|launch| launch.yields == yields)
         .find_map(|launch| Some((direct(launch)?, launch.clone())));
-    let Some((look, WantedLaunch { job, pool, group, zone, count, .. })) = first else { return false };
+    let Some((
+        look,
+        WantedLaunch {
+            job,
+            pool,
+            group,
+            zone,
+            count,
+            ..
+        },
+    )) = first
+    else {
+        return false;
+    };
     let why = format!("multi-node job {job} needs {count} more{}", in_zone(&zone));
     needs.decide(context, &pool, (look.count(), look.count() + count), why);
     let start = StartMachines {
@@ -122,19 +183,44 @@ pub(super) fn abandon(
     machine: &MachineView,
     why: &str,
 ) {
-    let Some(launch) = machine.launch.as_ref().filter(|_| !machine.retired) else { return };
-    let mut earlier =
-        context.state().shortages(&look.name).iter().filter(|old| context.log_ms() < old.until_ms + MAX_BACKOFF_MS);
+    let Some(launch) = machine.launch.as_ref().filter(|_| !machine.retired) else {
+        return;
+    };
+    let mut earlier = context
+        .state()
+        .shortages(&look.name)
+        .iter()
+        .filter(|old| context.log_ms() < old.until_ms + MAX_BACKOFF_MS);
     let earlier = earlier.find(|old| old.group == machine.group && old.zone == launch.zone);
     let rest_ms = earlier.map_or(BACKOFF_MS, |old| (2 * old.rest_ms).min(MAX_BACKOFF_MS));
     let reason = format!("{}: {why}", machine.name);
-    let members = look.kept().filter(|other| other.launch == machine.launch).count() as u32;
-    let decision = format!("the launch for job {}{} is given up: {reason}", launch.job_id, in_zone(&launch.zone));
-    needs.decide(context, &look.name, (look.count(), look.count() - members), decision);
-    let abandon = AbandonLaunch { machine: machine.name.clone(), rest_ms, reason };
+    let members = look
+        .kept()
+        .filter(|other| other.launch == machine.launch)
+        .count() as u32;
+    let decision = format!(
+        "the launch for job {}{} is given up: {reason}",
+        launch.job_id,
+        in_zone(&launch.zone)
+    );
+    needs.decide(
+        context,
+        &look.name,
+        (look.count(), look.count() - members),
+        decision,
+    );
+    let abandon = AbandonLaunch {
+        machine: machine.name.clone(),
+        rest_ms,
+        reason,
+    };
     context.propose_urgent(Command::AbandonLaunch(abandon), Waiter::Nobody);
 }
 
 pub(super) fn in_zone(zone: &str) -> String {
-    if zone.is_empty() { String::new() } else { format!(" in zone {zone}") }
+    if zone.is_empty() {
+        String::new()
+    } else {
+        format!(" in zone {zone}")
+    }
 }

@@ -63,12 +63,16 @@ enum OrderState {
 impl Orders {
     /// Drops the records of machines that no longer exist.
     pub fn keep(&mut self, there: &BTreeSet<&str>) {
-        self.by_machine.retain(|machine, _| there.contains(machine.as_str()));
-        self.lost_since_ms.retain(|machine, _| there.contains(machine.as_str()));
+        self.by_machine
+            .retain(|machine, _| there.contains(machine.as_str()));
+        self.lost_since_ms
+            .retain(|machine, _| there.contains(machine.as_str()));
     }
 
     fn is_stopped(&self, machine: &str) -> bool {
-        self.by_machine.get(machine).is_some_and(|order| !order.starts && matches!(order.stage, OrderState::Done(_)))
+        self.by_machine
+            .get(machine)
+            .is_some_and(|order| !order.starts && matches!(order.stage, OrderState::Done(_)))
     }
 
     fn is_starting(&self, machine: &str) -> bool {
@@ -89,34 +93,65 @@ impl Orders {
         for machine in &look.machines {
             // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
             // another session, as a worker that nobody has retired, and get tasks.
-            let lingers = !machine.group.is_empty() && machine.session.is_some_and(|session| heard.contains(&session));
+            let lingers = !machine.group.is_empty()
+                && machine
+                    .session
+                    .is_some_and(|session| heard.contains(&session));
             let is_settled = lingers && self.is_stopped(&machine.name);
             if !is_settled && self.look_after(context, needs, look, machine, false) {
                 due.push(machine);
             }
         }
-        due.extend(look.stopped.iter().filter(|machine| self.look_after(context, needs, look, machine, true)));
+        due.extend(
+            look.stopped
+                .iter()
+                .filter(|machine| self.look_after(context, needs, look, machine, true)),
+        );
         self.order(context, look, due);
-        let asked_ms = self.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
+        let asked_ms = self
+            .compared
+            .get(&look.name)
+            .map_or(0, |(asked_ms, _)| *asked_ms);
         let is_due = asked_ms == 0 || context.now_ms() >= asked_ms + COMPARE_MS;
         // A machine that is being started may or may not be in its group's list yet.
-        if !is_due || look.machines.iter().any(|machine| self.is_starting(&machine.name)) {
+        if !is_due
+            || look
+                .machines
+                .iter()
+                .any(|machine| self.is_starting(&machine.name))
+        {
             return;
         }
-        for group in look.terms.groups.iter().filter(|group| !group.name.is_empty()) {
-            self.compared.insert(look.name.clone(), (context.now_ms(), context.log_ms()));
+        for group in look
+            .terms
+            .groups
+            .iter()
+            .filter(|group| !group.name.is_empty())
+        {
+            self.compared
+                .insert(look.name.clone(), (context.now_ms(), context.log_ms()));
             tell(context, look, FleetTask::List, &group.name);
         }
     }
 
     /// Orders the machines' starts and stops, as far as the fleet has room for more calls.
     fn order(&mut self, context: &mut Context, look: &PoolEvaluation, due: Vec<&MachineView>) {
-        let calls =
-            self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked { is_first: true }));
+        let calls = self
+            .by_machine
+            .values()
+            .filter(|order| matches!(order.stage, OrderState::Asked { is_first: true }));
         let room = MAX_PENDING_ORDERS.saturating_sub(calls.count());
-        for batch in batches(due, context.settings().fleet_batch).into_iter().take(room) {
+        for batch in batches(due, context.settings().fleet_batch)
+            .into_iter()
+            .take(room)
+        {
             for (position, machine) in batch.iter().enumerate() {
-                let order = Order { starts: !machine.retired, stage: OrderState::Asked { is_first: position == 0 } };
+                let order = Order {
+                    starts: !machine.retired,
+                    stage: OrderState::Asked {
+                        is_first: position == 0,
+                    },
+                };
                 self.by_machine.insert(machine.name.clone(), order);
             }
             order_batch(context, look, &batch);
@@ -142,7 +177,10 @@ impl Orders {
         }
         if starts && machine.joined {
             // The cause may be a network outage, so the worker gets one boot time to come back.
-            let since_ms = *self.lost_since_ms.entry(name.clone()).or_insert(context.now_ms());
+            let since_ms = *self
+                .lost_since_ms
+                .entry(name.clone())
+                .or_insert(context.now_ms());
             if context.now_ms() >= since_ms.saturating_add(boot_ms) {
                 needs.replace(context, (pool, count), name, "its worker is gone");
             } else {
@@ -163,7 +201,10 @@ impl Orders {
             return false;
         }
         // A launch may be given up while some of its starts are under way. A stop must name the instance that they bring.
-        let start = self.by_machine.get(name).filter(|order| order.starts && !starts && machine.launch.is_some());
+        let start = self
+            .by_machine
+            .get(name)
+            .filter(|order| order.starts && !starts && machine.launch.is_some());
         match start.map(|order| &order.stage) {
             Some(OrderState::Asked { .. }) => return false,
             Some(OrderState::Done(Some(worker))) if machine.worker.is_none() => {
@@ -172,7 +213,12 @@ impl Orders {
             }
             _ => {}
         }
-        match self.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
+        match self
+            .by_machine
+            .get(name)
+            .filter(|order| order.starts == starts)
+            .map(|order| &order.stage)
+        {
             Some(OrderState::Asked { .. }) => {}
             Some(OrderState::Done(worker)) if starts => {
                 // The worker's name is proposed again until it is in the log.
@@ -181,7 +227,10 @@ impl Orders {
                 }
             }
             Some(OrderState::Done(_)) => {
-                let forget = ForgetMachine { machine: name.clone(), confirmed: confirms };
+                let forget = ForgetMachine {
+                    machine: name.clone(),
+                    confirmed: confirms,
+                };
                 context.propose_urgent(Command::ForgetMachine(forget), Waiter::Nobody);
             }
             Some(OrderState::Failed { again_ms }) if context.now_ms() < *again_ms => {}
@@ -194,10 +243,19 @@ impl Orders {
 
     /// Handles the results of one call of the fleet.
     pub fn done(&mut self, context: &mut Context, needs: &mut Needs, mut results: Vec<FleetDone>) {
-        let Some(FleetOrder { task, pool, group, .. }) = results.first().map(|done| done.order.clone()) else { return };
-        let Some(look) = PoolEvaluation::at(context, pool) else { return };
+        let Some(FleetOrder {
+            task, pool, group, ..
+        }) = results.first().map(|done| done.order.clone())
+        else {
+            return;
+        };
+        let Some(look) = PoolEvaluation::at(context, pool) else {
+            return;
+        };
         match task {
-            FleetTask::Publish(_) => needs.published(context, &look, results.remove(0).result.err()),
+            FleetTask::Publish(_) => {
+                needs.published(context, &look, results.remove(0).result.err())
+            }
             FleetTask::Prices => needs.prices_mut().done(context, results.remove(0)),
             FleetTask::List => self.listed(context, needs, &look, results.remove(0)),
             FleetTask::Start => {
@@ -205,7 +263,10 @@ impl Orders {
                 started(context, needs, &look, &group, &results);
             }
             FleetTask::Stop => {
-                if let Some(why) = self.record(context.now_ms(), results).into_iter().find_map(|done| done.result.err())
+                if let Some(why) = self
+                    .record(context.now_ms(), results)
+                    .into_iter()
+                    .find_map(|done| done.result.err())
                 {
                     let reason = format!("a machine can't be stopped yet: {why}");
                     needs.decide(context, &look.name, (look.count(), look.count()), reason);
@@ -218,22 +279,42 @@ impl Orders {
     fn record(&mut self, now_ms: u64, mut results: Vec<FleetDone>) -> Vec<FleetDone> {
         results.retain(|FleetDone { order, result, .. }| {
             let starts = order.task == FleetTask::Start;
-            let known = self.by_machine.get_mut(&order.machine).filter(|known| known.starts == starts);
+            let known = self
+                .by_machine
+                .get_mut(&order.machine)
+                .filter(|known| known.starts == starts);
             let Some(known) = known else { return false };
             known.stage = match result {
                 Ok(workers) => OrderState::Done(workers.first().cloned()),
-                Err(_) => OrderState::Failed { again_ms: now_ms + RETRY_DELAY_MS },
+                Err(_) => OrderState::Failed {
+                    again_ms: now_ms + RETRY_DELAY_MS,
+                },
             };
             true
         });
         results
     }
 
-    fn listed(&mut self, context: &mut Context, needs: &mut Needs, look: &PoolEvaluation, done: FleetDone) {
-        let FleetDone { order, result, hint, .. } = done;
+    fn listed(
+        &mut self,
+        context: &mut Context,
+        needs: &mut Needs,
+        look: &PoolEvaluation,
+        done: FleetDone,
+    ) {
+        let FleetDone {
+            order,
+            result,
+            hint,
+            ..
+        } = done;
         match result {
             Ok(workers) => {
-                let trouble = if let Some(FleetHint::Trouble(why)) = hint { Some(why) } else { None };
+                let trouble = if let Some(FleetHint::Trouble(why)) = hint {
+                    Some(why)
+                } else {
+                    None
+                };
                 needs.listed(context, look, &order.group, trouble);
                 self.compare(context, needs, look, &order.group, &workers);
             }
@@ -256,17 +337,30 @@ impl Orders {
     ) {
         let there: BTreeSet<&str> = workers.iter().map(String::as_str).collect();
         // A fleet that can't know a worker's name lists the machine's.
-        let names = look.machines.iter().flat_map(|machine| machine.worker.iter().chain([&machine.name]));
+        let names = look
+            .machines
+            .iter()
+            .flat_map(|machine| machine.worker.iter().chain([&machine.name]));
         let known: BTreeSet<&str> = names.map(String::as_str).collect();
         // Nothing is adopted while a start is unanswered: any unknown instance could be that machine.
-        let is_starting = look.machines.iter().any(|machine| self.is_starting(&machine.name));
-        for worker in there.difference(&known).take(if is_starting { 0 } else { MAX_ADOPTED_INSTANCES }) {
+        let is_starting = look
+            .machines
+            .iter()
+            .any(|machine| self.is_starting(&machine.name));
+        for worker in there.difference(&known).take(if is_starting {
+            0
+        } else {
+            MAX_ADOPTED_INSTANCES
+        }) {
             name_machine(context, look, group, "", (*worker).to_owned());
         }
         let (_, asked_log_ms) = self.compared.get(&look.name).copied().unwrap_or_default();
         let is_gone = |machine: &&MachineView| {
             let was_there = machine.since_ms.saturating_add(LISTED_MS) < asked_log_ms;
-            let is_missing = machine.worker.as_deref().is_some_and(|worker| !there.contains(worker))
+            let is_missing = machine
+                .worker
+                .as_deref()
+                .is_some_and(|worker| !there.contains(worker))
                 && !there.contains(machine.name.as_str());
             machine.group == group && machine.session.is_none() && was_there && is_missing
         };
@@ -274,19 +368,39 @@ impl Orders {
             if machine.launch.is_some() && !machine.joined {
                 abandon(context, needs, look, machine, "its instance is gone");
             } else {
-                needs.replace(context, (&look.name, look.count()), &machine.name, "its instance is gone");
+                needs.replace(
+                    context,
+                    (&look.name, look.count()),
+                    &machine.name,
+                    "its instance is gone",
+                );
             }
         }
     }
 }
 
 /// Acts on the results of one call that started machines of a group.
-fn started(context: &mut Context, needs: &mut Needs, look: &PoolEvaluation, group: &str, results: &[FleetDone]) {
-    let (succeeded, failed): (Vec<&FleetDone>, Vec<&FleetDone>) = results.iter().partition(|done| done.result.is_ok());
+fn started(
+    context: &mut Context,
+    needs: &mut Needs,
+    look: &PoolEvaluation,
+    group: &str,
+    results: &[FleetDone],
+) {
+    let (succeeded, failed): (Vec<&FleetDone>, Vec<&FleetDone>) =
+        results.iter().partition(|done| done.result.is_ok());
     if !succeeded.is_empty() {
         needs.started(&look.name, group);
     }
-    let Some(FleetDone { order: first, result: Err(why), hint, .. }) = failed.first().copied() else { return };
+    let Some(FleetDone {
+        order: first,
+        result: Err(why),
+        hint,
+        ..
+    }) = failed.first().copied()
+    else {
+        return;
+    };
     // The names enter the log together with the failures. Otherwise the next leader would start the rest as a new batch.
     for FleetDone { order, result, .. } in succeeded {
         if let Some(worker) = result.iter().flatten().next() {
@@ -296,8 +410,18 @@ fn started(context: &mut Context, needs: &mut Needs, look: &PoolEvaluation, grou
     if *hint == Some(FleetHint::Retry) {
         return needs.retry(context, look, group, why);
     }
-    if let Some(machine) = look.machines.iter().find(|one| one.name == first.machine && one.launch.is_some()) {
-        return abandon(context, needs, look, machine, &format!("it couldn't be started: {why}"));
+    if let Some(machine) = look
+        .machines
+        .iter()
+        .find(|one| one.name == first.machine && one.launch.is_some())
+    {
+        return abandon(
+            context,
+            needs,
+            look,
+            machine,
+            &format!("it couldn't be started: {why}"),
+        );
     }
     needs.rest(&look.name, group, context.now_ms(), why);
     let reason = format!("it couldn't be started: {why}");
@@ -305,12 +429,36 @@ fn started(context: &mut Context, needs: &mut Needs, look: &PoolEvaluation, grou
         1 => format!("{}: {reason}", first.machine),
         count => format!("{count} machines couldn't be started: {why}"),
     };
-    needs.decide(context, &look.name, (look.count(), look.count().saturating_sub(failed.len() as u32)), decision);
-    failed.iter().for_each(|done| retire(context, &done.order.machine, &reason));
+    needs.decide(
+        context,
+        &look.name,
+        (
+            look.count(),
+            look.count().saturating_sub(failed.len() as u32),
+        ),
+        decision,
+    );
+    failed
+        .iter()
+        .for_each(|done| retire(context, &done.order.machine, &reason));
 }
 
 /// Proposes to link a machine to its worker. An empty `machine` adds a new machine.
-fn name_machine(context: &mut Context, look: &PoolEvaluation, group: &str, machine: &str, worker: String) {
+fn name_machine(
+    context: &mut Context,
+    look: &PoolEvaluation,
+    group: &str,
+    machine: &str,
+    worker: String,
+) {
     let (pool, group, machine) = (look.name.clone(), group.to_owned(), machine.to_owned());
-    context.propose_urgent(Command::NameMachine(NameMachine { pool, group, machine, worker }), Waiter::Nobody);
+    context.propose_urgent(
+        Command::NameMachine(NameMachine {
+            pool,
+            group,
+            machine,
+            worker,
+        }),
+        Waiter::Nobody,
+    );
 }

@@ -38,15 +38,26 @@ struct Fetch {
 impl Prices {
     pub fn tick(&mut self, context: &mut Context, looks: &[PoolEvaluation]) {
         let (mut before, now_ms) = (std::mem::take(&mut self.0), context.now_ms());
-        let mut asked = before.values().filter(|fetch| fetch.is_asked && now_ms < fetch.due_ms).count();
+        let mut asked = before
+            .values()
+            .filter(|fetch| fetch.is_asked && now_ms < fetch.due_ms)
+            .count();
         let looks = looks.iter().filter(|look| look.terms.auto_prices);
-        for (look, group) in looks.flat_map(|look| look.terms.groups.iter().map(move |group| (look, group))) {
+        for (look, group) in
+            looks.flat_map(|look| look.terms.groups.iter().map(move |group| (look, group)))
+        {
             let key = (look.name.clone(), group.name.clone());
             let mut fetch = before.remove(&key).unwrap_or_default();
-            if let Some(note) = fetch.latest.as_ref().filter(|note| context.state().are_prices_new(note)) {
+            if let Some(note) = fetch
+                .latest
+                .as_ref()
+                .filter(|note| context.state().are_prices_new(note))
+            {
                 context.propose_urgent(Command::NotePrices(note.clone()), Waiter::Nobody);
             }
-            if asked < CONCURRENT_FETCHES && (now_ms >= fetch.due_ms || fetch.misses(&group.instance_type)) {
+            if asked < CONCURRENT_FETCHES
+                && (now_ms >= fetch.due_ms || fetch.misses(&group.instance_type))
+            {
                 asked += 1;
                 (fetch.is_asked, fetch.due_ms) = (true, now_ms + 2 * FLEET_CALL_MS);
                 fetch.instance_type.clone_from(&group.instance_type);
@@ -58,39 +69,77 @@ impl Prices {
 
     /// Takes the fleet's answer.
     pub fn done(&mut self, context: &Context, done: FleetDone) {
-        let Some(fetch) = self.0.get_mut(&(done.order.pool.clone(), done.order.group.clone())) else { return };
+        let Some(fetch) = self
+            .0
+            .get_mut(&(done.order.pool.clone(), done.order.group.clone()))
+        else {
+            return;
+        };
         let last_delay_ms = fetch.failure.take().map_or(0, |(_, delay_ms)| delay_ms);
         match read(context, done) {
             Ok(note) => fetch.latest = Some(note),
-            Err(why) => fetch.failure = Some((why, (2 * last_delay_ms).clamp(RETRY_MS.0, RETRY_MS.1))),
+            Err(why) => {
+                fetch.failure = Some((why, (2 * last_delay_ms).clamp(RETRY_MS.0, RETRY_MS.1)))
+            }
         }
         fetch.is_asked = false;
-        fetch.due_ms = context.now_ms() + fetch.failure.as_ref().map_or(REFRESH_MS, |(_, delay_ms)| *delay_ms);
+        fetch.due_ms = context.now_ms()
+            + fetch
+                .failure
+                .as_ref()
+                .map_or(REFRESH_MS, |(_, delay_ms)| *delay_ms);
     }
 
     /// The reason why the last fetch for one of a pool's groups has failed.
     pub fn error(&self, pool: &str) -> Option<&str> {
         let mut own = self.0.iter().filter(|((name, _), _)| name == pool);
-        own.find_map(|(_, fetch)| fetch.failure.as_ref()).map(|(why, _)| &**why)
+        own.find_map(|(_, fetch)| fetch.failure.as_ref())
+            .map(|(why, _)| &**why)
     }
 }
 
 impl Fetch {
     /// Whether the group has got an instance type that the last answer didn't have.
     fn misses(&self, instance_type: &str) -> bool {
-        let lacks = |note: &NotePrices| note.prices.iter().all(|price| price.instance_type != instance_type);
-        !self.is_asked && self.instance_type != instance_type && self.latest.as_ref().is_some_and(lacks)
+        let lacks = |note: &NotePrices| {
+            note.prices
+                .iter()
+                .all(|price| price.instance_type != instance_type)
+        };
+        !self.is_asked
+            && self.instance_type != instance_type
+            && self.latest.as_ref().is_some_and(lacks)
     }
 }
 
-fn read(context: &Context, FleetDone { order, result, hint, .. }: FleetDone) -> Result<NotePrices, String> {
+fn read(
+    context: &Context,
+    FleetDone {
+        order,
+        result,
+        hint,
+        ..
+    }: FleetDone,
+) -> Result<NotePrices, String> {
     result?;
-    let Some(FleetHint::Prices { mut prices, currency }) = hint else {
+    let Some(FleetHint::Prices {
+        mut prices,
+        currency,
+    }) = hint
+    else {
         return Err("`fleet_command` printed no line `price TYPE AMOUNT`".to_owned());
     };
     prices.sort_by(|one, other| one.instance_type.cmp(&other.instance_type));
     prices.dedup_by(|one, other| one.instance_type == other.instance_type);
-    let note = NotePrices { pool: order.pool, group: order.group, prices, currency };
-    context.state().admit(&Command::NotePrices(note.clone())).map_err(|rejection| rejection.message)?;
+    let note = NotePrices {
+        pool: order.pool,
+        group: order.group,
+        prices,
+        currency,
+    };
+    context
+        .state()
+        .admit(&Command::NotePrices(note.clone()))
+        .map_err(|rejection| rejection.message)?;
     Ok(note)
 }

@@ -27,13 +27,24 @@ pub(super) fn purchase(
     if context.state().backlog().queued_tasks == 0 {
         return Purchase::default();
     }
-    let mut purchase = context.state().purchase(heard, supplies, held, context.log_ms());
-    let Some((shortest_ms, longest_ms)) = purchase.waited_ms else { return purchase };
+    let mut purchase = context
+        .state()
+        .purchase(heard, supplies, held, context.log_ms());
+    let Some((shortest_ms, longest_ms)) = purchase.waited_ms else {
+        return purchase;
+    };
     wake.at(context.now_ms() + REVIEW_MS);
-    let is_booting = || looks.iter().flat_map(PoolEvaluation::kept).any(|machine| !machine.joined);
+    let is_booting = || {
+        looks
+            .iter()
+            .flat_map(PoolEvaluation::kept)
+            .any(|machine| !machine.joined)
+    };
     if shortest_ms < SUBMIT_PAUSE_MS && longest_ms < GATHER_MS && is_booting() {
         wake.at(context.now_ms() + SUBMIT_PAUSE_MS);
-        purchase.deferred.extend(purchase.machines.drain(..).map(|(supply, _)| supply));
+        purchase
+            .deferred
+            .extend(purchase.machines.drain(..).map(|(supply, _)| supply));
     }
     purchase
 }

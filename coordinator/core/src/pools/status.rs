@@ -24,9 +24,19 @@ pub(super) struct PoolEvaluation {
 
 impl PoolEvaluation {
     pub fn at(context: &Context, name: String) -> Option<Self> {
-        let (terms, machines) = (context.state().pool_terms(&name)?, context.state().machines(&name));
-        let stopped = context.state().stopped_before(&name, context.log_ms().saturating_sub(CONFIRM_MS));
-        Some(Self { name, terms, machines, stopped })
+        let (terms, machines) = (
+            context.state().pool_terms(&name)?,
+            context.state().machines(&name),
+        );
+        let stopped = context
+            .state()
+            .stopped_before(&name, context.log_ms().saturating_sub(CONFIRM_MS));
+        Some(Self {
+            name,
+            terms,
+            machines,
+            stopped,
+        })
     }
 
     /// Machines that are to stay.
@@ -36,8 +46,17 @@ impl PoolEvaluation {
 
     /// Orders pools by the price of a machine. Pools without a price come last, and among them those with gpus.
     pub fn expense(&self) -> (u64, u32) {
-        let gpus = self.terms.groups.iter().filter_map(|group| group.machine).map(|machine| machine.gpus).max();
-        (self.terms.price.unwrap_or(u64::MAX), gpus.unwrap_or_default())
+        let gpus = self
+            .terms
+            .groups
+            .iter()
+            .filter_map(|group| group.machine)
+            .map(|machine| machine.gpus)
+            .max();
+        (
+            self.terms.price.unwrap_or(u64::MAX),
+            gpus.unwrap_or_default(),
+        )
     }
 
     /// The number of machines that are busy or starting.
@@ -66,7 +85,15 @@ pub(super) fn order_batch(context: &mut Context, look: &PoolEvaluation, batch: &
             .filter(|_| !machine.retired)
             .map(|launch| launch.zone.clone())
             .unwrap_or_default(),
-        ..order(look, if machine.retired { FleetTask::Stop } else { FleetTask::Start }, &machine.group)
+        ..order(
+            look,
+            if machine.retired {
+                FleetTask::Stop
+            } else {
+                FleetTask::Start
+            },
+            &machine.group,
+        )
     });
     context.emit(Effect::Fleet(orders.collect()));
 }

@@ -30,15 +30,33 @@ impl Wake {
 
     /// Adds the moment at which a group's queued work exceeds `limit_ms`. The estimate for a job's tasks grows while the
     /// first of them runs, and never shrinks without an entry.
-    pub fn when_work_exceeds(&mut self, context: &Context, (pool, group): (&str, &str), limit_ms: u64) {
-        let exceeds =
-            |after_ms| context.state().work_for_a_machine(pool, group, context.log_ms() + after_ms).1 > limit_ms;
-        let (mut low_ms, mut high_ms) =
-            (0, self.0.map_or(HORIZON_MS, |ms| ms.saturating_sub(context.now_ms()).min(HORIZON_MS)));
+    pub fn when_work_exceeds(
+        &mut self,
+        context: &Context,
+        (pool, group): (&str, &str),
+        limit_ms: u64,
+    ) {
+        let exceeds = |after_ms| {
+            context
+                .state()
+                .work_for_a_machine(pool, group, context.log_ms() + after_ms)
+                .1
+                > limit_ms
+        };
+        let (mut low_ms, mut high_ms) = (
+            0,
+            self.0.map_or(HORIZON_MS, |ms| {
+                ms.saturating_sub(context.now_ms()).min(HORIZON_MS)
+            }),
+        );
         if exceeds(high_ms) {
             while high_ms - low_ms > PRECISION_MS {
                 let middle_ms = low_ms.midpoint(high_ms);
-                *(if exceeds(middle_ms) { &mut high_ms } else { &mut low_ms }) = middle_ms;
+                *(if exceeds(middle_ms) {
+                    &mut high_ms
+                } else {
+                    &mut low_ms
+                }) = middle_ms;
             }
         }
         self.at(context.now_ms() + high_ms);

@@ -63,7 +63,13 @@ impl ConsistencyChecker {
     /// An entry with a mark is applied.
     pub(crate) fn note(&mut self, state: &State, whole: bool) {
         let index = state.applied_index();
-        self.own.insert(index, Digests { chain: state.digest(), whole: None });
+        self.own.insert(
+            index,
+            Digests {
+                chain: state.digest(),
+                whole: None,
+            },
+        );
         keep_newest(&mut self.own);
         (self.untold, self.uncompared) = (true, true);
         if whole {
@@ -94,7 +100,10 @@ impl ConsistencyChecker {
 
     /// The newest digest of the whole state, with its log index.
     pub(crate) fn newest_whole(&self) -> Option<(u64, [u8; 32])> {
-        self.own.iter().rev().find_map(|(index, digests)| Some((*index, digests.whole?)))
+        self.own
+            .iter()
+            .rev()
+            .find_map(|(index, digests)| Some((*index, digests.whole?)))
     }
 
     /// Whether the replicas have diverged and no digest has a majority.
@@ -104,11 +113,19 @@ impl ConsistencyChecker {
 
     /// Refuses new work while the replicas have diverged or the disk is almost full.
     pub(crate) fn check_new_work(&self, context: &Context) -> Result<(), Refusal> {
-        let Some(index) = self.split.iter().flatten().max() else { return context.check_disk() };
-        let message =
-            format!("the replicas differ after entry {index}, and no majority agrees; no new jobs until then");
+        let Some(index) = self.split.iter().flatten().max() else {
+            return context.check_disk();
+        };
+        let message = format!(
+            "the replicas differ after entry {index}, and no majority agrees; no new jobs until then"
+        );
         let hint = "start the coordinators that are down: the one that differs from the others stops by itself";
-        Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::Diverged, message, hint))
+        Err(refusal::refusal(
+            refusal::Code::FailedPrecondition,
+            ErrorReason::Diverged,
+            message,
+            hint,
+        ))
     }
 
     /// Records the result of [`Effect::Digest`].
@@ -126,13 +143,24 @@ impl ConsistencyChecker {
         let other = self.others.entry(report.from).or_default();
         if other.boot != report.boot {
             // The state that a member reads from its disk at a start has not been compared with the others' yet.
-            *other = PeerReport { boot: report.boot, ..PeerReport::default() };
+            *other = PeerReport {
+                boot: report.boot,
+                ..PeerReport::default()
+            };
             self.whole_wanted = true;
         }
         for said in &report.marks {
             let digest = |bytes: &Bytes| <[u8; 32]>::try_from(&bytes[..]).ok();
-            let Some(chain) = digest(&said.chain) else { continue };
-            other.marks.insert(said.index, Digests { chain, whole: digest(&said.whole) });
+            let Some(chain) = digest(&said.chain) else {
+                continue;
+            };
+            other.marks.insert(
+                said.index,
+                Digests {
+                    chain,
+                    whole: digest(&said.whole),
+                },
+            );
         }
         keep_newest(&mut other.marks);
         // A report doesn't cause another one: else two members would never stop telling each other.
@@ -154,7 +182,9 @@ impl ConsistencyChecker {
         if std::mem::take(&mut self.uncompared) {
             self.compare(context);
         }
-        if std::mem::take(&mut self.untold) || context.now_ms() >= self.told_ms + limits::REPORT_INTERVAL_MS {
+        if std::mem::take(&mut self.untold)
+            || context.now_ms() >= self.told_ms + limits::REPORT_INTERVAL_MS
+        {
             self.told_ms = context.now_ms();
             let report = self.report(context, held_segments);
             context.emit(Effect::Report(report));
@@ -189,12 +219,23 @@ impl ConsistencyChecker {
         let was_split = self.is_split();
         let members = context.settings().members.len();
         for (index, own) in &self.own {
-            let of_others = || self.others.values().filter_map(|other| other.marks.get(index));
+            let of_others = || {
+                self.others
+                    .values()
+                    .filter_map(|other| other.marks.get(index))
+            };
             let chains: Vec<[u8; 32]> = of_others().map(|digests| digests.chain).collect();
             let wholes: Vec<[u8; 32]> = of_others().filter_map(|digests| digests.whole).collect();
             let verdicts = [
-                (compare(&own.chain, &chains, members), "the digest of its events"),
-                (own.whole.map_or(Verdict::Open, |whole| compare(&whole, &wholes, members)), "its state"),
+                (
+                    compare(&own.chain, &chains, members),
+                    "the digest of its events",
+                ),
+                (
+                    own.whole
+                        .map_or(Verdict::Open, |whole| compare(&whole, &wholes, members)),
+                    "its state",
+                ),
             ];
             for (split, (verdict, what)) in self.split.iter_mut().zip(verdicts) {
                 match verdict {
@@ -203,7 +244,9 @@ impl ConsistencyChecker {
                     Verdict::Agreed => *split = None,
                     Verdict::Split => *split = (*split).max(Some(*index)),
                     Verdict::Alone => {
-                        let reason = format!("{what} after entry {index} isn't that of a majority of the members");
+                        let reason = format!(
+                            "{what} after entry {index} isn't that of a majority of the members"
+                        );
                         return context.emit(Effect::Halt { reason });
                     }
                 }
@@ -225,10 +268,12 @@ impl ConsistencyChecker {
         }
         let (applied, split) = (context.state().applied_index(), self.is_split());
         let idle = context.state().last_mark().map_or(0, |(index, _)| index) >= applied;
-        let seldom_ms = limits::STATE_DIGEST_INTERVAL_MS.max(limits::DIGEST_PAUSE_FACTOR * self.took_ms);
+        let seldom_ms =
+            limits::STATE_DIGEST_INTERVAL_MS.max(limits::DIGEST_PAUSE_FACTOR * self.took_ms);
         let since_ms = context.now_ms() - self.whole_proposed_ms.min(context.now_ms());
         let free = self.computing.is_none() && self.waiting.is_none();
-        let due = (!idle && since_ms >= seldom_ms) || ((self.whole_wanted || split) && since_ms >= seldom_ms / 5);
+        let due = (!idle && since_ms >= seldom_ms)
+            || ((self.whole_wanted || split) && since_ms >= seldom_ms / 5);
         let whole = free && due;
         if idle && !whole && !split {
             return;
@@ -246,8 +291,13 @@ impl ConsistencyChecker {
 fn keep_newest(marks: &mut BTreeMap<u64, Digests>) {
     while marks.len() > limits::COMPARED_MARKS {
         // Whole-state digests are rare and arrive late, so marks without one are dropped first.
-        let stale = marks.iter().find(|(_, digests)| digests.whole.is_none()).or(marks.first_key_value());
-        let Some(index) = stale.map(|(index, _)| *index) else { return };
+        let stale = marks
+            .iter()
+            .find(|(_, digests)| digests.whole.is_none())
+            .or(marks.first_key_value());
+        let Some(index) = stale.map(|(index, _)| *index) else {
+            return;
+        };
         marks.remove(&index);
     }
 }

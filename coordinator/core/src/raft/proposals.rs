@@ -102,7 +102,9 @@ impl Proposals {
 
     /// A command with its size, or nothing when it is too large: then its waiter is among the refused.
     fn waiting(&mut self, command: command::Command, waiter: Waiter) -> Option<QueuedCommand> {
-        let command = Command { command: Some(command) };
+        let command = Command {
+            command: Some(command),
+        };
         // The command's tag and length in the entry need at most six bytes more.
         let size = command.encoded_len() + 6;
         if let Some(refused) = size::too_large(&command, size) {
@@ -110,7 +112,11 @@ impl Proposals {
             return None;
         }
         self.bytes += size;
-        Some(QueuedCommand { command, size, waiter })
+        Some(QueuedCommand {
+            command,
+            size,
+            waiter,
+        })
     }
 
     /// The waiters whose commands were refused since the last time.
@@ -125,9 +131,14 @@ impl Proposals {
         if !self.in_flight.is_empty() || count > most || self.bytes >= limits::LARGE_ENTRY_BYTES {
             return None;
         }
-        let commands: Vec<Command> =
-            self.urgent.iter().chain(&self.ordinary).map(|waiting| waiting.command.clone()).collect();
-        let submits = |command: &Command| matches!(command.command, Some(command::Command::SubmitJobs(_)));
+        let commands: Vec<Command> = self
+            .urgent
+            .iter()
+            .chain(&self.ordinary)
+            .map(|waiting| waiting.command.clone())
+            .collect();
+        let submits =
+            |command: &Command| matches!(command.command, Some(command::Command::SubmitJobs(_)));
         commands.iter().any(submits).then_some(commands)
     }
 
@@ -138,17 +149,34 @@ impl Proposals {
     }
 
     /// The next entry, when something waits and there is room for one.
-    pub(crate) fn next_entry(&mut self, proposer: u64, time_ms: u64, wall_ms: i64) -> Option<(u64, Entry)> {
+    pub(crate) fn next_entry(
+        &mut self,
+        proposer: u64,
+        time_ms: u64,
+        wall_ms: i64,
+    ) -> Option<(u64, Entry)> {
         let large = self.bytes >= limits::LARGE_ENTRY_BYTES;
-        let room = if large { limits::MAX_IN_FLIGHT_ENTRIES } else { limits::MAX_IN_FLIGHT_SMALL_ENTRIES };
+        let room = if large {
+            limits::MAX_IN_FLIGHT_ENTRIES
+        } else {
+            limits::MAX_IN_FLIGHT_SMALL_ENTRIES
+        };
         if self.in_flight.len() >= room || (self.urgent.is_empty() && self.ordinary.is_empty()) {
             return None;
         }
         let (mut commands, mut waiters, mut size) = (Vec::new(), Vec::new(), 0_usize);
         loop {
-            let queue = if self.urgent.is_empty() { &mut self.ordinary } else { &mut self.urgent };
-            let fits = |next: &mut QueuedCommand| commands.is_empty() || size + next.size <= limits::MAX_ENTRY_BYTES;
-            let Some(next) = queue.pop_front_if(fits) else { break };
+            let queue = if self.urgent.is_empty() {
+                &mut self.ordinary
+            } else {
+                &mut self.urgent
+            };
+            let fits = |next: &mut QueuedCommand| {
+                commands.is_empty() || size + next.size <= limits::MAX_ENTRY_BYTES
+            };
+            let Some(next) = queue.pop_front_if(fits) else {
+                break;
+            };
             size += next.size;
             commands.push(next.command);
             waiters.push(next.waiter);
@@ -157,13 +185,25 @@ impl Proposals {
         self.next_sequence += 1;
         let sequence = self.next_sequence;
         self.in_flight.push_back(InFlight { sequence, waiters });
-        Some((sequence, Entry { proposer, sequence, time_ms, wall_ms, commands }))
+        Some((
+            sequence,
+            Entry {
+                proposer,
+                sequence,
+                time_ms,
+                wall_ms,
+                commands,
+            },
+        ))
     }
 
     /// The waiters of an applied entry, one for each of its commands, and those of entries that it passed over.
     pub(crate) fn settle(&mut self, sequence: u64) -> (Vec<Waiter>, Vec<Waiter>) {
         let mut lost = Vec::new();
-        while let Some(front) = self.in_flight.pop_front_if(|front| front.sequence <= sequence) {
+        while let Some(front) = self
+            .in_flight
+            .pop_front_if(|front| front.sequence <= sequence)
+        {
             if front.sequence == sequence {
                 return (front.waiters, lost);
             }
@@ -174,7 +214,10 @@ impl Proposals {
 
     /// The waiters of an entry that will never be committed.
     pub(crate) fn dropped(&mut self, sequence: u64) -> Vec<Waiter> {
-        let position = self.in_flight.iter().position(|in_flight| in_flight.sequence == sequence);
+        let position = self
+            .in_flight
+            .iter()
+            .position(|in_flight| in_flight.sequence == sequence);
         position
             .and_then(|position| self.in_flight.remove(position))
             .map(|in_flight| in_flight.waiters)
@@ -184,8 +227,15 @@ impl Proposals {
     /// Leadership is gone: all waiters, of entries whose fate is unknown and of commands that were never proposed.
     pub(crate) fn abandon(&mut self) -> Vec<Waiter> {
         self.bytes = 0;
-        let in_flight = self.in_flight.drain(..).flat_map(|in_flight| in_flight.waiters);
-        let waiting = self.urgent.drain(..).chain(self.ordinary.drain(..)).map(|waiting| waiting.waiter);
+        let in_flight = self
+            .in_flight
+            .drain(..)
+            .flat_map(|in_flight| in_flight.waiters);
+        let waiting = self
+            .urgent
+            .drain(..)
+            .chain(self.ordinary.drain(..))
+            .map(|waiting| waiting.waiter);
         let refused = self.refused.drain(..).map(|(waiter, _)| waiter);
         in_flight.chain(waiting).chain(refused).collect()
     }
@@ -203,7 +253,10 @@ mod tests {
     use proto::internal::{PutBlob, Tick};
 
     fn put(bytes: usize) -> command::Command {
-        command::Command::PutBlob(PutBlob { data: vec![7; bytes].into(), ..PutBlob::default() })
+        command::Command::PutBlob(PutBlob {
+            data: vec![7; bytes].into(),
+            ..PutBlob::default()
+        })
     }
 
     #[test]
@@ -214,9 +267,19 @@ mod tests {
         proposals.push_urgent(command::Command::Tick(Tick {}), Waiter::Nobody);
         let (sequence, entry) = proposals.next_entry(9, 5, 6).unwrap();
         assert_eq!((sequence, entry.commands.len(), entry.time_ms), (1, 3, 5));
-        assert!(matches!(entry.commands[0].command, Some(command::Command::Tick(_))));
+        assert!(matches!(
+            entry.commands[0].command,
+            Some(command::Command::Tick(_))
+        ));
         let (waiters, lost) = proposals.settle(1);
-        assert_eq!(waiters, [Waiter::Nobody, Waiter::Write(CallId(1)), Waiter::Write(CallId(2))]);
+        assert_eq!(
+            waiters,
+            [
+                Waiter::Nobody,
+                Waiter::Write(CallId(1)),
+                Waiter::Write(CallId(2))
+            ]
+        );
         assert!(lost.is_empty() && proposals.waiting_bytes() == 0);
     }
 
@@ -224,7 +287,9 @@ mod tests {
     fn an_entry_never_exceeds_its_bound() {
         let mut proposals = Proposals::default();
         for call in 0..10 {
-            proposals.push(put(200 << 10), Waiter::Write(CallId(call))).unwrap();
+            proposals
+                .push(put(200 << 10), Waiter::Write(CallId(call)))
+                .unwrap();
         }
         let mut commands = 0;
         while let Some((_, entry)) = proposals.next_entry(1, 0, 0) {
@@ -237,7 +302,8 @@ mod tests {
     #[test]
     fn small_commands_wait_for_company_while_two_entries_are_on_their_way_and_large_ones_do_not() {
         let mut proposals = Proposals::default();
-        let push = |proposals: &mut Proposals, bytes| proposals.push(put(bytes), Waiter::Nobody).unwrap();
+        let push =
+            |proposals: &mut Proposals, bytes| proposals.push(put(bytes), Waiter::Nobody).unwrap();
         for sequence in 1..=2 {
             push(&mut proposals, 10);
             assert_eq!(proposals.next_entry(1, 0, 0).unwrap().0, sequence);
@@ -260,6 +326,12 @@ mod tests {
         proposals.next_entry(1, 0, 0).unwrap();
         proposals.push(put(1), Waiter::Write(CallId(2))).unwrap();
         proposals.next_entry(1, 0, 0).unwrap();
-        assert_eq!(proposals.settle(2), (vec![Waiter::Write(CallId(2))], vec![Waiter::Write(CallId(1))]));
+        assert_eq!(
+            proposals.settle(2),
+            (
+                vec![Waiter::Write(CallId(2))],
+                vec![Waiter::Write(CallId(1))]
+            )
+        );
     }
 }

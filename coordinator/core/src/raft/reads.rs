@@ -8,8 +8,15 @@ use crate::{calls::CallOrigin, messages::CallId};
 /// A read that is answered once leadership is confirmed.
 #[derive(Debug)]
 pub(crate) enum Reader {
-    Query { asker: CallOrigin, request: call_request::Request },
-    Renewal { call: CallId, session: u64, nonce: u64 },
+    Query {
+        asker: CallOrigin,
+        request: call_request::Request,
+    },
+    Renewal {
+        call: CallId,
+        session: u64,
+        nonce: u64,
+    },
 }
 
 #[derive(Debug)]
@@ -57,7 +64,11 @@ impl Reads {
         }
         self.last_context += 1;
         let readers = std::mem::take(&mut self.waiting);
-        self.round = Some(Round { context: self.last_context, begun_ms: now_ms, readers });
+        self.round = Some(Round {
+            context: self.last_context,
+            begun_ms: now_ms,
+            readers,
+        });
         Some(self.last_context)
     }
 
@@ -70,7 +81,11 @@ impl Reads {
     }
 
     pub(crate) fn lost(&mut self, context: u64, now_ms: u64) {
-        if self.round.as_ref().is_some_and(|round| round.context == context) {
+        if self
+            .round
+            .as_ref()
+            .is_some_and(|round| round.context == context)
+        {
             self.not_before_ms = now_ms + crate::limits::DROPPED_PAUSE_MS;
             self.again();
         }
@@ -78,12 +93,19 @@ impl Reads {
 
     /// The readers of a round that is lost, if it is the present one.
     pub(crate) fn give_up(&mut self, context: u64) -> Vec<Reader> {
-        self.round.take_if(|round| round.context == context).map(|round| round.readers).unwrap_or_default()
+        self.round
+            .take_if(|round| round.context == context)
+            .map(|round| round.readers)
+            .unwrap_or_default()
     }
 
     pub(crate) fn confirm(&mut self, context: u64, index: u64, now_ms: u64) {
         if let Some(round) = self.round.take_if(|round| round.context == context) {
-            self.confirmed.push(Confirmed { index, since_ms: now_ms, readers: round.readers });
+            self.confirmed.push(Confirmed {
+                index,
+                since_ms: now_ms,
+                readers: round.readers,
+            });
         }
     }
 
@@ -98,13 +120,19 @@ impl Reads {
     }
 
     fn take_confirmed(&mut self, wanted: impl Fn(&Confirmed) -> bool) -> Vec<Reader> {
-        self.confirmed.extract_if(.., |confirmed| wanted(confirmed)).flat_map(|confirmed| confirmed.readers).collect()
+        self.confirmed
+            .extract_if(.., |confirmed| wanted(confirmed))
+            .flat_map(|confirmed| confirmed.readers)
+            .collect()
     }
 
     /// Takes all pending readers, when leadership or the leader is lost.
     pub(crate) fn abandon(&mut self) -> Vec<Reader> {
         self.again();
-        let confirmed = self.confirmed.drain(..).flat_map(|confirmed| confirmed.readers);
+        let confirmed = self
+            .confirmed
+            .drain(..)
+            .flat_map(|confirmed| confirmed.readers);
         let mut readers: Vec<Reader> = confirmed.collect();
         readers.append(&mut self.waiting);
         readers
@@ -116,7 +144,11 @@ mod tests {
     use super::*;
 
     fn renewal(nonce: u64) -> Reader {
-        Reader::Renewal { call: CallId(1), session: 1, nonce }
+        Reader::Renewal {
+            call: CallId(1),
+            session: 1,
+            nonce,
+        }
     }
 
     #[test]
@@ -128,7 +160,10 @@ mod tests {
         assert_eq!(reads.next_round(10), None);
         reads.confirm(1, 50, 10);
         assert!(reads.ready(49).is_empty());
-        assert!(matches!(reads.ready(50)[..], [Reader::Renewal { nonce: 1, .. }]));
+        assert!(matches!(
+            reads.ready(50)[..],
+            [Reader::Renewal { nonce: 1, .. }]
+        ));
         assert_eq!(reads.next_round(20), Some(2));
         reads.lost(2, 20);
         assert_eq!(reads.next_round(30), None);

@@ -13,5 +13,10 @@ pub fn replay(state: &mut State, index: u64, data: &Bytes) -> Result<Vec<(u32, B
         Event::SegmentCut { number, data, .. } => Some((number, data)),
         _ => None,
     };
-    Ok(state.apply(index, &entry).events.into_iter().filter_map(cut).collect())
+    Ok(state
+        .apply(index, &entry)
+        .events
+        .into_iter()
+        .filter_map(cut)
+        .collect())
 }

@@ -24,7 +24,10 @@ impl Snapshots {
 
     /// The state was replaced. A snapshot that still waits for segments is of the old one, and is never asked for.
     pub(crate) fn restored(&mut self) {
-        *self = Self { running: self.running && self.waiting.is_none(), ..Self::default() };
+        *self = Self {
+            running: self.running && self.waiting.is_none(),
+            ..Self::default()
+        };
     }
 
     /// A follower needs a snapshot that is newer than the last.
@@ -40,14 +43,28 @@ impl Snapshots {
     /// Requests a snapshot when one is due. Its segments must be on the disk first, as compaction drops their entries.
     pub(crate) fn take(&mut self, context: &mut Context, history: &History) {
         let (state, settings) = (context.state(), context.settings());
-        let due = self.bytes >= settings.snapshot_bytes || self.commands >= settings.snapshot_commands || self.wanted;
+        let due = self.bytes >= settings.snapshot_bytes
+            || self.commands >= settings.snapshot_commands
+            || self.wanted;
         if due && !self.running && self.term > 0 {
             let (index, term) = (context.applied_index(), self.term);
-            let snapshot = Effect::Snapshot { index, term, state: Box::new(state.clone()) };
+            let snapshot = Effect::Snapshot {
+                index,
+                term,
+                state: Box::new(state.clone()),
+            };
             let waiting = Some((state.segments().len() as u32, snapshot));
-            *self = Self { running: true, waiting, term, ..Self::default() };
+            *self = Self {
+                running: true,
+                waiting,
+                term,
+                ..Self::default()
+            };
         }
-        if let Some((_, snapshot)) = self.waiting.take_if(|(through, _)| history.has_stored(*through)) {
+        if let Some((_, snapshot)) = self
+            .waiting
+            .take_if(|(through, _)| history.has_stored(*through))
+        {
             context.emit(snapshot);
         }
     }

@@ -37,25 +37,42 @@ impl WallClocks {
     pub(crate) fn heard(&mut self, member: u64, now_ms: u64, wall_ms: i64) {
         // A member of an older release reports 0.
         if wall_ms != 0 {
-            self.others.insert(member, (now_ms, wall_ms.saturating_sub(now_ms as i64)));
+            self.others
+                .insert(member, (now_ms, wall_ms.saturating_sub(now_ms as i64)));
             self.settle(now_ms);
         }
     }
 
     fn settle(&mut self, now_ms: u64) {
-        self.others.retain(|_, (heard_ms, _)| *heard_ms + limits::MAX_CLOCK_READING_AGE_MS >= now_ms);
-        let mut clocks: Vec<i64> = self.others.values().map(|(_, clock)| *clock).chain([self.own_ms]).collect();
+        self.others
+            .retain(|_, (heard_ms, _)| *heard_ms + limits::MAX_CLOCK_READING_AGE_MS >= now_ms);
+        let mut clocks: Vec<i64> = self
+            .others
+            .values()
+            .map(|(_, clock)| *clock)
+            .chain([self.own_ms])
+            .collect();
         clocks.sort_unstable();
         let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
         // With two middle values, the one closer to the previous choice wins.
         let before = self.believed_ms.unwrap_or(self.own_ms);
-        let middle = if low.abs_diff(before) <= high.abs_diff(before) { low } else { high };
-        self.believed_ms = Some(if agree(middle, self.own_ms) { self.own_ms } else { middle });
+        let middle = if low.abs_diff(before) <= high.abs_diff(before) {
+            low
+        } else {
+            high
+        };
+        self.believed_ms = Some(if agree(middle, self.own_ms) {
+            self.own_ms
+        } else {
+            middle
+        });
     }
 
     /// The time of day, milliseconds since the Unix epoch.
     pub(crate) fn at(&self, now_ms: u64) -> i64 {
-        self.believed_ms.unwrap_or(self.own_ms).saturating_add(now_ms as i64)
+        self.believed_ms
+            .unwrap_or(self.own_ms)
+            .saturating_add(now_ms as i64)
     }
 
     /// The latest time that a majority of the `voters` have passed, by clocks that agree with each other. `own` is this
@@ -66,12 +83,16 @@ impl WallClocks {
         }
         let clock = |voter: &u64| match self.others.get(voter) {
             _ if *voter == own => Some(self.own_ms),
-            Some((heard_ms, clock)) if heard_ms + limits::MAX_CLOCK_READING_AGE_MS >= now_ms => Some(*clock),
+            Some((heard_ms, clock)) if heard_ms + limits::MAX_CLOCK_READING_AGE_MS >= now_ms => {
+                Some(*clock)
+            }
             Some(_) | None => None,
         };
         let mut clocks: Vec<i64> = voters.iter().filter_map(clock).collect();
         clocks.sort_unstable();
-        let majority = clocks.windows(voters.len() / 2 + 1).rfind(|some| agree(some[0], some[some.len() - 1]))?;
+        let majority = clocks
+            .windows(voters.len() / 2 + 1)
+            .rfind(|some| agree(some[0], some[some.len() - 1]))?;
         Some(majority[0].saturating_add(now_ms as i64))
     }
 
@@ -82,8 +103,14 @@ impl WallClocks {
 
     /// The lead of this machine's clock over the clock in use; 0 when they agree.
     pub(crate) fn off_ms(&self) -> i64 {
-        let off_ms = self.own_ms.saturating_sub(self.believed_ms.unwrap_or(self.own_ms));
-        if off_ms.unsigned_abs() > limits::MAX_CLOCK_SKEW_MS { off_ms } else { 0 }
+        let off_ms = self
+            .own_ms
+            .saturating_sub(self.believed_ms.unwrap_or(self.own_ms));
+        if off_ms.unsigned_abs() > limits::MAX_CLOCK_SKEW_MS {
+            off_ms
+        } else {
+            0
+        }
     }
 
     /// The number of jumps of this machine's wall clock.
@@ -113,9 +140,17 @@ mod tests {
         for others in [&[2][..], &[2, 3]] {
             let mut wall = WallClocks::default();
             assert_eq!(read(&mut wall, 1_000, 0), 0);
-            others.iter().for_each(|member| wall.heard(*member, 1_000, EPOCH + 1_100));
-            assert_eq!((read(&mut wall, 2_000, DAYS), wall.off_ms().signum()), (100, 1));
-            assert_eq!((read(&mut wall, 7_000, 5), wall.off_ms(), wall.jumps()), (5, 0, 2));
+            others
+                .iter()
+                .for_each(|member| wall.heard(*member, 1_000, EPOCH + 1_100));
+            assert_eq!(
+                (read(&mut wall, 2_000, DAYS), wall.off_ms().signum()),
+                (100, 1)
+            );
+            assert_eq!(
+                (read(&mut wall, 7_000, 5), wall.off_ms(), wall.jumps()),
+                (5, 0, 2)
+            );
         }
     }
 
@@ -124,25 +159,38 @@ mod tests {
         let agreed = |own_ms: i64, others: &[i64], later_ms: u64| {
             let mut wall = WallClocks::default();
             wall.read(0, EPOCH + own_ms);
-            others.iter().zip(2..).for_each(|(ahead_ms, member)| wall.heard(member, 0, EPOCH + ahead_ms));
-            wall.agreed_at(later_ms, 1, &[1, 2, 3]).map(|time_ms| time_ms - EPOCH - later_ms as i64)
+            others
+                .iter()
+                .zip(2..)
+                .for_each(|(ahead_ms, member)| wall.heard(member, 0, EPOCH + ahead_ms));
+            wall.agreed_at(later_ms, 1, &[1, 2, 3])
+                .map(|time_ms| time_ms - EPOCH - later_ms as i64)
         };
         assert_eq!(agreed(0, &[], 0), None);
         assert_eq!(agreed(500, &[0, 900], 0), Some(500));
         assert_eq!(agreed(DAYS, &[0, 900], 0), Some(0));
         assert_eq!(agreed(DAYS, &[0], 0), None);
         assert_eq!(agreed(0, &[2_001, -2_001], 0), None);
-        assert_eq!(agreed(0, &[0, 0], limits::MAX_CLOCK_READING_AGE_MS + 1), None);
+        assert_eq!(
+            agreed(0, &[0, 0], limits::MAX_CLOCK_READING_AGE_MS + 1),
+            None
+        );
     }
 
     #[test]
     fn who_is_alone_follows_its_clock_there_and_back() {
         let mut wall = WallClocks::default();
-        assert_eq!([0, DAYS, 3, -DAYS, 1].map(|ahead| read(&mut wall, 1_000, ahead)), [0, DAYS, 3, -DAYS, 1]);
+        assert_eq!(
+            [0, DAYS, 3, -DAYS, 1].map(|ahead| read(&mut wall, 1_000, ahead)),
+            [0, DAYS, 3, -DAYS, 1]
+        );
         assert_eq!((wall.off_ms(), wall.jumps()), (0, 4));
         // A stale reading of another member is ignored.
         wall.heard(2, 1_000, EPOCH + 1_000);
-        assert_eq!(read(&mut wall, 2_000 + limits::MAX_CLOCK_READING_AGE_MS, DAYS), DAYS);
+        assert_eq!(
+            read(&mut wall, 2_000 + limits::MAX_CLOCK_READING_AGE_MS, DAYS),
+            DAYS
+        );
     }
 
     #[test]

@@ -41,8 +41,11 @@ impl Postponed {
     pub(super) fn prune(&mut self, state: &State) {
         self.0.retain(|id, Firing { refused, .. }| {
             state.schedule_by_id(*id).is_some_and(|schedule| {
-                let is_open =
-                    if refused.waited { state.startable_slot(schedule).is_some() } else { schedule.paused.is_none() };
+                let is_open = if refused.waited {
+                    state.startable_slot(schedule).is_some()
+                } else {
+                    schedule.paused.is_none()
+                };
                 is_open && schedule.version == refused.version
             })
         });
@@ -50,7 +53,9 @@ impl Postponed {
 
     /// The firing to try now, given the one that is `due`. A postponed slot whose time is over is recorded as refused.
     pub(super) fn next(&self, id: u64, due: FireSchedule, now_ms: u64) -> Option<FireSchedule> {
-        let Some(Firing { refused, retry_ms }) = self.0.get(&id) else { return Some(due) };
+        let Some(Firing { refused, retry_ms }) = self.0.get(&id) else {
+            return Some(due);
+        };
         if !refused.waited && due.missed_ms >= refused.slot.as_ref().map(|slot| slot.time_ms) {
             return Some(refused.clone());
         }
@@ -60,6 +65,10 @@ impl Postponed {
     /// A sentence about a schedule's postponed slot.
     pub(super) fn warning(&self, schedule: &Schedule) -> Option<String> {
         let FireSchedule { slot, refusal, .. } = self.get(schedule.id)?;
-        Some(format!("slot {} waits until its jobs are accepted: {}", slot.as_ref()?.text, refusal.as_ref()?.message))
+        Some(format!(
+            "slot {} waits until its jobs are accepted: {}",
+            slot.as_ref()?.text,
+            refusal.as_ref()?.message
+        ))
     }
 }

@@ -42,16 +42,30 @@ pub(super) struct PendingWrite {
 
 #[derive(Debug)]
 pub(super) enum Kind {
-    Set { definition: ScheduleDefinition, jobs: v1::SubmitJobsRequest, dry_run: bool },
-    Run { version: u64 },
+    Set {
+        definition: ScheduleDefinition,
+        jobs: v1::SubmitJobsRequest,
+        dry_run: bool,
+    },
+    Run {
+        version: u64,
+    },
     Backfill,
 }
 
 impl Questions {
-    pub(super) fn ask(&mut self, context: &mut Context, question: Question, purpose: Purpose) -> u64 {
+    pub(super) fn ask(
+        &mut self,
+        context: &mut Context,
+        question: Question,
+        purpose: Purpose,
+    ) -> u64 {
         self.last_ticket += 1;
         self.open.insert(self.last_ticket, purpose);
-        context.emit(Effect::AskCalendar { ticket: self.last_ticket, question });
+        context.emit(Effect::AskCalendar {
+            ticket: self.last_ticket,
+            question,
+        });
         self.last_ticket
     }
 
@@ -66,6 +80,10 @@ impl Questions {
 }
 
 pub(super) fn expression_of(schedule: &Schedule) -> Expression {
-    let (cron, tz) = schedule.definition.as_ref().map(|one| (one.cron.clone(), one.tz.clone())).unwrap_or_default();
+    let (cron, tz) = schedule
+        .definition
+        .as_ref()
+        .map(|one| (one.cron.clone(), one.tz.clone()))
+        .unwrap_or_default();
     Expression { cron, tz }
 }

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::{
-    internal::{EndDelays, FireSchedule, Request, Slot, command::Command, state_schedules::Schedule},
+    internal::{
+        EndDelays, FireSchedule, Request, Slot, command::Command, state_schedules::Schedule,
+    },
     v1::RunTrigger,
 };
 use scheduler::SLOT_AHEAD_MS;
@@ -95,9 +97,11 @@ impl Timetable {
     }
 
     pub(super) fn learn(&mut self, id: u64, ticket: u64, slots: Option<Vec<Slot>>) {
-        let is_awaited = |window: &&mut Window| matches!(window.slots, Slots::Asked(asked) if asked == ticket);
+        let is_awaited =
+            |window: &&mut Window| matches!(window.slots, Slots::Asked(asked) if asked == ticket);
         if let Some(window) = self.windows.get_mut(&id).filter(is_awaited) {
-            let slots = slots.filter(|slots| slots.last().is_some_and(|last| last.time_ms > window.at_ms));
+            let slots =
+                slots.filter(|slots| slots.last().is_some_and(|last| last.time_ms > window.at_ms));
             window.slots = slots.map_or(Slots::Unknown, Slots::Known);
             self.wake();
         }
@@ -106,7 +110,10 @@ impl Timetable {
     pub(super) fn end_delays(&mut self, context: &mut Context, until_ms: i64) {
         if !self.is_ending_delays && context.state().is_due_by_clock(until_ms) {
             self.is_ending_delays = true;
-            context.propose_urgent(Command::EndDelays(EndDelays { until_ms }), Waiter::Timetable(None));
+            context.propose_urgent(
+                Command::EndDelays(EndDelays { until_ms }),
+                Waiter::Timetable(None),
+            );
         }
     }
 
@@ -116,17 +123,20 @@ impl Timetable {
         }
         // A clone takes microseconds, and leaves the context free for proposals.
         let state = context.state().clone();
-        self.windows.retain(|id, _| state.schedule_by_id(*id).is_some());
+        self.windows
+            .retain(|id, _| state.schedule_by_id(*id).is_some());
         self.postponed.prune(&state);
         let (mut next_ms, mut cost) = (time_ms.saturating_add(IDLE_MS), 0);
         self.stalled = 0;
         for schedule in state.schedules() {
-            let mut firing = state.startable_slot(schedule).map(|(slot, trigger)| FireSchedule {
-                slot: Some(slot.clone()),
-                trigger: trigger.into(),
-                waited: true,
-                ..FireSchedule::default()
-            });
+            let mut firing = state
+                .startable_slot(schedule)
+                .map(|(slot, trigger)| FireSchedule {
+                    slot: Some(slot.clone()),
+                    trigger: trigger.into(),
+                    waited: true,
+                    ..FireSchedule::default()
+                });
             if schedule.waiting.is_some() || !schedule.backfill.is_empty() {
                 next_ms = next_ms.min(time_ms.saturating_add(WAITING_MS));
             }
@@ -138,8 +148,11 @@ impl Timetable {
                 let slots = self.slots(context, questions, schedule, time_ms);
                 let is_stalled = is_ahead(schedule, time_ms) || matches!(slots, Slots::Unknown);
                 if let Slots::Known(slots) = slots {
-                    let (past, future) = slots.split_at(slots.partition_point(|slot| slot.time_ms <= time_ms));
-                    next_ms = future.first().map_or(next_ms, |slot| slot.time_ms.min(next_ms));
+                    let (past, future) =
+                        slots.split_at(slots.partition_point(|slot| slot.time_ms <= time_ms));
+                    next_ms = future
+                        .first()
+                        .map_or(next_ms, |slot| slot.time_ms.min(next_ms));
                     // The queued run goes first if it can, or it would make this slot an overlap. A backfill goes last.
                     if schedule.waiting.is_none() || firing.is_none() || is_postponed {
                         firing = due(schedule, past, time_ms).or(firing);
@@ -147,7 +160,8 @@ impl Timetable {
                 }
                 self.stalled += u64::from(is_stalled);
             }
-            let firing = firing.and_then(|due| self.postponed.next(schedule.id, due, context.now_ms()));
+            let firing =
+                firing.and_then(|due| self.postponed.next(schedule.id, due, context.now_ms()));
             if let Some(firing) = firing.filter(|_| !self.firing.contains(&schedule.id)) {
                 next_ms = time_ms;
                 if cost < PASS_COST {
@@ -159,7 +173,13 @@ impl Timetable {
     }
 
     /// A schedule's slots around a time. They are asked for if the known ones don't cover it.
-    fn slots(&mut self, context: &mut Context, questions: &mut Questions, schedule: &Schedule, at_ms: i64) -> &Slots {
+    fn slots(
+        &mut self,
+        context: &mut Context,
+        questions: &mut Questions,
+        schedule: &Schedule,
+        at_ms: i64,
+    ) -> &Slots {
         let covers = |window: &Window| {
             let is_used_up = |slots: &[Slot]| slots.last().is_none_or(|last| last.time_ms <= at_ms);
             window.version == schedule.version
@@ -167,20 +187,42 @@ impl Timetable {
                 && !matches!(&window.slots, Slots::Known(slots) if is_used_up(slots))
         };
         if !self.windows.get(&schedule.id).is_some_and(covers) {
-            let question = Question::Window { expression: expression_of(schedule), at_ms };
-            let slots = Slots::Asked(questions.ask(context, question, Purpose::Window(schedule.id)));
-            self.windows.insert(schedule.id, Window { version: schedule.version, at_ms, slots });
+            let question = Question::Window {
+                expression: expression_of(schedule),
+                at_ms,
+            };
+            let slots =
+                Slots::Asked(questions.ask(context, question, Purpose::Window(schedule.id)));
+            self.windows.insert(
+                schedule.id,
+                Window {
+                    version: schedule.version,
+                    at_ms,
+                    slots,
+                },
+            );
         }
         &self.windows[&schedule.id].slots
     }
 
     /// Completes a firing with the jobs that the owner may submit now, proposes or postpones it, and returns its cost.
-    fn propose(&mut self, context: &mut Context, schedule: &Schedule, mut fire: FireSchedule, time_ms: i64) -> usize {
-        fire.request = Some(Request { owner: schedule.owner.clone(), ..Request::default() });
+    fn propose(
+        &mut self,
+        context: &mut Context,
+        schedule: &Schedule,
+        mut fire: FireSchedule,
+        time_ms: i64,
+    ) -> usize {
+        fire.request = Some(Request {
+            owner: schedule.owner.clone(),
+            ..Request::default()
+        });
         (fire.name, fire.version) = (schedule.name.clone(), schedule.version);
         let mut passing = None;
-        if let Some(slot) =
-            fire.slot.as_ref().filter(|slot| fire.refusal.is_none() && fire.missed_ms != Some(slot.time_ms))
+        if let Some(slot) = fire
+            .slot
+            .as_ref()
+            .filter(|slot| fire.refusal.is_none() && fire.missed_ms != Some(slot.time_ms))
         {
             let caller = jobs::credentials(context.state(), schedule, time_ms);
             match caller.and_then(|caller| jobs::of_schedule(context, caller, schedule, slot)) {
@@ -190,13 +232,26 @@ impl Timetable {
             }
         }
         let cost = FIRING_COST + fire.jobs.len();
-        if let Some(refusal) = passing.or_else(|| context.state().passing_refusal(schedule, &fire).map(Into::into)) {
-            let refused = FireSchedule { jobs: Vec::new(), refusal: Some(shortened(refusal)), ..fire };
-            self.postponed.insert(schedule.id, refused, cost, context.now_ms());
+        if let Some(refusal) = passing.or_else(|| {
+            context
+                .state()
+                .passing_refusal(schedule, &fire)
+                .map(Into::into)
+        }) {
+            let refused = FireSchedule {
+                jobs: Vec::new(),
+                refusal: Some(shortened(refusal)),
+                ..fire
+            };
+            self.postponed
+                .insert(schedule.id, refused, cost, context.now_ms());
             return cost;
         }
         // If too many writes are waiting, the slot stays due.
-        match context.propose(Command::FireSchedule(fire), Waiter::Timetable(Some(schedule.id))) {
+        match context.propose(
+            Command::FireSchedule(fire),
+            Waiter::Timetable(Some(schedule.id)),
+        ) {
             Ok(()) => self.firing.insert(schedule.id),
             Err(_) => return PASS_COST,
         };
@@ -207,11 +262,27 @@ impl Timetable {
 
 /// The firing of the newest of the `past` slots, unless that is decided. Older undecided slots are missed.
 fn due(schedule: &Schedule, past: &[Slot], time_ms: i64) -> Option<FireSchedule> {
-    let mut undecided = past.iter().rev().take_while(|slot| slot.time_ms > schedule.last_slot_ms);
+    let mut undecided = past
+        .iter()
+        .rev()
+        .take_while(|slot| slot.time_ms > schedule.last_slot_ms);
     let slot = undecided.next()?;
-    let catch_up_ms = schedule.definition.as_ref().map_or(0, |definition| definition.catch_up_ms);
+    let catch_up_ms = schedule
+        .definition
+        .as_ref()
+        .map_or(0, |definition| definition.catch_up_ms);
     let is_late = time_ms.abs_diff(slot.time_ms) > catch_up_ms.max(MIN_CATCH_UP_MS);
-    let missed_ms = if is_late { Some(slot) } else { undecided.next() }.map(|missed| missed.time_ms);
+    let missed_ms = if is_late {
+        Some(slot)
+    } else {
+        undecided.next()
+    }
+    .map(|missed| missed.time_ms);
     let trigger = RunTrigger::Cron.into();
-    Some(FireSchedule { slot: Some(slot.clone()), trigger, missed_ms, ..FireSchedule::default() })
+    Some(FireSchedule {
+        slot: Some(slot.clone()),
+        trigger,
+        missed_ms,
+        ..FireSchedule::default()
+    })
 }

@@ -46,7 +46,9 @@ impl TrustedClock {
     /// Returns the agreed time `wall_ms` if it can be trusted. Only a leader knows `log_ms`.
     pub(super) fn read(&mut self, now_ms: u64, wall_ms: i64, log_ms: Option<u64>) -> Option<i64> {
         let lead = wall_ms.saturating_sub(now_ms as i64);
-        let earlier = self.candidate.filter(|(candidate, _)| is_near(*candidate, lead));
+        let earlier = self
+            .candidate
+            .filter(|(candidate, _)| is_near(*candidate, lead));
         let candidate = earlier.unwrap_or((lead, now_ms + STEADY_MS));
         let continues = match (self.trusted, self.logged, log_ms) {
             (Some(trusted), ..) => is_near(trusted, lead),
@@ -77,14 +79,24 @@ mod tests {
     const DAYS: i64 = 300 * 86_400_000;
 
     fn is_trusted(clock: &mut TrustedClock, now_ms: u64, ahead_ms: i64) -> bool {
-        clock.read(now_ms, EPOCH + now_ms as i64 + ahead_ms, Some(now_ms)).is_some()
+        clock
+            .read(now_ms, EPOCH + now_ms as i64 + ahead_ms, Some(now_ms))
+            .is_some()
     }
 
     #[test]
     fn a_jump_is_trusted_after_a_minute_and_a_return_at_once() {
         let mut clock = TrustedClock::default();
         clock.note_entry(0, EPOCH);
-        let readings = [(0, 0), (1_000, DAYS), (6_000, 0), (7_000, DAYS), (66_999, DAYS), (67_000, DAYS), (68_000, 0)];
+        let readings = [
+            (0, 0),
+            (1_000, DAYS),
+            (6_000, 0),
+            (7_000, DAYS),
+            (66_999, DAYS),
+            (67_000, DAYS),
+            (68_000, 0),
+        ];
         let trusted = readings.map(|(now_ms, ahead_ms)| is_trusted(&mut clock, now_ms, ahead_ms));
         assert_eq!(trusted, [true, false, true, false, false, true, false]);
     }
@@ -94,6 +106,9 @@ mod tests {
         let mut clock = TrustedClock::default();
         clock.note_entry(0, EPOCH);
         clock.note_entry(1_000, EPOCH + 1_000 + DAYS);
-        assert_eq!([2_000, 60_000, 61_000].map(|now_ms| is_trusted(&mut clock, now_ms, DAYS)), [false, false, true]);
+        assert_eq!(
+            [2_000, 60_000, 61_000].map(|now_ms| is_trusted(&mut clock, now_ms, DAYS)),
+            [false, false, true]
+        );
     }
 }

@@ -78,10 +78,15 @@ impl WatchScope {
             Self::Jobs(jobs) => jobs.contains(&job),
             Self::Labels(wanted, sight) => {
                 let has = |labels: &BTreeMap<String, String>| {
-                    wanted.iter().all(|(name, value)| labels.get(name) == Some(value))
+                    wanted
+                        .iter()
+                        .all(|(name, value)| labels.get(name) == Some(value))
                 };
-                let seen =
-                    |sight: &Visibility| state.whose(job).is_some_and(|(owner, queue)| sight.includes(owner, queue));
+                let seen = |sight: &Visibility| {
+                    state
+                        .whose(job)
+                        .is_some_and(|(owner, queue)| sight.includes(owner, queue))
+                };
                 state.labels(job).is_some_and(has) && sight.as_ref().is_none_or(seen)
             }
         }
@@ -150,7 +155,11 @@ impl Watcher {
             }
             Change::Tasks(..) => return,
         }
-        let patience_ms = if self.patience_ms > 0 && change.may_end(state) { 0 } else { self.patience_ms };
+        let patience_ms = if self.patience_ms > 0 && change.may_end(state) {
+            0
+        } else {
+            self.patience_ms
+        };
         let due_ms = now_ms + patience_ms;
         self.due_ms = Some(self.due_ms.map_or(due_ms, |due| due.min(due_ms)));
     }
@@ -161,7 +170,8 @@ impl Watcher {
 
     /// Recounts the pending changes after some were sent.
     fn count_notes(&mut self) {
-        self.notes = self.changed_jobs.len() + self.changed_tasks.values().map(Vec::len).sum::<usize>();
+        self.notes =
+            self.changed_jobs.len() + self.changed_tasks.values().map(Vec::len).sum::<usize>();
     }
 
     /// Drops the pending changes and schedules a reset.
@@ -186,7 +196,14 @@ impl Watcher {
     }
 
     /// Sends the next message, which shows the state at `index`, or ends a watch that can't go on.
-    pub fn feed(&mut self, context: &mut Context, history: &mut History, held: &AnswerCache, call: CallId, index: u64) {
+    pub fn feed(
+        &mut self,
+        context: &mut Context,
+        history: &mut History,
+        held: &AnswerCache,
+        call: CallId,
+        index: u64,
+    ) {
         let now_ms = context.now_ms();
         if self.is_forgotten(now_ms) {
             context.finish(call, Err(refusal::not_read()));
@@ -197,7 +214,11 @@ impl Watcher {
             return;
         }
         // The end of a job that was removed meanwhile can't be told any more: the reader has to list again.
-        if self.changed_jobs.iter().any(|job| context.state().was_removed(*job)) {
+        if self
+            .changed_jobs
+            .iter()
+            .any(|job| context.state().was_removed(*job))
+        {
             self.forget(now_ms);
         }
         if std::mem::take(&mut self.anew) {
@@ -209,7 +230,11 @@ impl Watcher {
         }
         if context.state().moved_jobs() > 0 {
             // A job that has ended may have moved to the history before the reader had room to hear of it.
-            let changed = self.changed_jobs.iter().chain(self.changed_tasks.keys()).copied();
+            let changed = self
+                .changed_jobs
+                .iter()
+                .chain(self.changed_tasks.keys())
+                .copied();
             let (changed, detail): (Vec<u64>, _) = (changed.collect(), detail_of(self.tasks));
             if !history.has_or_fetches(context, call, changed, detail) {
                 return;
@@ -224,13 +249,21 @@ impl Watcher {
             if !later.is_empty() {
                 self.changed_tasks.insert(job, later);
             }
-            let ordinals = now.iter().flat_map(|range| range.first..range.first + range.count);
+            let ordinals = now
+                .iter()
+                .flat_map(|range| range.first..range.first + range.count);
             let state = history.state_for(context, call, job);
-            tasks.extend(ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))));
+            tasks.extend(
+                ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))),
+            );
         }
         held.tell(&mut tasks, limits::MAX_WATCH_ANSWERS_BYTES);
         let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
-        let answers = tasks.iter().filter_map(|task| task.answer.as_ref()).map(Bytes::len).sum::<usize>();
+        let answers = tasks
+            .iter()
+            .filter_map(|task| task.answer.as_ref())
+            .map(Bytes::len)
+            .sum::<usize>();
         let (mut jobs, mut job_bytes) = (Vec::new(), 0);
         // A job's end is sent last, so that a reader who sees it has seen all of its tasks.
         while self.changed_tasks.is_empty()
@@ -248,30 +281,59 @@ impl Watcher {
             // Jobs in the history don't change any more: those fetched for this watch are shown, and not needed again.
             history.remove(call);
         }
-        self.untaken.sent(answers + job_bytes + TASK_BYTES * tasks.len(), now_ms);
-        let resume_token = if whole { resume_token(context, index) } else { String::new() };
-        let response = WatchJobsResponse { resume_token, index, reset: false, jobs, tasks };
+        self.untaken
+            .sent(answers + job_bytes + TASK_BYTES * tasks.len(), now_ms);
+        let resume_token = if whole {
+            resume_token(context, index)
+        } else {
+            String::new()
+        };
+        let response = WatchJobsResponse {
+            resume_token,
+            index,
+            reset: false,
+            jobs,
+            tasks,
+        };
         context.respond(call, call_response::Response::WatchJobs(response));
     }
 
     /// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
     fn removed_untold(&self, state: &State) -> Option<u64> {
-        let WatchScope::Jobs(all) = &self.wanted else { return None };
+        let WatchScope::Jobs(all) = &self.wanted else {
+            return None;
+        };
         let untold = if self.anew { all } else { &self.changed_jobs };
         untold.iter().copied().find(|job| state.was_removed(*job))
     }
 
     /// Sends a reset, with the current state of jobs watched by number.
-    pub fn send_reset(&mut self, context: &mut Context, history: &History, call: CallId, index: u64) {
+    pub fn send_reset(
+        &mut self,
+        context: &mut Context,
+        history: &History,
+        call: CallId,
+        index: u64,
+    ) {
         let jobs: Vec<v1::Job> = match &self.wanted {
-            WatchScope::Jobs(jobs) => {
-                jobs.iter().filter_map(|job| history.state_for(context, call, *job).job(*job)).collect()
-            }
+            WatchScope::Jobs(jobs) => jobs
+                .iter()
+                .filter_map(|job| history.state_for(context, call, *job).job(*job))
+                .collect(),
             WatchScope::Labels(..) => Vec::new(),
         };
         let resume_token = resume_token(context, index);
-        self.untaken.sent(jobs.iter().map(|job| job.encoded_len()).sum(), context.now_ms());
-        let reset = WatchJobsResponse { resume_token, index, reset: true, jobs, tasks: Vec::new() };
+        self.untaken.sent(
+            jobs.iter().map(|job| job.encoded_len()).sum(),
+            context.now_ms(),
+        );
+        let reset = WatchJobsResponse {
+            resume_token,
+            index,
+            reset: true,
+            jobs,
+            tasks: Vec::new(),
+        };
         context.respond(call, call_response::Response::WatchJobs(reset));
     }
 }
@@ -305,7 +367,11 @@ fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
 
 /// The first `room` ordinals, and the rest.
 fn split_ranges(ranges: Vec<OrdinalRange>, room: usize) -> (Vec<OrdinalRange>, Vec<OrdinalRange>) {
-    let (mut now, mut later, mut left) = (Vec::new(), Vec::new(), u32::try_from(room).unwrap_or(u32::MAX));
+    let (mut now, mut later, mut left) = (
+        Vec::new(),
+        Vec::new(),
+        u32::try_from(room).unwrap_or(u32::MAX),
+    );
     for range in ranges {
         let count = range.count.min(left);
         left -= count;
@@ -330,7 +396,13 @@ mod tests {
     #[test]
     fn ranges_that_touch_are_joined() {
         let mut ranges = Vec::new();
-        for added in [range(5, 2), range(0, 1), range(1, 2), range(10, 1), range(4, 3)] {
+        for added in [
+            range(5, 2),
+            range(0, 1),
+            range(1, 2),
+            range(10, 1),
+            range(4, 3),
+        ] {
             add_range(&mut ranges, added);
         }
         assert_eq!(ranges, [range(0, 3), range(4, 3), range(10, 1)]);

@@ -10,7 +10,10 @@ use proto::{
     ErrorReason,
     internal::{NoteRefusal, Refusal, Request, call_response::Response, command::Command},
     limits::EXEC_PIECE_BYTES,
-    v1::{ExecAnswer, ExecOrder, ExecTaskRequest, coordinator_message::Message, exec_answer, exec_task_request::Step},
+    v1::{
+        ExecAnswer, ExecOrder, ExecTaskRequest, coordinator_message::Message, exec_answer,
+        exec_task_request::Step,
+    },
 };
 use scheduler::{LogLocation, State};
 
@@ -66,29 +69,85 @@ impl Execs {
     ) -> Result<(), Refusal> {
         check(&request)?;
         let is_start = matches!(request.step, Some(Step::Start(_)));
-        let (target, LogLocation { key, session, .. }) = locate(context.state(), &request, is_start)?;
+        let (target, LogLocation { key, session, .. }) =
+            locate(context.state(), &request, is_start)?;
         let stream = sessions.stream_of(session).ok_or_else(no_answer)?;
-        let port = if let Some(Step::Start(start)) = &request.step { start.forward_port } else { 0 };
-        if port > 0 && !sessions.build(session).is_some_and(|build| build.has_results) {
+        let port = if let Some(Step::Start(start)) = &request.step {
+            start.forward_port
+        } else {
+            0
+        };
+        if port > 0
+            && !sessions
+                .build(session)
+                .is_some_and(|build| build.has_results)
+        {
             let message = format!("the worker of {target} is too old to forward ports");
-            return Err(refusal(Code::FailedPrecondition, ErrorReason::ExecRefused, message, "upgrade the worker"));
+            return Err(refusal(
+                Code::FailedPrecondition,
+                ErrorReason::ExecRefused,
+                message,
+                "upgrade the worker",
+            ));
         }
         let is_read = matches!(request.step, Some(Step::Read(_)));
         let has_room = |session, most| self.has_room(&caller.name, session, is_read, most);
-        if !has_room(None, STEPS) || !has_room(Some(session), if is_read { READS_OF_WORKER } else { STEPS_OF_WORKER }) {
+        if !has_room(None, STEPS)
+            || !has_room(
+                Some(session),
+                if is_read {
+                    READS_OF_WORKER
+                } else {
+                    STEPS_OF_WORKER
+                },
+            )
+        {
             return Err(refusal::overloaded("calls of `task exec`"));
         }
         if is_start {
             context.check_disk()?;
-            let (owner, from, id) = (caller.name.clone(), caller.address.clone(), request.exec_id.clone());
-            let request = Some(Request { owner, from, id, ..Request::default() });
-            let target = if port > 0 { format!("{target} port {port}") } else { target };
-            let note = NoteRefusal { request, call: "ExecTask".to_owned(), target, reason: String::new() };
+            let (owner, from, id) = (
+                caller.name.clone(),
+                caller.address.clone(),
+                request.exec_id.clone(),
+            );
+            let request = Some(Request {
+                owner,
+                from,
+                id,
+                ..Request::default()
+            });
+            let target = if port > 0 {
+                format!("{target} port {port}")
+            } else {
+                target
+            };
+            let note = NoteRefusal {
+                request,
+                call: "ExecTask".to_owned(),
+                target,
+                reason: String::new(),
+            };
             context.propose(Command::NoteRefusal(note), Waiter::Exec(*call))?;
         }
         let (caller, until_ms) = (caller.name.clone(), context.now_ms() + STEP_TIMEOUT_MS);
-        let order = ExecOrder { call: call.0, attempt: Some(key), caller: caller.clone(), request: Some(request) };
-        self.waiting.insert(*call, PendingStep { caller, session, stream, is_read, until_ms, order: Some(order) });
+        let order = ExecOrder {
+            call: call.0,
+            attempt: Some(key),
+            caller: caller.clone(),
+            request: Some(request),
+        };
+        self.waiting.insert(
+            *call,
+            PendingStep {
+                caller,
+                session,
+                stream,
+                is_read,
+                until_ms,
+                order: Some(order),
+            },
+        );
         if !is_start {
             self.send(context, *call);
         }
@@ -97,7 +156,10 @@ impl Execs {
 
     /// Hands a step to its worker, unless the call has ended.
     pub(crate) fn send(&mut self, context: &mut Context, call: CallId) {
-        if let Some(waiting) = self.waiting.get_mut(&call).filter(|_| context.calls().contains(call))
+        if let Some(waiting) = self
+            .waiting
+            .get_mut(&call)
+            .filter(|_| context.calls().contains(call))
             && let Some(order) = waiting.order.take()
         {
             context.send_worker(waiting.stream, Message::Exec(order));
@@ -107,19 +169,30 @@ impl Execs {
     /// Takes an answer, from the stream that was asked and from no other.
     pub(crate) fn answered(&mut self, context: &mut Context, stream: CallId, answer: ExecAnswer) {
         let call = CallId(answer.call);
-        if !self.waiting.get(&call).is_some_and(|waiting| waiting.stream == stream && waiting.order.is_none()) {
+        if !self
+            .waiting
+            .get(&call)
+            .is_some_and(|waiting| waiting.stream == stream && waiting.order.is_none())
+        {
             return;
         }
         self.waiting.remove(&call);
         match answer.result {
-            Some(exec_answer::Result::Response(response)) if response.encoded_len() <= ANSWER_BYTES => {
+            Some(exec_answer::Result::Response(response))
+                if response.encoded_len() <= ANSWER_BYTES =>
+            {
                 context.reply(call, Response::ExecTask(response));
             }
             Some(exec_answer::Result::Refusal(why)) => {
                 let hint = "check the task with `millgrid explain`, and try again";
                 context.finish(
                     call,
-                    Err(refusal(Code::FailedPrecondition, ErrorReason::ExecRefused, staging::line(&why), hint)),
+                    Err(refusal(
+                        Code::FailedPrecondition,
+                        ErrorReason::ExecRefused,
+                        staging::line(&why),
+                        hint,
+                    )),
                 );
             }
             Some(exec_answer::Result::Response(_)) | None => context.finish(call, Err(no_answer())),
@@ -133,7 +206,8 @@ impl Execs {
         }
         self.looked_ms = context.now_ms();
         self.waiting.retain(|call, waiting| {
-            let stays = context.now_ms() < waiting.until_ms && context.calls().contains(waiting.stream);
+            let stays =
+                context.now_ms() < waiting.until_ms && context.calls().contains(waiting.stream);
             if !stays {
                 context.finish(*call, Err(no_answer()));
             }
@@ -142,65 +216,122 @@ impl Execs {
     }
 
     fn has_room(&self, caller: &str, session: Option<u64>, is_read: bool, most: usize) -> bool {
-        let all = self
-            .waiting
-            .values()
-            .filter(|waiting| waiting.is_read == is_read && session.is_none_or(|session| waiting.session == session));
-        let own = all.clone().filter(|waiting| waiting.caller == caller).count();
+        let all = self.waiting.values().filter(|waiting| {
+            waiting.is_read == is_read && session.is_none_or(|session| waiting.session == session)
+        });
+        let own = all
+            .clone()
+            .filter(|waiting| waiting.caller == caller)
+            .count();
         own < share(most, all.count() - own)
     }
 }
 
 fn check(request: &ExecTaskRequest) -> Result<(), Refusal> {
     let id = &request.exec_id;
-    if !(1..=ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-        return Err(invalid("exec_id", format!("not 1 to {ID_BYTES} letters, digits and dashes"), "use a random UUID"));
+    if !(1..=ID_BYTES).contains(&id.len())
+        || !id
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    {
+        return Err(invalid(
+            "exec_id",
+            format!("not 1 to {ID_BYTES} letters, digits and dashes"),
+            "use a random UUID",
+        ));
     }
-    let too_long = |field, hint| Err(invalid(field, format!("more than {EXEC_PIECE_BYTES} bytes"), hint));
+    let too_long = |field, hint| {
+        Err(invalid(
+            field,
+            format!("more than {EXEC_PIECE_BYTES} bytes"),
+            hint,
+        ))
+    };
     match &request.step {
-        Some(Step::Start(start)) if start.forward_port > u16::MAX.into() => {
-            Err(invalid("forward_port", format!("invalid port {}", start.forward_port), "give one from 1 to 65535"))
-        }
+        Some(Step::Start(start)) if start.forward_port > u16::MAX.into() => Err(invalid(
+            "forward_port",
+            format!("invalid port {}", start.forward_port),
+            "give one from 1 to 65535",
+        )),
         Some(Step::Start(start)) if start.forward_port > 0 && !start.command.is_empty() => {
-            Err(invalid("forward_port", "a forwarded connection has no command", "give a port or a command"))
+            Err(invalid(
+                "forward_port",
+                "a forwarded connection has no command",
+                "give a port or a command",
+            ))
         }
         Some(Step::Start(start))
-            if start.forward_port == 0 && start.command.first().is_none_or(|program| program.is_empty()) =>
+            if start.forward_port == 0
+                && start
+                    .command
+                    .first()
+                    .is_none_or(|program| program.is_empty()) =>
         {
-            Err(invalid("command", "the command is empty", "name a program, e.g. `bash`"))
+            Err(invalid(
+                "command",
+                "the command is empty",
+                "name a program, e.g. `bash`",
+            ))
         }
         Some(Step::Start(start)) if start.encoded_len() > EXEC_PIECE_BYTES => {
             too_long("command", "pass a long script on standard input")
         }
-        Some(Step::Write(write)) if write.data.len() > EXEC_PIECE_BYTES => too_long("data", "send smaller pieces"),
+        Some(Step::Write(write)) if write.data.len() > EXEC_PIECE_BYTES => {
+            too_long("data", "send smaller pieces")
+        }
         _ => Ok(()),
     }
 }
 
 /// The task's name, and where its attempt is. A command's last output may be read after the attempt has ended.
-fn locate(state: &State, request: &ExecTaskRequest, is_start: bool) -> Result<(String, LogLocation), Refusal> {
+fn locate(
+    state: &State,
+    request: &ExecTaskRequest,
+    is_start: bool,
+) -> Result<(String, LogLocation), Refusal> {
     let job = request.job_id;
     let not_running = |what: &str| {
         let hint = format!("a command needs a running task; see `millgrid show {job} --tasks`");
-        refusal(Code::FailedPrecondition, ErrorReason::NotRunning, format!("{what} is not running"), &hint)
+        refusal(
+            Code::FailedPrecondition,
+            ErrorReason::NotRunning,
+            format!("{what} is not running"),
+            &hint,
+        )
     };
     if state.gone(job).is_some() {
         return Err(not_running(&format!("job {job}")));
     }
-    let ranges = state.ranges(job).ok_or_else(|| refusal::job_not_found(job))?;
-    let only = state.index_of(job, 0).filter(|_| state.index_of(job, 1).is_none());
+    let ranges = state
+        .ranges(job)
+        .ok_or_else(|| refusal::job_not_found(job))?;
+    let only = state
+        .index_of(job, 0)
+        .filter(|_| state.index_of(job, 1).is_none());
     let Some(index) = request.index.or(only) else {
-        return Err(invalid("index", format!("job {job} has several tasks"), &format!("name one: `{job}.INDEX`")));
+        return Err(invalid(
+            "index",
+            format!("job {job} has several tasks"),
+            &format!("name one: `{job}.INDEX`"),
+        ));
     };
-    let ordinal = proto::ranges::ordinal_of(ranges, index).ok_or_else(|| refusal::task_not_found(job, index))?;
+    let ordinal = proto::ranges::ordinal_of(ranges, index)
+        .ok_or_else(|| refusal::task_not_found(job, index))?;
     let name = format!("task {job}.{index}");
     match state.logs(job, ordinal, request.attempt) {
-        Some(place) if !(is_start && place.ended) && state.session(place.session).is_some() => Ok((name, place)),
+        Some(place) if !(is_start && place.ended) && state.session(place.session).is_some() => {
+            Ok((name, place))
+        }
         _ => Err(not_running(&name)),
     }
 }
 
 fn no_answer() -> Refusal {
     let hint = "call again; a worker of a release without `task exec` has to be upgraded first";
-    refusal(Code::Unavailable, ErrorReason::WorkerSilent, "the task's worker doesn't answer", hint)
+    refusal(
+        Code::Unavailable,
+        ErrorReason::WorkerSilent,
+        "the task's worker doesn't answer",
+        hint,
+    )
 }

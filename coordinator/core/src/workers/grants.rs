@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use proto::{
     legacy::{self, WorkerRelease},
     v1::{
-        AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish, Resources, Rows,
-        TimeLimit, coordinator_message, open_session::Resume,
+        AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish,
+        Resources, Rows, TimeLimit, coordinator_message, open_session::Resume,
     },
 };
 use scheduler::{Event, Feature, Instruction, State};
@@ -57,13 +57,21 @@ impl Specs {
 
     /// Whether tasks of one job have outputs of another as inputs.
     pub(crate) fn reads_from(&mut self, state: &State, reader: u64, job: u64) -> bool {
-        let spec = self.of(state, reader).and_then(|spec| spec.job.spec.as_ref());
-        spec.is_some_and(|spec| spec.inputs.iter().any(|input| is_output_of(&input.source, job)))
+        let spec = self
+            .of(state, reader)
+            .and_then(|spec| spec.job.spec.as_ref());
+        spec.is_some_and(|spec| {
+            spec.inputs
+                .iter()
+                .any(|input| is_output_of(&input.source, job))
+        })
     }
 
     /// Whether the task of a job reads what its submitter sends.
     pub(crate) fn takes_input(&mut self, state: &State, job: u64) -> bool {
-        self.of(state, job).and_then(|spec| spec.job.spec.as_ref()).is_some_and(|spec| spec.takes_input)
+        self.of(state, job)
+            .and_then(|spec| spec.job.spec.as_ref())
+            .is_some_and(|spec| spec.takes_input)
     }
 }
 
@@ -88,13 +96,22 @@ impl Spec {
             legacy_syntax,
             revision,
         };
-        Some(Self { job, rows, reader: RowReader::default(), length })
+        Some(Self {
+            job,
+            rows,
+            reader: RowReader::default(),
+            length,
+        })
     }
 
     /// The job in a syntax that a worker of this release reads correctly.
     fn for_worker(&self, release: WorkerRelease) -> GrantedJob {
         let mut job = self.job.clone();
-        if let Some(spec) = job.spec.as_mut().filter(|spec| spec.current_staging && release != WorkerRelease::Current) {
+        if let Some(spec) = job
+            .spec
+            .as_mut()
+            .filter(|spec| spec.current_staging && release != WorkerRelease::Current)
+        {
             super::old_outputs::spell_out_directories(spec);
         }
         match (&mut job.spec, release, job.legacy_syntax) {
@@ -107,7 +124,11 @@ impl Spec {
 
     /// Approximate memory use, in bytes.
     fn bytes(&self) -> usize {
-        let rows = if self.rows.is_some() { limits::MAX_CACHED_ROWS_BYTES } else { 0 };
+        let rows = if self.rows.is_some() {
+            limits::MAX_CACHED_ROWS_BYTES
+        } else {
+            0
+        };
         self.length + limits::MAX_CACHED_JOB_BYTES + rows
     }
 }
@@ -126,7 +147,10 @@ pub(crate) struct SentSpecs {
 impl SentSpecs {
     /// For a new connection of a worker of this release.
     pub(crate) fn new(release: WorkerRelease) -> Self {
-        Self { release, ..Self::default() }
+        Self {
+            release,
+            ..Self::default()
+        }
     }
 
     /// Whether the spec must be sent, again when the revision, the resources or the time limit differ.
@@ -166,22 +190,47 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
     let mut sheets: BTreeMap<u64, InstructionBatch> = BTreeMap::new();
     for event in events {
         match event {
-            Event::Granted { session, key, ahead, resources } => {
-                sheets.entry(*session).or_default().grants.push((*key, *ahead, *resources));
+            Event::Granted {
+                session,
+                key,
+                ahead,
+                resources,
+            } => {
+                sheets
+                    .entry(*session)
+                    .or_default()
+                    .grants
+                    .push((*key, *ahead, *resources));
             }
             Event::TimeLimitChanged { job, time_limit_ms } => {
                 for session in state.sessions_of(*job) {
-                    sheets.entry(session).or_default().time_limits.insert(*job, *time_limit_ms);
+                    sheets
+                        .entry(session)
+                        .or_default()
+                        .time_limits
+                        .insert(*job, *time_limit_ms);
                 }
             }
-            Event::NodeStarts { session, key } => sheets.entry(*session).or_default().starts.push(*key),
-            Event::KillAsked { session, key, cause } => {
-                sheets.entry(*session).or_default().kills.push((*key, *cause));
+            Event::NodeStarts { session, key } => {
+                sheets.entry(*session).or_default().starts.push(*key)
+            }
+            Event::KillAsked {
+                session,
+                key,
+                cause,
+            } => {
+                sheets
+                    .entry(*session)
+                    .or_default()
+                    .kills
+                    .push((*key, *cause));
             }
             Event::PublicationAssigned { session, key } => {
                 let manifest = state.publication(*session, key);
                 let sheet = sheets.entry(*session).or_default();
-                sheet.publications.extend(manifest.map(|manifest| (*key, manifest)));
+                sheet
+                    .publications
+                    .extend(manifest.map(|manifest| (*key, manifest)));
             }
             _ => {}
         }
@@ -194,34 +243,47 @@ impl InstructionBatch {
     pub(crate) fn for_resumed_session(state: &State, back: &Resume) -> Self {
         let mut sheet = Self::default();
         let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
-        let [held, publishing] =
-            [&back.held, &back.publishing].map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
+        let [held, publishing] = [&back.held, &back.publishing]
+            .map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
         let mut with_former_limit = BTreeSet::new();
         for instruction in state.instructions_of(back.session) {
             if let Instruction::Grant { key, .. } = &instruction {
                 sheet.starts.push(*key);
-                if state.revision_of(key).map(|(_, limit_ms)| limit_ms) != state.time_limit_ms(key.job_id) {
+                if state.revision_of(key).map(|(_, limit_ms)| limit_ms)
+                    != state.time_limit_ms(key.job_id)
+                {
                     with_former_limit.insert(key.job_id);
                 }
             }
             match instruction {
-                Instruction::Grant { key, ahead, resources, .. } if !held.contains(&place(&key)) => {
+                Instruction::Grant {
+                    key,
+                    ahead,
+                    resources,
+                    ..
+                } if !held.contains(&place(&key)) => {
                     sheet.grants.push((key, ahead, resources));
                 }
                 // The time limit may have been changed while the worker was away.
                 Instruction::Grant { key, .. } => {
                     let time_limit_ms = state.time_limit_ms(key.job_id);
-                    sheet.time_limits.insert(key.job_id, time_limit_ms.unwrap_or_default());
+                    sheet
+                        .time_limits
+                        .insert(key.job_id, time_limit_ms.unwrap_or_default());
                 }
                 Instruction::Kill { key, cause, .. } => sheet.kills.push((key, cause)),
-                Instruction::Publish { key, manifest, .. } if !publishing.contains(&place(&key)) => {
+                Instruction::Publish { key, manifest, .. }
+                    if !publishing.contains(&place(&key)) =>
+                {
                     sheet.publications.push((key, manifest));
                 }
                 Instruction::Publish { .. } => {}
             }
         }
         // A worker applies a limit to all attempts of the job, but that of a retry is only for later ones.
-        sheet.time_limits.retain(|job, _| !with_former_limit.contains(job));
+        sheet
+            .time_limits
+            .retain(|job, _| !with_former_limit.contains(job));
         sheet
     }
 }
@@ -235,17 +297,38 @@ impl Specs {
         index: u64,
         sheet: &InstructionBatch,
     ) {
-        let mut instructions = Instructions { index, ..Instructions::default() };
+        let mut instructions = Instructions {
+            index,
+            ..Instructions::default()
+        };
         let (mut full, mut bytes, mut revisions) = (Vec::new(), 0, BTreeMap::new());
         for (key, ahead, resources) in &sheet.grants {
-            let Some((revision, time_limit_ms)) = context.state().revision_of(key) else { continue };
-            let Some(spec) = self.of_revision(context.state(), key.job_id, revision) else { continue };
-            let Some((job_resources, _)) = context.state().needs(key.job_id) else { continue };
-            let must_send = sent.must_send(key.job_id, spec.length, (revision, job_resources, time_limit_ms));
+            let Some((revision, time_limit_ms)) = context.state().revision_of(key) else {
+                continue;
+            };
+            let Some(spec) = self.of_revision(context.state(), key.job_id, revision) else {
+                continue;
+            };
+            let Some((job_resources, _)) = context.state().needs(key.job_id) else {
+                continue;
+            };
+            let must_send = sent.must_send(
+                key.job_id,
+                spec.length,
+                (revision, job_resources, time_limit_ms),
+            );
             // A worker reads the specs of a message before its grants, so a message has one revision of each job.
-            let is_mixed = revisions.insert(key.job_id, revision).is_some_and(|before| before != revision);
+            let is_mixed = revisions
+                .insert(key.job_id, revision)
+                .is_some_and(|before| before != revision);
             if bytes >= limits::MAX_INSTRUCTION_BYTES || is_mixed {
-                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                full.push(std::mem::replace(
+                    &mut instructions,
+                    Instructions {
+                        index,
+                        ..Instructions::default()
+                    },
+                ));
                 bytes = 0;
             }
             if must_send {
@@ -256,22 +339,50 @@ impl Specs {
                     ..spec.for_worker(sent.release)
                 });
             }
-            let row = spec.rows.as_ref().and_then(|rows| spec.reader.row(context.state(), rows, key.ordinal));
-            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };
+            let row = spec
+                .rows
+                .as_ref()
+                .and_then(|rows| spec.reader.row(context.state(), rows, key.ordinal));
+            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else {
+                continue;
+            };
             let row = row.unwrap_or_default();
             bytes += row.len();
             let (attempt, ahead, resources) = (Some(*key), *ahead, *resources);
-            instructions.grants.push(Grant { attempt, task_index, row, ahead, resources });
+            instructions.grants.push(Grant {
+                attempt,
+                task_index,
+                row,
+                ahead,
+                resources,
+            });
         }
-        let limit = |(job, limit): (&u64, &u64)| TimeLimit { job_id: *job, time_limit_ms: *limit };
-        instructions.time_limits.extend(sheet.time_limits.iter().map(limit));
+        let limit = |(job, limit): (&u64, &u64)| TimeLimit {
+            job_id: *job,
+            time_limit_ms: *limit,
+        };
+        instructions
+            .time_limits
+            .extend(sheet.time_limits.iter().map(limit));
         for (job, limit) in &sheet.time_limits {
             // The worker changes its cached spec too, so a later return to the former limit must be sent again.
-            sent.sent.entry(*job).and_modify(|(.., known)| *known = *limit);
+            sent.sent
+                .entry(*job)
+                .and_modify(|(.., known)| *known = *limit);
         }
-        for start in sheet.starts.iter().filter_map(|key| context.state().start_of_node(key)) {
+        for start in sheet
+            .starts
+            .iter()
+            .filter_map(|key| context.state().start_of_node(key))
+        {
             if bytes >= limits::MAX_INSTRUCTION_BYTES {
-                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                full.push(std::mem::replace(
+                    &mut instructions,
+                    Instructions {
+                        index,
+                        ..Instructions::default()
+                    },
+                ));
                 bytes = 0;
             }
             bytes += start.encoded_len();
@@ -279,24 +390,47 @@ impl Specs {
         }
         for (key, cause) in &sheet.kills {
             let max_grace_ms = context.state().max_grace_ms(key);
-            instructions.kills.push(Kill { attempt: Some(*key), cause: *cause as i32, max_grace_ms });
+            instructions.kills.push(Kill {
+                attempt: Some(*key),
+                cause: *cause as i32,
+                max_grace_ms,
+            });
         }
         for (key, manifest) in &sheet.publications {
-            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };
+            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else {
+                continue;
+            };
             if bytes >= limits::MAX_INSTRUCTION_BYTES {
-                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                full.push(std::mem::replace(
+                    &mut instructions,
+                    Instructions {
+                        index,
+                        ..Instructions::default()
+                    },
+                ));
                 bytes = 0;
             }
             bytes += manifest.encoded_len();
             let manifest = Some(manifest.clone());
-            let spec = self.of(context.state(), key.job_id).and_then(|spec| spec.job.spec.as_ref());
+            let spec = self
+                .of(context.state(), key.job_id)
+                .and_then(|spec| spec.job.spec.as_ref());
             // The nodes of a multi-node job share node 0's checkpoint.
-            let has_checkpoint =
-                spec.is_some_and(|spec| spec.checkpoint.is_some() && (spec.nodes == 0 || key.ordinal == 0));
-            instructions.publications.push(Publish { attempt: Some(*key), manifest, task_index, has_checkpoint });
+            let has_checkpoint = spec.is_some_and(|spec| {
+                spec.checkpoint.is_some() && (spec.nodes == 0 || key.ordinal == 0)
+            });
+            instructions.publications.push(Publish {
+                attempt: Some(*key),
+                manifest,
+                task_index,
+                has_checkpoint,
+            });
         }
         for instructions in full {
-            context.send_worker(call, coordinator_message::Message::Instructions(instructions));
+            context.send_worker(
+                call,
+                coordinator_message::Message::Instructions(instructions),
+            );
         }
         let empty = instructions.grants.is_empty()
             && instructions.kills.is_empty()
@@ -306,15 +440,24 @@ impl Specs {
         if empty {
             return;
         }
-        context.send_worker(call, coordinator_message::Message::Instructions(instructions));
+        context.send_worker(
+            call,
+            coordinator_message::Message::Instructions(instructions),
+        );
     }
 }
 
 /// Whether an input's source is an output of a job, or may be once its placeholders are replaced.
 fn is_output_of(source: &str, job: u64) -> bool {
-    let Some(named) = source.strip_prefix("job:") else { return source.starts_with('{') };
+    let Some(named) = source.strip_prefix("job:") else {
+        return source.starts_with('{');
+    };
     let task = named.split('/').next().unwrap_or_default();
-    task.contains('{') || task.split('.').next().is_some_and(|text| text.parse() == Ok(job))
+    task.contains('{')
+        || task
+            .split('.')
+            .next()
+            .is_some_and(|text| text.parse() == Ok(job))
 }
 
 #[cfg(test)]

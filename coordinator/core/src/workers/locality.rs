@@ -37,17 +37,32 @@ impl Caches {
             self.by_input.remove(&(former.fingerprint, session));
         }
         if !inputs.is_empty() {
-            self.by_input.extend(inputs.iter().map(|input| ((input.fingerprint, session), input.size_mib)));
+            self.by_input.extend(
+                inputs
+                    .iter()
+                    .map(|input| ((input.fingerprint, session), input.size_mib)),
+            );
             self.by_session.insert(session, inputs.to_vec());
         }
     }
 
     /// [`scheduler::plan`], with a preference for the holders of inputs if there are any.
-    pub(crate) fn plan(&self, state: &State, heard: &BTreeSet<u64>, cursor: &Cursor, budget: usize) -> Plan {
+    pub(crate) fn plan(
+        &self,
+        state: &State,
+        heard: &BTreeSet<u64>,
+        cursor: &Cursor,
+        budget: usize,
+    ) -> Plan {
         if self.by_input.is_empty() || heard.len() < 2 {
             return scheduler::plan(state, heard, cursor, budget);
         }
-        let mut search = Search { caches: self, state, jobs: BTreeMap::new(), effort: 0 };
+        let mut search = Search {
+            caches: self,
+            state,
+            jobs: BTreeMap::new(),
+            effort: 0,
+        };
         scheduler::plan_near(state, heard, &mut search, cursor, budget)
     }
 }
@@ -76,7 +91,12 @@ struct Search<'s> {
 
 impl Locality for Search<'_> {
     fn holders(&mut self, job: u64, spec: &[u8], ordinal: u32) -> Option<Holders> {
-        let Self { caches, state, jobs, effort } = self;
+        let Self {
+            caches,
+            state,
+            jobs,
+            effort,
+        } = self;
         if *effort > PLAN_EFFORT {
             return None;
         }
@@ -84,15 +104,27 @@ impl Locality for Search<'_> {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 *effort += spec.len();
-                let inputs = SpecInputs::decode(spec).ok().filter(|spec| !spec.inputs.is_empty())?.inputs;
-                new.insert((inputs, SpecArray::decode(spec).ok()?.array.unwrap_or_default(), RowReader::default()))
+                let inputs = SpecInputs::decode(spec)
+                    .ok()
+                    .filter(|spec| !spec.inputs.is_empty())?
+                    .inputs;
+                new.insert((
+                    inputs,
+                    SpecArray::decode(spec).ok()?.array.unwrap_or_default(),
+                    RowReader::default(),
+                ))
             }
         };
         let index = state.index_of(job, ordinal)?;
-        let mut holders = Holders { of_all_tasks: true, ..Holders::default() };
+        let mut holders = Holders {
+            of_all_tasks: true,
+            ..Holders::default()
+        };
         for Input { source, .. } in inputs {
             let row = || {
-                let Some(rows) = &array.rows else { return String::new() };
+                let Some(rows) = &array.rows else {
+                    return String::new();
+                };
                 let split = reader.split_bytes();
                 let row = reader.row(state, rows, ordinal).unwrap_or_default();
                 *effort += row.len() + rows.rows_in_chunk.len() + reader.split_bytes() - split;
@@ -120,13 +152,21 @@ mod tests {
 
     #[test]
     fn a_report_is_bounded_and_replaces_the_one_before() {
-        let inputs: Vec<_> = (0..1_000).map(|fingerprint| CachedInput { fingerprint, size_mib: 20 }).collect();
+        let inputs: Vec<_> = (0..1_000)
+            .map(|fingerprint| CachedInput {
+                fingerprint,
+                size_mib: 20,
+            })
+            .collect();
         let mut caches = Caches::default();
         caches.set(1, &inputs);
         caches.set(2, &inputs[..1]);
         assert_eq!(caches.by_input.len(), CACHED_INPUTS + 1);
         caches.set(1, &inputs[999..]);
         caches.set(2, &[]);
-        assert_eq!((caches.by_input, caches.by_session.len()), ([((999, 1), 20)].into(), 1));
+        assert_eq!(
+            (caches.by_input, caches.by_session.len()),
+            ([((999, 1), 20)].into(), 1)
+        );
     }
 }

@@ -13,7 +13,12 @@ pub(super) fn spell_out_directories(spec: &mut JobSpec) {
 
 /// `None` where the worker leaves nothing out, or fails the task because nothing matches.
 fn files_below(output: &Output) -> Option<Output> {
-    let Output { glob, prefix, optional, .. } = output;
+    let Output {
+        glob,
+        prefix,
+        optional,
+        ..
+    } = output;
     if ["/", "**", "**/*"].iter().any(|end| glob.ends_with(end)) {
         return None;
     }
@@ -24,7 +29,12 @@ fn files_below(output: &Output) -> Option<Output> {
         (false, true) => format!("{prefix}{}/", glob.rsplit('/').next()?),
         (false, false) => return None,
     };
-    Some(Output { glob: format!("{glob}/**"), prefix, optional: true, ..*output })
+    Some(Output {
+        glob: format!("{glob}/**"),
+        prefix,
+        optional: true,
+        ..*output
+    })
 }
 
 #[cfg(test)]
@@ -36,14 +46,26 @@ mod tests {
         for (glob, optional, expected) in [
             ("report/*", false, Some(("report/*/**", "s3://b/"))),
             ("*.zarr", false, Some(("*.zarr/**", "s3://b/"))),
-            ("out/run-{index}", true, Some(("out/run-{index}/**", "s3://b/run-{index}/"))),
+            (
+                "out/run-{index}",
+                true,
+                Some(("out/run-{index}/**", "s3://b/run-{index}/")),
+            ),
             ("report", false, None),
             ("report/", true, None),
             ("report/**/*", true, None),
         ] {
-            let found =
-                files_below(&Output { glob: glob.into(), prefix: "s3://b/".into(), optional, ..Output::default() });
-            assert_eq!(found.as_ref().map(|below| (&*below.glob, &*below.prefix)), expected, "{glob}");
+            let found = files_below(&Output {
+                glob: glob.into(),
+                prefix: "s3://b/".into(),
+                optional,
+                ..Output::default()
+            });
+            assert_eq!(
+                found.as_ref().map(|below| (&*below.glob, &*below.prefix)),
+                expected,
+                "{glob}"
+            );
         }
     }
 }

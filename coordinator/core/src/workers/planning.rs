@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use proto::internal::{AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Tick, command::Command};
+use proto::internal::{
+    AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Tick, command::Command,
+};
 use scheduler::Cursor;
 
 use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
@@ -30,7 +32,10 @@ pub(crate) struct Planning {
 
 impl Planning {
     pub(crate) fn reset(&mut self) {
-        *self = Self { granted_tasks: self.granted_tasks, ..Self::default() };
+        *self = Self {
+            granted_tasks: self.granted_tasks,
+            ..Self::default()
+        };
     }
 
     pub(crate) fn granted_tasks(&self) -> u64 {
@@ -83,17 +88,32 @@ impl Planning {
     /// state, and the clone's plan is proposed behind them. The entry directly follows this state or is never
     /// committed, so the plan is current; `apply` checks it all the same. This saves the start of a job one round of
     /// replication. `heard` holds the sessions that may get grants.
-    pub(crate) fn plan_with_submits(&mut self, context: &mut Context, heard: &BTreeSet<u64>, caches: &Caches) {
+    pub(crate) fn plan_with_submits(
+        &mut self,
+        context: &mut Context,
+        heard: &BTreeSet<u64>,
+        caches: &Caches,
+    ) {
         let backlog = context.state().backlog();
         let idle = self.in_flight == 0
             && context.now_ms() >= self.not_before_ms
             && backlog.queued_tasks == 0
             && backlog.unended_jobs <= limits::IDLE_JOBS
             && !heard.is_empty();
-        let commands = if idle { context.lonely_submits(limits::IDLE_COMMANDS) } else { None };
+        let commands = if idle {
+            context.lonely_submits(limits::IDLE_COMMANDS)
+        } else {
+            None
+        };
         let Some(commands) = commands else { return };
         let mut next = context.state().clone();
-        let entry = Entry { proposer: 0, sequence: 0, time_ms: context.log_ms(), wall_ms: context.wall_ms(), commands };
+        let entry = Entry {
+            proposer: 0,
+            sequence: 0,
+            time_ms: context.log_ms(),
+            wall_ms: context.wall_ms(),
+            commands,
+        };
         next.apply(context.applied_index() + 1, &entry);
         let plan = caches.plan(&next, heard, &Cursor::default(), limits::IDLE_PLAN_STEPS);
         if !plan.grants.is_empty() {
@@ -107,10 +127,17 @@ impl Planning {
         runs: Vec<GrantRun>,
         propose: fn(&mut Context, Command, Waiter),
     ) {
-        let counts = runs.iter().filter_map(|run| run.tasks).map(|tasks| u64::from(tasks.count));
+        let counts = runs
+            .iter()
+            .filter_map(|run| run.tasks)
+            .map(|tasks| u64::from(tasks.count));
         self.granted_tasks += counts.sum::<u64>();
         self.in_flight += 1;
-        propose(context, Command::GrantTasks(GrantTasks { runs }), Waiter::Plan);
+        propose(
+            context,
+            Command::GrantTasks(GrantTasks { runs }),
+            Waiter::Plan,
+        );
     }
 
     /// Proposes grants, when there may be some and the last plan is decided.
@@ -121,7 +148,11 @@ impl Planning {
         }
         if self.clean {
             // The state's time moves only with an entry.
-            if self.wake_ms.take_if(|wake_ms| *wake_ms <= context.log_ms()).is_some() {
+            if self
+                .wake_ms
+                .take_if(|wake_ms| *wake_ms <= context.log_ms())
+                .is_some()
+            {
                 self.in_flight += 1;
                 context.propose_urgent(Command::Tick(Tick {}), Waiter::Plan);
             }
@@ -129,10 +160,15 @@ impl Planning {
         }
         self.begin();
         let plan = caches.plan(context.state(), heard, &self.cursor, limits::MAX_PLAN_STEPS);
-        let proposes = !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
+        let proposes =
+            !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
         self.planned(plan.cursor, plan.finished, proposes);
         self.wake_ms = self.wake_ms.into_iter().chain(plan.wake_ms).min();
-        self.granted_tasks += plan.gangs.iter().map(|gang| gang.sessions.len() as u64).sum::<u64>();
+        self.granted_tasks += plan
+            .gangs
+            .iter()
+            .map(|gang| gang.sessions.len() as u64)
+            .sum::<u64>();
         for command in plan.gangs.into_iter().map(Command::GrantGang) {
             self.in_flight += 1;
             context.propose_urgent(command, Waiter::Plan);
@@ -151,7 +187,9 @@ impl Planning {
         }
         if !plan.publications.is_empty() {
             self.in_flight += 1;
-            let assign = AssignPublications { assignments: plan.publications };
+            let assign = AssignPublications {
+                assignments: plan.publications,
+            };
             context.propose_urgent(Command::AssignPublications(assign), Waiter::Plan);
         }
     }
@@ -173,7 +211,10 @@ mod tests {
         assert!(plan(&mut planning, false));
         planning.state_changed();
         assert!(plan(&mut planning, false));
-        assert!(plan(&mut planning, true), "what lies before the cursor has changed since it was looked at");
+        assert!(
+            plan(&mut planning, true),
+            "what lies before the cursor has changed since it was looked at"
+        );
         assert!(!plan(&mut planning, true), "a whole pass has found nothing");
         planning.state_changed();
         assert!(!plan(&mut planning, true));

@@ -14,7 +14,9 @@ use std::{
 
 use proto::{
     ErrorReason, Timestamp,
-    internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command},
+    internal::{
+        DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command,
+    },
     legacy::WorkerRelease,
     v1::{
         self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged,
@@ -47,7 +49,8 @@ const CHECKED_SESSIONS: u64 = 30_000;
 /// The drain reason shown for a worker whose machine is being reclaimed.
 const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
 /// The reason given to a worker that asks for a session which its certificate doesn't cover.
-const FOREIGN_REASON: &str = "the session was opened with another name, pool, queue or labels than the certificate has";
+const FOREIGN_REASON: &str =
+    "the session was opened with another name, pool, queue or labels than the certificate has";
 
 /// The leader's unreplicated state of all sessions, which is dropped when leadership ends.
 #[derive(Debug, Default)]
@@ -88,7 +91,12 @@ struct Liveness {
 
 impl Liveness {
     fn new(expires_ms: u64, silent_ms: u64, notes: Notes) -> Self {
-        Self { expires_ms, silent_ms, notes, ..Self::default() }
+        Self {
+            expires_ms,
+            silent_ms,
+            notes,
+            ..Self::default()
+        }
     }
 }
 
@@ -116,10 +124,16 @@ impl Build {
     const MAX_CHARS: usize = 64;
 
     fn of(open: &v1::OpenSession) -> Self {
-        let [version, commit] = [&open.version, &open.commit].map(|text| text.chars().take(Self::MAX_CHARS).collect());
-        let [has_archives, has_results] =
-            [proto::archives::LABEL, proto::results::LABEL].map(|label| open.labels.contains_key(label));
-        Self { version, commit, has_archives, has_results }
+        let [version, commit] =
+            [&open.version, &open.commit].map(|text| text.chars().take(Self::MAX_CHARS).collect());
+        let [has_archives, has_results] = [proto::archives::LABEL, proto::results::LABEL]
+            .map(|label| open.labels.contains_key(label));
+        Self {
+            version,
+            commit,
+            has_archives,
+            has_results,
+        }
     }
 }
 
@@ -157,27 +171,47 @@ enum Stream {
 impl Sessions {
     /// Every session of the state gets the time a new leader grants, from now.
     pub(crate) fn of_new_leader(state: &State, now_ms: u64, settings: &Settings) -> Self {
-        let (expires_ms, silent_ms) = (now_ms + settings.failover_expiry_ms, now_ms + settings.silent_after_ms);
-        let standing = |session: &SessionView| Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms));
-        let standings = state.sessions().map(|session| (session.id, standing(&session))).collect();
-        Self { standings, ..Self::default() }
+        let (expires_ms, silent_ms) = (
+            now_ms + settings.failover_expiry_ms,
+            now_ms + settings.silent_after_ms,
+        );
+        let standing = |session: &SessionView| {
+            Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms))
+        };
+        let standings = state
+            .sessions()
+            .map(|session| (session.id, standing(&session)))
+            .collect();
+        Self {
+            standings,
+            ..Self::default()
+        }
     }
 
     /// The slow stagings that workers have reported for a job, each with its session.
     pub(crate) fn staging_of(&self, job: u64) -> impl Iterator<Item = (u64, &v1::Staging)> {
         let of_job = move |one: &&v1::Staging| one.attempt.is_some_and(|key| key.job_id == job);
-        self.standings
-            .iter()
-            .flat_map(move |(session, standing)| standing.staging.iter().filter(of_job).map(|one| (*session, one)))
+        self.standings.iter().flat_map(move |(session, standing)| {
+            standing
+                .staging
+                .iter()
+                .filter(of_job)
+                .map(|one| (*session, one))
+        })
     }
 
     /// The usage that workers have reported, each with its session.
     pub(crate) fn usage(&self) -> impl Iterator<Item = (u64, &v1::AttemptUsage)> {
-        self.standings.iter().flat_map(|(session, standing)| standing.usage.iter().map(|one| (*session, one)))
+        self.standings
+            .iter()
+            .flat_map(|(session, standing)| standing.usage.iter().map(|one| (*session, one)))
     }
 
     pub(crate) fn attached(&self) -> usize {
-        self.standings.values().filter(|standing| standing.attached.is_some()).count()
+        self.standings
+            .values()
+            .filter(|standing| standing.attached.is_some())
+            .count()
     }
 
     /// Streams of workers, attached or not.
@@ -202,16 +236,21 @@ impl Sessions {
 
     /// Makes sessions that have not renewed for two intervals ineligible for grants.
     fn forget_unheard(&mut self, now_ms: u64, settings: &Settings) {
-        let since_ms = now_ms.saturating_sub(2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS);
+        let since_ms =
+            now_ms.saturating_sub(2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS);
         let standings = &self.standings;
         self.heard.retain(|session| {
-            standings.get(session).and_then(|standing| standing.renewed_ms).is_some_and(|renewed| renewed >= since_ms)
+            standings
+                .get(session)
+                .and_then(|standing| standing.renewed_ms)
+                .is_some_and(|renewed| renewed >= since_ms)
         });
     }
 
     /// An entry began a session.
     pub(crate) fn began(&mut self, session: u64, now_ms: u64) {
-        self.standings.insert(session, Liveness::new(now_ms, now_ms, Notes::default()));
+        self.standings
+            .insert(session, Liveness::new(now_ms, now_ms, Notes::default()));
     }
 
     /// The stream of a session, and the specs already sent on it.
@@ -222,7 +261,11 @@ impl Sessions {
 
     /// The stream of a session, if it is connected.
     pub(crate) fn stream_of(&self, session: u64) -> Option<CallId> {
-        self.standings.get(&session)?.attached.as_ref().map(|attached| attached.call)
+        self.standings
+            .get(&session)?
+            .attached
+            .as_ref()
+            .map(|attached| attached.call)
     }
 
     pub(crate) fn session_of(&self, call: CallId) -> Option<u64> {
@@ -234,28 +277,39 @@ impl Sessions {
 
     /// The expiry of a connected worker's certificate, if known, and whether the certificate is renewed automatically.
     pub(crate) fn certificate(&self, session: u64) -> Option<(Timestamp, bool)> {
-        let CertificateDetails { expires_s: seconds, is_renewed } =
-            *self.certificates.get(&self.stream_of(session)?)?;
+        let CertificateDetails {
+            expires_s: seconds,
+            is_renewed,
+        } = *self.certificates.get(&self.stream_of(session)?)?;
         (seconds != 0).then_some((Timestamp { seconds, nanos: 0 }, is_renewed))
     }
 
     /// The program that a connected worker runs.
     pub(crate) fn build(&self, session: u64) -> Option<&Build> {
-        self.standings.get(&session)?.attached.as_ref().map(|attached| &attached.build)
+        self.standings
+            .get(&session)?
+            .attached
+            .as_ref()
+            .map(|attached| &attached.build)
     }
 
     pub(crate) fn detach(&mut self, call: CallId) {
         self.certificates.remove(&call);
         if let Some(Stream::Attached { session }) = self.streams.remove(&call)
             && let Some(standing) = self.standings.get_mut(&session)
-            && standing.attached.take_if(|attached| attached.call == call).is_some()
+            && standing
+                .attached
+                .take_if(|attached| attached.call == call)
+                .is_some()
         {
             self.heard.remove(&session);
         }
     }
 
     fn renewed(&mut self, session: u64, now_ms: u64, settings: &Settings) {
-        let Some(standing) = self.standings.get_mut(&session) else { return };
+        let Some(standing) = self.standings.get_mut(&session) else {
+            return;
+        };
         standing.renewed_ms = Some(now_ms);
         standing.expires_ms = now_ms + settings.session_expiry_ms;
         standing.silent_ms = now_ms + settings.silent_after_ms;
@@ -265,21 +319,37 @@ impl Sessions {
     }
 
     /// A worker's stream has begun; its first message says what it wants.
-    pub(crate) fn connected(&mut self, CallOrigin { call, caller, .. }: CallOrigin, certificate_expire_s: i64) {
-        let shown = CertificateDetails { expires_s: certificate_expire_s, is_renewed: caller.grant.is_some() };
+    pub(crate) fn connected(
+        &mut self,
+        CallOrigin { call, caller, .. }: CallOrigin,
+        certificate_expire_s: i64,
+    ) {
+        let shown = CertificateDetails {
+            expires_s: certificate_expire_s,
+            is_renewed: caller.grant.is_some(),
+        };
         self.certificates.insert(call, shown);
-        self.streams.insert(call, Stream::New { worker: caller.name, grant: caller.grant.map(Box::new) });
+        self.streams.insert(
+            call,
+            Stream::New {
+                worker: caller.name,
+                grant: caller.grant.map(Box::new),
+            },
+        );
     }
 
     /// A worker's stream has sent a message that isn't for another part of the core.
     pub(crate) fn message(&mut self, context: &mut Context, call: CallId, message: Option<Said>) {
-        let Some(stream) = self.streams.get(&call) else { return };
+        let Some(stream) = self.streams.get(&call) else {
+            return;
+        };
         match (stream, message) {
             (Stream::New { worker, grant }, Some(Said::Open(mut open))) => {
                 let (worker, grant) = (worker.clone(), grant.clone());
                 if context.settings().folders.limit() && !open.knows_folders {
                     let message = "this grid limits the folders of jobs, which this worker's release would ignore";
-                    return context.finish(call, Err(invalid("version", message, "upgrade the worker")));
+                    return context
+                        .finish(call, Err(invalid("version", message, "upgrade the worker")));
                 }
                 if let Some(grant) = &grant {
                     certified::impose(grant, &mut open);
@@ -296,7 +366,12 @@ impl Sessions {
                         self.heard.remove(&session);
                     }
                     standing.staging = staging::heard(renew.staging);
-                    standing.usage = renew.usage.iter().take(proto::limits::USAGE_REPORTS).copied().collect();
+                    standing.usage = renew
+                        .usage
+                        .iter()
+                        .take(proto::limits::USAGE_REPORTS)
+                        .copied()
+                        .collect();
                     self.caches.set(session, &renew.cached_inputs);
                 }
             }
@@ -304,21 +379,42 @@ impl Sessions {
                 let answers = answers::take(&mut report);
                 check_proofs(&mut report, context.state().rules_version());
                 reuse::fit_report(context.state(), *session, &mut report);
-                let report = WorkerReport { session: *session, report: Some(report) };
-                context.propose_urgent(Command::WorkerReport(report), Waiter::Report { call, answers });
+                let report = WorkerReport {
+                    session: *session,
+                    report: Some(report),
+                };
+                context.propose_urgent(
+                    Command::WorkerReport(report),
+                    Waiter::Report { call, answers },
+                );
             }
-            (&Stream::Attached { session }, Some(Said::SpotNotice(_))) => self.reclaimed(context, session),
+            (&Stream::Attached { session }, Some(Said::SpotNotice(_))) => {
+                self.reclaimed(context, session)
+            }
             // Messages before the session is attached are an older connection's, and void. Log data, wants for input
             // and answers of commands go to other parts of the core.
             (Stream::Opening { .. }, _)
-            | (Stream::Attached { .. }, Some(Said::LogData(_) | Said::WantInput(_) | Said::Exec(_))) => {}
+            | (
+                Stream::Attached { .. },
+                Some(Said::LogData(_) | Said::WantInput(_) | Said::Exec(_)),
+            ) => {}
             (Stream::New { .. }, _) => {
                 let message = "the first message of a worker's stream must be `open`";
-                context.finish(call, Err(invalid("message", message, "send OpenSession first")));
+                context.finish(
+                    call,
+                    Err(invalid("message", message, "send OpenSession first")),
+                );
             }
             (Stream::Attached { .. }, Some(Said::Open(_)) | None) => {
                 let message = "this stream is open already";
-                context.finish(call, Err(invalid("message", message, "send renewals, reports and log data")));
+                context.finish(
+                    call,
+                    Err(invalid(
+                        "message",
+                        message,
+                        "send renewals, reports and log data",
+                    )),
+                );
             }
         }
     }
@@ -331,11 +427,16 @@ impl Sessions {
         grant: Option<Box<Grant>>,
         open: v1::OpenSession,
     ) {
-        let (resume, machine, build) = (open.resume.clone(), open.machine.clone(), Build::of(&open));
+        let (resume, machine, build) =
+            (open.resume.clone(), open.machine.clone(), Build::of(&open));
         match &resume {
             None => {
                 let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
-                    let refused = invalid("capacity.cpu_milli", "a worker needs at least 0.001 cpus", "set `cpus`");
+                    let refused = invalid(
+                        "capacity.cpu_milli",
+                        "a worker needs at least 0.001 cpus",
+                        "set `cpus`",
+                    );
                     return context.finish(call, Err(refused));
                 };
                 let command = OpenSession {
@@ -344,35 +445,65 @@ impl Sessions {
                     labels: open.labels,
                     capacity: Some(capacity),
                     version: open.version,
-                    machine: open.machine.filter(|_| context.state().has(Feature::MachineSessions)),
+                    machine: open
+                        .machine
+                        .filter(|_| context.state().has(Feature::MachineSessions)),
                     certified: certified::record(context.state(), grant.as_deref()),
                 };
-                let holder =
-                    context.state().session_of(&worker).and_then(|(session, _)| self.standings.get_mut(&session));
+                let holder = context
+                    .state()
+                    .session_of(&worker)
+                    .and_then(|(session, _)| self.standings.get_mut(&session));
                 let known = holder.map(|standing| (&mut standing.notes, standing.silent_ms));
                 if let Some(taken) = machines::name_is_taken(context, &command, known) {
                     return machines::ask_to_wait(context, call, taken);
                 }
                 context.propose_urgent(Command::OpenSession(command), Waiter::OpenSession(call));
             }
-            Some(resume) if machines::is_elsewhere(context, &worker, resume.session, open.machine.as_ref()) => {
+            Some(resume)
+                if machines::is_elsewhere(
+                    context,
+                    &worker,
+                    resume.session,
+                    open.machine.as_ref(),
+                ) =>
+            {
                 return self.end_stream(context, call, "the session belongs to another machine");
             }
             // The entry below would clear the silence of a session that isn't the caller's.
-            Some(resume) if is_foreign(context.state(), resume.session, &worker, grant.as_deref()) => {
+            Some(resume)
+                if is_foreign(context.state(), resume.session, &worker, grant.as_deref()) =>
+            {
                 return self.end_stream(context, call, FOREIGN_REASON);
             }
             Some(resume) => {
                 // The entry is a barrier: when it is applied, everything that an older connection reported is decided.
-                let clear = NoteSilence { session: resume.session, silent: false };
+                let clear = NoteSilence {
+                    session: resume.session,
+                    silent: false,
+                };
                 context.propose_urgent(Command::NoteSilence(clear), Waiter::Resume(call));
             }
         }
-        self.streams.insert(call, Stream::Opening { worker, grant, resume, machine, build });
+        self.streams.insert(
+            call,
+            Stream::Opening {
+                worker,
+                grant,
+                resume,
+                machine,
+                build,
+            },
+        );
     }
 
     /// The session that a stream asked for is in the state.
-    pub(crate) fn opened(&mut self, context: &mut Context, call: CallId, outcome: Result<Outcome, Rejection>) {
+    pub(crate) fn opened(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        outcome: Result<Outcome, Rejection>,
+    ) {
         match outcome {
             Ok(Outcome::Session(session)) => self.attach(context, call, session, 1, &[]),
             Ok(_) => context.finish(call, Err(refusal::leader_changed())),
@@ -386,8 +517,18 @@ impl Sessions {
 
     /// Attaches a resuming worker once all earlier entries are applied, unless its session is over or has a newer
     /// connection. Returns the worker's list of what it holds.
-    pub(crate) fn resumed(&mut self, context: &mut Context, call: CallId) -> Option<v1::open_session::Resume> {
-        let Some(Stream::Opening { worker, grant, resume: Some(resume), .. }) = self.streams.get(&call) else {
+    pub(crate) fn resumed(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+    ) -> Option<v1::open_session::Resume> {
+        let Some(Stream::Opening {
+            worker,
+            grant,
+            resume: Some(resume),
+            ..
+        }) = self.streams.get(&call)
+        else {
             return None;
         };
         let resume = resume.clone();
@@ -407,17 +548,33 @@ impl Sessions {
             None
         } else {
             let mine = |key: &&AttemptKey| !context.state().holds(resume.session, key);
-            let unknown: Vec<AttemptKey> = resume.held.iter().chain(&resume.publishing).filter(mine).copied().collect();
+            let unknown: Vec<AttemptKey> = resume
+                .held
+                .iter()
+                .chain(&resume.publishing)
+                .filter(mine)
+                .copied()
+                .collect();
             self.attach(context, call, resume.session, resume.connection, &unknown);
             Some(resume)
         }
     }
 
-    fn attach(&mut self, context: &mut Context, call: CallId, session: u64, connection: u64, unknown: &[AttemptKey]) {
+    fn attach(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        session: u64,
+        connection: u64,
+        unknown: &[AttemptKey],
+    ) {
         if !context.calls().contains(call) {
             return;
         }
-        let (Some(view), Some(standing)) = (context.state().session(session), self.standings.get_mut(&session)) else {
+        let (Some(view), Some(standing)) = (
+            context.state().session(session),
+            self.standings.get_mut(&session),
+        ) else {
             return self.end_stream(context, call, "the session is over");
         };
         let opened = SessionOpened {
@@ -434,13 +591,21 @@ impl Sessions {
             has_data_role: context.settings().folders.has_role,
         };
         let (mut build, mut release) = Default::default();
-        if let Some(Stream::Opening { machine, build: own, .. }) =
-            self.streams.insert(call, Stream::Attached { session })
+        if let Some(Stream::Opening {
+            machine,
+            build: own,
+            ..
+        }) = self.streams.insert(call, Stream::Attached { session })
         {
             (release, build) = (WorkerRelease::of(&own.version, machine.is_some()), own);
             standing.notes.attached(machine);
         }
-        let older = standing.attached.replace(Attached { call, connection, sent: SentSpecs::new(release), build });
+        let older = standing.attached.replace(Attached {
+            call,
+            connection,
+            sent: SentSpecs::new(release),
+            build,
+        });
         self.renewed(session, context.now_ms(), context.settings());
         if let Some(older) = older {
             self.end_stream_as_old(context, older.call);
@@ -460,7 +625,13 @@ impl Sessions {
     }
 
     fn end_stream(&mut self, context: &mut Context, call: CallId, reason: &str) {
-        context.send_worker(call, Message::Ended(SessionEnded { reason: reason.to_owned(), wait_ms: 0 }));
+        context.send_worker(
+            call,
+            Message::Ended(SessionEnded {
+                reason: reason.to_owned(),
+                wait_ms: 0,
+            }),
+        );
         context.finish(call, Ok(()));
     }
 
@@ -474,26 +645,52 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn answer_renewal(&mut self, context: &mut Context, call: CallId, session: u64, nonce: u64) {
+    pub(crate) fn answer_renewal(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        session: u64,
+        nonce: u64,
+    ) {
         if self.session_of(call) != Some(session) {
             return;
         }
         let Some(view) = context.state().session(session) else {
             return self.end_stream(context, call, "the session is over");
         };
-        if self.standings.get(&session).is_none_or(|standing| standing.expiring) {
+        if self
+            .standings
+            .get(&session)
+            .is_none_or(|standing| standing.expiring)
+        {
             return;
         }
         if view.silent_since_ms.is_some() {
-            let clear = NoteSilence { session, silent: false };
-            context.propose_urgent(Command::NoteSilence(clear), Waiter::Renewal { call, session, nonce });
+            let clear = NoteSilence {
+                session,
+                silent: false,
+            };
+            context.propose_urgent(
+                Command::NoteSilence(clear),
+                Waiter::Renewal {
+                    call,
+                    session,
+                    nonce,
+                },
+            );
         } else {
             self.renew(context, call, session, nonce);
         }
     }
 
     /// The note of a session's silence is cleared, so that its renewal may be answered.
-    pub(crate) fn silence_cleared(&mut self, context: &mut Context, call: CallId, session: u64, nonce: u64) {
+    pub(crate) fn silence_cleared(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        session: u64,
+        nonce: u64,
+    ) {
         if self.session_of(call) == Some(session) && context.state().session(session).is_some() {
             self.renew(context, call, session, nonce);
         }
@@ -508,32 +705,64 @@ impl Sessions {
     pub(crate) fn tick(&mut self, context: &mut Context) {
         let (now_ms, log_ms) = (context.now_ms(), context.log_ms());
         self.begin_renewal_round(context);
-        let checks = (CHECKED_SESSIONS / self.standings.len().max(1) as u64).clamp(*CHECKS.start(), *CHECKS.end());
-        if now_ms < self.last_tended_ms + limits::RENEWAL_ROUND_MS.max(context.settings().renew_interval_ms / checks) {
+        let checks = (CHECKED_SESSIONS / self.standings.len().max(1) as u64)
+            .clamp(*CHECKS.start(), *CHECKS.end());
+        if now_ms
+            < self.last_tended_ms
+                + limits::RENEWAL_ROUND_MS.max(context.settings().renew_interval_ms / checks)
+        {
             return;
         }
         self.last_tended_ms = now_ms;
         self.forget_unheard(now_ms, context.settings());
         // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
-        let grace_ms = context.settings().session_expiry_ms.saturating_sub(context.settings().silent_after_ms);
+        let grace_ms = context
+            .settings()
+            .session_expiry_ms
+            .saturating_sub(context.settings().silent_after_ms);
         let notes = context.state().has(Feature::MachineSessions);
         for (session, standing) in &mut self.standings {
-            let Some(view) = context.state().session(*session).filter(|_| !standing.expiring) else { continue };
-            let build = |feature| Some(&standing.attached.as_ref().filter(|_| context.state().has(feature))?.build);
+            let Some(view) = context
+                .state()
+                .session(*session)
+                .filter(|_| !standing.expiring)
+            else {
+                continue;
+            };
+            let build = |feature| {
+                Some(
+                    &standing
+                        .attached
+                        .as_ref()
+                        .filter(|_| context.state().has(feature))?
+                        .build,
+                )
+            };
             let archives = build(Feature::ArchivesLabel).map(|build| build.has_archives);
             let results = build(Feature::ResultsLabel).map(|build| build.has_results);
             if notes && let Some(note) = standing.notes.news(&view, [archives, results], now_ms) {
                 context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
             }
-            let noted_too_long = view.silent_since_ms.is_some_and(|since| log_ms >= since + grace_ms);
+            let noted_too_long = view
+                .silent_since_ms
+                .is_some_and(|since| log_ms >= since + grace_ms);
             if now_ms >= standing.expires_ms || noted_too_long {
                 standing.expiring = true;
                 let reason = "the worker was not heard of in time".to_owned();
-                let expire = Command::ExpireSession(ExpireSession { session: *session, reason });
+                let expire = Command::ExpireSession(ExpireSession {
+                    session: *session,
+                    reason,
+                });
                 context.propose_urgent(expire, Waiter::Expiry(*session));
-            } else if now_ms >= standing.silent_ms && view.silent_since_ms.is_none() && !standing.noting {
+            } else if now_ms >= standing.silent_ms
+                && view.silent_since_ms.is_none()
+                && !standing.noting
+            {
                 standing.noting = true;
-                let note = Command::NoteSilence(NoteSilence { session: *session, silent: true });
+                let note = Command::NoteSilence(NoteSilence {
+                    session: *session,
+                    silent: true,
+                });
                 context.propose_urgent(note, Waiter::Nobody);
             }
         }
@@ -549,12 +778,20 @@ impl Sessions {
     /// Drains a worker that reports the reclaim of its machine. The worker repeats the report, so a leader only needs
     /// to remember that it has proposed the drain.
     fn reclaimed(&mut self, context: &mut Context, session: u64) {
-        let (Some(view), Some(standing)) = (context.state().session(session), self.standings.get_mut(&session)) else {
+        let (Some(view), Some(standing)) = (
+            context.state().session(session),
+            self.standings.get_mut(&session),
+        ) else {
             return;
         };
         if !std::mem::replace(&mut standing.reclaiming, true) {
             let reason = RECLAIM_REASON.to_owned();
-            let drain = DrainWorker { request: None, worker: view.worker, reason, session };
+            let drain = DrainWorker {
+                request: None,
+                worker: view.worker,
+                reason,
+                session,
+            };
             context.propose_urgent(Command::DrainWorker(drain), Waiter::Reclaim(session));
         }
     }
@@ -571,7 +808,11 @@ impl Sessions {
         if due && !self.renewals.is_empty() {
             self.last_round_ms = context.now_ms();
             for (call, session, nonce) in std::mem::take(&mut self.renewals) {
-                context.read(Reader::Renewal { call, session, nonce });
+                context.read(Reader::Renewal {
+                    call,
+                    session,
+                    nonce,
+                });
             }
         }
     }
@@ -586,24 +827,44 @@ pub(crate) fn report_decided(
     outcome: Result<Outcome, Rejection>,
 ) {
     // A rejection means that the session is over: its stream is told by the event that ended it.
-    let Ok(Outcome::Reported { applied_sequence, gap, verdicts }) = outcome else { return };
+    let Ok(Outcome::Reported {
+        applied_sequence,
+        gap,
+        verdicts,
+    }) = outcome
+    else {
+        return;
+    };
     if !gap {
         held.accept(answers, &verdicts);
     }
-    let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict { sequence, outcome: verdict as i32 };
+    let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict {
+        sequence,
+        outcome: verdict as i32,
+    };
     let verdicts = verdicts.into_iter().map(verdict).collect();
-    context.send_worker(call, Message::Acknowledged(Acknowledged { sequence: applied_sequence, gap, verdicts }));
+    context.send_worker(
+        call,
+        Message::Acknowledged(Acknowledged {
+            sequence: applied_sequence,
+            gap,
+            verdicts,
+        }),
+    );
 }
 
 /// Clears log proofs and image digests that have the wrong length, and whatever the rules version doesn't know yet.
 fn check_proofs(report: &mut v1::Report, rules: u32) {
     for item in &mut report.items {
-        item.item.take_if(|item| matches!(item, report_item::Item::Ready(_)) && rules < Feature::Gangs.since());
+        item.item.take_if(|item| {
+            matches!(item, report_item::Item::Ready(_)) && rules < Feature::Gangs.since()
+        });
         if let Some(report_item::Item::Ended(ended)) = &mut item.item {
             ended.agent_restarted &= rules >= Feature::TighterStops.since();
         }
         if let Some(report_item::Item::Ended(ended)) = &mut item.item
-            && (rules < Feature::LogProofs.since() || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
+            && (rules < Feature::LogProofs.since()
+                || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
         {
             ended.log_proof.clear();
         }
@@ -611,7 +872,8 @@ fn check_proofs(report: &mut v1::Report, rules: u32) {
             report_item::Item::Started(v1::Started { image_digest, .. })
             | report_item::Item::Ended(v1::Ended { image_digest, .. }),
         ) = &mut item.item
-            && (rules < Feature::Images.since() || image_digest.len() != size_of::<proto::image::Digest>())
+            && (rules < Feature::Images.since()
+                || image_digest.len() != size_of::<proto::image::Digest>())
         {
             image_digest.clear();
         }
@@ -620,5 +882,7 @@ fn check_proofs(report: &mut v1::Report, rules: u32) {
 
 /// Whether a session lives, and is not for the worker of this name and grant.
 fn is_foreign(state: &State, session: u64, worker: &str, grant: Option<&Grant>) -> bool {
-    state.session(session).is_some_and(|view| view.worker != worker || !certified::covers(state, grant, session))
+    state
+        .session(session)
+        .is_some_and(|view| view.worker != worker || !certified::covers(state, grant, session))
 }

@@ -21,10 +21,21 @@ pub(crate) fn fetch_blob(
 ) -> Result<Response, Refusal> {
     let held = context.state().jobs_held_by(&asker.caller.name);
     let needed = certified::session_of(context.state(), &asker.caller).is_some()
-        && held.into_iter().any(|job| context.state().refers_to(job, &request.hash));
-    let missing =
-        || refusal::not_found("hash", "no task of this worker needs such a blob", "upload it again with the job");
-    let data = context.state().blob(&request.hash).filter(|_| needed).ok_or_else(missing)?;
+        && held
+            .into_iter()
+            .any(|job| context.state().refers_to(job, &request.hash));
+    let missing = || {
+        refusal::not_found(
+            "hash",
+            "no task of this worker needs such a blob",
+            "upload it again with the job",
+        )
+    };
+    let data = context
+        .state()
+        .blob(&request.hash)
+        .filter(|_| needed)
+        .ok_or_else(missing)?;
     Ok(Response::FetchBlob(FetchBlobResponse { data }))
 }
 
@@ -34,10 +45,23 @@ pub(crate) fn check_secrets(
     asker: &CallOrigin,
     request: &CheckSecretsRequest,
 ) -> Result<Response, Refusal> {
-    let key = request.attempt.ok_or_else(|| refusal::invalid("attempt", "no attempt is named", "name one"))?;
+    let key = request
+        .attempt
+        .ok_or_else(|| refusal::invalid("attempt", "no attempt is named", "name one"))?;
     let submitter = task_calls::submitter_of(context.state(), &asker.caller, &key)?;
-    let spec = context.state().spec(key.job_id).and_then(|spec| JobSpec::decode(spec).ok()).unwrap_or_default();
+    let spec = context
+        .state()
+        .spec(key.job_id)
+        .and_then(|spec| JobSpec::decode(spec).ok())
+        .unwrap_or_default();
     // Tasks never get the webhook, so its revocation must not fail them.
-    authorization::check_secrets(context.state(), &submitter, &JobSpec { webhook: String::new(), ..spec })?;
+    authorization::check_secrets(
+        context.state(),
+        &submitter,
+        &JobSpec {
+            webhook: String::new(),
+            ..spec
+        },
+    )?;
     Ok(Response::CheckSecrets(CheckSecretsResponse {}))
 }

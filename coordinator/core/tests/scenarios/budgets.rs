@@ -12,26 +12,48 @@ use crate::{
 /// A budget without money, which is spent from the start.
 fn freeze(name: &str, owner: &str, queue: &str) -> Request {
     let [name, owner, queue] = [name, owner, queue].map(str::to_owned);
-    Request::SetBudget(v1::SetBudgetRequest { name, owner, queue, limit_nanos: Some(0), ..Default::default() })
+    Request::SetBudget(v1::SetBudgetRequest {
+        name,
+        owner,
+        queue,
+        limit_nanos: Some(0),
+        ..Default::default()
+    })
 }
 
 fn frozen() -> Harness {
     let mut harness = Harness::leader().with_worker(1);
-    let create = Request::CreateQueue(v1::CreateQueueRequest { name: "gpu".into(), ..Default::default() });
-    for request in [create, freeze("all", "", ""), freeze("bobs", "bob", ""), freeze("gpus", "", "gpu")] {
-        harness.call(sample::caller("root", Role::Client), request).unwrap();
+    let create = Request::CreateQueue(v1::CreateQueueRequest {
+        name: "gpu".into(),
+        ..Default::default()
+    });
+    for request in [
+        create,
+        freeze("all", "", ""),
+        freeze("bobs", "bob", ""),
+        freeze("gpus", "", "gpu"),
+    ] {
+        harness
+            .call(sample::caller("root", Role::Client), request)
+            .unwrap();
     }
     harness
 }
 
 fn names(budgets: &[v1::Budget]) -> String {
-    budgets.iter().map(|budget| budget.name.as_str()).collect::<Vec<_>>().join(" ")
+    budgets
+        .iter()
+        .map(|budget| budget.name.as_str())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
 fn users_see_the_budgets_that_can_apply_to_them() {
     let mut harness = frozen();
-    let mut listed = |caller: Caller| match harness.call(caller, Request::ListBudgets(v1::ListBudgetsRequest {})) {
+    let mut listed = |caller: Caller| match harness
+        .call(caller, Request::ListBudgets(v1::ListBudgetsRequest {}))
+    {
         Ok(Response::ListBudgets(answer)) => names(&answer.budgets),
         other => panic!("{other:?}"),
     };
@@ -46,22 +68,58 @@ fn users_see_the_budgets_that_can_apply_to_them() {
 #[test]
 fn submits_plans_and_jobs_warn_of_their_budgets() {
     let (mut harness, bob) = (frozen(), user("bob", UserRole::Submitter));
-    let specs = vec![sample::job(), sample::job(), JobSpec { queue: "gpu".into(), ..sample::job() }];
+    let specs = vec![
+        sample::job(),
+        sample::job(),
+        JobSpec {
+            queue: "gpu".into(),
+            ..sample::job()
+        },
+    ];
     let expected = ["all bobs", "", "all bobs gpus"];
-    let plan = Request::PlanJobs(v1::PlanJobsRequest { specs: specs.clone(), edges: Vec::new() });
-    let Ok(Response::PlanJobs(answer)) = harness.call(bob.clone(), plan) else { panic!("no plan") };
-    assert_eq!(Vec::from_iter(answer.plans.iter().map(|plan| names(&plan.budget_warnings))), expected);
-    assert_eq!((answer.plans[1].tasks_startable_now, answer.plans[1].reasons[0].reason()), (0, WaitReason::Budget));
-    let submit = Request::SubmitJobs(v1::SubmitJobsRequest { specs, ..Default::default() });
-    let Ok(Response::SubmitJobs(answer)) = harness.call(bob.clone(), submit) else { panic!("no jobs") };
-    assert_eq!(Vec::from_iter(answer.jobs.iter().map(|job| names(&job.budget_warnings))), expected);
+    let plan = Request::PlanJobs(v1::PlanJobsRequest {
+        specs: specs.clone(),
+        edges: Vec::new(),
+    });
+    let Ok(Response::PlanJobs(answer)) = harness.call(bob.clone(), plan) else {
+        panic!("no plan")
+    };
+    assert_eq!(
+        Vec::from_iter(answer.plans.iter().map(|plan| names(&plan.budget_warnings))),
+        expected
+    );
+    assert_eq!(
+        (
+            answer.plans[1].tasks_startable_now,
+            answer.plans[1].reasons[0].reason()
+        ),
+        (0, WaitReason::Budget)
+    );
+    let submit = Request::SubmitJobs(v1::SubmitJobsRequest {
+        specs,
+        ..Default::default()
+    });
+    let Ok(Response::SubmitJobs(answer)) = harness.call(bob.clone(), submit) else {
+        panic!("no jobs")
+    };
+    assert_eq!(
+        Vec::from_iter(answer.jobs.iter().map(|job| names(&job.budget_warnings))),
+        expected
+    );
 
     harness.call(bob.clone(), sample::cancel(1)).unwrap();
-    for (caller, job_id, expected) in
-        [(bob.clone(), 2, "all bobs"), (user("eve", UserRole::Viewer), 2, "all"), (bob, 1, "")]
-    {
-        let get = Request::GetJob(v1::GetJobRequest { job_id, last: false });
-        let Ok(Response::Job(job)) = harness.call(caller, get) else { panic!("no job") };
+    for (caller, job_id, expected) in [
+        (bob.clone(), 2, "all bobs"),
+        (user("eve", UserRole::Viewer), 2, "all"),
+        (bob, 1, ""),
+    ] {
+        let get = Request::GetJob(v1::GetJobRequest {
+            job_id,
+            last: false,
+        });
+        let Ok(Response::Job(job)) = harness.call(caller, get) else {
+            panic!("no job")
+        };
         assert_eq!(names(&job.budget_warnings), expected);
     }
 }
@@ -72,13 +130,22 @@ fn deleting_a_spent_budget_starts_its_jobs_and_lowers_the_metric() {
     harness.submit(2, sample::job());
     let observe = |harness: &mut Harness| {
         harness.pass(1_000);
-        (harness.core.state().job(1).unwrap().tasks.unwrap().leased, harness.core.figures().spent_budgets)
+        (
+            harness.core.state().job(1).unwrap().tasks.unwrap().leased,
+            harness.core.figures().spent_budgets,
+        )
     };
     assert_eq!(observe(&mut harness), (0, 3));
-    let delete = Request::DeleteBudget(v1::DeleteBudgetRequest { request_id: "once".into(), name: "all".into() });
+    let delete = Request::DeleteBudget(v1::DeleteBudgetRequest {
+        request_id: "once".into(),
+        name: "all".into(),
+    });
     for _ in 0..2 {
         let answer = harness.call(user("olga", UserRole::Operator), delete.clone());
-        assert_eq!(answer, Ok(Response::DeleteBudget(v1::DeleteBudgetResponse {})));
+        assert_eq!(
+            answer,
+            Ok(Response::DeleteBudget(v1::DeleteBudgetResponse {}))
+        );
     }
     assert_eq!(observe(&mut harness), (1, 2));
 }
@@ -89,11 +156,32 @@ fn new_commands_and_fields_wait_for_all_coordinators() {
     grid.ask(sample::submit("plain", sample::job())).unwrap();
     for request in [
         freeze("all", "", ""),
-        sample::submit("limited", JobSpec { max_cost_nanos: 1, ..sample::job() }),
-        Request::SetJob(v1::SetJobRequest { job_id: 1, max_cost_nanos: Some(0), ..Default::default() }),
-        Request::CancelJob(v1::CancelJobRequest { job_id: 1, only_unstarted: true, ..Default::default() }),
-        Request::RegisterDefinition(v1::RegisterDefinitionRequest { name: "a".into(), ..Default::default() }),
+        sample::submit(
+            "limited",
+            JobSpec {
+                max_cost_nanos: 1,
+                ..sample::job()
+            },
+        ),
+        Request::SetJob(v1::SetJobRequest {
+            job_id: 1,
+            max_cost_nanos: Some(0),
+            ..Default::default()
+        }),
+        Request::CancelJob(v1::CancelJobRequest {
+            job_id: 1,
+            only_unstarted: true,
+            ..Default::default()
+        }),
+        Request::RegisterDefinition(v1::RegisterDefinitionRequest {
+            name: "a".into(),
+            ..Default::default()
+        }),
     ] {
-        assert_eq!(grid.ask(request.clone()).unwrap_err().reason, "RULES_TOO_OLD", "{request:?}");
+        assert_eq!(
+            grid.ask(request.clone()).unwrap_err().reason,
+            "RULES_TOO_OLD",
+            "{request:?}"
+        );
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input, Settings};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, JobSpec, NodeReady, OpenSession, PoolSettings, Report, ReportItem, Role,
-    report_item::Item, worker_message::Message as Up,
+    AttemptKey, Capacity, Cause, Ended, JobSpec, NodeReady, OpenSession, PoolSettings, Report,
+    ReportItem, Role, report_item::Item, worker_message::Message as Up,
 };
 
 use crate::{
@@ -55,9 +55,23 @@ pub struct Instance {
 impl Cloud {
     /// A leader with the pool `cpu`, whose group has these zones.
     pub fn new(zones: &[(&str, usize)], batch: usize, pool: PoolSettings) -> Self {
-        let mut harness = Harness::new(Settings { fleet_batch: batch, ..settings() }).leading();
-        set(&mut harness, "cpu", PoolSettings { groups: strings(&["asg"]), ..pool });
-        let capacity = zones.iter().map(|(zone, most)| ((*zone).to_owned(), *most)).collect();
+        let mut harness = Harness::new(Settings {
+            fleet_batch: batch,
+            ..settings()
+        })
+        .leading();
+        set(
+            &mut harness,
+            "cpu",
+            PoolSettings {
+                groups: strings(&["asg"]),
+                ..pool
+            },
+        );
+        let capacity = zones
+            .iter()
+            .map(|(zone, most)| ((*zone).to_owned(), *most))
+            .collect();
         let (duds, instances, starts) = Default::default();
         Self {
             harness,
@@ -91,7 +105,11 @@ impl Cloud {
             }
             self.step();
         }
-        panic!("starts {:?}; {:#?}", self.starts, self.harness.core.state().machines("cpu"));
+        panic!(
+            "starts {:?}; {:#?}",
+            self.starts,
+            self.harness.core.state().machines("cpu")
+        );
     }
 
     pub fn living(&self) -> impl Iterator<Item = &Instance> {
@@ -100,7 +118,9 @@ impl Cloud {
 
     /// The zone of each instance that holds an attempt of a job.
     pub fn zones_of(&self, job: u64) -> Vec<&str> {
-        let holders = self.living().filter(|instance| instance.attempts.iter().any(|(key, _)| key.job_id == job));
+        let holders = self
+            .living()
+            .filter(|instance| instance.attempts.iter().any(|(key, _)| key.job_id == job));
         holders.map(|instance| &*instance.zone).collect()
     }
 
@@ -113,11 +133,29 @@ impl Cloud {
 
     /// Starts an instance, and returns its name; `None` if the zone is full.
     pub fn launch(&mut self, machine: &str, zone: &str) -> Option<String> {
-        let has_room = |zone: &&String| self.living().filter(|one| one.zone == **zone).count() < self.capacity[*zone];
-        let in_turn = self.capacity.keys().cycle().skip(self.instances.len()).take(self.capacity.len());
-        let zone = in_turn.filter(|one| zone.is_empty() || *one == zone).find(has_room)?.clone();
-        let dud = self.duds.get_mut(&zone).filter(|duds| **duds > 0).map(|duds| *duds -= 1);
-        let joins_ms = if dud.is_some() { u64::MAX } else { self.harness.now_ms + BOOT_MS };
+        let has_room = |zone: &&String| {
+            self.living().filter(|one| one.zone == **zone).count() < self.capacity[*zone]
+        };
+        let in_turn = self
+            .capacity
+            .keys()
+            .cycle()
+            .skip(self.instances.len())
+            .take(self.capacity.len());
+        let zone = in_turn
+            .filter(|one| zone.is_empty() || *one == zone)
+            .find(has_room)?
+            .clone();
+        let dud = self
+            .duds
+            .get_mut(&zone)
+            .filter(|duds| **duds > 0)
+            .map(|duds| *duds -= 1);
+        let joins_ms = if dud.is_some() {
+            u64::MAX
+        } else {
+            self.harness.now_ms + BOOT_MS
+        };
         self.instances.push(Instance {
             machine: machine.to_owned(),
             pool: "cpu".to_owned(),
@@ -129,7 +167,10 @@ impl Cloud {
     }
 
     pub fn cpus(&self) -> u64 {
-        self.living().filter_map(|instance| instance.size).map(|size| size.cpu_milli / 1_000).sum()
+        self.living()
+            .filter_map(|instance| instance.size)
+            .map(|size| size.cpu_milli / 1_000)
+            .sum()
     }
 
     fn start(&mut self, order: &FleetOrder) -> Option<String> {
@@ -138,7 +179,10 @@ impl Cloud {
         }
         let worker = self.launch(&order.machine, &order.zone)?;
         let instance = self.instances.last_mut()?;
-        (instance.pool, instance.size) = (order.pool.clone(), (order.pool != "cpu").then_some(order.capacity));
+        (instance.pool, instance.size) = (
+            order.pool.clone(),
+            (order.pool != "cpu").then_some(order.capacity),
+        );
         Some(worker)
     }
 
@@ -148,11 +192,16 @@ impl Cloud {
             if call[0].task == FleetTask::Start {
                 self.starts.push((call[0].zone.clone(), call.len()));
             }
-            let done = call.into_iter().map(|order| self.carry_out(order)).collect();
+            let done = call
+                .into_iter()
+                .map(|order| self.carry_out(order))
+                .collect();
             self.harness.step(Input::Fleet(done));
         }
         for number in 0..self.instances.len() {
-            if !self.instances[number].is_gone && self.harness.now_ms >= self.instances[number].joins_ms {
+            if !self.instances[number].is_gone
+                && self.harness.now_ms >= self.instances[number].joins_ms
+            {
                 self.work(number);
             }
         }
@@ -162,9 +211,13 @@ impl Cloud {
         let numbers = || 0..self.instances.len();
         let result = match order.task {
             FleetTask::Start => {
-                let known = numbers().find(|number| self.instances[*number].machine == order.machine).map(name);
+                let known = numbers()
+                    .find(|number| self.instances[*number].machine == order.machine)
+                    .map(name);
                 let worker = known.or_else(|| self.start(&order));
-                worker.map(|worker| vec![worker]).ok_or_else(|| "InsufficientInstanceCapacity".to_owned())
+                worker
+                    .map(|worker| vec![worker])
+                    .ok_or_else(|| "InsufficientInstanceCapacity".to_owned())
             }
             FleetTask::Stop => {
                 if let Some(number) = numbers().find(|number| name(*number) == order.worker) {
@@ -173,8 +226,12 @@ impl Cloud {
                 Ok(Vec::new())
             }
             FleetTask::List => {
-                let is_listed = |instance: &Instance| !instance.is_gone && instance.pool == order.pool;
-                Ok(numbers().filter(|number| is_listed(&self.instances[*number])).map(name).collect())
+                let is_listed =
+                    |instance: &Instance| !instance.is_gone && instance.pool == order.pool;
+                Ok(numbers()
+                    .filter(|number| is_listed(&self.instances[*number]))
+                    .map(name)
+                    .collect())
             }
             FleetTask::Prices => Err("no prices".to_owned()),
             FleetTask::Publish(metrics) => {
@@ -182,8 +239,18 @@ impl Cloud {
                 Ok(Vec::new())
             }
         };
-        let zones = self.capacity.keys().filter(|_| order.task == FleetTask::List).cloned().collect();
-        FleetDone { order, result, hint: None, zones }
+        let zones = self
+            .capacity
+            .keys()
+            .filter(|_| order.task == FleetTask::List)
+            .cloned()
+            .collect();
+        FleetDone {
+            order,
+            result,
+            hint: None,
+            zones,
+        }
     }
 
     /// One step of a worker.
@@ -191,23 +258,57 @@ impl Cloud {
         let (harness, instance) = (&mut self.harness, &mut self.instances[number]);
         let call = *instance.call.get_or_insert_with(|| {
             self.calls += 1;
-            let labels = [("zone", &*instance.zone), (proto::gang::LABEL, "on"), (proto::archives::LABEL, "on")];
+            let labels = [
+                ("zone", &*instance.zone),
+                (proto::gang::LABEL, "on"),
+                (proto::archives::LABEL, "on"),
+            ];
             let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let capacity = instance.size.or(sample::opening().capacity);
-            let open =
-                OpenSession { pool: instance.pool.clone(), capacity, labels: labels.into(), ..sample::opening() };
-            harness.connect(self.calls, sample::caller(&name(number), Role::Worker), open);
+            let open = OpenSession {
+                pool: instance.pool.clone(),
+                capacity,
+                labels: labels.into(),
+                ..sample::opening()
+            };
+            harness.connect(
+                self.calls,
+                sample::caller(&name(number), Role::Worker),
+                open,
+            );
             self.calls
         });
         harness.say(call, Up::Renew(Default::default()));
         let (now_ms, mut items) = (harness.now_ms, Vec::new());
-        let mut report = |key: AttemptKey, item| items.push(ReportItem { attempt: Some(key), item: Some(item) });
+        let mut report = |key: AttemptKey, item| {
+            items.push(ReportItem {
+                attempt: Some(key),
+                item: Some(item),
+            })
+        };
         for given in harness.instructions(call) {
             for key in given.grants.iter().filter_map(|grant| grant.attempt) {
-                let is_node = harness.core.state().job(key.job_id).is_some_and(|job| job.nodes > 0);
-                instance.attempts.push((key, if is_node { u64::MAX } else { now_ms + self.run_ms }));
+                let is_node = harness
+                    .core
+                    .state()
+                    .job(key.job_id)
+                    .is_some_and(|job| job.nodes > 0);
+                instance.attempts.push((
+                    key,
+                    if is_node {
+                        u64::MAX
+                    } else {
+                        now_ms + self.run_ms
+                    },
+                ));
                 if is_node {
-                    report(key, Item::Ready(NodeReady { address: format!("10.0.0.{}", number + 1), port: 29_500 }));
+                    report(
+                        key,
+                        Item::Ready(NodeReady {
+                            address: format!("10.0.0.{}", number + 1),
+                            port: 29_500,
+                        }),
+                    );
                 }
             }
             for (key, end_ms) in &mut instance.attempts {
@@ -216,27 +317,60 @@ impl Cloud {
                 }
             }
             for kill in &given.kills {
-                for (key, _) in instance.attempts.extract_if(.., |(key, _)| kill.attempt == Some(*key)) {
+                for (key, _) in instance
+                    .attempts
+                    .extract_if(.., |(key, _)| kill.attempt == Some(*key))
+                {
                     let retryable = kill.cause() != Cause::Cancelled;
-                    report(key, Item::Ended(Ended { cause: kill.cause, retryable, ..Ended::default() }));
+                    report(
+                        key,
+                        Item::Ended(Ended {
+                            cause: kill.cause,
+                            retryable,
+                            ..Ended::default()
+                        }),
+                    );
                 }
             }
         }
-        for (key, _) in instance.attempts.extract_if(.., |(_, end_ms)| *end_ms <= now_ms) {
-            report(key, Item::Ended(Ended { run_ms: self.run_ms, ..sample::success() }));
+        for (key, _) in instance
+            .attempts
+            .extract_if(.., |(_, end_ms)| *end_ms <= now_ms)
+        {
+            report(
+                key,
+                Item::Ended(Ended {
+                    run_ms: self.run_ms,
+                    ..sample::success()
+                }),
+            );
         }
-        instance.idle_ms += if instance.attempts.is_empty() { STEP_MS } else { 0 };
+        instance.idle_ms += if instance.attempts.is_empty() {
+            STEP_MS
+        } else {
+            0
+        };
         if !items.is_empty() {
             let first_sequence = instance.reported + 1;
             instance.reported += items.len() as u64;
-            harness.say(call, Up::Report(Report { first_sequence, items }));
+            harness.say(
+                call,
+                Up::Report(Report {
+                    first_sequence,
+                    items,
+                }),
+            );
         }
     }
 }
 
 /// A pool of up to `max` machines with one cpu.
 pub fn pool(max: u32) -> PoolSettings {
-    PoolSettings { max: Some(max), machine: Some(MACHINE), ..PoolSettings::default() }
+    PoolSettings {
+        max: Some(max),
+        machine: Some(MACHINE),
+        ..PoolSettings::default()
+    }
 }
 
 fn name(number: usize) -> String {

@@ -12,11 +12,19 @@ use crate::{
 };
 
 fn declaration(group: &str) -> Option<PoolDeclaration> {
-    Some(PoolDeclaration { groups: strings(&[group]), max: 5, machine: Some(MACHINE), ..PoolDeclaration::default() })
+    Some(PoolDeclaration {
+        groups: strings(&[group]),
+        max: 5,
+        machine: Some(MACHINE),
+        ..PoolDeclaration::default()
+    })
 }
 
 fn read(harness: &mut Harness, term: u64, pools: &[(&str, Option<PoolDeclaration>)]) {
-    let pools = pools.iter().map(|(name, declaration)| ((*name).to_owned(), declaration.clone())).collect();
+    let pools = pools
+        .iter()
+        .map(|(name, declaration)| ((*name).to_owned(), declaration.clone()))
+        .collect();
     harness.step(Input::PoolsDeclared(PoolDeclarations { term, pools }));
     harness.pass(50);
 }
@@ -25,11 +33,23 @@ fn read(harness: &mut Harness, term: u64, pools: &[(&str, Option<PoolDeclaration
 fn a_reading_from_before_the_leader_serves_creates_a_pool_that_grows_at_once() {
     let mut harness = Harness::new(crate::harness::settings());
     harness.elect();
-    read(&mut harness, TERM, &[("cpu", declaration("asg").map(|pool| PoolDeclaration { auto_prices: true, ..pool }))]);
+    read(
+        &mut harness,
+        TERM,
+        &[(
+            "cpu",
+            declaration("asg").map(|pool| PoolDeclaration {
+                auto_prices: true,
+                ..pool
+            }),
+        )],
+    );
     harness.start_leading();
     orders(&mut harness, 1_000);
     submit(&mut harness, 3);
-    let starts = orders(&mut harness, 1_000).into_iter().filter(|order| order.task == FleetTask::Start);
+    let starts = orders(&mut harness, 1_000)
+        .into_iter()
+        .filter(|order| order.task == FleetTask::Start);
     assert_eq!(starts.count(), 3);
 }
 
@@ -48,7 +68,11 @@ fn only_a_complete_reading_of_this_term_deletes_a_pool() {
 fn a_refused_declaration_is_reported_once() {
     let mut harness = Harness::leader();
     for _ in 0..3 {
-        read(&mut harness, TERM, &[("a", declaration("asg")), ("b", declaration("asg"))]);
+        read(
+            &mut harness,
+            TERM,
+            &[("a", declaration("asg")), ("b", declaration("asg"))],
+        );
     }
     assert_eq!(harness.core.state().pool_names(), ["a"]);
     let refused = harness.others.iter().filter(|effect| {
@@ -59,15 +83,40 @@ fn a_refused_declaration_is_reported_once() {
 
 #[test]
 fn an_operators_shared_limit_lasts_until_its_declared_size_changes() {
-    let limit = |max_cpus| Some(SharedLimit { name: "all".to_owned(), max_cpus: Some(max_cpus) });
-    let pool = |name, max_cpus| {
-        (name, declaration(name).map(|pool| PoolDeclaration { shared_limit: limit(max_cpus), ..pool }))
+    let limit = |max_cpus| {
+        Some(SharedLimit {
+            name: "all".to_owned(),
+            max_cpus: Some(max_cpus),
+        })
     };
-    let limits =
-        |harness: &Harness| ["a", "b"].map(|name| harness.core.state().pool(name).and_then(|pool| pool.shared_limit));
+    let pool = |name, max_cpus| {
+        (
+            name,
+            declaration(name).map(|pool| PoolDeclaration {
+                shared_limit: limit(max_cpus),
+                ..pool
+            }),
+        )
+    };
+    let limits = |harness: &Harness| {
+        ["a", "b"].map(|name| {
+            harness
+                .core
+                .state()
+                .pool(name)
+                .and_then(|pool| pool.shared_limit)
+        })
+    };
     let mut harness = Harness::leader();
     read(&mut harness, TERM, &[pool("a", 8)]);
-    set(&mut harness, "a", PoolSettings { shared_limit: limit(2), ..PoolSettings::default() });
+    set(
+        &mut harness,
+        "a",
+        PoolSettings {
+            shared_limit: limit(2),
+            ..PoolSettings::default()
+        },
+    );
     read(&mut harness, TERM, &[pool("a", 8), pool("b", 8)]);
     assert_eq!(limits(&harness), [limit(2), limit(2)]);
     read(&mut harness, TERM, &[("a", declaration("a")), pool("b", 9)]);

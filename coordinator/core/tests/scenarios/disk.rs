@@ -11,7 +11,11 @@ use crate::{
 };
 
 fn full() -> Harness {
-    let mut harness = Harness::new(Settings { disk: "/data of `c1`".to_owned(), ..settings() }).leading();
+    let mut harness = Harness::new(Settings {
+        disk: "/data of `c1`".to_owned(),
+        ..settings()
+    })
+    .leading();
     harness.step(Input::DiskLow(true));
     harness
 }
@@ -26,19 +30,43 @@ fn is_proposed(harness: &mut Harness, request: Request) -> bool {
 #[test]
 fn a_leader_with_a_full_disk_refuses_new_jobs_and_nothing_else() {
     let mut harness = full();
-    let flow = Request::SubmitJobs(v1::SubmitJobsRequest { specs: vec![sample::job()], ..Default::default() });
-    let blob = Request::UploadBlob(v1::UploadBlobRequest { data: vec![1].into() });
+    let flow = Request::SubmitJobs(v1::SubmitJobsRequest {
+        specs: vec![sample::job()],
+        ..Default::default()
+    });
+    let blob = Request::UploadBlob(v1::UploadBlobRequest {
+        data: vec![1].into(),
+    });
     for request in [sample::submit("a", sample::job()), flow, blob] {
         assert!(!is_proposed(&mut harness, request));
-        let Refusal { code, reason, message, .. } = harness.refused.pop().unwrap().1;
-        assert_eq!((code, &*reason), (refusal::Code::ResourceExhausted as i32, "DISK_LOW"));
+        let Refusal {
+            code,
+            reason,
+            message,
+            ..
+        } = harness.refused.pop().unwrap().1;
+        assert_eq!(
+            (code, &*reason),
+            (refusal::Code::ResourceExhausted as i32, "DISK_LOW")
+        );
         assert!(message.contains("/data of `c1`"), "{message}");
     }
-    let cancel = v1::CancelJobRequest { request_id: "c".to_owned(), job_id: 1, ..Default::default() };
+    let cancel = v1::CancelJobRequest {
+        request_id: "c".to_owned(),
+        job_id: 1,
+        ..Default::default()
+    };
     assert!(is_proposed(&mut harness, Request::CancelJob(cancel)));
-    let hold = v1::HoldJobRequest { request_id: "d".to_owned(), job_id: 1 };
+    let hold = v1::HoldJobRequest {
+        request_id: "d".to_owned(),
+        job_id: 1,
+    };
     assert!(is_proposed(&mut harness, Request::HoldJob(hold)));
-    let drain = v1::DrainWorkerRequest { request_id: "e".to_owned(), name: "w".to_owned(), ..Default::default() };
+    let drain = v1::DrainWorkerRequest {
+        request_id: "e".to_owned(),
+        name: "w".to_owned(),
+        ..Default::default()
+    };
     assert!(is_proposed(&mut harness, Request::DrainWorker(drain)));
 }
 
@@ -50,7 +78,9 @@ fn it_takes_them_again_when_there_is_room_and_whoever_leads() {
     harness.submit(9, sample::job());
     assert_eq!(harness.refused.pop().unwrap().1.reason, "DISK_LOW");
     harness.step(Input::DiskLow(false));
-    assert!(is_proposed(&mut harness, sample::submit("a", sample::job())) && harness.refused.is_empty());
+    assert!(
+        is_proposed(&mut harness, sample::submit("a", sample::job())) && harness.refused.is_empty()
+    );
 }
 
 #[test]
@@ -58,6 +88,8 @@ fn whoever_repeats_an_accepted_submit_is_answered_on_a_full_disk_too() {
     let mut harness = Harness::leader();
     harness.ask(9, sample::submit("a", sample::job()));
     harness.step(Input::DiskLow(true));
-    assert!(is_proposed(&mut harness, sample::submit("a", sample::job())) && harness.refused.is_empty());
+    assert!(
+        is_proposed(&mut harness, sample::submit("a", sample::job())) && harness.refused.is_empty()
+    );
     assert_eq!(harness.core.state().newest_job_of("ann"), Some(1));
 }

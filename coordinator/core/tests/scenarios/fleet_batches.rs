@@ -11,9 +11,22 @@ use crate::{
 
 /// A leader whose pool is about to grow by the given number of machines.
 fn harness(machines: u32) -> Harness {
-    let mut harness = Harness::new(Settings { fleet_batch: 100, ..settings() }).leading();
+    let mut harness = Harness::new(Settings {
+        fleet_batch: 100,
+        ..settings()
+    })
+    .leading();
     let (groups, machine) = (strings(&["asg"]), Some(MACHINE));
-    set(&mut harness, "cpu", PoolSettings { max: Some(machines), groups, machine, ..PoolSettings::default() });
+    set(
+        &mut harness,
+        "cpu",
+        PoolSettings {
+            max: Some(machines),
+            groups,
+            machine,
+            ..PoolSettings::default()
+        },
+    );
     submit(&mut harness, machines.into());
     harness
 }
@@ -21,14 +34,28 @@ fn harness(machines: u32) -> Harness {
 /// Lets time pass, and returns the calls with this task.
 fn calls(harness: &mut Harness, seconds: u64, task: FleetTask) -> Vec<Vec<FleetOrder>> {
     (0..2 * seconds).for_each(|_| harness.pass(500));
-    harness.fleet.drain(..).filter(|call| call[0].task == task).collect()
+    harness
+        .fleet
+        .drain(..)
+        .filter(|call| call[0].task == task)
+        .collect()
 }
 
 /// Answers a call whose first `started` orders have succeeded.
-fn answer(harness: &mut Harness, call: &[FleetOrder], started: usize, why: &str, hint: Option<&FleetHint>) {
+fn answer(
+    harness: &mut Harness,
+    call: &[FleetOrder],
+    started: usize,
+    why: &str,
+    hint: Option<&FleetHint>,
+) {
     let done = call.iter().enumerate().map(|(position, order)| FleetDone {
         order: order.clone(),
-        result: if position < started { Ok(vec![format!("i-{position}")]) } else { Err(why.to_owned()) },
+        result: if position < started {
+            Ok(vec![format!("i-{position}")])
+        } else {
+            Err(why.to_owned())
+        },
         hint: hint.cloned(),
         zones: Vec::new(),
     });
@@ -36,7 +63,13 @@ fn answer(harness: &mut Harness, call: &[FleetOrder], started: usize, why: &str,
 }
 
 fn explanation(harness: &mut Harness) -> String {
-    harness.ask(3, Request::ExplainJob(ExplainJobRequest { job_id: 1, index: None }));
+    harness.ask(
+        3,
+        Request::ExplainJob(ExplainJobRequest {
+            job_id: 1,
+            index: None,
+        }),
+    );
     match harness.answers.pop() {
         Some((_, Response::Explanation(explained))) => explained.summary,
         other => panic!("{other:?}"),
@@ -48,9 +81,19 @@ fn a_retry_and_the_next_leader_repeat_the_same_batches() {
     let mut harness = harness(150);
     let first = calls(&mut harness, 1, FleetTask::Start);
     assert_eq!(first.iter().map(Vec::len).collect::<Vec<_>>(), [100, 50]);
-    answer(&mut harness, &first[1], 0, "Rate exceeded", Some(&FleetHint::Retry));
+    answer(
+        &mut harness,
+        &first[1],
+        0,
+        "Rate exceeded",
+        Some(&FleetHint::Retry),
+    );
     assert!(explanation(&mut harness).contains("is trying to start 150 machines: Rate exceeded"));
-    assert_eq!(calls(&mut harness, 6, FleetTask::Start), first[1..], "throttling doesn't rest the group");
+    assert_eq!(
+        calls(&mut harness, 6, FleetTask::Start),
+        first[1..],
+        "throttling doesn't rest the group"
+    );
     harness.change_leader();
     assert_eq!(calls(&mut harness, 1, FleetTask::Start), first);
 }
@@ -62,18 +105,38 @@ fn the_machines_that_a_batch_lacks_are_given_up_together() {
     answer(&mut harness, &start, 60, "VcpuLimitExceeded", None);
     harness.change_leader();
     let machines = harness.core.state().machines("cpu");
-    assert_eq!(machines.iter().filter(|machine| machine.worker.is_some() && !machine.retired).count(), 60);
-    assert_eq!(calls(&mut harness, 1, FleetTask::Stop).iter().map(Vec::len).collect::<Vec<_>>(), [40]);
+    assert_eq!(
+        machines
+            .iter()
+            .filter(|machine| machine.worker.is_some() && !machine.retired)
+            .count(),
+        60
+    );
+    assert_eq!(
+        calls(&mut harness, 1, FleetTask::Stop)
+            .iter()
+            .map(Vec::len)
+            .collect::<Vec<_>>(),
+        [40]
+    );
 }
 
 #[test]
 fn instances_that_fail_after_their_launch_are_explained() {
     let mut harness = harness(1);
     let start = calls(&mut harness, 1, FleetTask::Start).remove(0);
-    assert!(explanation(&mut harness).contains("(no worker has joined); pool `cpu` starts 1 machines"));
+    assert!(
+        explanation(&mut harness).contains("(no worker has joined); pool `cpu` starts 1 machines")
+    );
     answer(&mut harness, &start, 1, "", None);
     let list = calls(&mut harness, 11, FleetTask::List).remove(0);
-    answer(&mut harness, &list, 1, "", Some(&FleetHint::Trouble("InvalidKMSKey.InvalidState".to_owned())));
+    answer(
+        &mut harness,
+        &list,
+        1,
+        "",
+        Some(&FleetHint::Trouble("InvalidKMSKey.InvalidState".to_owned())),
+    );
     assert!(explanation(&mut harness).contains("InvalidKMSKey.InvalidState"));
     answer(&mut harness, &list, 1, "", None);
     assert!(!explanation(&mut harness).contains("InvalidKMSKey"));

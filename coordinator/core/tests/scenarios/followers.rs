@@ -9,7 +9,10 @@ use crate::harness::{Harness, settings};
 
 /// A follower with five applied entries.
 fn follower() -> Harness {
-    let mut follower = Harness { by_hand: true, ..Harness::new(settings()) };
+    let mut follower = Harness {
+        by_hand: true,
+        ..Harness::new(settings())
+    };
     follower.step(Input::Led(true));
     follower.apply(5);
     follower
@@ -18,7 +21,11 @@ fn follower() -> Harness {
 impl Harness {
     fn apply(&mut self, until: u64) {
         for index in self.core.applied_index() + 1..=until {
-            self.step(Input::Committed { index, term: 1, data: Bytes::new() });
+            self.step(Input::Committed {
+                index,
+                term: 1,
+                data: Bytes::new(),
+            });
         }
     }
 
@@ -33,7 +40,11 @@ impl Harness {
     fn check_refused(&self, calls: &[u64]) {
         let refused: Vec<u64> = self.refused.iter().map(|(call, _)| call.0).collect();
         assert_eq!(refused, calls);
-        assert!(self.refused.iter().all(|(_, refusal)| refusal.reason == "NOT_LEADER"));
+        assert!(
+            self.refused
+                .iter()
+                .all(|(_, refusal)| refusal.reason == "NOT_LEADER")
+        );
         assert!(self.others.is_empty(), "{:?}", self.others);
     }
 }
@@ -45,13 +56,22 @@ fn a_read_is_answered_when_the_leader_has_said_how_far_and_the_state_is_there() 
     assert!(follower.served().is_empty());
     let first = follower.round.take().unwrap();
     follower.read(2);
-    assert_eq!(follower.round, None, "who comes later waits for the next question");
-    follower.step(Input::ReadReady { context: first, index: 7 });
+    assert_eq!(
+        follower.round, None,
+        "who comes later waits for the next question"
+    );
+    follower.step(Input::ReadReady {
+        context: first,
+        index: 7,
+    });
     let second = follower.round.take().unwrap();
     assert!(follower.served().is_empty());
     follower.apply(7);
     assert_eq!(follower.served(), [CallId(1)]);
-    follower.step(Input::ReadReady { context: second, index: 7 });
+    follower.step(Input::ReadReady {
+        context: second,
+        index: 7,
+    });
     assert_eq!(follower.served(), [CallId(1), CallId(2)]);
     follower.check_refused(&[]);
 }
@@ -100,11 +120,18 @@ fn reads_that_wait_at_who_is_elected_are_answered_by_the_new_leader() {
     let mut follower = follower();
     follower.read(1);
     let context = follower.round.take().unwrap();
-    follower.step(Input::Role { term: 2, leading: true });
+    follower.step(Input::Role {
+        term: 2,
+        leading: true,
+    });
     follower.step(Input::Led(false));
     follower.step(Input::ReadLost { context });
     follower.now_ms += 100;
-    follower.step(Input::Committed { index: 6, term: 2, data: Bytes::new() });
+    follower.step(Input::Committed {
+        index: 6,
+        term: 2,
+        data: Bytes::new(),
+    });
     let context = follower.round.take().unwrap();
     follower.step(Input::ReadReady { context, index: 6 });
     assert_eq!(follower.served(), [CallId(1)]);

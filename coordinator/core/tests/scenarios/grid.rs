@@ -59,7 +59,14 @@ impl Grid {
             digests: vec![BTreeMap::new(); 3],
             ..Self::default()
         };
-        grid.cores[0].step(Input::Role { term: TERM, leading: true }, 1, 1);
+        grid.cores[0].step(
+            Input::Role {
+                term: TERM,
+                leading: true,
+            },
+            1,
+            1,
+        );
         grid.commit(Bytes::new());
         grid.settle();
         grid
@@ -73,7 +80,14 @@ impl Grid {
         let index = self.log.len() as u64 + 1;
         self.log.push((index, data.clone()));
         for member in 0..self.cores.len() {
-            self.tell(member, Input::Committed { index, term: TERM, data: data.clone() });
+            self.tell(
+                member,
+                Input::Committed {
+                    index,
+                    term: TERM,
+                    data: data.clone(),
+                },
+            );
             self.digests[member].insert(index, self.cores[member].state().digest());
         }
     }
@@ -98,7 +112,9 @@ impl Grid {
                 let index = self.log.len() as u64;
                 self.tell(member, Input::ReadReady { context, index });
             }
-            Effect::StoreSegment { number, data } if self.storing.contains(&member) => self.store(member, number, data),
+            Effect::StoreSegment { number, data } if self.storing.contains(&member) => {
+                self.store(member, number, data)
+            }
             Effect::Report(report) => {
                 for other in (0..self.cores.len()).filter(|other| *other != member) {
                     self.tell(other, Input::Reported(Box::new(report.clone())));
@@ -106,23 +122,50 @@ impl Grid {
             }
             Effect::ReadHistory { ticket, segments } => {
                 self.reads += 1;
-                let data = |number: &u32| self.segments.iter().find_map(|segments| segments.get(number));
-                let read = |(number, _): &(u32, _)| Some(Arc::new(Archive::read(*number, data(number)?).unwrap()));
-                let archives = if self.readable { segments.iter().map(read).collect() } else { None };
+                let data = |number: &u32| {
+                    self.segments
+                        .iter()
+                        .find_map(|segments| segments.get(number))
+                };
+                let read = |(number, _): &(u32, _)| {
+                    Some(Arc::new(Archive::read(*number, data(number)?).unwrap()))
+                };
+                let archives = if self.readable {
+                    segments.iter().map(read).collect()
+                } else {
+                    None
+                };
                 self.tell(member, Input::HistoryRead { ticket, archives });
             }
             Effect::Summarize { call, summary } => {
-                self.tell(member, Input::Summarized { call, result: summary.compute(&Default::default()) });
+                self.tell(
+                    member,
+                    Input::Summarized {
+                        call,
+                        result: summary.compute(&Default::default()),
+                    },
+                );
             }
             Effect::Snapshot { index, .. } => {
                 self.snapshots[member].push(index);
-                self.tell(member, Input::SnapshotEnded { index, stored: true });
+                self.tell(
+                    member,
+                    Input::SnapshotEnded {
+                        index,
+                        stored: true,
+                    },
+                );
             }
             Effect::Halt { reason } => {
                 self.halted.entry(member).or_insert(reason);
             }
-            Effect::Respond { call, response } => self.answers.entry(call).or_default().push(Ok(response)),
-            Effect::Finish { call, result: Err(refused) } => {
+            Effect::Respond { call, response } => {
+                self.answers.entry(call).or_default().push(Ok(response))
+            }
+            Effect::Finish {
+                call,
+                result: Err(refused),
+            } => {
                 self.answers.entry(call).or_default().push(Err(refused));
             }
             _ => {}
@@ -131,7 +174,13 @@ impl Grid {
 
     pub fn store(&mut self, member: usize, number: u32, data: Bytes) {
         self.segments[member].insert(number, data);
-        self.tell(member, Input::SegmentsHeld { first: number, last: number });
+        self.tell(
+            member,
+            Input::SegmentsHeld {
+                first: number,
+                last: number,
+            },
+        );
     }
 
     /// Puts a call to the leader.
@@ -139,7 +188,14 @@ impl Grid {
         self.calls += 1;
         let call = CallId(self.calls);
         let caller = sample::caller("ada", Role::Client);
-        self.tell(0, Input::Open { call, caller, request });
+        self.tell(
+            0,
+            Input::Open {
+                call,
+                caller,
+                request,
+            },
+        );
         call
     }
 
@@ -156,13 +212,18 @@ impl Grid {
     /// Submits and cancels a job; returns its id.
     pub fn ended_job(&mut self, request_id: &str) -> u64 {
         let submit = sample::submit(request_id, sample::job());
-        let Ok(Response::Job(job)) = self.ask(submit) else { panic!("a job is accepted") };
+        let Ok(Response::Job(job)) = self.ask(submit) else {
+            panic!("a job is accepted")
+        };
         assert!(self.ask(sample::cancel(job.id)).is_ok());
         job.id
     }
 
     pub fn keep_nothing(&mut self) {
-        let set = SetHistoryRequest { keep_jobs: Some(0), ..SetHistoryRequest::default() };
+        let set = SetHistoryRequest {
+            keep_jobs: Some(0),
+            ..SetHistoryRequest::default()
+        };
         assert!(self.ask(Request::SetHistory(set)).is_ok());
     }
 

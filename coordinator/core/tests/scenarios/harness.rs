@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
-use proto::internal::{Caller, Refusal, WorkerConnect, call_request::Request, call_response::Response};
+use proto::internal::{
+    Caller, Refusal, WorkerConnect, call_request::Request, call_response::Response,
+};
 use proto::v1::{
-    AttemptKey, CoordinatorMessage, Ended, Instructions, JobSpec, OpenSession, Report, ReportItem, Role,
-    WatchJobsResponse, WorkerMessage, coordinator_message::Message as Down, report_item, worker_message::Message as Up,
+    AttemptKey, CoordinatorMessage, Ended, Instructions, JobSpec, OpenSession, Report, ReportItem,
+    Role, WatchJobsResponse, WorkerMessage, coordinator_message::Message as Down, report_item,
+    worker_message::Message as Up,
 };
 use scheduler::State;
 
@@ -77,7 +80,8 @@ impl Harness {
     }
 
     pub fn wall_ms(&self) -> i64 {
-        self.wall_lead_ms.map_or(0, |lead_ms| lead_ms + self.now_ms as i64)
+        self.wall_lead_ms
+            .map_or(0, |lead_ms| lead_ms + self.now_ms as i64)
     }
 
     pub fn step(&mut self, input: Input) {
@@ -85,7 +89,9 @@ impl Harness {
         loop {
             let effects = self.core.flush(self.now_ms, self.wall_ms());
             let is_last = effects.is_empty() || self.by_hand;
-            effects.into_iter().for_each(|effect| self.carry_out(effect));
+            effects
+                .into_iter()
+                .for_each(|effect| self.carry_out(effect));
             if is_last {
                 return;
             }
@@ -97,17 +103,27 @@ impl Harness {
             Effect::Propose { data, .. } if self.by_hand => self.proposed.push(data),
             Effect::Propose { data, .. } => self.commit(data),
             Effect::Read { context } if self.by_hand => self.round = Some(context),
-            Effect::Read { context } => {
-                self.core.step(Input::ReadReady { context, index: self.index }, self.now_ms, self.wall_ms())
-            }
+            Effect::Read { context } => self.core.step(
+                Input::ReadReady {
+                    context,
+                    index: self.index,
+                },
+                self.now_ms,
+                self.wall_ms(),
+            ),
             Effect::Respond { call, response } => self.answers.push((call, response)),
             Effect::Finish { call, result } => {
                 self.finished.push(call);
-                self.refused.extend(result.err().map(|refusal| (call, refusal)));
+                self.refused
+                    .extend(result.err().map(|refusal| (call, refusal)));
             }
             Effect::AskCalendar { ticket, question } => {
                 let answer = coordinator_core::calendar::answer(&question);
-                self.core.step(Input::Calendar { ticket, answer }, self.now_ms, self.wall_ms());
+                self.core.step(
+                    Input::Calendar { ticket, answer },
+                    self.now_ms,
+                    self.wall_ms(),
+                );
             }
             Effect::Fleet(orders) => self.fleet.push(orders),
             Effect::Halt { reason } => panic!("{reason}"),
@@ -122,14 +138,29 @@ impl Harness {
     }
 
     pub fn commit(&mut self, data: Bytes) {
-        assert!(data.len() <= proto::entry::MAX_BYTES, "an entry of {} bytes", data.len());
+        assert!(
+            data.len() <= proto::entry::MAX_BYTES,
+            "an entry of {} bytes",
+            data.len()
+        );
         self.index += 1;
         self.log.push(data.clone());
-        self.core.step(Input::Committed { index: self.index, term: TERM, data }, self.now_ms, self.wall_ms());
+        self.core.step(
+            Input::Committed {
+                index: self.index,
+                term: TERM,
+                data,
+            },
+            self.now_ms,
+            self.wall_ms(),
+        );
     }
 
     pub fn elect(&mut self) {
-        self.step(Input::Role { term: TERM, leading: true });
+        self.step(Input::Role {
+            term: TERM,
+            leading: true,
+        });
     }
 
     /// Commits the first entry of the term, which a new leader waits for.
@@ -139,13 +170,20 @@ impl Harness {
     }
 
     pub fn change_leader(&mut self) {
-        self.step(Input::Role { term: TERM, leading: false });
+        self.step(Input::Role {
+            term: TERM,
+            leading: false,
+        });
         self.elect();
         self.start_leading();
     }
 
     pub fn open(&mut self, call: u64, caller: Caller, request: Request) {
-        self.step(Input::Open { call: CallId(call), caller, request });
+        self.step(Input::Open {
+            call: CallId(call),
+            caller,
+            request,
+        });
     }
 
     /// Has a client make a call.
@@ -157,8 +195,20 @@ impl Harness {
     pub fn call(&mut self, caller: Caller, request: Request) -> Result<Response, String> {
         let call = 1_000 + self.finished.len() as u64;
         self.open(call, caller, request);
-        let answer = self.answers.iter().find(|(to, _)| to.0 == call).map(|(_, answer)| answer.clone());
-        answer.ok_or_else(|| self.refused.iter().find(|(to, _)| to.0 == call).unwrap().1.reason.clone())
+        let answer = self
+            .answers
+            .iter()
+            .find(|(to, _)| to.0 == call)
+            .map(|(_, answer)| answer.clone());
+        answer.ok_or_else(|| {
+            self.refused
+                .iter()
+                .find(|(to, _)| to.0 == call)
+                .unwrap()
+                .1
+                .reason
+                .clone()
+        })
     }
 
     pub fn submit(&mut self, call: u64, spec: JobSpec) {
@@ -166,28 +216,58 @@ impl Harness {
     }
 
     pub fn connect(&mut self, call: u64, caller: Caller, open: OpenSession) {
-        self.open(call, caller, Request::WorkerConnect(WorkerConnect::default()));
+        self.open(
+            call,
+            caller,
+            Request::WorkerConnect(WorkerConnect::default()),
+        );
         self.say(call, Up::Open(open));
     }
 
     pub fn connect_worker(&mut self, number: u64) {
-        self.connect(number, sample::caller(&format!("worker-{number}"), Role::Worker), sample::opening());
+        self.connect(
+            number,
+            sample::caller(&format!("worker-{number}"), Role::Worker),
+            sample::opening(),
+        );
     }
 
     /// Sends a message on a worker's stream.
     pub fn say(&mut self, worker: u64, message: Up) {
-        self.step(Input::Worker { call: CallId(worker), message: WorkerMessage { message: Some(message) } });
+        self.step(Input::Worker {
+            call: CallId(worker),
+            message: WorkerMessage {
+                message: Some(message),
+            },
+        });
     }
 
     /// Has a worker report the end of an attempt, whether or not it holds that attempt.
-    pub fn report_end(&mut self, worker: u64, first_sequence: u64, attempt: AttemptKey, ended: Ended) {
-        let items = vec![ReportItem { attempt: Some(attempt), item: Some(report_item::Item::Ended(ended)) }];
-        self.say(worker, Up::Report(Report { first_sequence, items }));
+    pub fn report_end(
+        &mut self,
+        worker: u64,
+        first_sequence: u64,
+        attempt: AttemptKey,
+        ended: Ended,
+    ) {
+        let items = vec![ReportItem {
+            attempt: Some(attempt),
+            item: Some(report_item::Item::Ended(ended)),
+        }];
+        self.say(
+            worker,
+            Up::Report(Report {
+                first_sequence,
+                items,
+            }),
+        );
     }
 
     /// The messages sent to a worker since the last call.
     pub fn heard(&mut self, worker: u64) -> Vec<Down> {
-        let told = self.answers.extract_if(.., |(call, _)| *call == CallId(worker));
+        let told = self
+            .answers
+            .extract_if(.., |(call, _)| *call == CallId(worker));
         told.filter_map(|(_, response)| match response {
             Response::Coordinator(CoordinatorMessage { message }) => message,
             _ => None,
@@ -197,8 +277,17 @@ impl Harness {
 
     /// The instructions among the messages sent to a worker.
     pub fn instructions(&mut self, worker: u64) -> Vec<Instructions> {
-        let instructions = |message| if let Down::Instructions(given) = message { Some(given) } else { None };
-        self.heard(worker).into_iter().filter_map(instructions).collect()
+        let instructions = |message| {
+            if let Down::Instructions(given) = message {
+                Some(given)
+            } else {
+                None
+            }
+        };
+        self.heard(worker)
+            .into_iter()
+            .filter_map(instructions)
+            .collect()
     }
 
     /// The messages sent to a watch.
@@ -212,9 +301,9 @@ impl Harness {
 
     pub fn sessions(&self) -> Vec<(CallId, u64)> {
         let opened = |(call, response): &(CallId, Response)| match response {
-            Response::Coordinator(CoordinatorMessage { message: Some(Down::Opened(opened)) }) => {
-                Some((*call, opened.session))
-            }
+            Response::Coordinator(CoordinatorMessage {
+                message: Some(Down::Opened(opened)),
+            }) => Some((*call, opened.session)),
             _ => None,
         };
         self.answers.iter().filter_map(opened).collect()

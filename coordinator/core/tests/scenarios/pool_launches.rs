@@ -2,8 +2,8 @@
 
 use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    Constraint, CordonWorkerRequest, CreateQueueRequest, ExplainJobRequest, IndexRange, JobSpec, JobState,
-    PoolSettings, QueueSettings, TaskArray,
+    Constraint, CordonWorkerRequest, CreateQueueRequest, ExplainJobRequest, IndexRange, JobSpec,
+    JobState, PoolSettings, QueueSettings, TaskArray,
 };
 
 use crate::{
@@ -13,33 +13,67 @@ use crate::{
 };
 
 fn nodes(nodes: u32) -> JobSpec {
-    JobSpec { nodes, ..sample::job() }
+    JobSpec {
+        nodes,
+        ..sample::job()
+    }
 }
 
 fn array(tasks: u64) -> JobSpec {
-    let ranges = vec![IndexRange { first: 1, last: tasks, step: 1 }];
-    JobSpec { array: Some(TaskArray { ranges, rows: None }), ..sample::job() }
+    let ranges = vec![IndexRange {
+        first: 1,
+        last: tasks,
+        step: 1,
+    }];
+    JobSpec {
+        array: Some(TaskArray { ranges, rows: None }),
+        ..sample::job()
+    }
 }
 
 fn in_queue(queue: &str, spec: JobSpec) -> JobSpec {
-    JobSpec { queue: queue.to_owned(), ..spec }
+    JobSpec {
+        queue: queue.to_owned(),
+        ..spec
+    }
 }
 
 fn create_queue(cloud: &mut Cloud, name: &str, settings: QueueSettings) {
-    let request = CreateQueueRequest { name: name.to_owned(), settings: Some(settings), ..Default::default() };
+    let request = CreateQueueRequest {
+        name: name.to_owned(),
+        settings: Some(settings),
+        ..Default::default()
+    };
     cloud.harness.ask(1, Request::CreateQueue(request));
 }
 
 fn succeeded(job: u64) -> impl Fn(&Cloud) -> bool {
-    move |cloud| cloud.harness.core.state().job(job).is_some_and(|job| job.state() == JobState::Succeeded)
+    move |cloud| {
+        cloud
+            .harness
+            .core
+            .state()
+            .job(job)
+            .is_some_and(|job| job.state() == JobState::Succeeded)
+    }
 }
 
 fn starts(cloud: &Cloud) -> Vec<(&str, usize)> {
-    cloud.starts.iter().map(|(zone, count)| (&**zone, *count)).collect()
+    cloud
+        .starts
+        .iter()
+        .map(|(zone, count)| (&**zone, *count))
+        .collect()
 }
 
 fn explanation(cloud: &mut Cloud) -> String {
-    cloud.harness.ask(3, Request::ExplainJob(ExplainJobRequest { job_id: 1, index: None }));
+    cloud.harness.ask(
+        3,
+        Request::ExplainJob(ExplainJobRequest {
+            job_id: 1,
+            index: None,
+        }),
+    );
     match cloud.harness.answers.pop() {
         Some((_, Response::Explanation(explained))) => explained.summary,
         other => panic!("{other:?}"),
@@ -55,14 +89,20 @@ fn two_jobs_of_three_nodes_both_finish_on_a_pool_of_four() {
     }
     let took_ms = cloud.until(|cloud| succeeded(1)(cloud) && succeeded(2)(cloud));
     assert!(took_ms < BOOT_MS + 2 * cloud.run_ms + 10_000, "{took_ms}");
-    assert_eq!(starts(&cloud), [("a", 3)], "a fourth machine would start nothing");
+    assert_eq!(
+        starts(&cloud),
+        [("a", 3)],
+        "a fourth machine would start nothing"
+    );
     cloud.until(|cloud| cloud.living().count() == 0);
 }
 
 #[test]
 fn jobs_that_fit_side_by_side_get_their_machines_at_once() {
     let mut cloud = Cloud::new(&[("a", 9)], 100, pool(9));
-    [3, 4].into_iter().for_each(|count| cloud.submit(nodes(count)));
+    [3, 4]
+        .into_iter()
+        .for_each(|count| cloud.submit(nodes(count)));
     let took_ms = cloud.until(|cloud| succeeded(1)(cloud) && succeeded(2)(cloud));
     assert!(took_ms < BOOT_MS + cloud.run_ms + 10_000, "{took_ms}");
     assert_eq!(starts(&cloud), [("a", 3), ("a", 4)]);
@@ -78,8 +118,16 @@ fn a_zone_that_delivers_three_of_four_leaves_none_idle_for_longer_than_one_boot(
         cloud.until(|cloud| cloud.zones_of(1) == ["b"; 4]);
         assert_eq!(cloud.instances.len(), capacity + 4);
         assert_eq!(cloud.living().count(), 4);
-        let longest_ms = cloud.instances.iter().map(|instance| instance.idle_ms).max().unwrap_or_default();
-        assert!(longest_ms <= if duds == 0 { 1_000 } else { BOOT_MS }, "{longest_ms}");
+        let longest_ms = cloud
+            .instances
+            .iter()
+            .map(|instance| instance.idle_ms)
+            .max()
+            .unwrap_or_default();
+        assert!(
+            longest_ms <= if duds == 0 { 1_000 } else { BOOT_MS },
+            "{longest_ms}"
+        );
         cloud.until(succeeded(1));
     }
 }
@@ -89,9 +137,16 @@ fn after_the_last_zone_the_pool_rests_whoever_leads_and_still_starts_smaller_job
     let mut cloud = Cloud::new(&[("a", 3), ("b", 3)], 100, pool(8));
     cloud.submit(nodes(4));
     cloud.pass(10_000);
-    assert_eq!((starts(&cloud), cloud.living().count()), (vec![("a", 4), ("b", 4)], 0));
+    assert_eq!(
+        (starts(&cloud), cloud.living().count()),
+        (vec![("a", 4), ("b", 4)], 0)
+    );
     let said = explanation(&mut cloud);
-    assert!(said.contains("couldn't start 4 machines together in zone b") && said.contains("Insufficient"), "{said}");
+    assert!(
+        said.contains("couldn't start 4 machines together in zone b")
+            && said.contains("Insufficient"),
+        "{said}"
+    );
     cloud.harness.change_leader();
     cloud.pass(15_000);
     assert_eq!(cloud.starts.len(), 2);
@@ -106,7 +161,14 @@ fn after_the_last_zone_the_pool_rests_whoever_leads_and_still_starts_smaller_job
 
 #[test]
 fn one_machine_reveals_the_size_of_its_group_and_stays_for_the_job() {
-    let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, PoolSettings { machine: None, ..pool(8) });
+    let mut cloud = Cloud::new(
+        &[("a", 9), ("b", 9)],
+        100,
+        PoolSettings {
+            machine: None,
+            ..pool(8)
+        },
+    );
     cloud.submit(nodes(4));
     cloud.until(succeeded(1));
     assert_eq!(starts(&cloud), [("a", 1), ("a", 3)]);
@@ -129,7 +191,10 @@ fn a_full_pool_moves_its_machines_to_one_zone_although_small_tasks_never_run_out
     let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, pool(4));
     cloud.submit(array(10_000));
     cloud.until(|cloud| cloud.zones_of(1) == ["a", "b", "a", "b"]);
-    cloud.submit(JobSpec { priority: 1, ..nodes(4) });
+    cloud.submit(JobSpec {
+        priority: 1,
+        ..nodes(4)
+    });
     let took_ms = cloud.until(|cloud| cloud.zones_of(2).len() == 4);
     assert!(took_ms < 2 * cloud.run_ms + 2 * BOOT_MS, "{took_ms}");
     assert_eq!(cloud.instances.len(), 6);
@@ -173,7 +238,10 @@ fn survivors_give_way_when_their_zone_has_no_replacement() {
 
 #[test]
 fn in_metrics_mode_only_a_group_with_one_zone_grows_for_a_multi_node_job() {
-    let metrics = || PoolSettings { metrics: Some(true), ..pool(8) };
+    let metrics = || PoolSettings {
+        metrics: Some(true),
+        ..pool(8)
+    };
     let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, metrics());
     cloud.submit(nodes(3));
     cloud.pass(30_000);
@@ -201,9 +269,13 @@ fn a_pool_grows_for_small_jobs_while_a_large_one_waits_for_a_long_task_or_a_cord
         });
         cloud.until(|cloud| cloud.zones_of(1).len() == 1);
         if is_cordoned {
-            cloud
-                .harness
-                .ask(2, Request::CordonWorker(CordonWorkerRequest { name: "i-0".to_owned(), ..Default::default() }));
+            cloud.harness.ask(
+                2,
+                Request::CordonWorker(CordonWorkerRequest {
+                    name: "i-0".to_owned(),
+                    ..Default::default()
+                }),
+            );
         }
         cloud.run_ms = 10_000;
         cloud.submit(nodes(4));
@@ -216,11 +288,23 @@ fn a_pool_grows_for_small_jobs_while_a_large_one_waits_for_a_long_task_or_a_cord
 
 #[test]
 fn launches_stop_for_a_job_that_excludes_every_machine_of_the_pool() {
-    for (count, label, values, launches) in [(2, "machine", "", 0), (0, "zone", "", 0), (0, "zone", "a b", 6)] {
+    for (count, label, values, launches) in [
+        (2, "machine", "", 0),
+        (0, "zone", "", 0),
+        (0, "zone", "a b", 6),
+    ] {
         let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, pool(4));
         let values = values.split_whitespace().map(str::to_owned).collect();
-        let constraints = vec![Constraint { label: label.to_owned(), values, negated: true, ..Constraint::default() }];
-        cloud.submit(JobSpec { constraints, ..nodes(count) });
+        let constraints = vec![Constraint {
+            label: label.to_owned(),
+            values,
+            negated: true,
+            ..Constraint::default()
+        }];
+        cloud.submit(JobSpec {
+            constraints,
+            ..nodes(count)
+        });
         cloud.pass(30 * BOOT_MS);
         assert_eq!(cloud.instances.len(), launches, "{label}");
     }
@@ -229,13 +313,31 @@ fn launches_stop_for_a_job_that_excludes_every_machine_of_the_pool() {
 /// One machine that runs a long task of the preemptible queue `night`, in a pool that tolerates a day's backlog.
 fn occupied(max: u32, urgent: QueueSettings) -> Cloud {
     let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
-    let mut cloud = Cloud::new(&[("a", 9)], 100, PoolSettings { backlog: seconds(86_400), ..pool(max) });
+    let mut cloud = Cloud::new(
+        &[("a", 9)],
+        100,
+        PoolSettings {
+            backlog: seconds(86_400),
+            ..pool(max)
+        },
+    );
     create_queue(
         &mut cloud,
         "night",
-        QueueSettings { preemptible: Some(true), min_run: seconds(0), ..Default::default() },
+        QueueSettings {
+            preemptible: Some(true),
+            min_run: seconds(0),
+            ..Default::default()
+        },
     );
-    create_queue(&mut cloud, "urgent", QueueSettings { tier: Some(1), ..urgent });
+    create_queue(
+        &mut cloud,
+        "urgent",
+        QueueSettings {
+            tier: Some(1),
+            ..urgent
+        },
+    );
     cloud.run_ms = 1_000_000;
     cloud.submit(in_queue("night", sample::job()));
     cloud.until(|cloud| cloud.zones_of(1).len() == 1);
@@ -243,7 +345,12 @@ fn occupied(max: u32, urgent: QueueSettings) -> Cloud {
 }
 
 fn evictions(cloud: &Cloud) -> u64 {
-    cloud.harness.core.state().job(1).map_or(0, |job| job.evictions)
+    cloud
+        .harness
+        .core
+        .state()
+        .job(1)
+        .map_or(0, |job| job.evictions)
 }
 
 #[test]
@@ -256,9 +363,19 @@ fn a_task_that_could_evict_gets_a_machine_whatever_the_backlog() {
 
 #[test]
 fn an_eviction_starts_one_machine_for_its_victim_and_none_for_its_claimant() {
-    let at_once = QueueSettings { preempt_after: Some(prost_types::Duration::default()), ..Default::default() };
+    let at_once = QueueSettings {
+        preempt_after: Some(prost_types::Duration::default()),
+        ..Default::default()
+    };
     let mut cloud = occupied(4, at_once);
-    set(&mut cloud.harness, "cpu", PoolSettings { backlog: Some(Default::default()), ..PoolSettings::default() });
+    set(
+        &mut cloud.harness,
+        "cpu",
+        PoolSettings {
+            backlog: Some(Default::default()),
+            ..PoolSettings::default()
+        },
+    );
     cloud.submit(in_queue("urgent", sample::job()));
     assert!(cloud.until(|cloud| cloud.zones_of(2).len() == 1) < 5_000);
     cloud.until(|cloud| cloud.zones_of(1).len() == 1);

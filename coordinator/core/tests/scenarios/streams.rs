@@ -12,7 +12,13 @@ use crate::{
 
 /// A coordinator that leads alone, elected over this log: what it proposes is committed when the test says so.
 fn elect(proposer: u64, log: Vec<Bytes>) -> Harness {
-    let mut harness = Harness { by_hand: true, ..Harness::new(Settings { proposer, ..settings() }) };
+    let mut harness = Harness {
+        by_hand: true,
+        ..Harness::new(Settings {
+            proposer,
+            ..settings()
+        })
+    };
     log.into_iter().for_each(|data| harness.commit(data));
     harness.leading()
 }
@@ -31,29 +37,49 @@ impl Harness {
     }
 
     fn send(&mut self, call: u64, first_sequence: u64, commands: &[&str]) {
-        let spec = |command: &&str| JobSpec { command: vec![(*command).to_owned()], ..JobSpec::default() };
+        let spec = |command: &&str| JobSpec {
+            command: vec![(*command).to_owned()],
+            ..JobSpec::default()
+        };
         let specs = commands.iter().map(spec).collect();
-        let message = StreamJobsRequest { stream_id: "s".to_owned(), first_sequence, specs, ..Default::default() };
-        self.step(Input::Stream { call: CallId(call), message });
+        let message = StreamJobsRequest {
+            stream_id: "s".to_owned(),
+            first_sequence,
+            specs,
+            ..Default::default()
+        };
+        self.step(Input::Stream {
+            call: CallId(call),
+            message,
+        });
     }
 
     /// Each answer's sequence number, with its job or the refused field.
     fn answered(&self) -> Vec<(u64, Result<u64, String>)> {
         let mut all = Vec::new();
         for (_, answer) in &self.answers {
-            let Response::StreamJobs(answer) = answer else { continue };
+            let Response::StreamJobs(answer) = answer else {
+                continue;
+            };
             for run in &answer.accepted {
                 let job = |more| (run.first_sequence + more, Ok(run.first_job_id + more));
                 all.extend((0..u64::from(run.count)).map(job));
             }
-            all.extend(answer.refused.iter().map(|refused| (refused.sequence, Err(refused.field.clone()))));
+            all.extend(
+                answer
+                    .refused
+                    .iter()
+                    .map(|refused| (refused.sequence, Err(refused.field.clone()))),
+            );
         }
         all.sort();
         all
     }
 
     fn jobs(&self) -> usize {
-        (1..).take_while(|id| self.core.state().job(*id).is_some()).count()
+        (1..)
+            .take_while(|id| self.core.state().job(*id).is_some())
+            .count()
     }
 }
 
@@ -122,7 +148,10 @@ fn a_leader_that_is_deposed_ends_the_connection_and_decides_nothing_more() {
     let mut leader = elect(1, Vec::new());
     leader.stream(1);
     leader.send(1, 1, &["true"]);
-    leader.step(Input::Role { term: TERM + 1, leading: false });
+    leader.step(Input::Role {
+        term: TERM + 1,
+        leading: false,
+    });
     assert_eq!(leader.finished.len(), 1);
     assert!(leader.answers.is_empty());
 }
@@ -131,8 +160,15 @@ fn a_leader_that_is_deposed_ends_the_connection_and_decides_nothing_more() {
 fn a_long_id_never_reaches_the_log() {
     let mut leader = elect(1, Vec::new());
     leader.stream(1);
-    let message = StreamJobsRequest { stream_id: "s".repeat(500_000), first_sequence: 1, ..Default::default() };
-    leader.step(Input::Stream { call: CallId(1), message });
+    let message = StreamJobsRequest {
+        stream_id: "s".repeat(500_000),
+        first_sequence: 1,
+        ..Default::default()
+    };
+    leader.step(Input::Stream {
+        call: CallId(1),
+        message,
+    });
     leader.commit_all();
     assert_eq!(leader.refused[0].1.field, "stream_id");
     assert!(leader.log.iter().all(|entry| entry.len() < 1_000));
@@ -143,21 +179,37 @@ fn a_stream_is_no_way_around_the_quota_of_submits() {
     let mut leader = elect(1, Vec::new());
     leader.step(Input::Tick);
     leader.commit_all();
-    let settings = Some(QuotaSettings { max_submits: Some(1), ..Default::default() });
-    let quota = SetQuotaRequest { queue: "default".to_owned(), settings, ..Default::default() };
-    leader.open(9, sample::caller("admin", Role::Client), Request::SetQuota(quota));
+    let settings = Some(QuotaSettings {
+        max_submits: Some(1),
+        ..Default::default()
+    });
+    let quota = SetQuotaRequest {
+        queue: "default".to_owned(),
+        settings,
+        ..Default::default()
+    };
+    leader.open(
+        9,
+        sample::caller("admin", Role::Client),
+        Request::SetQuota(quota),
+    );
     leader.commit_all();
     assert_eq!((leader.finished.len(), leader.refused.len()), (1, 0));
     leader.stream(1);
     leader.send(1, 1, &["true", "true"]);
     leader.send(1, 3, &["true"]);
     leader.commit_all();
-    let Some((_, Response::StreamJobs(last))) = leader.answers.last() else { panic!("no answer") };
+    let Some((_, Response::StreamJobs(last))) = leader.answers.last() else {
+        panic!("no answer")
+    };
     assert_eq!(last.refused[0].reason, "TOO_OFTEN");
     // A repeat gets its first answer, however often it is sent.
     leader.answers.clear();
     leader.stream(2);
     leader.send(2, 1, &["true", "true"]);
     leader.commit_all();
-    assert_eq!((leader.answered(), leader.jobs()), (vec![(1, Ok(1)), (2, Ok(2))], 2));
+    assert_eq!(
+        (leader.answered(), leader.jobs()),
+        (vec![(1, Ok(1)), (2, Ok(2))], 2)
+    );
 }

@@ -14,7 +14,10 @@ use crate::{
 /// The calls that were refused since the last look, all for the lack of a confirmation.
 fn paused(harness: &mut Harness) -> Vec<u64> {
     let check = |(CallId(call), why): (CallId, proto::internal::Refusal)| {
-        assert_eq!((why.code, &*why.reason), (refusal::Code::Unavailable as i32, "ACTIVE_UNCONFIRMED"));
+        assert_eq!(
+            (why.code, &*why.reason),
+            (refusal::Code::Unavailable as i32, "ACTIVE_UNCONFIRMED")
+        );
         call
     };
     harness.refused.drain(..).map(check).collect()
@@ -29,12 +32,28 @@ fn users_writes_are_refused_while_reads_and_task_ends_go_on() {
     harness.submit(3, sample::job());
     harness.ask(4, sample::cancel(1));
     harness.ask(5, Request::StreamConnect(StreamConnect {}));
-    harness.open(6, sample::caller("w1", Role::Worker), sample::of_task(FIRST, sample::submit("t", sample::job())));
-    harness.ask(7, Request::GetJob(GetJobRequest { job_id: 1, ..GetJobRequest::default() }));
-    assert_eq!((paused(&mut harness), harness.index), (vec![3, 4, 5, 6], before));
+    harness.open(
+        6,
+        sample::caller("w1", Role::Worker),
+        sample::of_task(FIRST, sample::submit("t", sample::job())),
+    );
+    harness.ask(
+        7,
+        Request::GetJob(GetJobRequest {
+            job_id: 1,
+            ..GetJobRequest::default()
+        }),
+    );
+    assert_eq!(
+        (paused(&mut harness), harness.index),
+        (vec![3, 4, 5, 6], before)
+    );
     assert!(harness.finished.contains(&CallId(7)));
     harness.report_end(1, 1, FIRST, sample::success());
-    assert_eq!(harness.core.state().job(1).unwrap().state(), JobState::Succeeded);
+    assert_eq!(
+        harness.core.state().job(1).unwrap().state(),
+        JobState::Succeeded
+    );
 
     harness.core.allow_writes_until(u64::MAX);
     harness.submit(8, sample::job());

@@ -30,14 +30,29 @@ pub fn read(text: &[u8]) -> Result<Vec<Job>, Malformed> {
 }
 
 fn job(line: u64, text: &[u8]) -> Result<Option<Job>, Malformed> {
-    let wrong = || Malformed::line(line, format!("not the {FIELDS} numbers of the Standard Workload Format"));
+    let wrong = || {
+        Malformed::line(
+            line,
+            format!("not the {FIELDS} numbers of the Standard Workload Format"),
+        )
+    };
     let text = std::str::from_utf8(text).map_err(|_| wrong())?;
-    let fields: Vec<f64> = text.split_ascii_whitespace().map_while(|word| word.parse().ok()).take(FIELDS).collect();
+    let fields: Vec<f64> = text
+        .split_ascii_whitespace()
+        .map_while(|word| word.parse().ok())
+        .take(FIELDS)
+        .collect();
     if fields.len() < FIELDS {
         return Err(wrong());
     }
-    let known = |places: [usize; 2]| places.iter().map(|place| fields[*place]).find(|number| *number > 0.0);
-    let Some(processors) = known([PROCESSORS, ASKED_PROCESSORS]).filter(|_| fields[RUN] > 0.0) else {
+    let known = |places: [usize; 2]| {
+        places
+            .iter()
+            .map(|place| fields[*place])
+            .find(|number| *number > 0.0)
+    };
+    let Some(processors) = known([PROCESSORS, ASKED_PROCESSORS]).filter(|_| fields[RUN] > 0.0)
+    else {
         return Ok(None);
     };
     if processors > f64::from(u32::MAX) {

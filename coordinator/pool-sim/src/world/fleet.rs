@@ -15,7 +15,8 @@ impl World<'_> {
     pub(super) fn launch(&mut self, boot_ms: u64) {
         let number = self.number();
         let name = format!("machine-{number}");
-        self.machines.insert(number, Machine::new(0, name.clone(), name, self.now_ms));
+        self.machines
+            .insert(number, Machine::new(0, name.clone(), name, self.now_ms));
         self.boot(number, boot_ms);
     }
 
@@ -33,10 +34,19 @@ impl World<'_> {
 
     /// Removes a machine and ends its billing.
     pub(super) fn remove(&mut self, number: u64) {
-        let Some(machine) = self.machines.remove(&number) else { return };
-        let (life_ms, price) = (self.now_ms - machine.since_ms, self.terms.pools[machine.pool].price);
+        let Some(machine) = self.machines.remove(&number) else {
+            return;
+        };
+        let (life_ms, price) = (
+            self.now_ms - machine.since_ms,
+            self.terms.pools[machine.pool].price,
+        );
         self.outcome.machine_ms += life_ms;
-        self.outcome.cost = self.outcome.cost.zip(price).map(|(cost, price)| cost + price * life_ms as f64 / HOUR_MS);
+        self.outcome.cost = self
+            .outcome
+            .cost
+            .zip(price)
+            .map(|(cost, price)| cost + price * life_ms as f64 / HOUR_MS);
         if let Some(call) = machine.call {
             self.streams.remove(&call);
             self.leader.step(Input::Hangup { call });
@@ -47,13 +57,22 @@ impl World<'_> {
     }
 
     pub(super) fn lose(&mut self, number: u64) {
-        self.outcome.lost += self.machines.get(&number).map_or(0, |machine| machine.running.len() as u64);
+        self.outcome.lost += self
+            .machines
+            .get(&number)
+            .map_or(0, |machine| machine.running.len() as u64);
         self.remove(number);
     }
 
     /// The leader ended the stream of a worker, which comes back.
     pub(super) fn disconnected(&mut self, number: u64, call: CallId) {
-        let Some(machine) = self.machines.get_mut(&number).filter(|machine| machine.call == Some(call)) else { return };
+        let Some(machine) = self
+            .machines
+            .get_mut(&number)
+            .filter(|machine| machine.call == Some(call))
+        else {
+            return;
+        };
         machine.disconnected();
         let pause_ms = Faults::pause_ms(&mut self.chance);
         self.after(pause_ms, Event::Connect(number));
@@ -77,7 +96,12 @@ impl World<'_> {
 
     /// Carries out a fleet order, unless an injected fault prevents it.
     pub(super) fn carry_out(&mut self, order: FleetOrder, term: u64) {
-        let pool = self.terms.pools.iter().position(|pool| pool.name == order.pool).expect("only these pools exist");
+        let pool = self
+            .terms
+            .pools
+            .iter()
+            .position(|pool| pool.name == order.pool)
+            .expect("only these pools exist");
         let fault = self.faults.fault(&mut self.chance);
         let done = match order.task {
             _ if fault == Some(Fault::Undone) => Vec::new(),
@@ -91,23 +115,55 @@ impl World<'_> {
                 .map(|machine| machine.worker.clone())
                 .collect(),
         };
-        let result = if fault.is_none() { Ok(done) } else { Err("the fleet has a bad day".to_owned()) };
+        let result = if fault.is_none() {
+            Ok(done)
+        } else {
+            Err("the fleet has a bad day".to_owned())
+        };
         let late_ms = self.faults.late_ms(&mut self.chance);
-        self.after(late_ms, Event::Done(FleetDone { order, result, hint: None, zones: Vec::new() }, term));
+        self.after(
+            late_ms,
+            Event::Done(
+                FleetDone {
+                    order,
+                    result,
+                    hint: None,
+                    zones: Vec::new(),
+                },
+                term,
+            ),
+        );
     }
 
     /// Starts a machine; idempotent. In a group, AWS recognizes a repeated launch by its token, even after the instance
     /// has ended, and AWS names the instance.
     fn start(&mut self, pool: usize, order: &FleetOrder) -> Vec<String> {
         let is_in_group = !order.group.is_empty();
-        let known = self.machines.values().find(|machine| machine.name == order.machine);
+        let known = self
+            .machines
+            .values()
+            .find(|machine| machine.name == order.machine);
         let launched = self.launched.get(&order.machine).filter(|_| is_in_group);
-        if let Some(worker) = launched.cloned().or(known.map(|machine| machine.worker.clone())) {
-            return if is_in_group { vec![worker] } else { Vec::new() };
+        if let Some(worker) = launched
+            .cloned()
+            .or(known.map(|machine| machine.worker.clone()))
+        {
+            return if is_in_group {
+                vec![worker]
+            } else {
+                Vec::new()
+            };
         }
         let number = self.number();
-        let worker = if is_in_group { format!("i-{number}") } else { order.machine.clone() };
-        self.machines.insert(number, Machine::new(pool, order.machine.clone(), worker.clone(), self.now_ms));
+        let worker = if is_in_group {
+            format!("i-{number}")
+        } else {
+            order.machine.clone()
+        };
+        self.machines.insert(
+            number,
+            Machine::new(pool, order.machine.clone(), worker.clone(), self.now_ms),
+        );
         if self.faults.boots(&mut self.chance) {
             self.boot(number, self.terms.pools[pool].boot_ms);
         }
@@ -125,7 +181,9 @@ impl World<'_> {
             _ => machine.worker == order.worker,
         };
         let found = self.machines.iter().find(|(_, machine)| is_meant(machine));
-        if let Some((number, running)) = found.map(|(number, machine)| (*number, machine.running.len())) {
+        if let Some((number, running)) =
+            found.map(|(number, machine)| (*number, machine.running.len()))
+        {
             self.outcome.killed += running as u64;
             self.remove(number);
         }
@@ -153,7 +211,10 @@ impl World<'_> {
     /// Schedules target tracking's next data point, if it was suspended.
     pub(super) fn resume_tracking(&mut self) {
         if self.policy == Policy::Tracking && !std::mem::replace(&mut self.is_tracking, true) {
-            self.after(MINUTE_MS - (self.now_ms - BEGIN_MS) % MINUTE_MS, Event::Minute);
+            self.after(
+                MINUTE_MS - (self.now_ms - BEGIN_MS) % MINUTE_MS,
+                Event::Minute,
+            );
         }
     }
 
@@ -162,12 +223,23 @@ impl World<'_> {
     pub(super) fn track(&mut self) {
         let before = self.tracking.clone();
         let waiting = self.leader.state().backlog().queued_tasks;
-        let in_service = self.machines.values().filter(|machine| machine.call.is_some()).count() as u32;
-        let (desired, there) = (self.tracking.decide(waiting, in_service), self.machines.len() as u32);
+        let in_service = self
+            .machines
+            .values()
+            .filter(|machine| machine.call.is_some())
+            .count() as u32;
+        let (desired, there) = (
+            self.tracking.decide(waiting, in_service),
+            self.machines.len() as u32,
+        );
         for _ in there..desired {
             self.launch(self.terms.pools[0].boot_ms);
         }
-        let idle = self.machines.iter().filter(|(_, machine)| machine.is_idle()).map(|(number, _)| *number);
+        let idle = self
+            .machines
+            .iter()
+            .filter(|(_, machine)| machine.is_idle())
+            .map(|(number, _)| *number);
         let spare: Vec<u64> = idle.take(there.saturating_sub(desired) as usize).collect();
         spare.into_iter().for_each(|number| self.remove(number));
         self.is_tracking = false;

@@ -45,22 +45,47 @@ impl DataDirectory {
     ///
     /// # Errors
     /// A disk failure, which leaves the current cluster unchanged.
-    pub fn prepare(&self, founding: &NewCluster, state: impl IntoIterator<Item = Vec<u8>>) -> Result<(), ReplicaError> {
+    pub fn prepare(
+        &self,
+        founding: &NewCluster,
+        state: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Result<(), ReplicaError> {
         let unfinished = self.volume.path(UNFINISHED);
         for left in [&unfinished, &self.volume.path(FORMER)] {
             remove(left)?;
         }
-        let NewCluster { cluster_id, first, awaited, index, term } = founding;
+        let NewCluster {
+            cluster_id,
+            first,
+            awaited,
+            index,
+            term,
+        } = founding;
         let members: Vec<Member> = std::iter::once(first).chain(awaited).cloned().collect();
-        let configuration = Configuration { voters: vec![first.id], members, ..Configuration::default() };
+        let configuration = Configuration {
+            voters: vec![first.id],
+            members,
+            ..Configuration::default()
+        };
         let mut volume = FileVolume::open(&unfinished)?;
         let mut snapshots = Snapshots::open(FileVolume::open(&volume.path(SNAPSHOTS))?)?;
         let snapshot = snapshots.store(*index, *term, &configuration, state)?;
-        let owner = Owner { cluster_id: cluster_id.clone(), member_id: first.id };
+        let owner = Owner {
+            cluster_id: cluster_id.clone(),
+            member_id: first.id,
+        };
         Log::create_behind(FileVolume::open(&volume.path(LOG))?, &owner, &snapshot)?;
-        let record = BootstrapRequest { cluster_id: cluster_id.clone(), members: vec![first.clone()], single: false };
+        let record = BootstrapRequest {
+            cluster_id: cluster_id.clone(),
+            members: vec![first.clone()],
+            single: false,
+        };
         write_record(&mut volume, BOOTSTRAP, &canonical(&record))?;
-        let identity = Member { id: first.id, name: first.name.clone(), ..Member::default() };
+        let identity = Member {
+            id: first.id,
+            name: first.name.clone(),
+            ..Member::default()
+        };
         write_record(&mut volume, IDENTITY, &identity)
     }
 
@@ -84,7 +109,9 @@ pub(super) fn finish(root: &Path) -> Result<(), ReplicaError> {
         return Ok(());
     }
     match fs::create_dir(&former) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed("create", former)(error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            return Err(failed("create", former)(error));
+        }
         _ => {}
     }
     for name in [LOG, SNAPSHOTS, IDENTITY, BOOTSTRAP] {
@@ -112,7 +139,9 @@ fn sync(folder: &Path) -> Result<(), ReplicaError> {
 
 fn remove(folder: &Path) -> Result<(), ReplicaError> {
     match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", folder.to_owned())(error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(failed("remove", folder.to_owned())(error))
+        }
         _ => Ok(()),
     }
 }

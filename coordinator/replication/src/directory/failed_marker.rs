@@ -14,7 +14,8 @@ const TEXT: &str = "This disk may hold less than this member promised to the oth
 
 const REMOVED: &str = "removed";
 
-const REMOVED_TEXT: &str = "This member was removed from its cluster, or replaced. To rejoin, empty this directory.\n";
+const REMOVED_TEXT: &str =
+    "This member was removed from its cluster, or replaced. To rejoin, empty this directory.\n";
 
 /// Writes the marker, as durably as the disk still allows. Even if this sync fails too, the marker stays visible until
 /// the machine reboots.
@@ -39,7 +40,11 @@ pub(super) fn is_removed(directory: &Path) -> bool {
 }
 
 fn write(directory: &Path, name: &str, text: &str) -> io::Result<()> {
-    let mut file = match OpenOptions::new().write(true).create_new(true).open(directory.join(name)) {
+    let mut file = match OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .open(directory.join(name))
+    {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
         made => made?,
     };

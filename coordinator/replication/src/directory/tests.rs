@@ -22,7 +22,11 @@ fn member(id: u64) -> Member {
 }
 
 fn request() -> BootstrapRequest {
-    BootstrapRequest { cluster_id: "grid".to_owned(), members: vec![member(1), member(2), member(3)], single: false }
+    BootstrapRequest {
+        cluster_id: "grid".to_owned(),
+        members: vec![member(1), member(2), member(3)],
+        single: false,
+    }
 }
 
 fn bootstrapped() -> (tempfile::TempDir, DataDirectory) {
@@ -37,12 +41,22 @@ fn an_identity_is_given_once() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("c2");
     let first = DataDirectory::open(&path, "c2", 2).unwrap();
-    assert!(matches!(DataDirectory::open(&path, "c2", 2), Err(ReplicaError::InUse { .. })));
+    assert!(matches!(
+        DataDirectory::open(&path, "c2", 2),
+        Err(ReplicaError::InUse { .. })
+    ));
     drop(first);
     let again = DataDirectory::open(&path, "c2", 99).unwrap();
-    assert_eq!(again.identity().member_id, 2, "the number drawn now doesn't count");
+    assert_eq!(
+        again.identity().member_id,
+        2,
+        "the number drawn now doesn't count"
+    );
     drop(again);
-    assert!(matches!(DataDirectory::open(&path, "c3", 3), Err(ReplicaError::IdentityDiffers { .. })));
+    assert!(matches!(
+        DataDirectory::open(&path, "c3", 3),
+        Err(ReplicaError::IdentityDiffers { .. })
+    ));
 }
 
 #[test]
@@ -58,15 +72,23 @@ fn a_bootstrapped_member_recovers_an_empty_log() {
 fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
     let (temporary, directory) = bootstrapped();
     let path = temporary.path().join("c2");
-    let first = Member { id: 12, ..member(2) };
+    let first = Member {
+        id: 12,
+        ..member(2)
+    };
     let founding = NewCluster {
         cluster_id: "anew".to_owned(),
         first: first.clone(),
-        awaited: vec![Member { id: 13, ..member(3) }],
+        awaited: vec![Member {
+            id: 13,
+            ..member(3)
+        }],
         index: 70,
         term: 4,
     };
-    directory.prepare(&founding, [b"sta".to_vec(), b"te".to_vec()]).unwrap();
+    directory
+        .prepare(&founding, [b"sta".to_vec(), b"te".to_vec()])
+        .unwrap();
     directory.found().unwrap();
     for _ in 0..2 {
         let directory = DataDirectory::open(&path, "c2", 99).unwrap();
@@ -74,15 +96,32 @@ fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
         assert_eq!(directory.bootstrap_record().unwrap().cluster_id, "anew");
         let (_log, snapshots, recovered) = directory.recover(LogSettings::default()).unwrap();
         let snapshot = recovered.snapshot.clone().unwrap();
-        assert_eq!((snapshot.index, snapshot.term, recovered.last_index()), (70, 4, 70));
+        assert_eq!(
+            (snapshot.index, snapshot.term, recovered.last_index()),
+            (70, 4, 70)
+        );
         assert_eq!(snapshots.load(&snapshot).unwrap(), b"state");
-        assert_eq!((&recovered.configuration.voters[..], recovered.configuration.members.len()), (&[12][..], 2));
+        assert_eq!(
+            (
+                &recovered.configuration.voters[..],
+                recovered.configuration.members.len()
+            ),
+            (&[12][..], 2)
+        );
     }
     assert!(path.join("former/log").is_dir() && path.join("former/identity").is_file());
 
     // The crash came while the files were being moved.
     let directory = DataDirectory::open(&path, "c2", 99).unwrap();
-    directory.prepare(&NewCluster { cluster_id: "third".to_owned(), ..founding }, [b"x".to_vec()]).unwrap();
+    directory
+        .prepare(
+            &NewCluster {
+                cluster_id: "third".to_owned(),
+                ..founding
+            },
+            [b"x".to_vec()],
+        )
+        .unwrap();
     directory.found().unwrap();
     fs::create_dir(path.join("founded")).unwrap();
     fs::rename(path.join("bootstrap"), path.join("founded/bootstrap")).unwrap();
@@ -100,7 +139,10 @@ fn a_repeated_bootstrap_changes_nothing_and_another_one_is_refused() {
     directory.bootstrap(&same).unwrap();
     let mut other = request();
     other.members.pop();
-    assert!(matches!(directory.bootstrap(&other), Err(ReplicaError::BootstrapDiffers { .. })));
+    assert!(matches!(
+        directory.bootstrap(&other),
+        Err(ReplicaError::BootstrapDiffers { .. })
+    ));
     assert_eq!(directory.bootstrap_record(), Some(&request()));
 }
 
@@ -114,8 +156,12 @@ fn a_bootstrap_that_cannot_be_is_refused_by_field() {
         ("members", |request| request.members.clear()),
         ("members.id", |request| request.members[0].id = 0),
         ("members.id", |request| request.members[0].id = 3),
-        ("members", |request| request.members[1].name = "cx".to_owned()),
-        ("members.peer_address", |request| request.members[2].peer_address.clear()),
+        ("members", |request| {
+            request.members[1].name = "cx".to_owned()
+        }),
+        ("members.peer_address", |request| {
+            request.members[2].peer_address.clear()
+        }),
     ];
     for (expected, spoil) in cases {
         let mut spoilt = request();
@@ -126,7 +172,10 @@ fn a_bootstrap_that_cannot_be_is_refused_by_field() {
         }
     }
     assert!(directory.bootstrap_record().is_none());
-    assert!(matches!(directory.recover(LogSettings::default()), Err(ReplicaError::NotBootstrapped { .. })));
+    assert!(matches!(
+        directory.recover(LogSettings::default()),
+        Err(ReplicaError::NotBootstrapped { .. })
+    ));
 }
 
 #[test]
@@ -134,12 +183,21 @@ fn a_wiped_disk_is_not_started_under_its_old_identity() {
     let (temporary, directory) = bootstrapped();
     let path = temporary.path().join("c2");
     fs::remove_dir_all(path.join("log")).unwrap();
-    assert!(matches!(directory.recover(LogSettings::default()), Err(ReplicaError::Wiped { .. })));
+    assert!(matches!(
+        directory.recover(LogSettings::default()),
+        Err(ReplicaError::Wiped { .. })
+    ));
     fs::create_dir(path.join("log")).unwrap();
-    assert!(matches!(directory.recover(LogSettings::default()), Err(ReplicaError::Wiped { .. })));
+    assert!(matches!(
+        directory.recover(LogSettings::default()),
+        Err(ReplicaError::Wiped { .. })
+    ));
     drop(directory);
     fs::remove_file(path.join("identity")).unwrap();
-    assert!(matches!(DataDirectory::open(&path, "c2", 5), Err(ReplicaError::IdentityMissing { .. })));
+    assert!(matches!(
+        DataDirectory::open(&path, "c2", 5),
+        Err(ReplicaError::IdentityMissing { .. })
+    ));
 }
 
 #[test]
@@ -166,7 +224,10 @@ fn a_damaged_record_is_refused() {
             damaged[position] ^= 4;
             fs::write(path.join(name), damaged).unwrap();
             assert!(
-                matches!(DataDirectory::open(&path, "c2", 2), Err(ReplicaError::Corrupt { .. })),
+                matches!(
+                    DataDirectory::open(&path, "c2", 2),
+                    Err(ReplicaError::Corrupt { .. })
+                ),
                 "{name} {position}"
             );
         }
@@ -184,19 +245,31 @@ fn a_disk_that_failed_to_sync_is_never_opened_again() {
     drop(directory);
     for _ in 0..2 {
         let failure = DataDirectory::open(&path, "c2", 2).unwrap_err();
-        assert!(matches!(failure, ReplicaError::Condemned { .. }), "{failure}");
+        assert!(
+            matches!(failure, ReplicaError::Condemned { .. }),
+            "{failure}"
+        );
         assert_eq!(failure.exit_code(), 70);
         let message = failure.to_string();
-        assert!(message.contains("must not be used again") && message.contains("empty directory"), "{message}");
+        assert!(
+            message.contains("must not be used again") && message.contains("empty directory"),
+            "{message}"
+        );
     }
     // Another name doesn't open the directory either.
-    assert!(matches!(DataDirectory::open(&path, "c4", 4), Err(ReplicaError::Condemned { .. })));
+    assert!(matches!(
+        DataDirectory::open(&path, "c4", 4),
+        Err(ReplicaError::Condemned { .. })
+    ));
 }
 
 #[test]
 fn a_snapshot_leaves_the_room_that_the_log_lives_on() {
     let (_temporary, mut directory) = bootstrapped();
-    let members = Configuration { voters: vec![1, 2, 3], ..Configuration::default() };
+    let members = Configuration {
+        voters: vec![1, 2, 3],
+        ..Configuration::default()
+    };
     // This reserve exceeds any disk's free space.
     directory.keep_reserve(1 << 60);
     let (mut log, mut snapshots, recovered) = directory.recover(LogSettings::default()).unwrap();
@@ -204,7 +277,13 @@ fn a_snapshot_leaves_the_room_that_the_log_lives_on() {
     let failure = snapshots.write(&mut incoming, b"state").unwrap_err();
     assert_eq!(failure.exit_code(), 1, "it is tried again later: {failure}");
     let hard_state = Some(recovered.hard_state);
-    let write = Write { number: 1, hard_state, entries: Vec::new(), snapshot: None, must_sync: true };
+    let write = Write {
+        number: 1,
+        hard_state,
+        entries: Vec::new(),
+        snapshot: None,
+        must_sync: true,
+    };
     log.append(&write).unwrap();
     drop((log, snapshots));
 
@@ -225,6 +304,9 @@ fn the_reserve_of_an_earlier_process_is_not_held_open() {
     assert!(directory.reserve().unwrap().is_held());
     let _recovered = directory.recover(LogSettings::default()).unwrap();
     // Removing a file that is still open would free no space.
-    let open = fs::read_dir("/proc/self/fd").unwrap().flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
+    let open = fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .flatten()
+        .filter_map(|entry| fs::read_link(entry.path()).ok());
     assert_eq!(open.filter(|file| *file == path.join("reserve")).count(), 0);
 }

@@ -79,17 +79,35 @@ impl Header {
         let mut bytes: [u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
         let checksum = u32_at(&bytes, 12)?;
         bytes[12..16].fill(0);
-        if &bytes[..8] != MAGIC || u32_at(&bytes, 8)? != VERSION || crc32c::crc32c(&bytes) != checksum {
+        if &bytes[..8] != MAGIC
+            || u32_at(&bytes, 8)? != VERSION
+            || crc32c::crc32c(&bytes) != checksum
+        {
             return None;
         }
         let length = usize::from(u16::from_le_bytes([bytes[40], bytes[41]]));
-        let cluster_id = std::str::from_utf8(bytes.get(42..42 + length)?).ok()?.to_owned();
-        let owner = Owner { cluster_id, member_id: u64_at(&bytes, 32)? };
-        Some(Header { number: u64_at(&bytes, 16)?, first_sequence: u64_at(&bytes, 24)?, owner })
+        let cluster_id = std::str::from_utf8(bytes.get(42..42 + length)?)
+            .ok()?
+            .to_owned();
+        let owner = Owner {
+            cluster_id,
+            member_id: u64_at(&bytes, 32)?,
+        };
+        Some(Header {
+            number: u64_at(&bytes, 16)?,
+            first_sequence: u64_at(&bytes, 24)?,
+            owner,
+        })
     }
 }
 
-pub(super) fn encode_record(segment: u64, sequence: u64, synced: u64, kind: Kind, payload: &[u8]) -> Vec<u8> {
+pub(super) fn encode_record(
+    segment: u64,
+    sequence: u64,
+    synced: u64,
+    kind: Kind,
+    payload: &[u8],
+) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(record_length(payload.len()) as usize);
     bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
@@ -114,13 +132,21 @@ pub(super) fn decode_record(segment: u64, bytes: &[u8], offset: usize) -> Option
         _ => return None,
     };
     let length = u32_at(head, 0)? as usize;
-    let end = offset.checked_add(RECORD_BYTES)?.checked_add(length.next_multiple_of(8))?;
+    let end = offset
+        .checked_add(RECORD_BYTES)?
+        .checked_add(length.next_multiple_of(8))?;
     let whole = bytes.get(offset..end)?;
     if record_checksum(segment, whole) != u32_at(head, 4)? {
         return None;
     }
     let payload = &whole[RECORD_BYTES..RECORD_BYTES + length];
-    Some(Record { sequence: u64_at(head, 8)?, synced: u64_at(head, 16)?, kind, payload, end })
+    Some(Record {
+        sequence: u64_at(head, 8)?,
+        synced: u64_at(head, 16)?,
+        kind,
+        payload,
+        end,
+    })
 }
 
 fn record_checksum(segment: u64, record: &[u8]) -> u32 {
@@ -130,9 +156,13 @@ fn record_checksum(segment: u64, record: &[u8]) -> u32 {
 }
 
 fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?))
+    Some(u32::from_le_bytes(
+        bytes.get(offset..offset + 4)?.try_into().ok()?,
+    ))
 }
 
 fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(offset..offset + 8)?.try_into().ok()?))
+    Some(u64::from_le_bytes(
+        bytes.get(offset..offset + 8)?.try_into().ok()?,
+    ))
 }

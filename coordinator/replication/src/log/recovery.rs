@@ -19,7 +19,10 @@ pub(super) fn open<V: Volume>(
     settings: LogSettings,
 ) -> Result<(Log<V>, LogContents), ReplicaError> {
     let names = settle(&mut volume)?;
-    let numbers: Vec<u64> = names.iter().filter_map(|name| format::segment_number(name)).collect();
+    let numbers: Vec<u64> = names
+        .iter()
+        .filter_map(|name| format::segment_number(name))
+        .collect();
     let headers = read_headers(&mut volume, owner, &numbers)?;
     let mut replay = Replay::default();
     let mut segments = Vec::new();
@@ -28,10 +31,16 @@ pub(super) fn open<V: Volume>(
     for (position, header) in headers.iter().enumerate() {
         let name = format::segment_name(header.number);
         let bytes = read_whole(&volume, &name)?;
-        let corrupt =
-            |offset: usize, reason| ReplicaError::Corrupt { path: volume.path(&name), offset: offset as u64, reason };
+        let corrupt = |offset: usize, reason| ReplicaError::Corrupt {
+            path: volume.path(&name),
+            offset: offset as u64,
+            reason,
+        };
         if header.first_sequence != expected {
-            return Err(corrupt(24, "the segment doesn't go on where the one before ended"));
+            return Err(corrupt(
+                24,
+                "the segment doesn't go on where the one before ended",
+            ));
         }
         // Records from the next segment's first sequence on were discarded when that segment began.
         let until = headers.get(position + 1).map(|next| next.first_sequence);
@@ -40,12 +49,16 @@ pub(super) fn open<V: Volume>(
         while until.is_none_or(|until| expected < until) {
             match format::decode_record(header.number, &bytes, offset) {
                 Some(record) if record.sequence == expected && record.synced < expected => {
-                    let index = replay.record(&record).map_err(|reason| corrupt(offset, reason))?;
+                    let index = replay
+                        .record(&record)
+                        .map_err(|reason| corrupt(offset, reason))?;
                     last_index = last_index.max(index);
                     offset = record.end;
                     expected += 1;
                 }
-                _ if until.is_some() => return Err(corrupt(offset, "a record is damaged or missing")),
+                _ if until.is_some() => {
+                    return Err(corrupt(offset, "a record is damaged or missing"));
+                }
                 _ => break,
             }
         }
@@ -57,7 +70,11 @@ pub(super) fn open<V: Volume>(
                 return Err(corrupt(offset, "a record is damaged that had been synced"));
             }
         }
-        segments.push(Segment { number: header.number, length: bytes.len() as u64, last_index });
+        segments.push(Segment {
+            number: header.number,
+            length: bytes.len() as u64,
+            last_index,
+        });
     }
     let (state, contents) = replay.finish()?;
     let newest = headers.len() - 1;
@@ -81,30 +98,51 @@ pub(super) fn open<V: Volume>(
     Ok((log, contents))
 }
 
-fn read_headers<V: Volume>(volume: &mut V, owner: &Owner, numbers: &[u64]) -> Result<Vec<Header>, ReplicaError> {
+fn read_headers<V: Volume>(
+    volume: &mut V,
+    owner: &Owner,
+    numbers: &[u64],
+) -> Result<Vec<Header>, ReplicaError> {
     let mut headers = Vec::new();
     for (position, number) in numbers.iter().enumerate() {
         let name = format::segment_name(*number);
         let path = volume.path(&name);
-        let corrupt = |reason| ReplicaError::Corrupt { path: path.clone(), offset: 0, reason };
+        let corrupt = |reason| ReplicaError::Corrupt {
+            path: path.clone(),
+            offset: 0,
+            reason,
+        };
         if position > 0 && *number != numbers[position - 1] + 1 {
             return Err(corrupt("the segment before this one is missing"));
         }
         let bytes = read_whole(volume, &name)?;
         match Header::decode(&bytes) {
-            Some(header) if header.owner != *owner => return Err(corrupt("it belongs to another member or cluster")),
-            Some(header) if header.number != *number => return Err(corrupt("it has the name of another segment")),
+            Some(header) if header.owner != *owner => {
+                return Err(corrupt("it belongs to another member or cluster"));
+            }
+            Some(header) if header.number != *number => {
+                return Err(corrupt("it has the name of another segment"));
+            }
             Some(header) => headers.push(header),
             // A header is synced before the first record, so a crash interrupted the creation of this segment.
-            None if position > 0 && position + 1 == numbers.len() && !any_record(*number, &bytes) => {
-                volume.remove(&name).map_err(failed("remove", path.clone()))?;
-                volume.sync_directory().map_err(sync_failed(volume.path("")))?;
+            None if position > 0
+                && position + 1 == numbers.len()
+                && !any_record(*number, &bytes) =>
+            {
+                volume
+                    .remove(&name)
+                    .map_err(failed("remove", path.clone()))?;
+                volume
+                    .sync_directory()
+                    .map_err(sync_failed(volume.path("")))?;
             }
             None => return Err(corrupt("the head is damaged")),
         }
     }
     if headers.is_empty() {
-        return Err(ReplicaError::Wiped { path: volume.path("") });
+        return Err(ReplicaError::Wiped {
+            path: volume.path(""),
+        });
     }
     Ok(headers)
 }
@@ -121,7 +159,9 @@ fn any_record(segment: u64, bytes: &[u8]) -> bool {
 /// All valid records at offsets from `from` on that are multiples of 8.
 fn records_from(segment: u64, bytes: &[u8], from: usize) -> impl Iterator<Item = Record<'_>> {
     let from = from.next_multiple_of(8);
-    (from..bytes.len()).step_by(8).filter_map(move |offset| format::decode_record(segment, bytes, offset))
+    (from..bytes.len())
+        .step_by(8)
+        .filter_map(move |offset| format::decode_record(segment, bytes, offset))
 }
 
 /// The log's state and entries, rebuilt record by record.
@@ -137,20 +177,25 @@ impl Replay {
         match record.kind {
             Kind::Mark => Ok(0),
             Kind::State => {
-                let state = LogState::decode(record.payload).map_err(|_| "a record is whole but can't be read")?;
+                let state = LogState::decode(record.payload)
+                    .map_err(|_| "a record is whole but can't be read")?;
                 self.entries = self.entries.split_off(&(state.base_index + 1));
                 self.state = Some(state);
                 Ok(0)
             }
             Kind::Write => {
-                let write = LogWrite::decode(record.payload).map_err(|_| "a record is whole but can't be read")?;
+                let write = LogWrite::decode(record.payload)
+                    .map_err(|_| "a record is whole but can't be read")?;
                 self.write(write)
             }
         }
     }
 
     fn write(&mut self, write: LogWrite) -> Result<u64, &'static str> {
-        let state = self.state.as_mut().ok_or("a segment doesn't begin with the log's state")?;
+        let state = self
+            .state
+            .as_mut()
+            .ok_or("a segment doesn't begin with the log's state")?;
         if let Some(hard_state) = write.hard_state {
             state.hard_state = Some(hard_state);
         }
@@ -167,15 +212,25 @@ impl Replay {
         }
         // Gaps are checked only at the end of the replay: a later compaction may cover entries whose predecessors were
         // in deleted segments.
-        self.entries.extend(write.entries.into_iter().map(|entry| (entry.index, entry)));
+        self.entries
+            .extend(write.entries.into_iter().map(|entry| (entry.index, entry)));
         Ok(last_index)
     }
 
     fn finish(self) -> Result<(LogState, LogContents), ReplicaError> {
-        let contradiction = |reason, left, right| ReplicaError::Contradiction { reason, left, right };
-        let state = self.state.ok_or(contradiction("the log holds no state", 0, 0))?;
-        let entries: Vec<LogEntry> =
-            self.entries.into_values().filter(|entry| entry.index > state.base_index).collect();
+        let contradiction = |reason, left, right| ReplicaError::Contradiction {
+            reason,
+            left,
+            right,
+        };
+        let state = self
+            .state
+            .ok_or(contradiction("the log holds no state", 0, 0))?;
+        let entries: Vec<LogEntry> = self
+            .entries
+            .into_values()
+            .filter(|entry| entry.index > state.base_index)
+            .collect();
         let mut last = (state.base_index, state.base_term);
         for entry in &entries {
             if entry.index != last.0 + 1 {
@@ -188,10 +243,18 @@ impl Replay {
         }
         let hard_state: HardState = state.hard_state.unwrap_or_default();
         if hard_state.commit > last.0 {
-            return Err(contradiction("more is committed than the log holds", hard_state.commit, last.0));
+            return Err(contradiction(
+                "more is committed than the log holds",
+                hard_state.commit,
+                last.0,
+            ));
         }
         if last.1 > hard_state.term {
-            return Err(contradiction("the log is ahead of its term", last.1, hard_state.term));
+            return Err(contradiction(
+                "the log is ahead of its term",
+                last.1,
+                hard_state.term,
+            ));
         }
         let configuration: Configuration = state.configuration.clone().unwrap_or_default();
         let contents = LogContents {

@@ -126,34 +126,74 @@ conformance! {
 }
 
 const SMALL: LogSettings = LogSettings { segment_bytes: 600 };
-const LARGE: LogSettings = LogSettings { segment_bytes: 1 << 20 };
+const LARGE: LogSettings = LogSettings {
+    segment_bytes: 1 << 20,
+};
 
 fn owner() -> Owner {
-    Owner { cluster_id: "grid".to_owned(), member_id: 3 }
+    Owner {
+        cluster_id: "grid".to_owned(),
+        member_id: 3,
+    }
 }
 
 fn entry(index: u64, term: u64) -> LogEntry {
     let data = Bytes::from(format!("entry {index} of term {term}"));
-    LogEntry { kind: 0, term, index, data, context: Bytes::new() }
+    LogEntry {
+        kind: 0,
+        term,
+        index,
+        data,
+        context: Bytes::new(),
+    }
 }
 
 fn write(number: u64, commit: u64, term: u64, indexes: std::ops::RangeInclusive<u64>) -> Write {
     let entries = indexes.map(|index| entry(index, term)).collect();
-    Write { number, hard_state: Some(HardState { term, vote: 1, commit }), entries, snapshot: None, must_sync: true }
+    Write {
+        number,
+        hard_state: Some(HardState {
+            term,
+            vote: 1,
+            commit,
+        }),
+        entries,
+        snapshot: None,
+        must_sync: true,
+    }
 }
 
 fn snapshot(index: u64, term: u64) -> SnapshotMetadata {
-    let configuration = Some(Configuration { voters: vec![1, 2, 3], ..Configuration::default() });
-    SnapshotMetadata { index, term, configuration, size: 10, checksum: 20 }
+    let configuration = Some(Configuration {
+        voters: vec![1, 2, 3],
+        ..Configuration::default()
+    });
+    SnapshotMetadata {
+        index,
+        term,
+        configuration,
+        size: 10,
+        checksum: 20,
+    }
 }
 
 fn create<D: Disk>() -> D {
     let disk = D::new();
-    disk.keep(Log::create(disk.volume(), &owner(), &snapshot(0, 0).configuration.unwrap()).unwrap());
+    disk.keep(
+        Log::create(
+            disk.volume(),
+            &owner(),
+            &snapshot(0, 0).configuration.unwrap(),
+        )
+        .unwrap(),
+    );
     disk
 }
 
-fn try_open<D: Disk>(disk: &D, settings: LogSettings) -> Result<(Log<D::V>, LogContents), ReplicaError> {
+fn try_open<D: Disk>(
+    disk: &D,
+    settings: LogSettings,
+) -> Result<(Log<D::V>, LogContents), ReplicaError> {
     Log::open(disk.volume(), &owner(), settings)
 }
 
@@ -172,7 +212,11 @@ fn fill<D: Disk>(disk: &D, settings: LogSettings, writes: &[Write]) {
 }
 
 fn terms(contents: &LogContents) -> Vec<(u64, u64)> {
-    contents.entries.iter().map(|entry| (entry.index, entry.term)).collect()
+    contents
+        .entries
+        .iter()
+        .map(|entry| (entry.index, entry.term))
+        .collect()
 }
 
 fn last_name<D: Disk>(disk: &D) -> String {
@@ -181,22 +225,49 @@ fn last_name<D: Disk>(disk: &D) -> String {
 
 fn what_was_appended_is_read_back<D: Disk>() {
     let disk = create::<D>();
-    fill(&disk, LARGE, &[write(1, 0, 1, 1..=3), write(2, 2, 2, 4..=5)]);
+    fill(
+        &disk,
+        LARGE,
+        &[write(1, 0, 1, 1..=3), write(2, 2, 2, 4..=5)],
+    );
     let (_, contents) = open(&disk, LARGE);
-    assert_eq!(contents.hard_state, HardState { term: 2, vote: 1, commit: 2 });
+    assert_eq!(
+        contents.hard_state,
+        HardState {
+            term: 2,
+            vote: 1,
+            commit: 2
+        }
+    );
     assert_eq!(contents.configuration.voters, [1, 2, 3]);
-    assert_eq!(contents.entries, [entry(1, 1), entry(2, 1), entry(3, 1), entry(4, 2), entry(5, 2)]);
+    assert_eq!(
+        contents.entries,
+        [
+            entry(1, 1),
+            entry(2, 1),
+            entry(3, 1),
+            entry(4, 2),
+            entry(5, 2)
+        ]
+    );
 }
 
 fn later_entries_replace_earlier_ones<D: Disk>() {
     let disk = create::<D>();
-    fill(&disk, LARGE, &[write(1, 0, 1, 1..=5), write(2, 0, 2, 3..=3)]);
+    fill(
+        &disk,
+        LARGE,
+        &[write(1, 0, 1, 1..=5), write(2, 0, 2, 3..=3)],
+    );
     assert_eq!(terms(&open(&disk, LARGE).1), [(1, 1), (2, 1), (3, 2)]);
 }
 
 fn a_received_snapshot_voids_what_was_before<D: Disk>() {
     let disk = create::<D>();
-    let installed = Write { snapshot: Some(snapshot(50, 2)), ..write(2, 51, 2, 51..=51) };
+    let installed = Write {
+        snapshot: Some(snapshot(50, 2)),
+        ..write(2, 51, 2, 51..=51)
+    };
     fill(&disk, LARGE, &[write(1, 0, 1, 1..=90), installed]);
     let (_, contents) = open(&disk, LARGE);
     assert_eq!((contents.base_index, contents.base_term), (50, 2));
@@ -206,19 +277,39 @@ fn a_received_snapshot_voids_what_was_before<D: Disk>() {
 
 fn segments_rotate_and_are_forgotten_after_a_compaction<D: Disk>() {
     let disk = create::<D>();
-    let writes: Vec<Write> = (1..=40).map(|index| write(index, index, 1, index..=index)).collect();
+    let writes: Vec<Write> = (1..=40)
+        .map(|index| write(index, index, 1, index..=index))
+        .collect();
     fill(&disk, SMALL, &writes);
     let before = disk.names().len();
     assert!(before > 5);
     assert_eq!(open(&disk, SMALL).1.entries.len(), 40);
     let (mut log, _) = open(&disk, SMALL);
-    let compaction = Compaction { snapshot: snapshot(30, 1), base_index: 20, base_term: 1 };
+    let compaction = Compaction {
+        snapshot: snapshot(30, 1),
+        base_index: 20,
+        base_term: 1,
+    };
     log.compact(&compaction).unwrap();
     disk.keep(log.into_volume());
-    assert!(disk.names().len() < before - 1, "{} of {before} are left", disk.names().len());
+    assert!(
+        disk.names().len() < before - 1,
+        "{} of {before} are left",
+        disk.names().len()
+    );
     let (_, contents) = open(&disk, SMALL);
-    assert_eq!((contents.base_index, contents.base_term, contents.snapshot.clone()), (20, 1, Some(snapshot(30, 1))));
-    assert_eq!(terms(&contents), (21..=40).map(|index| (index, 1)).collect::<Vec<_>>());
+    assert_eq!(
+        (
+            contents.base_index,
+            contents.base_term,
+            contents.snapshot.clone()
+        ),
+        (20, 1, Some(snapshot(30, 1)))
+    );
+    assert_eq!(
+        terms(&contents),
+        (21..=40).map(|index| (index, 1)).collect::<Vec<_>>()
+    );
 }
 
 /// Two synced writes and a third that wasn't; returns where the third begins.
@@ -286,9 +377,15 @@ fn check_corrupt<D: Disk>(disk: &D, name: &str, position: usize) {
     match try_open(disk, LARGE) {
         Err(ReplicaError::Corrupt { path, offset, .. }) => {
             assert_eq!(path.file_name(), Path::new(name).file_name());
-            assert!(offset <= position as u64, "byte {position} is damaged, and {offset} was named");
+            assert!(
+                offset <= position as u64,
+                "byte {position} is damaged, and {offset} was named"
+            );
         }
-        other => panic!("byte {position} of {name} is damaged: {:?}", other.map(|(_, contents)| contents)),
+        other => panic!(
+            "byte {position} of {name} is damaged: {:?}",
+            other.map(|(_, contents)| contents)
+        ),
     }
 }
 
@@ -314,7 +411,11 @@ fn every_flip_in_what_was_synced_is_refused<D: Disk>() {
         flipped[position] ^= 1 << (position % 8);
         disk.set(&name, &flipped);
         let (log, contents) = open(&disk, LARGE);
-        assert_eq!(terms(&contents), [(1, 1), (2, 1), (3, 1)], "the mark holds nothing else");
+        assert_eq!(
+            terms(&contents),
+            [(1, 1), (2, 1), (3, 1)],
+            "the mark holds nothing else"
+        );
         disk.keep(log.into_volume());
         for added in disk.names().into_iter().filter(|added| *added > name) {
             disk.remove(&added);
@@ -324,7 +425,9 @@ fn every_flip_in_what_was_synced_is_refused<D: Disk>() {
 
 fn every_flip_in_an_older_segment_is_refused<D: Disk>() {
     let disk = create::<D>();
-    let writes: Vec<Write> = (1..=20).map(|index| write(index, 0, 1, index..=index)).collect();
+    let writes: Vec<Write> = (1..=20)
+        .map(|index| write(index, 0, 1, index..=index))
+        .collect();
     fill(&disk, SMALL, &writes);
     let names = disk.names();
     assert!(names.len() >= 3);
@@ -365,7 +468,10 @@ fn what_was_cut_does_not_come_back<D: Disk>() {
         log.sync().unwrap();
         disk.keep(log.into_volume());
     }
-    assert_eq!(terms(&open(&disk, LARGE).1), [(1, 1), (2, 1), (3, 1), (4, 5), (5, 5), (6, 5)]);
+    assert_eq!(
+        terms(&open(&disk, LARGE).1),
+        [(1, 1), (2, 1), (3, 1), (4, 5), (5, 5), (6, 5)]
+    );
 }
 
 fn a_segment_torn_while_it_was_made_is_made_again<D: Disk>() {
@@ -386,39 +492,72 @@ fn a_segment_torn_while_it_was_made_is_made_again<D: Disk>() {
 
 fn a_segment_that_lost_all_but_its_head_is_not_continued<D: Disk>() {
     let disk = create::<D>();
-    fill(&disk, SMALL, &[write(1, 1, 1, 1..=2), write(2, 1, 1, 3..=30)]);
+    fill(
+        &disk,
+        SMALL,
+        &[write(1, 1, 1, 1..=2), write(2, 1, 1, 3..=30)],
+    );
     let second = "segment-0000000000000002.log";
     disk.set(second, &disk.bytes(second)[..super::format::HEADER_BYTES]);
     fill(&disk, LARGE, &[write(2, 2, 1, 3..=3)]);
     let (mut log, _) = open(&disk, LARGE);
-    log.compact(&Compaction { snapshot: snapshot(2, 1), base_index: 2, base_term: 1 }).unwrap();
+    log.compact(&Compaction {
+        snapshot: snapshot(2, 1),
+        base_index: 2,
+        base_term: 1,
+    })
+    .unwrap();
     disk.keep(log.into_volume());
     assert_eq!(terms(&open(&disk, LARGE).1), [(3, 1)]);
 }
 
 fn a_missing_segment_is_refused<D: Disk>() {
     let disk = create::<D>();
-    let writes: Vec<Write> = (1..=20).map(|index| write(index, 0, 1, index..=index)).collect();
+    let writes: Vec<Write> = (1..=20)
+        .map(|index| write(index, 0, 1, index..=index))
+        .collect();
     fill(&disk, SMALL, &writes);
     let names = disk.names();
     disk.remove(&names[1]);
-    assert!(matches!(try_open(&disk, SMALL), Err(ReplicaError::Corrupt { .. })));
-    names.iter().filter(|name| **name != names[1]).for_each(|name| disk.remove(name));
-    assert!(matches!(try_open(&disk, SMALL), Err(ReplicaError::Wiped { .. })));
+    assert!(matches!(
+        try_open(&disk, SMALL),
+        Err(ReplicaError::Corrupt { .. })
+    ));
+    names
+        .iter()
+        .filter(|name| **name != names[1])
+        .for_each(|name| disk.remove(name));
+    assert!(matches!(
+        try_open(&disk, SMALL),
+        Err(ReplicaError::Wiped { .. })
+    ));
 }
 
 fn another_members_log_is_refused<D: Disk>() {
     let disk = create::<D>();
     for (cluster_id, member_id) in [("grid", 4), ("gird", 3)] {
-        let other = Owner { cluster_id: cluster_id.to_owned(), member_id };
-        assert!(matches!(Log::open(disk.volume(), &other, LARGE), Err(ReplicaError::Corrupt { .. })));
+        let other = Owner {
+            cluster_id: cluster_id.to_owned(),
+            member_id,
+        };
+        assert!(matches!(
+            Log::open(disk.volume(), &other, LARGE),
+            Err(ReplicaError::Corrupt { .. })
+        ));
     }
 }
 
 fn a_commit_index_beyond_the_log_is_refused<D: Disk>() {
     let disk = create::<D>();
     fill(&disk, LARGE, &[write(1, 9, 1, 1..=8)]);
-    assert!(matches!(try_open(&disk, LARGE), Err(ReplicaError::Contradiction { left: 9, right: 8, .. })));
+    assert!(matches!(
+        try_open(&disk, LARGE),
+        Err(ReplicaError::Contradiction {
+            left: 9,
+            right: 8,
+            ..
+        })
+    ));
 }
 
 fn an_idle_log_leaves_one_mark<D: Disk>() {
@@ -448,7 +587,10 @@ fn a_failed_sync_poisons_the_log() {
     assert!(matches!(failure, ReplicaError::Sync { .. }));
     assert_eq!(failure.exit_code(), 70);
     assert!(matches!(log.sync(), Err(ReplicaError::Poisoned { .. })));
-    assert!(matches!(log.append(&write(2, 0, 1, 2..=2)), Err(ReplicaError::Poisoned { .. })));
+    assert!(matches!(
+        log.append(&write(2, 0, 1, 2..=2)),
+        Err(ReplicaError::Poisoned { .. })
+    ));
 }
 
 #[test]
@@ -456,5 +598,8 @@ fn a_failed_sync_at_the_start_is_no_start() {
     let disk = create::<Memory>();
     let mut volume = disk.volume();
     volume.fail_next_sync();
-    assert!(matches!(Log::open(volume, &owner(), LARGE), Err(ReplicaError::Sync { .. })));
+    assert!(matches!(
+        Log::open(volume, &owner(), LARGE),
+        Err(ReplicaError::Sync { .. })
+    ));
 }

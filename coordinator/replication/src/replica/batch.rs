@@ -22,12 +22,21 @@ pub(super) fn push(messages: &mut Vec<PeerMessage>, mut message: PeerMessage, by
 
 fn goes_on(before: &PeerMessage, message: &PeerMessage) -> bool {
     let appends = before.kind == APPEND && message.kind == APPEND && before.term == message.term;
-    let (end, end_term) = before.entries.last().map_or((before.index, before.log_term), |last| (last.index, last.term));
+    let (end, end_term) = before
+        .entries
+        .last()
+        .map_or((before.index, before.log_term), |last| {
+            (last.index, last.term)
+        });
     appends && (end, end_term) == (message.index, message.log_term)
 }
 
 fn data_bytes(message: &PeerMessage) -> u64 {
-    message.entries.iter().map(|entry| entry.data.len() as u64).sum()
+    message
+        .entries
+        .iter()
+        .map(|entry| entry.data.len() as u64)
+        .sum()
 }
 
 #[cfg(test)]
@@ -37,7 +46,11 @@ mod tests {
     use super::*;
 
     fn append(index: u64, entries: u64, commit: u64) -> PeerMessage {
-        let entries = (index + 1..=index + entries).map(|index| LogEntry { index, term: 2, ..LogEntry::default() });
+        let entries = (index + 1..=index + entries).map(|index| LogEntry {
+            index,
+            term: 2,
+            ..LogEntry::default()
+        });
         PeerMessage {
             kind: APPEND,
             to: 2,
@@ -52,9 +65,13 @@ mod tests {
 
     fn check(messages: [PeerMessage; 2], expected: &[(u64, usize, u64)]) {
         let mut batched = Vec::new();
-        messages.into_iter().for_each(|message| push(&mut batched, message, 100));
-        let found: Vec<_> =
-            batched.iter().map(|message| (message.index, message.entries.len(), message.commit)).collect();
+        messages
+            .into_iter()
+            .for_each(|message| push(&mut batched, message, 100));
+        let found: Vec<_> = batched
+            .iter()
+            .map(|message| (message.index, message.entries.len(), message.commit))
+            .collect();
         assert_eq!(found, expected);
     }
 

@@ -1,10 +1,13 @@
 //! Converts between the messages of raft-rs and ours, field by field.
 
 use bytes::Bytes;
-use proto::internal::{Configuration, HardState, LogEntry, MembersChange, PeerMessage, SnapshotMetadata};
+use proto::internal::{
+    Configuration, HardState, LogEntry, MembersChange, PeerMessage, SnapshotMetadata,
+};
 use raft::eraftpb::{
-    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType,
-    HardState as RaftHardState, Message, MessageType, Snapshot, SnapshotMetadata as RaftSnapshotMetadata,
+    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry,
+    EntryType, HardState as RaftHardState, Message, MessageType, Snapshot,
+    SnapshotMetadata as RaftSnapshotMetadata,
 };
 
 use super::validate::Kind;
@@ -34,7 +37,14 @@ pub(super) fn message_to_raft(message: PeerMessage, kind: Kind) -> Message {
         ..Message::default()
     };
     converted.set_msg_type(kind.message_type());
-    converted.set_entries(message.entries.into_iter().map(entry_to_raft).collect::<Vec<_>>().into());
+    converted.set_entries(
+        message
+            .entries
+            .into_iter()
+            .map(entry_to_raft)
+            .collect::<Vec<_>>()
+            .into(),
+    );
     if let Some(metadata) = &message.snapshot {
         converted.set_snapshot(snapshot_to_raft(metadata));
     }
@@ -43,7 +53,9 @@ pub(super) fn message_to_raft(message: PeerMessage, kind: Kind) -> Message {
 
 pub(super) fn message_from_raft(mut message: Message) -> PeerMessage {
     let kind = message.get_msg_type();
-    let snapshot = (kind == MessageType::MsgSnapshot).then(|| snapshot_from_raft(message.get_snapshot())).flatten();
+    let snapshot = (kind == MessageType::MsgSnapshot)
+        .then(|| snapshot_from_raft(message.get_snapshot()))
+        .flatten();
     PeerMessage {
         kind: kind as u32,
         to: message.to,
@@ -65,9 +77,18 @@ pub(super) fn message_from_raft(mut message: Message) -> PeerMessage {
 }
 
 pub(super) fn entry_to_raft(entry: LogEntry) -> Entry {
-    let mut converted =
-        Entry { term: entry.term, index: entry.index, data: entry.data, context: entry.context, ..Entry::default() };
-    converted.set_entry_type(if entry.kind == MEMBERS { EntryType::EntryConfChangeV2 } else { EntryType::EntryNormal });
+    let mut converted = Entry {
+        term: entry.term,
+        index: entry.index,
+        data: entry.data,
+        context: entry.context,
+        ..Entry::default()
+    };
+    converted.set_entry_type(if entry.kind == MEMBERS {
+        EntryType::EntryConfChangeV2
+    } else {
+        EntryType::EntryNormal
+    });
     converted
 }
 
@@ -80,7 +101,10 @@ pub(super) fn change_to_raft(change: &MembersChange) -> Option<ConfChangeV2> {
         _ => return None,
     });
     for change in &change.changes {
-        let mut single = ConfChangeSingle { node_id: change.member, ..ConfChangeSingle::default() };
+        let mut single = ConfChangeSingle {
+            node_id: change.member,
+            ..ConfChangeSingle::default()
+        };
         single.set_change_type(match change.kind {
             VOTER => ConfChangeType::AddNode,
             REMOVED => ConfChangeType::RemoveNode,
@@ -103,11 +127,20 @@ pub(super) fn entry_from_raft(entry: &Entry) -> LogEntry {
 }
 
 pub(super) fn hard_state_to_raft(state: &HardState) -> RaftHardState {
-    RaftHardState { term: state.term, vote: state.vote, commit: state.commit, ..RaftHardState::default() }
+    RaftHardState {
+        term: state.term,
+        vote: state.vote,
+        commit: state.commit,
+        ..RaftHardState::default()
+    }
 }
 
 pub(super) fn hard_state_from_raft(state: &RaftHardState) -> HardState {
-    HardState { term: state.term, vote: state.vote, commit: state.commit }
+    HardState {
+        term: state.term,
+        vote: state.vote,
+        commit: state.commit,
+    }
 }
 
 pub(super) fn configuration_to_raft(configuration: &Configuration) -> ConfState {
@@ -124,12 +157,26 @@ pub(super) fn configuration_to_raft(configuration: &Configuration) -> ConfState 
 /// Converts a snapshot's metadata. In place of the content, `data` holds the file's size and checksum, then the full
 /// configuration, of which raft-rs knows only the ids.
 pub(super) fn snapshot_to_raft(metadata: &SnapshotMetadata) -> Snapshot {
-    let mut converted = RaftSnapshotMetadata { index: metadata.index, term: metadata.term, ..Default::default() };
-    converted.set_conf_state(configuration_to_raft(&metadata.configuration.clone().unwrap_or_default()));
+    let mut converted = RaftSnapshotMetadata {
+        index: metadata.index,
+        term: metadata.term,
+        ..Default::default()
+    };
+    converted.set_conf_state(configuration_to_raft(
+        &metadata.configuration.clone().unwrap_or_default(),
+    ));
     let mut file = metadata.size.to_le_bytes().to_vec();
     file.extend_from_slice(&metadata.checksum.to_le_bytes());
-    file.extend(metadata.configuration.iter().flat_map(Configuration::encode_to_vec));
-    let mut snapshot = Snapshot { data: Bytes::from(file), ..Snapshot::default() };
+    file.extend(
+        metadata
+            .configuration
+            .iter()
+            .flat_map(Configuration::encode_to_vec),
+    );
+    let mut snapshot = Snapshot {
+        data: Bytes::from(file),
+        ..Snapshot::default()
+    };
     snapshot.set_metadata(converted);
     snapshot
 }

@@ -51,18 +51,29 @@ impl Replica {
         if message.term != raft.term || !self.leading() || !raft.commit_to_current_term() {
             return;
         }
-        if raft.prs().has_quorum(&[self.id, message.from].into_iter().collect()) {
+        if raft
+            .prs()
+            .has_quorum(&[self.id, message.from].into_iter().collect())
+        {
             let index = raft.raft_log.committed;
-            self.tell(message.from, Kind::ReadAnswered, message.context.to_vec(), index);
+            self.tell(
+                message.from,
+                Kind::ReadAnswered,
+                message.context.to_vec(),
+                index,
+            );
             self.send_commit_index(message.from, index);
         } else {
-            self.reads.wait_for(message.from, message.context.to_vec(), self.ticks);
+            self.reads
+                .wait_for(message.from, message.context.to_vec(), self.ticks);
         }
     }
 
     /// Sends the commit index to a follower whose read waits for it, unless it was sent already.
     fn send_commit_index(&mut self, to: u64, commit: u64) {
-        if self.told_commit.get(&to).is_none_or(|told| *told < commit) && self.node.raft.prs().get(to).is_some() {
+        if self.told_commit.get(&to).is_none_or(|told| *told < commit)
+            && self.node.raft.prs().get(to).is_some()
+        {
             self.node.raft.send_append(to);
         }
     }
@@ -77,7 +88,12 @@ impl Replica {
     /// Releases all reads of a round that a quorum or the leader has confirmed.
     pub(super) fn confirmed(&mut self, context: &[u8], index: u64) {
         let answered = self.reads.answered(context);
-        self.outputs.reads.extend(answered.own.into_iter().map(|context| ReadReady { context, index }));
+        self.outputs.reads.extend(
+            answered
+                .own
+                .into_iter()
+                .map(|context| ReadReady { context, index }),
+        );
         for (member, context) in answered.of_followers {
             self.tell(member, Kind::ReadAnswered, context, index);
         }
@@ -85,7 +101,15 @@ impl Replica {
 
     fn tell(&mut self, to: u64, kind: Kind, context: Vec<u8>, index: u64) {
         let (from, term, kind) = (self.id, self.node.raft.term, kind.number());
-        let message = PeerMessage { kind, to, from, term, index, context: context.into(), ..PeerMessage::default() };
+        let message = PeerMessage {
+            kind,
+            to,
+            from,
+            term,
+            index,
+            context: context.into(),
+            ..PeerMessage::default()
+        };
         self.outputs.messages.push(message);
     }
 }

@@ -91,7 +91,10 @@ pub(super) struct Members {
 
 impl Members {
     pub fn new(configuration: Configuration) -> Members {
-        Members { configuration, ..Members::default() }
+        Members {
+            configuration,
+            ..Members::default()
+        }
     }
 
     fn is_joint(&self) -> bool {
@@ -104,14 +107,23 @@ impl Members {
     }
 
     fn name_of(&self, id: u64) -> &str {
-        self.configuration.members.iter().find(|member| member.id == id).map_or("", |member| &member.name)
+        self.configuration
+            .members
+            .iter()
+            .find(|member| member.id == id)
+            .map_or("", |member| &member.name)
     }
 
     /// Another disk of the same name that has a vote.
     fn predecessor(&self, id: u64) -> Option<u64> {
-        let Configuration { members, voters, .. } = &self.configuration;
+        let Configuration {
+            members, voters, ..
+        } = &self.configuration;
         let name = self.name_of(id);
-        members.iter().find(|one| one.id != id && one.name == name && voters.contains(&one.id)).map(|one| one.id)
+        members
+            .iter()
+            .find(|one| one.id != id && one.name == name && voters.contains(&one.id))
+            .map(|one| one.id)
     }
 }
 
@@ -128,7 +140,13 @@ impl Replica {
     /// The reason why the coordinator can't join, now or ever.
     pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, MembershipError> {
         let (id, name) = (member.id, member.name.clone());
-        let Configuration { voters, learners, removed, members, .. } = &self.members.configuration;
+        let Configuration {
+            voters,
+            learners,
+            removed,
+            members,
+            ..
+        } = &self.members.configuration;
         if removed.contains(&id) {
             return Err(MembershipError::Removed { id });
         }
@@ -139,16 +157,28 @@ impl Replica {
             return Ok(JoinState::Voter);
         }
         if learners.contains(&id) {
-            if self.members.predecessor(id).is_some_and(|old| self.answers(old)) {
+            if self
+                .members
+                .predecessor(id)
+                .is_some_and(|old| self.answers(old))
+            {
                 return Err(MembershipError::NameInUse { name });
             }
             self.note_ready(id, ready);
             self.promote();
             return Ok(JoinState::Learner);
         }
-        let namesakes: Vec<u64> = members.iter().filter(|other| other.name == name).map(|other| other.id).collect();
+        let namesakes: Vec<u64> = members
+            .iter()
+            .filter(|other| other.name == name)
+            .map(|other| other.id)
+            .collect();
         // A namesake that is neither voter nor learner is a placeholder from the founding of this group.
-        let present: Vec<u64> = namesakes.iter().copied().filter(|other| self.members.takes_part(*other)).collect();
+        let present: Vec<u64> = namesakes
+            .iter()
+            .copied()
+            .filter(|other| self.members.takes_part(*other))
+            .collect();
         if present.iter().any(|other| self.answers(*other)) {
             return Err(MembershipError::NameInUse { name });
         }
@@ -158,9 +188,16 @@ impl Replica {
         let change = match present.iter().find(|other| learners.contains(other)) {
             // A learner of this name was lost before its promotion, and is removed first.
             Some(lost) => change(0, [(REMOVED, *lost)]),
-            None => MembersChange { context: member.encode_to_vec().into(), ..change(0, [(LEARNER, id)]) },
+            None => MembersChange {
+                context: member.encode_to_vec().into(),
+                ..change(0, [(LEARNER, id)])
+            },
         };
-        if self.change_members(&change) { Ok(JoinState::Asked) } else { Err(MembershipError::Busy) }
+        if self.change_members(&change) {
+            Ok(JoinState::Asked)
+        } else {
+            Err(MembershipError::Busy)
+        }
     }
 
     /// Invites a name: for ten minutes a coordinator with another disk may join under it, even if no member has the
@@ -173,11 +210,15 @@ impl Replica {
             return Err(MembershipError::NotLeading);
         }
         if self.members.name_of(self.id) == name {
-            return Err(MembershipError::NameInUse { name: name.to_owned() });
+            return Err(MembershipError::NameInUse {
+                name: name.to_owned(),
+            });
         }
         // Operators type invitations by hand, so this bound is not reached in practice.
         if self.members.invited.len() < MAX_REMOVED_IDS {
-            self.members.invited.insert(name.to_owned(), self.ticks + INVITED);
+            self.members
+                .invited
+                .insert(name.to_owned(), self.ticks + INVITED);
         }
         Ok(())
     }
@@ -190,22 +231,42 @@ impl Replica {
         if !self.leading() || !self.node.raft.commit_to_current_term() {
             return Err(MembershipError::NotLeading);
         }
-        let Configuration { members, voters, .. } = &self.members.configuration;
-        let unknown = MembershipError::Unknown { name: name.to_owned() };
-        let id = members.iter().find(|member| member.name == name).map(|member| member.id).ok_or(unknown)?;
+        let Configuration {
+            members, voters, ..
+        } = &self.members.configuration;
+        let unknown = MembershipError::Unknown {
+            name: name.to_owned(),
+        };
+        let id = members
+            .iter()
+            .find(|member| member.name == name)
+            .map(|member| member.id)
+            .ok_or(unknown)?;
         if id == self.id {
-            return Err(MembershipError::NameInUse { name: name.to_owned() });
+            return Err(MembershipError::NameInUse {
+                name: name.to_owned(),
+            });
         }
-        let stay: Vec<u64> = voters.iter().copied().filter(|voter| *voter != id).collect();
+        let stay: Vec<u64> = voters
+            .iter()
+            .copied()
+            .filter(|voter| *voter != id)
+            .collect();
         let answer = stay.iter().filter(|voter| self.is_active(**voter)).count();
         if answer <= stay.len() / 2 {
             // A leader that was elected a moment ago may not have heard of everybody yet.
             if self.ticks - self.members.leads_since < self.patience() {
                 return Err(MembershipError::Busy);
             }
-            return Err(MembershipError::NoMajority { name: name.to_owned() });
+            return Err(MembershipError::NoMajority {
+                name: name.to_owned(),
+            });
         }
-        if self.change_members(&change(0, [(REMOVED, id)])) { Ok(()) } else { Err(MembershipError::Busy) }
+        if self.change_members(&change(0, [(REMOVED, id)])) {
+            Ok(())
+        } else {
+            Err(MembershipError::Busy)
+        }
     }
 
     /// Ends a joint configuration as soon as it is applied, whoever began it.
@@ -221,7 +282,10 @@ impl Replica {
     pub(super) fn apply_change(&mut self, data: &[u8]) -> Option<Box<Configuration>> {
         let change = MembersChange::decode(data).ok()?;
         // raft-rs refuses a change that doesn't fit the current members, identically on every replica.
-        let state = self.node.apply_conf_change(&convert::change_to_raft(&change)?).ok()?;
+        let state = self
+            .node
+            .apply_conf_change(&convert::change_to_raft(&change)?)
+            .ok()?;
         let before = self.members.configuration.clone();
         let sorted = |ids: &[u64]| {
             let mut ids = ids.to_vec();
@@ -237,7 +301,9 @@ impl Replica {
             ..Configuration::default()
         };
         let ids = validate::ids_of(&after);
-        let joins = Member::decode(&*change.context).ok().filter(|member| ids.contains(&member.id));
+        let joins = Member::decode(&*change.context)
+            .ok()
+            .filter(|member| ids.contains(&member.id));
         // An awaited member stays listed until a disk joins under its name, or it is removed.
         let parted = validate::ids_of(&before);
         let is_awaited = |one: &Member| {
@@ -245,7 +311,10 @@ impl Replica {
                 && joins.as_ref().is_none_or(|joins| joins.name != one.name)
                 && change.changes.iter().all(|change| change.member != one.id)
         };
-        let known = before.members.iter().filter(|one| joins.as_ref().is_none_or(|joins| joins.id != one.id));
+        let known = before
+            .members
+            .iter()
+            .filter(|one| joins.as_ref().is_none_or(|joins| joins.id != one.id));
         let stay = known.filter(|member| ids.contains(&member.id) || is_awaited(member));
         after.members = stay.cloned().chain(joins.clone()).collect();
         after.removed.clone_from(&before.removed);
@@ -254,18 +323,26 @@ impl Replica {
         after.removed.drain(..surplus);
         self.set_members(after.clone());
         // A newcomer counts as just heard, because it must fetch a snapshot before it can answer.
-        self.heard.extend(joins.map(|member| (member.id, self.ticks)));
+        self.heard
+            .extend(joins.map(|member| (member.id, self.ticks)));
         Some(Box::new(after))
     }
 
     /// Adopts the configuration from an entry or a snapshot.
     pub(super) fn set_members(&mut self, configuration: Configuration) {
         let ids = validate::ids_of(&configuration);
-        self.members.ready.retain(|id, _| configuration.learners.contains(id));
+        self.members
+            .ready
+            .retain(|id, _| configuration.learners.contains(id));
         // An invitation is used up once its member votes.
         let before = std::mem::take(&mut self.members.configuration);
-        let votes_now = |id: u64| configuration.voters.contains(&id) && !before.voters.contains(&id);
-        for member in configuration.members.iter().filter(|member| votes_now(member.id)) {
+        let votes_now =
+            |id: u64| configuration.voters.contains(&id) && !before.voters.contains(&id);
+        for member in configuration
+            .members
+            .iter()
+            .filter(|member| votes_now(member.id))
+        {
             self.members.invited.remove(&member.name);
         }
         self.heard.retain(|id, _| ids.contains(id));
@@ -276,15 +353,29 @@ impl Replica {
 
     /// Whether a member keeps its place: it is this replica, or it was heard recently and no replacement is invited.
     fn answers(&self, id: u64) -> bool {
-        let heard = self.heard.get(&id).copied().unwrap_or(0).max(self.members.leads_since);
+        let heard = self
+            .heard
+            .get(&id)
+            .copied()
+            .unwrap_or(0)
+            .max(self.members.leads_since);
         // An invitation displaces only a voter, not the learner that joined by it.
-        let Members { configuration, invited, .. } = &self.members;
-        let is_given_up = configuration.voters.contains(&id) && invited.contains_key(self.members.name_of(id));
+        let Members {
+            configuration,
+            invited,
+            ..
+        } = &self.members;
+        let is_given_up =
+            configuration.voters.contains(&id) && invited.contains_key(self.members.name_of(id));
         id == self.id || (self.ticks - heard < self.replace_after && !is_given_up)
     }
 
     fn is_active(&self, id: u64) -> bool {
-        id == self.id || self.heard.get(&id).is_some_and(|heard| self.ticks - heard < self.patience())
+        id == self.id
+            || self
+                .heard
+                .get(&id)
+                .is_some_and(|heard| self.ticks - heard < self.patience())
     }
 
     /// An election timeout, in ticks.
@@ -294,7 +385,12 @@ impl Replica {
 
     fn note_ready(&mut self, id: u64, ready: bool) {
         let committed = self.node.raft.raft_log.committed;
-        let matched = self.node.raft.prs().get(id).map_or(0, |progress| progress.matched);
+        let matched = self
+            .node
+            .raft
+            .prs()
+            .get(id)
+            .map_or(0, |progress| progress.matched);
         if ready && self.is_active(id) && matched + CLOSE >= committed {
             self.members.ready.entry(id).or_insert(self.ticks);
         } else {
@@ -305,10 +401,18 @@ impl Replica {
     /// Promotes learners that have been ready for long enough, and removes the voters that they replace.
     fn promote(&mut self) {
         let due = self.ticks.saturating_sub(STEADY * self.patience());
-        let ready = self.members.ready.iter().filter(|(id, since)| **since <= due && self.is_active(**id));
-        let (takeovers, more): (Vec<u64>, Vec<u64>) =
-            ready.map(|(id, _)| *id).partition(|id| self.members.predecessor(*id).is_some());
-        let taken_over = takeovers.iter().filter_map(|id| self.members.predecessor(*id)).collect::<Vec<_>>();
+        let ready = self
+            .members
+            .ready
+            .iter()
+            .filter(|(id, since)| **since <= due && self.is_active(**id));
+        let (takeovers, more): (Vec<u64>, Vec<u64>) = ready
+            .map(|(id, _)| *id)
+            .partition(|id| self.members.predecessor(*id).is_some());
+        let taken_over = takeovers
+            .iter()
+            .filter_map(|id| self.members.predecessor(*id))
+            .collect::<Vec<_>>();
         if taken_over.iter().any(|old| self.answers(*old)) {
             return;
         }
@@ -316,7 +420,9 @@ impl Replica {
         let odd = (self.members.configuration.voters.len() + more.len()) % 2 == 1;
         let more = &more[..more.len() - usize::from(!odd && !more.is_empty())];
         let votes = takeovers.iter().chain(more).map(|id| (VOTER, *id));
-        let changes: Vec<(u32, u64)> = votes.chain(taken_over.into_iter().map(|id| (REMOVED, id))).collect();
+        let changes: Vec<(u32, u64)> = votes
+            .chain(taken_over.into_iter().map(|id| (REMOVED, id)))
+            .collect();
         if !changes.is_empty() {
             self.change_members(&change(JOINT, changes));
         }
@@ -326,12 +432,21 @@ impl Replica {
     fn change_members(&mut self, change: &MembersChange) -> bool {
         let raft = &mut self.node.raft;
         let leaves = change.changes.is_empty();
-        if raft.has_pending_conf() || raft.lead_transferee.is_some() || leaves != self.members.is_joint() {
+        if raft.has_pending_conf()
+            || raft.lead_transferee.is_some()
+            || leaves != self.members.is_joint()
+        {
             return false;
         }
-        let mut entry = Entry { data: change.encode_to_vec().into(), ..Entry::default() };
+        let mut entry = Entry {
+            data: change.encode_to_vec().into(),
+            ..Entry::default()
+        };
         entry.set_entry_type(EntryType::EntryConfChangeV2);
-        let mut message = Message { from: self.id, ..Message::default() };
+        let mut message = Message {
+            from: self.id,
+            ..Message::default()
+        };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![entry].into());
         raft.step(message).is_ok()
@@ -339,6 +454,13 @@ impl Replica {
 }
 
 fn change(transition: u32, changes: impl IntoIterator<Item = (u32, u64)>) -> MembersChange {
-    let changes = changes.into_iter().map(|(kind, member)| MemberChange { kind, member }).collect();
-    MembersChange { transition, changes, context: Default::default() }
+    let changes = changes
+        .into_iter()
+        .map(|(kind, member)| MemberChange { kind, member })
+        .collect();
+    MembersChange {
+        transition,
+        changes,
+        context: Default::default(),
+    }
 }

@@ -71,31 +71,58 @@ impl Reads {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.waiting.own.len() + self.rounds.values().map(|round| round.waiting.own.len()).sum::<usize>()
+        self.waiting.own.len()
+            + self
+                .rounds
+                .values()
+                .map(|round| round.waiting.own.len())
+                .sum::<usize>()
     }
 
     /// Starts one round for all waiting reads, and returns its context.
     pub(super) fn ask(&mut self, now: u64) -> Vec<u8> {
         self.counter += 1;
-        self.rounds.insert(self.counter, Round { waiting: std::mem::take(&mut self.waiting), since: now });
+        self.rounds.insert(
+            self.counter,
+            Round {
+                waiting: std::mem::take(&mut self.waiting),
+                since: now,
+            },
+        );
         self.context(self.counter)
     }
 
     fn context(&self, counter: u64) -> Vec<u8> {
-        [self.member, self.boot, counter].iter().flat_map(|number| number.to_le_bytes()).collect()
+        [self.member, self.boot, counter]
+            .iter()
+            .flat_map(|number| number.to_le_bytes())
+            .collect()
     }
 
     /// The contexts of the rounds whose age is a positive multiple of `ticks`.
     pub(super) fn unanswered(&self, now: u64, ticks: u64) -> Vec<Vec<u8>> {
         let old = |round: &Round| now > round.since && (now - round.since).is_multiple_of(ticks);
-        self.rounds.iter().filter(|(_, round)| old(round)).map(|(counter, _)| self.context(*counter)).collect()
+        self.rounds
+            .iter()
+            .filter(|(_, round)| old(round))
+            .map(|(counter, _)| self.context(*counter))
+            .collect()
     }
 
     /// Ends the round with this context and returns its reads; empty if the round is unknown.
     pub(super) fn answered(&mut self, context: &[u8]) -> ReadBatch {
-        let own: Vec<u8> = [self.member, self.boot].iter().flat_map(|number| number.to_le_bytes()).collect();
-        let counter = context.strip_prefix(&*own).and_then(|counter| counter.try_into().ok()).map(u64::from_le_bytes);
-        counter.and_then(|counter| self.rounds.remove(&counter)).map(|round| round.waiting).unwrap_or_default()
+        let own: Vec<u8> = [self.member, self.boot]
+            .iter()
+            .flat_map(|number| number.to_le_bytes())
+            .collect();
+        let counter = context
+            .strip_prefix(&*own)
+            .and_then(|counter| counter.try_into().ok())
+            .map(u64::from_le_bytes);
+        counter
+            .and_then(|counter| self.rounds.remove(&counter))
+            .map(|round| round.waiting)
+            .unwrap_or_default()
     }
 
     pub(super) fn lose(&mut self) -> Vec<u64> {
@@ -106,7 +133,10 @@ impl Reads {
 
     /// The library forgets its rounds when its role changes.
     pub(super) fn lose_asked(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.rounds).into_values().flat_map(|round| round.waiting.own).collect()
+        std::mem::take(&mut self.rounds)
+            .into_values()
+            .flat_map(|round| round.waiting.own)
+            .collect()
     }
 
     pub(super) fn expire(&mut self, now: u64) -> Vec<u64> {

@@ -41,13 +41,24 @@ impl Replica {
 
     fn follower(&self, id: u64) -> Follower {
         let raft = &self.node.raft;
-        let active = self.heard.get(&id).is_some_and(|heard| self.ticks - heard < self.patience());
-        let progress = raft.prs().get(id).filter(|_| raft.state == StateRole::Leader);
+        let active = self
+            .heard
+            .get(&id)
+            .is_some_and(|heard| self.ticks - heard < self.patience());
+        let progress = raft
+            .prs()
+            .get(id)
+            .filter(|_| raft.state == StateRole::Leader);
         let state = match progress.map(|progress| progress.state) {
             None | Some(ProgressState::Probe) => FollowerState::Probe,
             Some(ProgressState::Replicate) => FollowerState::Replicate,
             Some(ProgressState::Snapshot) => FollowerState::Snapshot,
         };
-        Follower { id, matched_index: progress.map_or(0, |progress| progress.matched), active, state }
+        Follower {
+            id,
+            matched_index: progress.map_or(0, |progress| progress.matched),
+            active,
+            state,
+        }
     }
 }

@@ -38,7 +38,13 @@ impl MemoryStorage {
             snapshot: recovered.snapshot,
             wanted: Cell::new(false),
         };
-        storage.append(recovered.entries.into_iter().map(convert::entry_to_raft).collect());
+        storage.append(
+            recovered
+                .entries
+                .into_iter()
+                .map(convert::entry_to_raft)
+                .collect(),
+        );
         storage
     }
 
@@ -74,9 +80,15 @@ impl MemoryStorage {
 
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
-        assert!(first.index > self.base_index && first.index <= self.last() + 1, "the log would get a gap");
+        assert!(
+            first.index > self.base_index && first.index <= self.last() + 1,
+            "the log would get a gap"
+        );
         while self.last() >= first.index {
-            let replaced = self.entries.pop_back().map_or(0, |entry| entry_bytes(&entry));
+            let replaced = self
+                .entries
+                .pop_back()
+                .map_or(0, |entry| entry_bytes(&entry));
             self.bytes -= replaced;
         }
         self.bytes += entries.iter().map(entry_bytes).sum::<u64>();
@@ -115,13 +127,17 @@ impl MemoryStorage {
     }
 
     fn entry(&self, index: u64) -> Option<&Entry> {
-        self.entries.get(usize::try_from(index.checked_sub(self.base_index + 1)?).ok()?)
+        self.entries
+            .get(usize::try_from(index.checked_sub(self.base_index + 1)?).ok()?)
     }
 }
 
 impl Storage for MemoryStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState { hard_state: self.hard_state.clone(), conf_state: self.configuration.clone() })
+        Ok(RaftState {
+            hard_state: self.hard_state.clone(),
+            conf_state: self.configuration.clone(),
+        })
     }
 
     fn entries(
@@ -138,7 +154,9 @@ impl Storage for MemoryStorage {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for index in low..high {
-            let entry = self.entry(index).ok_or(Error::Store(StorageError::Unavailable))?;
+            let entry = self
+                .entry(index)
+                .ok_or(Error::Store(StorageError::Unavailable))?;
             bytes += entry_bytes(entry);
             if bytes > max_size && !entries.is_empty() {
                 break;
@@ -155,7 +173,9 @@ impl Storage for MemoryStorage {
         if index < self.base_index {
             return Err(Error::Store(StorageError::Compacted));
         }
-        self.entry(index).map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
+        self.entry(index)
+            .map(|entry| entry.term)
+            .ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -170,7 +190,9 @@ impl Storage for MemoryStorage {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let counts = |metadata: &SnapshotMetadata| validate::members_of(metadata).contains(&to);
         match &self.snapshot {
-            Some(metadata) if metadata.index >= request_index.max(self.base_index) && counts(metadata) => {
+            Some(metadata)
+                if metadata.index >= request_index.max(self.base_index) && counts(metadata) =>
+            {
                 Ok(convert::snapshot_to_raft(metadata))
             }
             _ => {

@@ -16,7 +16,12 @@ pub(super) struct Timeout {
 
 impl Timeout {
     pub(super) fn new(seed: u64, election: usize) -> Timeout {
-        let mut timeout = Timeout { draw: SeededRng::new(seed), election, current: 0, seen: (0, StateRole::Follower) };
+        let mut timeout = Timeout {
+            draw: SeededRng::new(seed),
+            election,
+            current: 0,
+            seen: (0, StateRole::Follower),
+        };
         timeout.redraw();
         timeout
     }

@@ -19,7 +19,11 @@ struct Step {
 
 impl UnpersistedSteps {
     pub(super) fn push(&mut self, number: u64, write: Option<bool>, messages: Vec<Message>) {
-        self.steps.push_back(Step { number, write, messages });
+        self.steps.push_back(Step {
+            number,
+            write,
+            messages,
+        });
     }
 
     /// Whether some write has to be synced still.
@@ -29,7 +33,11 @@ impl UnpersistedSteps {
 
     /// Marks all writes up to `number` as persisted. Returns the last released step's number and the messages to send.
     pub(super) fn persisted(&mut self, number: u64) -> Option<(u64, Vec<Message>)> {
-        for step in self.steps.iter_mut().take_while(|step| step.number <= number) {
+        for step in self
+            .steps
+            .iter_mut()
+            .take_while(|step| step.number <= number)
+        {
             step.write = None;
         }
         self.released()

@@ -54,7 +54,9 @@ pub enum PeerMessageError {
     },
     /// The leader counts on an entry that this member acknowledged and doesn't have: its disk lost it. A human must
     /// look.
-    #[error("the leader counts on entry {index} but the log ends at {last}: this disk lost what it acknowledged")]
+    #[error(
+        "the leader counts on entry {index} but the log ends at {last}: this disk lost what it acknowledged"
+    )]
     Lost {
         /// The commit index that the leader sent.
         index: u64,
@@ -62,7 +64,9 @@ pub enum PeerMessageError {
         last: u64,
     },
     /// A peer has seen this member in a later term than its disk holds: the disk is an old copy. A human must look.
-    #[error("a peer knows this member from term {known}, but it is at term {term}: this disk is an old copy")]
+    #[error(
+        "a peer knows this member from term {known}, but it is at term {term}: this disk is an old copy"
+    )]
     Forgotten {
         /// The term that the peer has seen.
         known: u64,
@@ -80,7 +84,10 @@ pub enum PeerMessageError {
 impl PeerMessageError {
     /// Whether this member's disk has lost acknowledged data. Such a disk must never be used for this member again.
     pub fn is_loss(&self) -> bool {
-        matches!(self, PeerMessageError::Lost { .. } | PeerMessageError::Forgotten { .. })
+        matches!(
+            self,
+            PeerMessageError::Lost { .. } | PeerMessageError::Forgotten { .. }
+        )
     }
 }
 
@@ -166,7 +173,11 @@ impl Kind {
 
 /// The checks that need no Raft state. An unknown sender is accepted: it may have joined by entries that this member
 /// lacks, and may need this member's vote to replicate them.
-pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<Kind, PeerMessageError> {
+pub(super) fn check(
+    message: &PeerMessage,
+    id: u64,
+    removed: &[u64],
+) -> Result<Kind, PeerMessageError> {
     let kind = Kind::new(message.kind).ok_or(PeerMessageError::Kind { kind: message.kind })?;
     if message.to != id {
         return Err(PeerMessageError::Receiver { to: message.to });
@@ -176,7 +187,10 @@ pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<K
     }
     // raft-rs treats a message of term 0 as a local one.
     if message.term == 0 || message.term > HIGHEST {
-        return Err(PeerMessageError::Field { field: "term", value: message.term });
+        return Err(PeerMessageError::Field {
+            field: "term",
+            value: message.term,
+        });
     }
     let numbers = [
         ("log_term", message.log_term),
@@ -192,16 +206,28 @@ pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<K
         }
     }
     if message.request_snapshot != 0 {
-        return Err(PeerMessageError::Field { field: "request_snapshot", value: message.request_snapshot });
+        return Err(PeerMessageError::Field {
+            field: "request_snapshot",
+            value: message.request_snapshot,
+        });
     }
     if message.context.len() > CONTEXT_BYTES {
-        return Err(PeerMessageError::Field { field: "context", value: message.context.len() as u64 });
+        return Err(PeerMessageError::Field {
+            field: "context",
+            value: message.context.len() as u64,
+        });
     }
     if message.snapshot.is_some() != (kind == Kind::Snapshot) {
-        return Err(PeerMessageError::Field { field: "snapshot", value: u64::from(message.snapshot.is_some()) });
+        return Err(PeerMessageError::Field {
+            field: "snapshot",
+            value: u64::from(message.snapshot.is_some()),
+        });
     }
     if !message.entries.is_empty() && kind != Kind::Append {
-        return Err(PeerMessageError::Field { field: "entries", value: message.entries.len() as u64 });
+        return Err(PeerMessageError::Field {
+            field: "entries",
+            value: message.entries.len() as u64,
+        });
     }
     if kind == Kind::Append {
         check_entries(message)?;
@@ -224,40 +250,68 @@ pub(super) fn check_against(
     let last = raft.raft_log.last_index();
     let untimely = PeerMessageError::Untimely { kind: message.kind };
     if message.receiver_term > raft.term {
-        return Err(PeerMessageError::Forgotten { known: message.receiver_term, term: raft.term });
+        return Err(PeerMessageError::Forgotten {
+            known: message.receiver_term,
+            term: raft.term,
+        });
     }
     match kind {
         Kind::Heartbeat if message.term >= raft.term && message.commit > last => {
-            Err(PeerMessageError::Lost { index: message.commit, last })
+            Err(PeerMessageError::Lost {
+                index: message.commit,
+                last,
+            })
         }
         Kind::AppendResponse if message.term == raft.term && raft.state == StateRole::Leader => {
-            let matched = raft.prs().get(message.from).map_or(0, |progress| progress.matched);
+            let matched = raft
+                .prs()
+                .get(message.from)
+                .map_or(0, |progress| progress.matched);
             if !message.reject && message.index > last {
-                return Err(PeerMessageError::Field { field: "index", value: message.index });
+                return Err(PeerMessageError::Field {
+                    field: "index",
+                    value: message.index,
+                });
             }
             // A rejection of an index that the follower has matched in this term is stale. Stepping it would move the
             // probe below the matched index (raft-rs issue 557).
             Ok(!(message.reject && (message.index <= matched || message.reject_hint < matched)))
         }
         // No peer can have answered a vote request that is still held back for a sync.
-        Kind::RequestVoteResponse if raft.state == StateRole::Candidate && must_sync => Err(untimely),
+        Kind::RequestVoteResponse if raft.state == StateRole::Candidate && must_sync => {
+            Err(untimely)
+        }
         Kind::Snapshot | Kind::TimeoutNow if installing => Err(untimely),
         _ => Ok(true),
     }
 }
 
 /// Checks that raft-rs accepts the configuration, and that `id` is a member.
-pub(super) fn check_configuration(configuration: &Configuration, id: u64) -> Result<(), PeerMessageError> {
+pub(super) fn check_configuration(
+    configuration: &Configuration,
+    id: u64,
+) -> Result<(), PeerMessageError> {
     let refuse = |reason| Err(PeerMessageError::Snapshot { reason });
-    let Configuration { voters, learners, voters_outgoing: outgoing, learners_next, auto_leave, .. } = configuration;
+    let Configuration {
+        voters,
+        learners,
+        voters_outgoing: outgoing,
+        learners_next,
+        auto_leave,
+        ..
+    } = configuration;
     let all = ids_of(configuration);
     let repeats = |ids: &[u64]| ids.iter().collect::<BTreeSet<_>>().len() < ids.len();
     let votes = |id: &u64| voters.contains(id) || outgoing.contains(id);
     if voters.is_empty()
         || all.contains(&0)
-        || [voters, learners, outgoing, learners_next].into_iter().any(|ids| repeats(ids))
+        || [voters, learners, outgoing, learners_next]
+            .into_iter()
+            .any(|ids| repeats(ids))
         || learners.iter().any(votes)
-        || learners_next.iter().any(|id| !outgoing.contains(id) || voters.contains(id))
+        || learners_next
+            .iter()
+            .any(|id| !outgoing.contains(id) || voters.contains(id))
         || *auto_leave
     {
         return refuse("its members can't be");
@@ -270,30 +324,60 @@ pub(super) fn check_configuration(configuration: &Configuration, id: u64) -> Res
 
 /// The ids of all voters and learners.
 pub(super) fn ids_of(configuration: &Configuration) -> BTreeSet<u64> {
-    let Configuration { voters, learners, voters_outgoing, learners_next, .. } = configuration;
-    [voters, learners, voters_outgoing, learners_next].into_iter().flatten().copied().collect()
+    let Configuration {
+        voters,
+        learners,
+        voters_outgoing,
+        learners_next,
+        ..
+    } = configuration;
+    [voters, learners, voters_outgoing, learners_next]
+        .into_iter()
+        .flatten()
+        .copied()
+        .collect()
 }
 
 /// The ids of all voters and learners in a snapshot.
 pub(super) fn members_of(metadata: &SnapshotMetadata) -> BTreeSet<u64> {
-    metadata.configuration.as_ref().map(ids_of).unwrap_or_default()
+    metadata
+        .configuration
+        .as_ref()
+        .map(ids_of)
+        .unwrap_or_default()
 }
 
 /// Whether an entry has a known kind and, if it changes the members, can be decoded.
 fn is_entry(kind: u32, data: &[u8]) -> bool {
     kind == 0
         || (kind == convert::MEMBERS
-            && MembersChange::decode(data).is_ok_and(|change| convert::change_to_raft(&change).is_some()))
+            && MembersChange::decode(data)
+                .is_ok_and(|change| convert::change_to_raft(&change).is_some()))
 }
 
 fn check_entries(message: &PeerMessage) -> Result<(), PeerMessageError> {
     // raft-rs reports term 0 for any index beyond its log, so a `log_term` of 0 would match there.
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
-        return Err(PeerMessageError::Field { field: "log_term", value: message.log_term });
+        return Err(PeerMessageError::Field {
+            field: "log_term",
+            value: message.log_term,
+        });
     }
     let mut before = (message.index, message.log_term);
-    for LogEntry { kind, term, index, data, .. } in &message.entries {
-        if !is_entry(*kind, data) || *index != before.0 + 1 || *term == 0 || *term < before.1 || *term > message.term {
+    for LogEntry {
+        kind,
+        term,
+        index,
+        data,
+        ..
+    } in &message.entries
+    {
+        if !is_entry(*kind, data)
+            || *index != before.0 + 1
+            || *term == 0
+            || *term < before.1
+            || *term > message.term
+        {
             return Err(PeerMessageError::Entries { index: *index });
         }
         before = (*index, *term);
@@ -302,11 +386,16 @@ fn check_entries(message: &PeerMessage) -> Result<(), PeerMessageError> {
 }
 
 fn check_snapshot(metadata: &SnapshotMetadata, term: u64, id: u64) -> Result<(), PeerMessageError> {
-    if metadata.index == 0 || metadata.index > HIGHEST || metadata.term == 0 || metadata.term > term {
-        return Err(PeerMessageError::Snapshot { reason: "its index or term can't be" });
+    if metadata.index == 0 || metadata.index > HIGHEST || metadata.term == 0 || metadata.term > term
+    {
+        return Err(PeerMessageError::Snapshot {
+            reason: "its index or term can't be",
+        });
     }
     match &metadata.configuration {
         Some(configuration) => check_configuration(configuration, id),
-        None => Err(PeerMessageError::Snapshot { reason: "its members are missing" }),
+        None => Err(PeerMessageError::Snapshot {
+            reason: "its members are missing",
+        }),
     }
 }

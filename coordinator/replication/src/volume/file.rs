@@ -45,32 +45,49 @@ impl FileVolume {
     pub fn open(path: &Path) -> Result<FileVolume, ReplicaError> {
         match fs::create_dir(path) {
             Ok(()) => {
-                let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-                let parent_directory = File::open(parent).map_err(failed("open", parent.to_owned()))?;
-                parent_directory.sync_all().map_err(sync_failed(parent.to_owned()))?;
+                let parent = path
+                    .parent()
+                    .filter(|parent| !parent.as_os_str().is_empty())
+                    .unwrap_or(Path::new("."));
+                let parent_directory =
+                    File::open(parent).map_err(failed("open", parent.to_owned()))?;
+                parent_directory
+                    .sync_all()
+                    .map_err(sync_failed(parent.to_owned()))?;
             }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(failed("create", path.to_owned())(error)),
         }
         let directory = File::open(path).map_err(failed("open", path.to_owned()))?;
         match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {
-                Ok(FileVolume { path: path.to_owned(), directory, open: BTreeMap::new(), room: LowSpacePolicy::Disk })
-            }
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(ReplicaError::InUse { path: path.to_owned() }),
+            Ok(()) => Ok(FileVolume {
+                path: path.to_owned(),
+                directory,
+                open: BTreeMap::new(),
+                room: LowSpacePolicy::Disk,
+            }),
+            Err(rustix::io::Errno::WOULDBLOCK) => Err(ReplicaError::InUse {
+                path: path.to_owned(),
+            }),
             Err(error) => Err(failed("lock", path.to_owned())(error.into())),
         }
     }
 
     /// Makes the volume release a reserve rather than fail on a full disk.
     pub fn with_reserve(self, reserve: Option<Reserve>) -> FileVolume {
-        FileVolume { room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Reserve), ..self }
+        FileVolume {
+            room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Reserve),
+            ..self
+        }
     }
 
     /// Makes appends fail as on a full disk if they would leave less than the reserve's size free, so that files that
     /// can wait never take the space that the log needs.
     pub fn sparing(self, reserve: Option<Reserve>) -> FileVolume {
-        FileVolume { room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Spare), ..self }
+        FileVolume {
+            room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Spare),
+            ..self
+        }
     }
 
     /// Releases the reserve if the error means a full disk; returns whether the operation may be retried.
@@ -84,7 +101,9 @@ impl FileVolume {
             let file = OpenOptions::new().append(true).open(self.path.join(name))?;
             self.open.insert(name.to_owned(), file);
         }
-        self.open.get(name).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.open
+            .get(name)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
@@ -139,7 +158,10 @@ impl Volume for FileVolume {
         match self.open.get(name) {
             Some(file) => file.sync_data(),
             // This handle isn't cached: an open handle would keep a removed file's space allocated.
-            None => OpenOptions::new().append(true).open(self.path.join(name))?.sync_data(),
+            None => OpenOptions::new()
+                .append(true)
+                .open(self.path.join(name))?
+                .sync_data(),
         }
     }
 
@@ -190,6 +212,10 @@ impl Volume for FileVolume {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        if name.is_empty() { self.path.clone() } else { self.path.join(name) }
+        if name.is_empty() {
+            self.path.clone()
+        } else {
+            self.path.join(name)
+        }
     }
 }

@@ -62,7 +62,8 @@ impl MemoryVolume {
         for change in self.changes.drain(..).take(kept) {
             change.apply(&mut names);
         }
-        self.files.retain(|inode, _| names.values().any(|named| named == inode));
+        self.files
+            .retain(|inode, _| names.values().any(|named| named == inode));
         for file in self.files.values_mut() {
             file.lose_power(&mut draw);
         }
@@ -199,7 +200,8 @@ impl Volume for MemoryVolume {
             self.changes.clear();
             self.durable_names = self.names.clone();
             let durable = &self.durable_names;
-            self.files.retain(|inode, _| durable.values().any(|named| named == inode));
+            self.files
+                .retain(|inode, _| durable.values().any(|named| named == inode));
         }
         Ok(())
     }

@@ -18,7 +18,11 @@ use self::{
 const SECONDS: u64 = 30;
 
 /// The messages of the checks that planted bugs must break.
-const LOST_WRITE: &[&str] = &["committed entry ", "acknowledged value ", "lost what it acknowledged"];
+const LOST_WRITE: &[&str] = &[
+    "committed entry ",
+    "acknowledged value ",
+    "lost what it acknowledged",
+];
 const FORGOTTEN_VOTE: &[&str] = &["has two leaders", "this disk is an old copy"];
 
 /// The seeds to run: twenty, or as many as `MILLGRID_TEST_SEEDS` says.
@@ -49,28 +53,40 @@ fn what_was_acknowledged_survives_whatever_happens() {
         total.removed += figures.removed;
     }
     println!("{total:?}");
-    assert!(total.acked > 1_000 && total.crashes > 50 && total.installs > 10 && total.reads > 100 && total.terms > 60);
+    assert!(
+        total.acked > 1_000
+            && total.crashes > 50
+            && total.installs > 10
+            && total.reads > 100
+            && total.terms > 60
+    );
     assert!(total.replaced > 10 && total.in_use > 10 && total.removed > 0);
 }
 
 #[test]
 fn a_group_that_begins_anew_keeps_what_its_disk_had_though_the_lost_members_return() {
-    let arrived: u64 = seeds().map(|seed| recovery::lost_members_return(1_000 + seed, Plant::None)).sum();
-    assert!(arrived > 1_000, "only {arrived} messages of former groups arrived");
+    let arrived: u64 = seeds()
+        .map(|seed| recovery::lost_members_return(1_000 + seed, Plant::None))
+        .sum();
+    assert!(
+        arrived > 1_000,
+        "only {arrived} messages of former groups arrived"
+    );
 }
 
 #[test]
 fn a_group_that_begins_anew_under_an_old_id_is_found() {
-    assert!(
-        (1_000..1_020).any(|seed| is_found(&["former"], || _ = recovery::lost_members_return(seed, Plant::IdKept)))
-    );
+    assert!((1_000..1_020).any(|seed| is_found(&["former"], || _ =
+        recovery::lost_members_return(seed, Plant::IdKept))));
 }
 
 #[test]
 fn one_entry_after_a_replacement_the_leaders_disk_may_be_lost() {
     seeds().for_each(|seed| partitions::lose_the_leader_after_the_change(seed, true));
     assert!(
-        is_found(&["has no vote"], || partitions::lose_the_leader_after_the_change(0, false)),
+        is_found(&["has no vote"], || {
+            partitions::lose_the_leader_after_the_change(0, false)
+        }),
         "the entry is needed"
     );
 }
@@ -87,25 +103,34 @@ fn an_acknowledgement_before_the_sync_is_found() {
 
 #[test]
 fn a_start_without_sync_is_found() {
-    assert!(found(FORGOTTEN_VOTE, Plant::NoSyncAtStart), "no seed finds it");
+    assert!(
+        found(FORGOTTEN_VOTE, Plant::NoSyncAtStart),
+        "no seed finds it"
+    );
 }
 
 #[test]
 fn a_newcomer_that_counts_as_its_predecessor_is_found() {
     partitions::part_before_the_change(Plant::None);
-    assert!(is_found(LOST_WRITE, || partitions::part_before_the_change(Plant::LearnerCounts)));
+    assert!(is_found(LOST_WRITE, || partitions::part_before_the_change(
+        Plant::LearnerCounts
+    )));
 }
 
 #[test]
 fn a_change_that_only_the_new_majority_confirms_is_found() {
     partitions::part_amid_the_change(Plant::None);
-    assert!(is_found(&["has two leaders"], || partitions::part_amid_the_change(Plant::JointForgotten)));
+    assert!(is_found(&["has two leaders"], || {
+        partitions::part_amid_the_change(Plant::JointForgotten)
+    }));
 }
 
 #[test]
 fn a_removed_disk_that_counts_as_its_successor_is_found() {
     partitions::part_after_the_change(Plant::None);
-    assert!(is_found(LOST_WRITE, || partitions::part_after_the_change(Plant::GhostCounts)));
+    assert!(is_found(LOST_WRITE, || partitions::part_after_the_change(
+        Plant::GhostCounts
+    )));
 }
 
 /// Whether some seed fails as expected with this bug.
@@ -115,10 +140,12 @@ fn found(expected: &[&str], plant: Plant) -> bool {
 
 /// Whether `check` fails with one of the `expected` messages. Any other panic may be a fault of the test.
 fn is_found(expected: &[&str], check: impl FnOnce()) -> bool {
-    catch_unwind(AssertUnwindSafe(check)).is_err_and(|panic| expected.iter().any(|text| reason(&*panic).contains(text)))
+    catch_unwind(AssertUnwindSafe(check))
+        .is_err_and(|panic| expected.iter().any(|text| reason(&*panic).contains(text)))
 }
 
 fn reason(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
-    text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
+    text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
+        .unwrap_or_default()
 }

@@ -5,14 +5,17 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use proto::v1;
 use replication::{
-    Compaction, Configuration, Crash, Election, Input, Log, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume,
-    Outputs, Owner, PeerMessage, PeerMessageError, Recovered, Replica, Settings, SnapshotMetadata, Snapshots, Trailing,
-    Write, recover,
+    Compaction, Configuration, Crash, Election, Input, Log, LogSettings, MemoryLog,
+    MemorySnapshots, MemoryVolume, Outputs, Owner, PeerMessage, PeerMessageError, Recovered,
+    Replica, Settings, SnapshotMetadata, Snapshots, Trailing, Write, recover,
 };
 
 /// Segments are small, so that logs rotate and compact all the time.
 const SEGMENT_BYTES: u64 = 4096;
-const TRAILING: Trailing = Trailing { entries: 30, bytes: 1 << 20 };
+const TRAILING: Trailing = Trailing {
+    entries: 30,
+    bytes: 1 << 20,
+};
 
 /// Bugs that the checks have to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,70 +75,139 @@ pub struct State {
 
 impl State {
     pub fn apply(&mut self, index: u64, term: u64, data: &[u8]) {
-        assert_eq!(index, self.applied + 1, "committed entries come without gap");
+        assert_eq!(
+            index,
+            self.applied + 1,
+            "committed entries come without gap"
+        );
         self.applied = index;
         self.applied_term = term;
         if !data.is_empty() {
             let value = u64::from_le_bytes(data[..8].try_into().unwrap());
-            assert_eq!(self.values.insert(value, index), None, "value {value} was committed twice");
+            assert_eq!(
+                self.values.insert(value, index),
+                None,
+                "value {value} was committed twice"
+            );
         }
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let pairs = self.values.iter().flat_map(|(value, index)| [*value, *index]);
-        [self.applied, self.applied_term].into_iter().chain(pairs).flat_map(u64::to_le_bytes).collect()
+        let pairs = self
+            .values
+            .iter()
+            .flat_map(|(value, index)| [*value, *index]);
+        [self.applied, self.applied_term]
+            .into_iter()
+            .chain(pairs)
+            .flat_map(u64::to_le_bytes)
+            .collect()
     }
 
     fn decode(bytes: &[u8]) -> State {
-        let mut numbers = bytes.chunks_exact(8).map(|number| u64::from_le_bytes(number.try_into().unwrap()));
+        let mut numbers = bytes
+            .chunks_exact(8)
+            .map(|number| u64::from_le_bytes(number.try_into().unwrap()));
         let (applied, applied_term) = (numbers.next().unwrap(), numbers.next().unwrap());
         let numbers: Vec<u64> = numbers.collect();
-        let values = numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
-        State { applied, applied_term, values }
+        let values = numbers
+            .chunks_exact(2)
+            .map(|pair| (pair[0], pair[1]))
+            .collect();
+        State {
+            applied,
+            applied_term,
+            values,
+        }
     }
 }
 
 fn record(id: u64, name: &str) -> v1::Member {
-    v1::Member { id, name: name.to_owned(), ..v1::Member::default() }
+    v1::Member {
+        id,
+        name: name.to_owned(),
+        ..v1::Member::default()
+    }
 }
 
 fn members(count: u64) -> Configuration {
-    let members = (1..=count).map(|id| record(id, &format!("c{id}"))).collect();
-    Configuration { voters: (1..=count).collect(), members, ..Configuration::default() }
+    let members = (1..=count)
+        .map(|id| record(id, &format!("c{id}")))
+        .collect();
+    Configuration {
+        voters: (1..=count).collect(),
+        members,
+        ..Configuration::default()
+    }
 }
 
 fn owner(id: u64) -> Owner {
-    Owner { cluster_id: "grid".to_owned(), member_id: id }
+    Owner {
+        cluster_id: "grid".to_owned(),
+        member_id: id,
+    }
 }
 
 impl Member {
     pub fn new(id: u64, count: u64) -> Member {
         let log = Log::create(MemoryVolume::new(), &owner(id), &members(count)).unwrap();
         let disk = Some((log, MemoryVolume::new()));
-        Member { id, name: format!("c{id}"), running: None, disk, is_ghost: false, is_condemned: false, starts: 0 }
+        Member {
+            id,
+            name: format!("c{id}"),
+            running: None,
+            disk,
+            is_ghost: false,
+            is_condemned: false,
+            starts: 0,
+        }
     }
 
     /// A member with an empty disk, under a name that others may know.
     pub fn empty(id: u64, name: &str) -> Member {
-        Member { id, name: name.to_owned(), running: None, disk: None, is_ghost: false, is_condemned: false, starts: 0 }
+        Member {
+            id,
+            name: name.to_owned(),
+            running: None,
+            disk: None,
+            is_ghost: false,
+            is_condemned: false,
+            starts: 0,
+        }
     }
 
     /// The founder of a new group, which begins with a state and awaits members under these names.
     pub fn recovered_from(id: u64, name: &str, awaited: &[(u64, String)], state: &State) -> Member {
         let others = awaited.iter().map(|(id, name)| record(*id, name));
         let members = [record(id, name)].into_iter().chain(others).collect();
-        let configuration = Configuration { voters: vec![id], members, ..Configuration::default() };
+        let configuration = Configuration {
+            voters: vec![id],
+            members,
+            ..Configuration::default()
+        };
         let mut snapshots = Snapshots::open(MemoryVolume::new()).unwrap();
         let (index, term) = (state.applied, state.applied_term);
-        let snapshot = snapshots.store(index, term, &configuration, [state.encode()]).unwrap();
+        let snapshot = snapshots
+            .store(index, term, &configuration, [state.encode()])
+            .unwrap();
         let log = Log::create_behind(MemoryVolume::new(), &owner(id), &snapshot).unwrap();
-        Member { disk: Some((log, snapshots.into_volume())), ..Member::empty(id, name) }
+        Member {
+            disk: Some((log, snapshots.into_volume())),
+            ..Member::empty(id, name)
+        }
     }
 
     /// The state after all entries on this member's disk, committed or not.
     pub fn rest(&mut self) -> State {
         let (log, snapshots) = self.disk.take().unwrap();
-        let (_, contents) = Log::open(log, &owner(self.id), LogSettings { segment_bytes: SEGMENT_BYTES }).unwrap();
+        let (_, contents) = Log::open(
+            log,
+            &owner(self.id),
+            LogSettings {
+                segment_bytes: SEGMENT_BYTES,
+            },
+        )
+        .unwrap();
         let mut snapshots = Snapshots::open(snapshots).unwrap();
         let recovered = recover(contents, &mut snapshots).unwrap();
         let mut state = match &recovered.snapshot {
@@ -143,7 +215,11 @@ impl Member {
             None => State::default(),
         };
         let behind = state.applied;
-        for entry in recovered.entries.iter().filter(|entry| entry.index > behind) {
+        for entry in recovered
+            .entries
+            .iter()
+            .filter(|entry| entry.index > behind)
+        {
             let data: &[u8] = if entry.kind == 0 { &entry.data } else { &[] };
             state.apply(entry.index, entry.term, data);
         }
@@ -173,7 +249,9 @@ impl Member {
         let lies = plant == Plant::NoSyncAtStart;
         log_volume.set_sync_lies(lies);
         snapshot_volume.set_sync_lies(lies);
-        let settings = LogSettings { segment_bytes: SEGMENT_BYTES };
+        let settings = LogSettings {
+            segment_bytes: SEGMENT_BYTES,
+        };
         let (mut log, contents) = Log::open(log_volume, &owner(self.id), settings).unwrap();
         let mut snapshots = Snapshots::open(snapshot_volume).unwrap();
         log.volume_mut().set_sync_lies(false);
@@ -193,12 +271,22 @@ impl Member {
         let configurations = [(state.applied, recovered.configuration.clone())].into();
         let replica = Replica::new(settings, recovered).unwrap();
         let queue = VecDeque::new();
-        self.running =
-            Some(Running { replica, log, snapshots, queue, syncing: None, state, configurations, last_tick: 0 });
+        self.running = Some(Running {
+            replica,
+            log,
+            snapshots,
+            queue,
+            syncing: None,
+            state,
+            configurations,
+            last_tick: 0,
+        });
     }
 
     pub fn crash(&mut self, crash: Crash) {
-        let Some(running) = self.running.take() else { return };
+        let Some(running) = self.running.take() else {
+            return;
+        };
         self.is_condemned = running.replica.configuration().removed.contains(&self.id);
         let (mut log, mut snapshots) = (running.log.into_volume(), running.snapshots.into_volume());
         log.crash(crash);
@@ -217,7 +305,9 @@ impl Member {
 
 impl Running {
     pub fn step(&mut self, input: Input) {
-        self.replica.step(input).expect("no message of a healthy peer is refused");
+        self.replica
+            .step(input)
+            .expect("no message of a healthy peer is refused");
     }
 
     /// Delivers a peer's message. A refused sender is tolerated: it may not know yet that it was removed.
@@ -235,13 +325,16 @@ impl Running {
         if let Some(metadata) = outputs.install.take() {
             self.state = State::decode(&self.snapshots.load(&metadata).unwrap());
             assert_eq!(self.state.applied, metadata.index);
-            self.configurations = [(metadata.index, metadata.configuration.clone().unwrap())].into();
+            self.configurations =
+                [(metadata.index, metadata.configuration.clone().unwrap())].into();
             self.step(Input::Installed { metadata });
         }
         for committed in &outputs.committed {
-            self.state.apply(committed.index, committed.term, &committed.data);
+            self.state
+                .apply(committed.index, committed.term, &committed.data);
             if let Some(members) = &committed.members {
-                self.configurations.insert(committed.index, (**members).clone());
+                self.configurations
+                    .insert(committed.index, (**members).clone());
             }
         }
         if let Some(last) = outputs.committed.last() {
@@ -253,7 +346,10 @@ impl Running {
         let chunks = [Bytes::from(self.state.encode())];
         let (applied, term) = (self.state.applied, self.state.applied_term);
         let (_, members) = self.configurations.range(..=applied).next_back().unwrap();
-        let metadata = self.snapshots.store(applied, term, members, chunks).unwrap();
+        let metadata = self
+            .snapshots
+            .store(applied, term, members, chunks)
+            .unwrap();
         self.step(Input::SnapshotStored { metadata });
     }
 
@@ -264,7 +360,14 @@ impl Running {
 
     /// The newest snapshot that counts a disk as a member's.
     pub fn snapshot_for(&mut self, id: u64) -> Option<(SnapshotMetadata, Vec<u8>)> {
-        let counts = |metadata: &&SnapshotMetadata| metadata.configuration.as_ref().unwrap().learners.contains(&id);
+        let counts = |metadata: &&SnapshotMetadata| {
+            metadata
+                .configuration
+                .as_ref()
+                .unwrap()
+                .learners
+                .contains(&id)
+        };
         let metadata = self.snapshots.list().iter().rfind(counts)?.clone();
         let content = self.snapshots.load(&metadata).unwrap();
         Some((metadata, content))
@@ -288,7 +391,9 @@ impl Running {
     }
 
     pub fn end_sync(&mut self) {
-        let Some((_, number, must_sync)) = self.syncing.take() else { return };
+        let Some((_, number, must_sync)) = self.syncing.take() else {
+            return;
+        };
         if must_sync {
             self.log.sync().unwrap();
         }

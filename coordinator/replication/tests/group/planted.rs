@@ -10,7 +10,11 @@ use crate::{
 impl World {
     /// Delivers the extra copy of a message that the planted bug causes.
     pub fn mistake(&mut self, from: u64, to: u64, message: &PeerMessage, lost: bool) {
-        let (name, is_ghost, plant) = (self.member(from).name.clone(), self.member(from).is_ghost, self.plant);
+        let (name, is_ghost, plant) = (
+            self.member(from).name.clone(),
+            self.member(from).is_ghost,
+            self.plant,
+        );
         match plant {
             // A newcomer speaks for the lost disk whose name it has.
             Plant::LearnerCounts if !lost => {
@@ -18,24 +22,50 @@ impl World {
                 if is_learner(receiver, from)
                     && let Some(predecessor) = voter_named(receiver, &name)
                 {
-                    hear(receiver, PeerMessage { from: predecessor, ..message.clone() });
+                    hear(
+                        receiver,
+                        PeerMessage {
+                            from: predecessor,
+                            ..message.clone()
+                        },
+                    );
                 }
             }
             // A removed disk's messages count as those of its replacement.
             Plant::GhostCounts if !lost && is_ghost => {
                 let receiver = self.member(to);
-                if let Some(successor) = voter_named(receiver, &name).filter(|successor| *successor != from) {
-                    hear(receiver, PeerMessage { from: successor, ..message.clone() });
+                if let Some(successor) =
+                    voter_named(receiver, &name).filter(|successor| *successor != from)
+                {
+                    hear(
+                        receiver,
+                        PeerMessage {
+                            from: successor,
+                            ..message.clone()
+                        },
+                    );
                 }
             }
             // A removed disk gets the messages that can't reach its replacement.
             Plant::GhostCounts if lost => {
                 let name = self.member(to).name.clone();
                 let cut = self.cut.clone();
-                let ghosts = self.members.iter_mut().filter(|member| member.is_ghost && member.name == name);
-                for ghost in ghosts.filter(|ghost| ghost.id != from && !cut.contains(&(from, ghost.id))) {
+                let ghosts = self
+                    .members
+                    .iter_mut()
+                    .filter(|member| member.is_ghost && member.name == name);
+                for ghost in
+                    ghosts.filter(|ghost| ghost.id != from && !cut.contains(&(from, ghost.id)))
+                {
                     let to = ghost.id;
-                    hear(ghost, PeerMessage { to, receiver_term: 0, ..message.clone() });
+                    hear(
+                        ghost,
+                        PeerMessage {
+                            to,
+                            receiver_term: 0,
+                            ..message.clone()
+                        },
+                    );
                 }
             }
             _ => {}
@@ -44,13 +74,19 @@ impl World {
 }
 
 fn is_learner(member: &Member, id: u64) -> bool {
-    member.running.as_ref().is_some_and(|running| running.replica.configuration().learners.contains(&id))
+    member
+        .running
+        .as_ref()
+        .is_some_and(|running| running.replica.configuration().learners.contains(&id))
 }
 
 /// The id of the voter with this name, as this member knows it.
 fn voter_named(member: &Member, name: &str) -> Option<u64> {
     let members = member.running.as_ref()?.replica.configuration();
-    let named = members.members.iter().find(|one| one.name == name && members.voters.contains(&one.id));
+    let named = members
+        .members
+        .iter()
+        .find(|one| one.name == name && members.voters.contains(&one.id));
     named.map(|one| one.id)
 }
 

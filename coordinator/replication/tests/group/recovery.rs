@@ -20,20 +20,31 @@ pub fn lost_members_return(seed: u64, plant: Plant) -> u64 {
         world.run(1);
         former.run(1);
         for (name, message) in former.strays.drain(..) {
-            let namesakes = world.members.iter_mut().filter(|member| member.name == name);
+            let namesakes = world
+                .members
+                .iter_mut()
+                .filter(|member| member.name == name);
             for running in namesakes.filter_map(|member| member.running.as_mut()) {
                 let heard = running.replica.step(Input::Message(message.clone()));
                 assert!(
                     !heard.is_err_and(|refused| refused.is_loss()),
                     "seed {seed}: the former group condemned a disk"
                 );
-                assert_ne!(running.replica.status().leader, Some(message.from), "seed {seed}: a former member leads");
+                assert_ne!(
+                    running.replica.status().leader,
+                    Some(message.from),
+                    "seed {seed}: a former member leads"
+                );
                 arrived += 1;
             }
         }
     }
     world.heal_and_check();
     let values = &world.members[0].running.as_ref().unwrap().state.values;
-    assert_eq!(values.range(FORMER_VALUES..).next(), None, "seed {seed}: the former group wrote to the new one");
+    assert_eq!(
+        values.range(FORMER_VALUES..).next(),
+        None,
+        "seed {seed}: the former group wrote to the new one"
+    );
     arrived
 }

@@ -138,7 +138,12 @@ impl World {
         // The planted bug is switched off too: only the damage done so far is checked.
         self.plant = Plant::None;
         self.cut.clear();
-        let ghosts: Vec<u64> = self.members.iter().filter(|member| member.is_ghost).map(|ghost| ghost.id).collect();
+        let ghosts: Vec<u64> = self
+            .members
+            .iter()
+            .filter(|member| member.is_ghost)
+            .map(|ghost| ghost.id)
+            .collect();
         for ghost in ghosts {
             self.crash(ghost, Crash::Process);
         }
@@ -152,18 +157,39 @@ impl World {
         assert!(self.is_whole(), "a disk that was replaced has no vote");
         let acked_before = self.acked.len();
         self.run(3_000);
-        assert!(self.acked.len() > acked_before, "nothing is acknowledged though all is healed");
+        assert!(
+            self.acked.len() > acked_before,
+            "nothing is acknowledged though all is healed"
+        );
         self.next_value = u64::MAX;
         self.run(3_000);
-        let states: Vec<&State> = self.members.iter().map(|member| &member.running.as_ref().unwrap().state).collect();
-        assert!(states.iter().all(|state| **state == *states[0]), "states differ after healing");
+        let states: Vec<&State> = self
+            .members
+            .iter()
+            .map(|member| &member.running.as_ref().unwrap().state)
+            .collect();
+        assert!(
+            states.iter().all(|state| **state == *states[0]),
+            "states differ after healing"
+        );
         for (value, index) in &self.acked {
-            assert_eq!(states[0].values.get(value), Some(index), "acknowledged value {value} is lost");
+            assert_eq!(
+                states[0].values.get(value),
+                Some(index),
+                "acknowledged value {value} is lost"
+            );
         }
         for value in &self.dropped {
-            assert!(!states[0].values.contains_key(value), "dropped value {value} was committed");
+            assert!(
+                !states[0].values.contains_key(value),
+                "dropped value {value} was committed"
+            );
         }
-        assert!(self.reads.is_empty(), "reads {:?} got no answer", self.reads);
+        assert!(
+            self.reads.is_empty(),
+            "reads {:?} got no answer",
+            self.reads
+        );
         self.figures.acked = self.acked.len() as u64;
         self.figures.terms = self.leaders.len() as u64;
     }
@@ -174,23 +200,50 @@ impl World {
     /// Returns the lost members, running again as a world of their own: they were only believed to be gone.
     pub fn recover_from_one_disk(&mut self) -> World {
         let seed = self.dice.next();
-        self.ids().into_iter().for_each(|id| self.crash(id, Crash::Power { seed }));
-        let survivor = self.members.iter().position(|member| !member.is_ghost && member.has_joined()).unwrap();
+        self.ids()
+            .into_iter()
+            .for_each(|id| self.crash(id, Crash::Power { seed }));
+        let survivor = self
+            .members
+            .iter()
+            .position(|member| !member.is_ghost && member.has_joined())
+            .unwrap();
         let mut survivor = self.members.remove(survivor);
         let state = survivor.rest();
-        let lost = self.members.iter().filter(|member| !member.is_ghost).map(|member| member.name.clone());
+        let lost = self
+            .members
+            .iter()
+            .filter(|member| !member.is_ghost)
+            .map(|member| member.name.clone());
         let awaited: Vec<(u64, String)> = (self.next_id..).step_by(2).zip(lost).collect();
         let newcomers = awaited.iter().map(|(id, name)| Member::empty(id + 1, name));
-        let first = if self.plant == Plant::IdKept { survivor.id } else { self.next_id + 100 };
+        let first = if self.plant == Plant::IdKept {
+            survivor.id
+        } else {
+            self.next_id + 100
+        };
         let members = std::mem::take(&mut self.members);
         let (now, next_value) = (self.now, self.next_value + FORMER_VALUES);
-        let mut former = World { members, now, next_value, faults: false, ..World::new(self.seed, Plant::None) };
+        let mut former = World {
+            members,
+            now,
+            next_value,
+            faults: false,
+            ..World::new(self.seed, Plant::None)
+        };
         for id in former.ids() {
             if former.member(id).has_joined() {
                 former.start(id);
             }
         }
-        self.members = newcomers.chain([Member::recovered_from(first, &survivor.name, &awaited, &state)]).collect();
+        self.members = newcomers
+            .chain([Member::recovered_from(
+                first,
+                &survivor.name,
+                &awaited,
+                &state,
+            )])
+            .collect();
         self.next_id += 101;
         self.strays.clear();
         (self.wires, self.cut, self.reads) = Default::default();
@@ -201,7 +254,10 @@ impl World {
     }
 
     pub fn member(&mut self, id: u64) -> &mut Member {
-        self.members.iter_mut().find(|member| member.id == id).expect("it has not been forgotten")
+        self.members
+            .iter_mut()
+            .find(|member| member.id == id)
+            .expect("it has not been forgotten")
     }
 
     pub fn ids(&self) -> Vec<u64> {
@@ -215,13 +271,21 @@ impl World {
 
     /// Whether some leader has applied a configuration whose voters are exactly the members that weren't replaced.
     fn is_whole(&self) -> bool {
-        let voters: Vec<u64> = self.members.iter().filter(|member| !member.is_ghost).map(|member| member.id).collect();
-        self.members.iter().filter_map(|member| member.running.as_ref()).any(|running| {
-            let members = running.replica.configuration();
-            running.replica.status().standing == replication::RaftRole::Leader
-                && members.voters.iter().collect::<BTreeSet<_>>() == voters.iter().collect()
-                && members.voters_outgoing.is_empty()
-        })
+        let voters: Vec<u64> = self
+            .members
+            .iter()
+            .filter(|member| !member.is_ghost)
+            .map(|member| member.id)
+            .collect();
+        self.members
+            .iter()
+            .filter_map(|member| member.running.as_ref())
+            .any(|running| {
+                let members = running.replica.configuration();
+                running.replica.status().standing == replication::RaftRole::Leader
+                    && members.voters.iter().collect::<BTreeSet<_>>() == voters.iter().collect()
+                    && members.voters_outgoing.is_empty()
+            })
     }
 
     /// The disk of a member is lost, or the machine is only out of reach and comes back when nobody expects it.
@@ -246,13 +310,16 @@ impl World {
     fn join(&mut self, id: u64) {
         let member = self.member(id);
         let (record, has_joined) = (member.record(), member.has_joined());
-        let votes = |running: &crate::member::Running| running.replica.configuration().voters.contains(&id);
+        let votes =
+            |running: &crate::member::Running| running.replica.configuration().voters.contains(&id);
         if (has_joined && member.running.is_none()) || member.running.as_ref().is_some_and(votes) {
             return;
         }
         for other in self.ids().into_iter().filter(|other| *other != id) {
             let lost = self.cut.contains(&(id, other)) || (self.faults && self.dice.one_in(10));
-            let Some(running) = self.member(other).running.as_mut().filter(|_| !lost) else { continue };
+            let Some(running) = self.member(other).running.as_mut().filter(|_| !lost) else {
+                continue;
+            };
             let (answer, seed) = (running.replica.join(&record, has_joined), self.seed);
             match answer {
                 Ok(JoinState::Learner) if !has_joined => {
@@ -269,7 +336,10 @@ impl World {
                 Ok(JoinState::Asked | JoinState::Learner | JoinState::Voter) => {}
                 Err(MembershipError::NameInUse { .. }) => self.figures.in_use += 1,
                 Err(MembershipError::Removed { .. }) => {
-                    assert!(self.member(id).is_ghost, "seed {seed}: {id} was removed, and another has its name");
+                    assert!(
+                        self.member(id).is_ghost,
+                        "seed {seed}: {id} was removed, and another has its name"
+                    );
                     self.figures.removed += 1;
                 }
                 Err(MembershipError::NotLeading | MembershipError::Busy) => {}
@@ -291,7 +361,10 @@ impl World {
     fn misfortune(&mut self) {
         let id = self.any();
         // As for `cluster status`, a replacement is over once an entry behind it is committed.
-        let is_over = self.acked.last_key_value().is_some_and(|(value, _)| *value >= self.after_change);
+        let is_over = self
+            .acked
+            .last_key_value()
+            .is_some_and(|(value, _)| *value >= self.after_change);
         if self.dice.one_in(6_000) && is_over && !self.member(id).is_ghost && self.is_whole() {
             let comes_back = self.dice.one_in(3);
             return self.replace(id, comes_back);
@@ -299,15 +372,22 @@ impl World {
         if self.dice.one_in(4_000) {
             let crash = match self.dice.below(2) {
                 0 => Crash::Process,
-                _ => Crash::Power { seed: self.dice.next() },
+                _ => Crash::Power {
+                    seed: self.dice.next(),
+                },
             };
             self.crash(id, crash);
         }
         if self.dice.one_in(30_000) {
             let seed = self.dice.next();
-            self.ids().into_iter().for_each(|id| self.crash(id, Crash::Power { seed }));
+            self.ids()
+                .into_iter()
+                .for_each(|id| self.crash(id, Crash::Power { seed }));
         }
-        if self.member(id).running.is_none() && self.member(id).has_joined() && self.dice.one_in(300) {
+        if self.member(id).running.is_none()
+            && self.member(id).has_joined()
+            && self.dice.one_in(300)
+        {
             // Power may fail also between two starts: what the first one read back must be on the disk.
             self.start(id);
             if self.dice.one_in(3) {
@@ -358,7 +438,10 @@ impl World {
                 for value in first..first + count {
                     let mut data = value.to_le_bytes().to_vec();
                     data.resize(size, 7);
-                    running.step(Input::Propose(Proposal { id: value, data: data.into() }));
+                    running.step(Input::Propose(Proposal {
+                        id: value,
+                        data: data.into(),
+                    }));
                 }
             }
         }
@@ -376,7 +459,9 @@ impl World {
         let slow = self.faults && self.dice.one_in(50);
         let sync_time = 1 + self.dice.below(if slow { 400 } else { 8 });
         let snapshot = self.dice.one_in(1_500);
-        let Some(running) = &mut self.member(id).running else { return };
+        let Some(running) = &mut self.member(id).running else {
+            return;
+        };
         if now - running.last_tick >= TICK {
             running.last_tick = now;
             running.step(Input::Tick);
@@ -395,7 +480,9 @@ impl World {
     fn deliver(&mut self, to: u64) {
         for from in self.ids() {
             let now = self.now;
-            let Some(wire) = self.wires.get_mut(&(from, to)) else { continue };
+            let Some(wire) = self.wires.get_mut(&(from, to)) else {
+                continue;
+            };
             let mut arrived = Vec::new();
             while wire.front().is_some_and(|(at, _)| *at <= now) {
                 arrived.extend(wire.pop_front().map(|(_, parcel)| parcel));
@@ -424,14 +511,22 @@ impl World {
                 running.receive_snapshot(message.snapshot.as_ref().unwrap(), &content);
                 // A snapshot is refused while another is being installed, which serves as well.
                 let _ = running.replica.step(Input::Message(message));
-                self.report(from, Input::SnapshotReport { to, delivered: true });
+                self.report(
+                    from,
+                    Input::SnapshotReport {
+                        to,
+                        delivered: true,
+                    },
+                );
             }
             (Packet::Message(message), None) => {
                 if message.kind != APPEND_RESPONSE {
                     self.report(from, Input::Unreachable { to });
                 }
             }
-            (Packet::Snapshot(..), None) => self.report(from, Input::SnapshotReport { to, delivered }),
+            (Packet::Snapshot(..), None) => {
+                self.report(from, Input::SnapshotReport { to, delivered })
+            }
         }
     }
 
@@ -459,7 +554,10 @@ impl World {
                 .send_snapshot
                 .drain(..)
                 .map(|message| {
-                    let content = running.snapshots.load(message.snapshot.as_ref().unwrap()).unwrap();
+                    let content = running
+                        .snapshots
+                        .load(message.snapshot.as_ref().unwrap())
+                        .unwrap();
                     Packet::Snapshot(message, content)
                 })
                 .collect();
@@ -467,7 +565,15 @@ impl World {
             if outputs.want_snapshot && running.state.applied > 0 {
                 running.snapshot();
             }
-            self.send(id, outputs.messages.into_iter().map(Packet::Message).chain(snapshots).collect());
+            self.send(
+                id,
+                outputs
+                    .messages
+                    .into_iter()
+                    .map(Packet::Message)
+                    .chain(snapshots)
+                    .collect(),
+            );
         }
     }
 
@@ -477,18 +583,32 @@ impl World {
                 self.after_change = self.next_value;
             }
             let entry = (committed.term, committed.data.clone());
-            let known = self.committed.entry(committed.index).or_insert_with(|| entry.clone());
+            let known = self
+                .committed
+                .entry(committed.index)
+                .or_insert_with(|| entry.clone());
             assert_eq!(*known, entry, "committed entry {} changed", committed.index);
             if let Some(value) = committed.proposal {
                 self.acked.insert(value, committed.index);
                 self.highest_acked = self.highest_acked.max(committed.index);
             }
-            self.figures.history = self.figures.history.wrapping_mul(31).wrapping_add(self.now ^ committed.index);
+            self.figures.history = self
+                .figures
+                .history
+                .wrapping_mul(31)
+                .wrapping_add(self.now ^ committed.index);
         }
         for read in &outputs.reads {
-            let (least, asked) = self.reads.remove(&read.context).expect("a read is answered once");
+            let (least, asked) = self
+                .reads
+                .remove(&read.context)
+                .expect("a read is answered once");
             assert_eq!(asked, id);
-            assert!(read.index >= least, "a read at {} misses what was acknowledged at {least}", read.index);
+            assert!(
+                read.index >= least,
+                "a read at {} misses what was acknowledged at {least}",
+                read.index
+            );
             self.figures.reads += 1;
         }
         for context in &outputs.lost_reads {
@@ -502,8 +622,18 @@ impl World {
             let (Packet::Message(message) | Packet::Snapshot(message, _)) = &parcel;
             let to = message.to;
             if self.members.iter().all(|member| member.id != to) {
-                let known = &self.member(from).running.as_ref().unwrap().replica.configuration().members;
-                let name = known.iter().find(|member| member.id == to).map(|member| member.name.clone());
+                let known = &self
+                    .member(from)
+                    .running
+                    .as_ref()
+                    .unwrap()
+                    .replica
+                    .configuration()
+                    .members;
+                let name = known
+                    .iter()
+                    .find(|member| member.id == to)
+                    .map(|member| member.name.clone());
                 self.strays.extend(name.map(|name| (name, message.clone())));
             }
             let slow = self.faults && self.dice.one_in(100);

@@ -23,8 +23,14 @@ pub struct Group {
 impl Group {
     /// Disks 1 to `count` of the members c1, c2, ..., of which the first leads.
     pub fn new(count: u64) -> Group {
-        let members = (1..=count).map(|id| record(&format!("c{id}"), id)).collect();
-        let configuration = Configuration { voters: (1..=count).collect(), members, ..Configuration::default() };
+        let members = (1..=count)
+            .map(|id| record(&format!("c{id}"), id))
+            .collect();
+        let configuration = Configuration {
+            voters: (1..=count).collect(),
+            members,
+            ..Configuration::default()
+        };
         let begun = |id| (id, replica(id, configuration.clone(), None));
         let mut group = Group {
             replicas: (1..=count).map(begun).collect(),
@@ -66,7 +72,9 @@ impl Group {
                 if leader == id {
                     return String::new();
                 }
-                self.leading().step(Input::TransferLeader { to: Some(id) }).unwrap();
+                self.leading()
+                    .step(Input::TransferLeader { to: Some(id) })
+                    .unwrap();
             }
             self.tick();
         }
@@ -86,7 +94,8 @@ impl Group {
             configuration: Some(configuration.clone()),
             ..SnapshotMetadata::default()
         };
-        self.replicas.insert(id, replica(id, configuration, Some(snapshot)));
+        self.replicas
+            .insert(id, replica(id, configuration, Some(snapshot)));
         self.settle();
         String::new()
     }
@@ -94,11 +103,16 @@ impl Group {
     pub fn join(&mut self, name: &str, id: u64, ready: bool) -> String {
         let answer = self.leading().join(&record(name, id), ready);
         self.settle();
-        answer.map_or_else(|refused| format!("refused: {refused}"), |place| format!("{place:?}").to_lowercase())
+        answer.map_or_else(
+            |refused| format!("refused: {refused}"),
+            |place| format!("{place:?}").to_lowercase(),
+        )
     }
 
     pub fn invite(&mut self, name: &str) -> String {
-        self.leading().invite(name).map_or_else(|refused| format!("refused: {refused}"), |()| String::new())
+        self.leading()
+            .invite(name)
+            .map_or_else(|refused| format!("refused: {refused}"), |()| String::new())
     }
 
     pub fn remove(&mut self, name: &str) -> String {
@@ -147,7 +161,11 @@ impl Group {
             for replica in self.replicas.values_mut() {
                 while let Some(outputs) = replica.outputs() {
                     if let Some(write) = outputs.write {
-                        replica.step(Input::Persisted { number: write.number }).unwrap();
+                        replica
+                            .step(Input::Persisted {
+                                number: write.number,
+                            })
+                            .unwrap();
                     }
                     if let Some(last) = outputs.committed.last() {
                         replica.step(Input::Applied { index: last.index }).unwrap();
@@ -159,8 +177,9 @@ impl Group {
             if messages.is_empty() {
                 return;
             }
-            for message in
-                messages.into_iter().filter(|one| !self.lost.contains(&one.from) && !self.lost.contains(&one.to))
+            for message in messages
+                .into_iter()
+                .filter(|one| !self.lost.contains(&one.from) && !self.lost.contains(&one.to))
             {
                 if let Some(replica) = self.replicas.get_mut(&message.to) {
                     // Messages of removed members are refused, as expected.
@@ -172,17 +191,38 @@ impl Group {
 }
 
 fn record(name: &str, id: u64) -> Member {
-    Member { id, name: name.to_owned(), ..Member::default() }
+    Member {
+        id,
+        name: name.to_owned(),
+        ..Member::default()
+    }
 }
 
 fn replica(id: u64, configuration: Configuration, snapshot: Option<SnapshotMetadata>) -> Replica {
-    let settings = Settings { election: Election::Fast, replace_after: 5 * SECOND, ..Settings::new(id, id, 1) };
-    let (index, term) = snapshot.as_ref().map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
-    let hard_state = HardState { term: term.max(1), vote: 0, commit: index };
+    let settings = Settings {
+        election: Election::Fast,
+        replace_after: 5 * SECOND,
+        ..Settings::new(id, id, 1)
+    };
+    let (index, term) = snapshot
+        .as_ref()
+        .map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
+    let hard_state = HardState {
+        term: term.max(1),
+        vote: 0,
+        commit: index,
+    };
     let entries = Vec::new();
     Replica::new(
         settings,
-        Recovered { hard_state, configuration, snapshot, base_index: index, base_term: term, entries },
+        Recovered {
+            hard_state,
+            configuration,
+            snapshot,
+            base_index: index,
+            base_term: term,
+            entries,
+        },
     )
     .unwrap()
 }

@@ -39,7 +39,11 @@ fn members_change_as_the_scenarios_say() {
             "remove" => group.remove(words[1]),
             other => panic!("no command `{other}`"),
         };
-        let result = [said, group.members()].into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ");
+        let result = [said, group.members()]
+            .into_iter()
+            .filter(|text| !text.is_empty())
+            .collect::<Vec<_>>()
+            .join("; ");
         let line = format!("{command:ARROW$} -> {result}");
         line.trim_end_matches([' ', '-', '>']).to_owned()
     });

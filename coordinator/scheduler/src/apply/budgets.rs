@@ -20,20 +20,38 @@ const CLOCK_STEP_MS: i64 = 3_600_000;
 impl State {
     pub(crate) fn admit_budget(&self, set: &SetBudget) -> Result<(), Rejection> {
         admit_name(&set.name)?;
-        Rejection::at_most("owner", set.owner.len(), limits::NAME_BYTES, "the owner's name has {} bytes")?;
+        Rejection::at_most(
+            "owner",
+            set.owner.len(),
+            limits::NAME_BYTES,
+            "the owner's name has {} bytes",
+        )?;
         if BudgetPeriod::try_from(set.period).is_err() {
-            return Err(Rejection::invalid("period", "the period must be a day, a week or a month"));
+            return Err(Rejection::invalid(
+                "period",
+                "the period must be a day, a week or a month",
+            ));
         }
         if !set.owner.is_empty() && !set.queue.is_empty() {
             let message = "a budget is for an owner or for a queue, not for both";
             return Err(Rejection::invalid("queue", message).hint("set two budgets"));
         }
-        let Some(known) = self.budgets.get(&set.name) else { return self.admit_new_budget(set) };
-        for (field, asked, known) in [("owner", &set.owner, &known.owner), ("queue", &set.queue, &known.queue)] {
+        let Some(known) = self.budgets.get(&set.name) else {
+            return self.admit_new_budget(set);
+        };
+        for (field, asked, known) in [
+            ("owner", &set.owner, &known.owner),
+            ("queue", &set.queue, &known.queue),
+        ] {
             if !asked.is_empty() && asked != known {
                 let name = &set.name;
-                return Err(Rejection::invalid(field, format!("the {field} of budget `{name}` can't be changed"))
-                    .hint(format!("choose another name, or delete it first with `millgrid budget rm {name}`")));
+                return Err(Rejection::invalid(
+                    field,
+                    format!("the {field} of budget `{name}` can't be changed"),
+                )
+                .hint(format!(
+                    "choose another name, or delete it first with `millgrid budget rm {name}`"
+                )));
             }
         }
         Ok(())
@@ -41,17 +59,25 @@ impl State {
 
     fn admit_new_budget(&self, set: &SetBudget) -> Result<(), Rejection> {
         if set.limit_nanos.is_none() {
-            return Err(Rejection::invalid("limit", "a new budget needs a limit").hint("e.g. `--limit 500`"));
+            return Err(Rejection::invalid("limit", "a new budget needs a limit")
+                .hint("e.g. `--limit 500`"));
         }
         if !set.queue.is_empty() && !self.queues.contains_key(set.queue.as_str()) {
             let message = format!("there is no queue `{:.64}`", set.queue);
-            return Err(Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "queue", message)
-                .hint("list them with `millgrid queue ls`"));
+            return Err(Rejection::new(
+                Code::NotFound,
+                ErrorReason::QueueNotFound,
+                "queue",
+                message,
+            )
+            .hint("list them with `millgrid queue ls`"));
         }
         if self.budgets.iter().count() >= limits::BUDGETS {
             let message = format!("there are {} budgets, which is the limit", limits::BUDGETS);
-            return Err(Rejection::exhausted(ErrorReason::TooManyBudgets, "name", message)
-                .hint("delete one with `millgrid budget rm`"));
+            return Err(
+                Rejection::exhausted(ErrorReason::TooManyBudgets, "name", message)
+                    .hint("delete one with `millgrid budget rm`"),
+            );
         }
         Ok(())
     }
@@ -75,16 +101,24 @@ impl State {
 
 impl Step<'_> {
     pub fn set_budget(&mut self, set: &SetBudget) -> Outcome {
-        let mut budget = self.state.budgets.get(&set.name).cloned().unwrap_or_else(|| Budget {
-            name: set.name.clone(),
-            owner: set.owner.clone(),
-            queue: set.queue.clone(),
-            ..Budget::default()
-        });
+        let mut budget = self
+            .state
+            .budgets
+            .get(&set.name)
+            .cloned()
+            .unwrap_or_else(|| Budget {
+                name: set.name.clone(),
+                owner: set.owner.clone(),
+                queue: set.queue.clone(),
+                ..Budget::default()
+            });
         let mut periods = [set.period(), budget.period()].into_iter();
-        let period = periods.find(|period| *period != BudgetPeriod::Unspecified).unwrap_or(BudgetPeriod::Month);
+        let period = periods
+            .find(|period| *period != BudgetPeriod::Unspecified)
+            .unwrap_or(BudgetPeriod::Month);
         if period != budget.period() {
-            (budget.period, budget.reset_ms) = (period.into(), period_end_ms(period, self.state.wall_ms));
+            (budget.period, budget.reset_ms) =
+                (period.into(), period_end_ms(period, self.state.wall_ms));
         }
         budget.limit_nanos = set.limit_nanos.unwrap_or(budget.limit_nanos);
         self.put_budget(budget);
@@ -92,7 +126,11 @@ impl Step<'_> {
     }
 
     pub fn delete_budget(&mut self, delete: &DeleteBudget) -> Outcome {
-        let budget = self.state.budgets.remove(&delete.name).expect("it was looked up");
+        let budget = self
+            .state
+            .budgets
+            .remove(&delete.name)
+            .expect("it was looked up");
         if budget.spent_index.is_some() {
             self.state.index_budgets(&[Scope::of(&budget)]);
         }
@@ -108,8 +146,16 @@ impl Step<'_> {
         let outdated: Vec<Budget> = self.state.outdated_budgets(wall_ms).cloned().collect();
         let count = outdated.len() as u32;
         for budget in outdated {
-            let spent_nanos = if budget.reset_ms <= wall_ms { 0 } else { budget.spent_nanos };
-            self.put_budget(Budget { spent_nanos, reset_ms: period_end_ms(budget.period(), wall_ms), ..budget });
+            let spent_nanos = if budget.reset_ms <= wall_ms {
+                0
+            } else {
+                budget.spent_nanos
+            };
+            self.put_budget(Budget {
+                spent_nanos,
+                reset_ms: period_end_ms(budget.period(), wall_ms),
+                ..budget
+            });
         }
         count
     }
@@ -139,11 +185,20 @@ impl Step<'_> {
     /// Requeues the tasks of the jobs that have just reached their cost limit. Tasks that are stopping keep their cause.
     pub(super) fn enforce_max_costs(&mut self) {
         while let Some(id) = self.costly_jobs.pop() {
-            let Some(job) = self.state.jobs.get(id).filter(|job| job.is_at_max_cost()) else { continue };
-            let running = job.records.iter().filter(|(_, one)| one.lease().is_some_and(|lease| lease.kill.is_none()));
+            let Some(job) = self.state.jobs.get(id).filter(|job| job.is_at_max_cost()) else {
+                continue;
+            };
+            let running = job
+                .records
+                .iter()
+                .filter(|(_, one)| one.lease().is_some_and(|lease| lease.kill.is_none()));
             let ordinals: Vec<u32> = running.map(|(ordinal, _)| *ordinal).collect();
-            let requeue =
-                Eviction { claimant: 0, by: "--max-cost".into(), since_ms: self.state.time_ms, max_grace_ms: 0 };
+            let requeue = Eviction {
+                claimant: 0,
+                by: "--max-cost".into(),
+                since_ms: self.state.time_ms,
+                max_grace_ms: 0,
+            };
             self.ask_to_yield(id, ordinals, &requeue);
         }
     }

@@ -28,16 +28,19 @@ pub(super) struct Stopped {
 impl State {
     pub(crate) fn admit_cancel(&self, cancel: &CancelTasks) -> Result<(), Rejection> {
         if cancel.max_grace_ms > Some(limits::LONGEST_MAX_GRACE_MS) {
-            return Err(Rejection::invalid("grace", "the time must be between 0 and an hour"));
+            return Err(Rejection::invalid(
+                "grace",
+                "the time must be between 0 and an hour",
+            ));
         }
         if cancel.only_unstarted && (cancel.cascade || cancel.max_grace_ms.is_some()) {
-            let message = "a cancel that spares running tasks has neither a grace time nor a cascade";
+            let message =
+                "a cancel that spares running tasks has neither a grace time nor a cascade";
             return Err(Rejection::invalid("only_unstarted", message));
         }
         match self.jobs.get(cancel.job_id) {
-            Some(job) => {
-                admit_selection(job, &cancel.tasks).and_then(|()| job.admit_all_nodes(&cancel.tasks, "cancel"))
-            }
+            Some(job) => admit_selection(job, &cancel.tasks)
+                .and_then(|()| job.admit_all_nodes(&cancel.tasks, "cancel")),
             None if self.jobs.gone(cancel.job_id).is_some() => Ok(()),
             None => Err(Rejection::job_not_found("job_id", cancel.job_id)),
         }
@@ -53,7 +56,12 @@ pub(super) fn admit_selection(job: &Job, selection: &[OrdinalRange]) -> Result<(
         Some(run) => {
             let position = u64::from(run.first).max(count);
             let message = format!("the job has {count} tasks, none at position {position}");
-            Err(Rejection::new(crate::Code::NotFound, ErrorReason::TaskNotFound, "ranges", message))
+            Err(Rejection::new(
+                crate::Code::NotFound,
+                ErrorReason::TaskNotFound,
+                "ranges",
+                message,
+            ))
         }
     }
 }
@@ -71,7 +79,10 @@ pub(super) fn cut(text: &str, bytes: usize) -> &str {
     if text.len() <= bytes {
         return text;
     }
-    let end = (0..=bytes).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=bytes)
+        .rev()
+        .find(|end| text.is_char_boundary(*end))
+        .unwrap_or(0);
     &text[..end]
 }
 
@@ -82,8 +93,11 @@ impl Step<'_> {
         let (stopped, note) = match open.map(|job| selected(job, &cancel.tasks)) {
             None => (Stopped::default(), Note::JobEnded),
             Some(spans) => {
-                let mut stopped =
-                    if cancel.only_unstarted { self.stop_spans(id, &spans, true) } else { self.stop(id, &spans) };
+                let mut stopped = if cancel.only_unstarted {
+                    self.stop_spans(id, &spans, true)
+                } else {
+                    self.stop(id, &spans)
+                };
                 self.limit_grace(id, cancel);
                 if cancel.max_grace_ms.is_some() {
                     stopped.count += std::mem::take(&mut stopped.asked_before);
@@ -94,19 +108,32 @@ impl Step<'_> {
                 }
                 if whole && stopped.count > 0 && !cancel.reason.is_empty() {
                     let reason: Arc<str> = cut(&cancel.reason, limits::REASON_BYTES).into();
-                    self.state.jobs.get_mut(id).expect("it was looked up").extra_mut().reason = Some(reason);
+                    self.state
+                        .jobs
+                        .get_mut(id)
+                        .expect("it was looked up")
+                        .extra_mut()
+                        .reason = Some(reason);
                 }
                 let note = match &stopped {
-                    Stopped { publishing: 1.., .. } => Note::Publishing,
+                    Stopped {
+                        publishing: 1.., ..
+                    } => Note::Publishing,
                     Stopped { count: 1.., .. } => Note::None,
-                    Stopped { asked_before: 1.., .. } => Note::AskedBefore,
+                    Stopped {
+                        asked_before: 1.., ..
+                    } => Note::AskedBefore,
                     Stopped { .. } if cancel.only_unstarted => Note::None,
                     Stopped { .. } => Note::TasksEnded,
                 };
                 (stopped, note)
             }
         };
-        Outcome::Cancelled { job: id, count: stopped.count, note }
+        Outcome::Cancelled {
+            job: id,
+            count: stopped.count,
+            note,
+        }
     }
 
     /// Cancels all jobs that wait for this one, and those that wait for them.
@@ -114,8 +141,13 @@ impl Step<'_> {
         let mut reached = BTreeSet::from([id]);
         let mut next = vec![id];
         while let Some(of) = next.pop() {
-            let waiting: Vec<u64> =
-                self.state.indexes.dependents.range((of, 0)..=(of, u64::MAX)).map(|(_, waiting)| *waiting).collect();
+            let waiting: Vec<u64> = self
+                .state
+                .indexes
+                .dependents
+                .range((of, 0)..=(of, u64::MAX))
+                .map(|(_, waiting)| *waiting)
+                .collect();
             for waiting in waiting {
                 if !reached.insert(waiting) {
                     continue;
@@ -127,10 +159,16 @@ impl Step<'_> {
                     continue;
                 }
                 let reason: Arc<str> =
-                    format!("job {id}, for which it waited, was cancelled with all behind it").into();
+                    format!("job {id}, for which it waited, was cancelled with all behind it")
+                        .into();
                 self.stop(waiting, &[Span::run(0, count)]);
                 self.limit_grace(waiting, cancel);
-                self.state.jobs.get_mut(waiting).expect("it was found").extra_mut().reason = Some(reason);
+                self.state
+                    .jobs
+                    .get_mut(waiting)
+                    .expect("it was found")
+                    .extra_mut()
+                    .reason = Some(reason);
             }
         }
     }
@@ -138,7 +176,11 @@ impl Step<'_> {
     /// Stops the tasks of a job that lie in these spans.
     pub(super) fn stop(&mut self, id: u64, spans: &[Span]) -> Stopped {
         if let Some(count) = self.stop_gang(id, Cause::Cancelled) {
-            return Stopped { count, publishing: 0, asked_before: u32::from(count == 0) };
+            return Stopped {
+                count,
+                publishing: 0,
+                asked_before: u32::from(count == 0),
+            };
         }
         self.stop_spans(id, spans, false)
     }
@@ -150,9 +192,13 @@ impl Step<'_> {
             self.stop_records(id, span, spares_leased, &mut stopped);
             let wall_ms = self.state.wall_ms;
             let job = self.state.jobs.get_mut(id).expect("it was looked up");
-            let moved = job.tasks.shift_span(span, TaskPhase::Pending, TaskPhase::Cancelled);
+            let moved = job
+                .tasks
+                .shift_span(span, TaskPhase::Pending, TaskPhase::Cancelled);
             job.counts.pending -= moved;
-            let blocked = job.tasks.shift_span(span, TaskPhase::Blocked, TaskPhase::Cancelled);
+            let blocked = job
+                .tasks
+                .shift_span(span, TaskPhase::Blocked, TaskPhase::Cancelled);
             job.counts.blocked -= blocked;
             job.counts.cancelled += moved + blocked;
             stopped.count += moved + blocked;
@@ -165,9 +211,18 @@ impl Step<'_> {
 
     /// Stops the tasks of a span that have records. Requeued tasks in `TaskPhase::Pending` are left for the caller to move.
     fn stop_records(&mut self, id: u64, span: &Span, spares_leased: bool, stopped: &mut Stopped) {
-        let State { jobs, indexes, index, wall_ms, .. } = &mut *self.state;
+        let State {
+            jobs,
+            indexes,
+            index,
+            wall_ms,
+            ..
+        } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
-        let within = job.records.range(span.first..span.end).map(|(ordinal, _)| *ordinal);
+        let within = job
+            .records
+            .range(span.first..span.end)
+            .map(|(ordinal, _)| *ordinal);
         let ordinals: Vec<u32> = within.filter(|ordinal| span.has(*ordinal)).collect();
         for ordinal in ordinals {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
@@ -176,9 +231,20 @@ impl Step<'_> {
                 Phase::Leased(_) | Phase::Ended(_) if spares_leased => {}
                 Phase::Leased(lease) if lease.is_stopped_for_good() => stopped.asked_before += 1,
                 Phase::Leased(lease) => {
-                    lease.kill = Some(Kill { index: *index, cause: Cause::Cancelled });
-                    let key = AttemptKey { job_id: id, ordinal, attempt };
-                    self.events.push(Event::KillAsked { session: lease.session, key, cause: Cause::Cancelled });
+                    lease.kill = Some(Kill {
+                        index: *index,
+                        cause: Cause::Cancelled,
+                    });
+                    let key = AttemptKey {
+                        job_id: id,
+                        ordinal,
+                        attempt,
+                    };
+                    self.events.push(Event::KillAsked {
+                        session: lease.session,
+                        key,
+                        cause: Cause::Cancelled,
+                    });
                     stopped.count += 1;
                 }
                 Phase::Publishing(_) => stopped.publishing += 1,

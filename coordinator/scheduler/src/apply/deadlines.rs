@@ -23,7 +23,11 @@ impl Step<'_> {
                 self.end_barrier(id);
             } else {
                 self.note_over(id, which);
-                if which == QUEUE { self.end_waiting(id) } else { self.end_all(id) }
+                if which == QUEUE {
+                    self.end_waiting(id)
+                } else {
+                    self.end_all(id)
+                }
             }
             self.settle();
             count += 1;
@@ -32,7 +36,12 @@ impl Step<'_> {
     }
 
     fn overdue(&self) -> Option<(u64, u64, u8)> {
-        self.state.indexes.deadlines.get_min().copied().filter(|(due, ..)| *due <= self.state.time_ms)
+        self.state
+            .indexes
+            .deadlines
+            .get_min()
+            .copied()
+            .filter(|(due, ..)| *due <= self.state.time_ms)
     }
 
     fn note_over(&mut self, id: u64, which: u8) {
@@ -46,13 +55,21 @@ impl Step<'_> {
     /// Tasks that never had an attempt fail.
     fn end_waiting(&mut self, id: u64) {
         let limit_ms = self.job(id).terms.queue_time_limit_ms;
-        self.fail_untried(id, Cause::QueueTimeLimit, format!("its limit of {} in the queue is over", span(limit_ms)));
+        self.fail_untried(
+            id,
+            Cause::QueueTimeLimit,
+            format!("its limit of {} in the queue is over", span(limit_ms)),
+        );
     }
 
     /// Fails the rest of a job whose total time limit has expired.
     fn end_all(&mut self, id: u64) {
         let limit_ms = self.job(id).terms.total_time_limit_ms;
-        self.fail_rest(id, Cause::TimeLimit, format!("its total time limit of {} is over", span(limit_ms)));
+        self.fail_rest(
+            id,
+            Cause::TimeLimit,
+            format!("its total time limit of {} is over", span(limit_ms)),
+        );
     }
 
     /// Fails the job's waiting tasks, and asks its leased tasks to stop.
@@ -61,7 +78,13 @@ impl Step<'_> {
         if self.stop_gang(id, cause).is_some() {
             return;
         }
-        let State { jobs, indexes, index, wall_ms, .. } = &mut *self.state;
+        let State {
+            jobs,
+            indexes,
+            index,
+            wall_ms,
+            ..
+        } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was found");
         let ordinals: Vec<u32> = job.records.keys().copied().collect();
         for ordinal in &ordinals {
@@ -70,9 +93,20 @@ impl Step<'_> {
             match &mut record.phase {
                 Phase::Leased(lease) => {
                     if !lease.is_stopped_for_good() {
-                        lease.kill = Some(Kill { index: *index, cause });
-                        let key = AttemptKey { job_id: id, ordinal: *ordinal, attempt };
-                        self.events.push(Event::KillAsked { session: lease.session, key, cause });
+                        lease.kill = Some(Kill {
+                            index: *index,
+                            cause,
+                        });
+                        let key = AttemptKey {
+                            job_id: id,
+                            ordinal: *ordinal,
+                            attempt,
+                        };
+                        self.events.push(Event::KillAsked {
+                            session: lease.session,
+                            key,
+                            cause,
+                        });
                     }
                     continue;
                 }
@@ -90,7 +124,10 @@ impl Step<'_> {
             }
             let mut fact = super::cancel::given_back(attempt, *wall_ms);
             (fact.place, fact.cause) = (TaskPhase::Failed, cause);
-            if let Some(last) = job.newest_fact(*ordinal).filter(|last| last.attempt >= attempt) {
+            if let Some(last) = job
+                .newest_fact(*ordinal)
+                .filter(|last| last.attempt >= attempt)
+            {
                 // The recorded fact of the last attempt is more informative, so it is kept.
                 fact = last;
             } else {
@@ -109,7 +146,11 @@ impl Step<'_> {
     fn fail_untried(&mut self, id: u64, cause: Cause, reason: String) {
         let before = self.state.before_ends(id);
         let wall_ms = self.state.wall_ms;
-        let job = self.state.jobs.get_mut(id).expect("a time limit is of a job");
+        let job = self
+            .state
+            .jobs
+            .get_mut(id)
+            .expect("a time limit is of a job");
         let count = job.tasks.count();
         let mut failed = 0;
         for from in [TaskPhase::Pending, TaskPhase::Blocked] {
@@ -117,7 +158,11 @@ impl Step<'_> {
             while let Some((run, length)) = job.tasks.next(at, from) {
                 at = run + length;
                 // Requeued tasks have records, and are left alone.
-                let tried: Vec<u32> = job.records.range(run..at).map(|(ordinal, _)| *ordinal).collect();
+                let tried: Vec<u32> = job
+                    .records
+                    .range(run..at)
+                    .map(|(ordinal, _)| *ordinal)
+                    .collect();
                 let mut first = run;
                 for end in tried.into_iter().chain([at]) {
                     failed += fail_run(job, first, end, from, cause);
@@ -159,5 +204,9 @@ fn fail_run(job: &mut Job, first: u32, end: u32, from: TaskPhase, cause: Cause) 
 
 /// Formats a duration for a message.
 fn span(milliseconds: u64) -> String {
-    if milliseconds.is_multiple_of(1000) { format!("{} s", milliseconds / 1000) } else { format!("{milliseconds} ms") }
+    if milliseconds.is_multiple_of(1000) {
+        format!("{} s", milliseconds / 1000)
+    } else {
+        format!("{milliseconds} ms")
+    }
 }

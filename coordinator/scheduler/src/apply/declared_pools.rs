@@ -20,7 +20,8 @@ impl State {
             admit_labels(&declaration.labels)?;
             super::pools::admit_machine(declaration.machine.as_ref())?;
         }
-        self.declared_changes(declare).map_or(Ok(()), |set| self.admit_pool(&set))
+        self.declared_changes(declare)
+            .map_or(Ok(()), |set| self.admit_pool(&set))
     }
 
     /// Whether this command would change the state.
@@ -35,10 +36,18 @@ impl State {
     /// The settings that a declaration, or its withdrawal, changes now.
     fn declared_changes(&self, DeclarePool { name, declaration }: &DeclarePool) -> Option<SetPool> {
         let pool = self.pools.get(&**name);
-        let mut set = match (pool, pool.and_then(|pool| pool.declaration.as_deref()), declaration) {
+        let mut set = match (
+            pool,
+            pool.and_then(|pool| pool.declaration.as_deref()),
+            declaration,
+        ) {
             (None, _, Some(new)) => {
                 let settings = difference(&Pool::new(), &PoolDeclaration::default(), new);
-                SetPool { create: true, max: Some(new.max), ..settings }
+                SetPool {
+                    create: true,
+                    max: Some(new.max),
+                    ..settings
+                }
             }
             // A pool that was made by hand keeps all its settings.
             (Some(_), None, Some(_)) => SetPool::default(),
@@ -48,14 +57,21 @@ impl State {
         };
         // A size that another pool has declared already is no change, and must not undo an operator's.
         if let Some(limit) = &mut set.shared_limit
-            && self
-                .pools_under(&limit.name)
-                .any(|other| other.declaration.as_ref().and_then(|old| old.shared_limit.as_ref()) == Some(limit))
+            && self.pools_under(&limit.name).any(|other| {
+                other
+                    .declaration
+                    .as_ref()
+                    .and_then(|old| old.shared_limit.as_ref())
+                    == Some(limit)
+            })
             && pool.is_none_or(|pool| pool.limit_name() != Some(&limit.name))
         {
             limit.max_cpus = None;
         }
-        Some(SetPool { name: name.clone(), ..set })
+        Some(SetPool {
+            name: name.clone(),
+            ..set
+        })
     }
 }
 
@@ -75,7 +91,10 @@ fn difference(pool: &Pool, old: &PoolDeclaration, new: &PoolDeclaration) -> SetP
             .chain(other_groups(pool, old).filter(|name| !new.groups.contains(name)))
             .collect(),
     };
-    let dropped = old.prices.iter().filter(|price| !new.prices.contains(price));
+    let dropped = old
+        .prices
+        .iter()
+        .filter(|price| !new.prices.contains(price));
     let idle_ms = changed(old.idle_ms, new.idle_ms);
     SetPool {
         min,
@@ -84,9 +103,15 @@ fn difference(pool: &Pool, old: &PoolDeclaration, new: &PoolDeclaration) -> SetP
         idle_ms: idle_ms.flatten(),
         auto_idle: idle_ms == Some(None),
         boot_ms: changed(old.boot_ms, new.boot_ms).flatten(),
-        backlog_ms: changed(old.backlog_ms, new.backlog_ms).map(|backlog_ms| backlog_ms.unwrap_or(BACKLOG_MS)),
+        backlog_ms: changed(old.backlog_ms, new.backlog_ms)
+            .map(|backlog_ms| backlog_ms.unwrap_or(BACKLOG_MS)),
         metrics: changed(old.metrics, new.metrics),
-        prices: new.prices.iter().filter(|price| !old.prices.contains(price)).cloned().collect(),
+        prices: new
+            .prices
+            .iter()
+            .filter(|price| !old.prices.contains(price))
+            .cloned()
+            .collect(),
         // A price that is no longer declared stays, unless a fetched one can take its place.
         removed_prices: if new.auto_prices {
             dropped.map(|price| price.instance_type.clone()).collect()
@@ -94,7 +119,8 @@ fn difference(pool: &Pool, old: &PoolDeclaration, new: &PoolDeclaration) -> SetP
             Vec::new()
         },
         auto_prices: changed(old.auto_prices, new.auto_prices),
-        shared_limit: changed(&old.shared_limit, &new.shared_limit).map(|limit| limit.clone().unwrap_or_default()),
+        shared_limit: changed(&old.shared_limit, &new.shared_limit)
+            .map(|limit| limit.clone().unwrap_or_default()),
         ..SetPool::default()
     }
 }
@@ -102,11 +128,21 @@ fn difference(pool: &Pool, old: &PoolDeclaration, new: &PoolDeclaration) -> SetP
 /// The next step in removing what was declared; `None` while the pool waits for its last machines.
 fn withdrawal(pool: &Pool, old: &PoolDeclaration) -> Option<SetPool> {
     if other_groups(pool, old).next().is_some() {
-        Some(SetPool { groups: other_groups(pool, old).collect(), ..SetPool::default() })
+        Some(SetPool {
+            groups: other_groups(pool, old).collect(),
+            ..SetPool::default()
+        })
     } else if pool.machines.is_empty() {
-        Some(SetPool { removed: true, ..SetPool::default() })
+        Some(SetPool {
+            removed: true,
+            ..SetPool::default()
+        })
     } else {
-        (pool.max > 0).then(|| SetPool { min: Some(0), max: Some(0), ..SetPool::default() })
+        (pool.max > 0).then(|| SetPool {
+            min: Some(0),
+            max: Some(0),
+            ..SetPool::default()
+        })
     }
 }
 
@@ -122,9 +158,13 @@ fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
 
 impl Step<'_> {
     pub fn declare_pool(&mut self, declare: &DeclarePool) -> Outcome {
-        let Some(set) = self.state.declared_changes(declare) else { return Outcome::Nothing };
+        let Some(set) = self.state.declared_changes(declare) else {
+            return Outcome::Nothing;
+        };
         let outcome = self.set_pool(&set);
-        let Some(pool) = self.state.pools.get_mut(&*declare.name) else { return outcome };
+        let Some(pool) = self.state.pools.get_mut(&*declare.name) else {
+            return outcome;
+        };
         pool.accepts_create |= set.create;
         let old = pool.declaration.take();
         pool.declaration = match &declare.declaration {
@@ -135,7 +175,13 @@ impl Step<'_> {
             // The pool goes on with its other groups.
             None if !set.groups.is_empty() => None,
             // With these bounds, a declaration that returns differs from the last one and reopens the pool.
-            None => old.map(|old| Arc::new(PoolDeclaration { min: 0, max: 0, ..(*old).clone() })),
+            None => old.map(|old| {
+                Arc::new(PoolDeclaration {
+                    min: 0,
+                    max: 0,
+                    ..(*old).clone()
+                })
+            }),
         };
         pool.accepts_create &= pool.declaration.is_some();
         outcome
@@ -146,13 +192,21 @@ impl Step<'_> {
 /// exact, and stays unless the declared machine has changed.
 fn expect_workers(pool: &mut Pool, old: Option<&PoolDeclaration>, new: &PoolDeclaration) {
     let is_changed = old.is_some_and(|old| old.machine != new.machine || old.labels != new.labels);
-    for group in pool.groups.iter_mut().filter(|group| new.groups.iter().any(|name| **name == *group.name)) {
+    for group in pool
+        .groups
+        .iter_mut()
+        .filter(|group| new.groups.iter().any(|name| **name == *group.name))
+    {
         if is_changed || group.machine.is_none() {
             group.machine = new.machine.as_ref().map(Shape::from);
         }
         if is_changed || group.labels.is_empty() {
             group.labels = Arc::new(new.labels.clone());
-            group.instance_type = new.labels.get(TYPE_LABEL).map(|name| name.as_str().into()).unwrap_or_default();
+            group.instance_type = new
+                .labels
+                .get(TYPE_LABEL)
+                .map(|name| name.as_str().into())
+                .unwrap_or_default();
         }
     }
 }

@@ -24,7 +24,8 @@ impl State {
     /// The state of a job, even if the job has moved to the history.
     pub(super) fn state_of_job(&self, id: u64) -> JobState {
         let here = self.jobs.get(id).map(Job::state);
-        here.or_else(|| Some(self.jobs.remains(id)?.state)).unwrap_or(JobState::Unspecified)
+        here.or_else(|| Some(self.jobs.remains(id)?.state))
+            .unwrap_or(JobState::Unspecified)
     }
 
     pub(super) fn is_sequential(&self, id: u64) -> bool {
@@ -44,7 +45,9 @@ impl State {
             length = length.min(run);
             match place {
                 TaskPhase::Succeeded => {}
-                TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked if all == DependencyState::Met => {
+                TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked
+                    if all == DependencyState::Met =>
+                {
                     all = DependencyState::Open
                 }
                 TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked => {}
@@ -60,8 +63,13 @@ impl State {
 impl Step<'_> {
     /// Re-evaluates the jobs that depend on a job that has ended.
     pub(super) fn update_dependents(&mut self, ended: u64) {
-        let waiting: Vec<u64> =
-            self.state.indexes.dependents.range((ended, 0)..=(ended, u64::MAX)).map(|(_, waiting)| *waiting).collect();
+        let waiting: Vec<u64> = self
+            .state
+            .indexes
+            .dependents
+            .range((ended, 0)..=(ended, u64::MAX))
+            .map(|(_, waiting)| *waiting)
+            .collect();
         let alone = self.state.has(Feature::SingleEdgeEvaluation);
         for id in waiting {
             if !alone || !self.meet_edges(id, ended) {
@@ -73,8 +81,19 @@ impl Step<'_> {
     /// Marks only the edges to `ended` as met, if other edges are still open: a fast path, since thousands of jobs may
     /// each wait for thousands. Returns false if all edges must be evaluated.
     fn meet_edges(&mut self, id: u64, ended: u64) -> bool {
-        let Some(job) = self.state.jobs.get(id).filter(|job| !job.released && !job.ended()) else { return true };
-        let open = job.after().iter().enumerate().filter(|(_, edge)| !edge.met && !edge.is_by_task());
+        let Some(job) = self
+            .state
+            .jobs
+            .get(id)
+            .filter(|job| !job.released && !job.ended())
+        else {
+            return true;
+        };
+        let open = job
+            .after()
+            .iter()
+            .enumerate()
+            .filter(|(_, edge)| !edge.met && !edge.is_by_task());
         let (mut met, mut others) = (Vec::new(), false);
         for (position, edge) in open {
             if edge.job != ended {
@@ -87,7 +106,8 @@ impl Step<'_> {
         }
         if others && !met.is_empty() {
             let job = self.state.jobs.get_mut(id).expect("it was found");
-            met.into_iter().for_each(|position| job.extra_mut().after[position].met = true);
+            met.into_iter()
+                .for_each(|position| job.extra_mut().after[position].met = true);
             self.touch(id);
         }
         others
@@ -95,16 +115,42 @@ impl Step<'_> {
 
     /// Releases a job whose dependencies are all met; skips it when one can't be met any more.
     pub(super) fn weigh_dependencies(&mut self, id: u64) {
-        let Some(job) = self.state.jobs.get(id).filter(|job| !job.released && !job.ended()) else { return };
+        let Some(job) = self
+            .state
+            .jobs
+            .get(id)
+            .filter(|job| !job.released && !job.ended())
+        else {
+            return;
+        };
         // Edges between tasks hold up single tasks, not the job.
-        let weigh = |edge: &Edge| if edge.is_by_task() { DependencyState::Open } else { self.state.bearing(edge) };
+        let weigh = |edge: &Edge| {
+            if edge.is_by_task() {
+                DependencyState::Open
+            } else {
+                self.state.bearing(edge)
+            }
+        };
         let bearings: Vec<DependencyState> = job.after().iter().map(weigh).collect();
         // A met edge stays met, so a retry of this job waits only for the other edges.
-        let met: Vec<bool> = bearings.iter().map(|bearing| *bearing == DependencyState::Met).collect();
-        let changed = job.after().iter().zip(&met).any(|(edge, met)| edge.met != *met);
-        let impossible = bearings.iter().position(|bearing| *bearing == DependencyState::Impossible);
-        let released =
-            job.not_before_ms().is_none() && job.after().iter().zip(&met).all(|(edge, met)| *met || edge.is_by_task());
+        let met: Vec<bool> = bearings
+            .iter()
+            .map(|bearing| *bearing == DependencyState::Met)
+            .collect();
+        let changed = job
+            .after()
+            .iter()
+            .zip(&met)
+            .any(|(edge, met)| edge.met != *met);
+        let impossible = bearings
+            .iter()
+            .position(|bearing| *bearing == DependencyState::Impossible);
+        let released = job.not_before_ms().is_none()
+            && job
+                .after()
+                .iter()
+                .zip(&met)
+                .all(|(edge, met)| *met || edge.is_by_task());
         if !(changed || released || impossible.is_some()) {
             return;
         }
@@ -123,7 +169,11 @@ impl Step<'_> {
         if let Some(position) = impossible {
             let edge = &self.state.jobs.get(id).expect("it was found").after()[position];
             let state = state_word(self.state.state_of_job(edge.job));
-            let reason = format!("it waited for {} of job {}, which {state}", edge.word(), edge.job);
+            let reason = format!(
+                "it waited for {} of job {}, which {state}",
+                edge.word(),
+                edge.job
+            );
             self.skip(id, reason);
         } else if released {
             self.touch_range(id, 0, count);
@@ -135,7 +185,12 @@ impl Step<'_> {
     /// Re-evaluates the tasks of `first..end` that wait for their twins in other arrays, or for their predecessors.
     pub(super) fn weigh_twins(&mut self, id: u64, first: u32, end: u32) {
         let mut at = first;
-        while let Some((run, count)) = self.state.jobs.get(id).and_then(|job| job.tasks.next(at, TaskPhase::Blocked)) {
+        while let Some((run, count)) = self
+            .state
+            .jobs
+            .get(id)
+            .and_then(|job| job.tasks.next(at, TaskPhase::Blocked))
+        {
             if run >= end {
                 return;
             }
@@ -143,8 +198,12 @@ impl Step<'_> {
             let (bearing, length, blame) = self.state.twins_of(job, run);
             let stop = (run + count.min(length)).min(end);
             let (bearing, stop, blame) = match predecessor_of(job, run) {
-                Some(DependencyState::Impossible) => (DependencyState::Impossible, run + count, None),
-                Some(DependencyState::Open) if bearing == DependencyState::Met => (DependencyState::Open, stop, None),
+                Some(DependencyState::Impossible) => {
+                    (DependencyState::Impossible, run + count, None)
+                }
+                Some(DependencyState::Open) if bearing == DependencyState::Met => {
+                    (DependencyState::Open, stop, None)
+                }
                 Some(DependencyState::Met) => (bearing, run + 1, Some(blame)),
                 Some(DependencyState::Open) | None => (bearing, stop, Some(blame)),
             };
@@ -165,7 +224,10 @@ impl Step<'_> {
                     let extra = job.extra_mut();
                     extra.stopped_ms = Some(wall_ms);
                     let reason = || match blame {
-                        Some(other) => format!("tasks whose twins in job {other} didn't succeed were skipped").into(),
+                        Some(other) => {
+                            format!("tasks whose twins in job {other} didn't succeed were skipped")
+                                .into()
+                        }
                         None => "the tasks after one that didn't succeed were skipped".into(),
                     };
                     extra.reason.get_or_insert_with(reason);
@@ -181,9 +243,13 @@ impl Step<'_> {
         let wall_ms = self.state.wall_ms;
         let job = self.state.jobs.get_mut(id).expect("it was found");
         let count = job.tasks.count();
-        let skipped = job.tasks.shift(0, count, TaskPhase::Pending, TaskPhase::Skipped);
+        let skipped = job
+            .tasks
+            .shift(0, count, TaskPhase::Pending, TaskPhase::Skipped);
         job.counts.pending -= skipped;
-        let blocked = job.tasks.shift(0, count, TaskPhase::Blocked, TaskPhase::Skipped);
+        let blocked = job
+            .tasks
+            .shift(0, count, TaskPhase::Blocked, TaskPhase::Skipped);
         job.counts.blocked -= blocked;
         job.counts.skipped += skipped + blocked;
         let extra = job.extra_mut();
@@ -196,10 +262,16 @@ impl Step<'_> {
 
 /// The state of a task's dependency on the task before it; `None` unless the array is sequential.
 fn predecessor_of(job: &Job, ordinal: u32) -> Option<DependencyState> {
-    job.terms.sequential.then(|| match ordinal.checked_sub(1).map(|before| job.tasks.place(before)) {
-        None | Some(TaskPhase::Succeeded) => DependencyState::Met,
-        Some(TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked) => DependencyState::Open,
-        Some(TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped) => DependencyState::Impossible,
+    job.terms.sequential.then(|| {
+        match ordinal.checked_sub(1).map(|before| job.tasks.place(before)) {
+            None | Some(TaskPhase::Succeeded) => DependencyState::Met,
+            Some(TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked) => {
+                DependencyState::Open
+            }
+            Some(TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped) => {
+                DependencyState::Impossible
+            }
+        }
     })
 }
 

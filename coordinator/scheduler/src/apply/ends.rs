@@ -41,12 +41,16 @@ enum Budget {
 fn budget_of(rules: &[Rule], cause: Cause, exit_code: i32) -> Budget {
     let named = || rules.is_empty() || rules.iter().any(|rule| rule.holds(cause, exit_code));
     match cause {
-        Cause::ExitCode | Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit if named() => Budget::Own,
+        Cause::ExitCode | Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit if named() => {
+            Budget::Own
+        }
         Cause::ExitCode | Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit => Budget::None,
         // Staging that can't succeed, as with a missing key, comes with `retryable` false.
-        Cause::WorkerLost | Cause::SpotReclaimed | Cause::StageIn | Cause::StageOut | Cause::Gang => {
-            Budget::Infrastructure
-        }
+        Cause::WorkerLost
+        | Cause::SpotReclaimed
+        | Cause::StageIn
+        | Cause::StageOut
+        | Cause::Gang => Budget::Infrastructure,
         // An eviction that the grid asked for uses no budget. This one is only the worker's word.
         Cause::Preempted => Budget::Infrastructure,
         Cause::CommandNotFound
@@ -67,14 +71,22 @@ fn backs_off(cause: Cause) -> bool {
 /// The back-off after `number` failures: exponential, with a deterministic jitter between half and the full value.
 fn backoff_ms(job: &Job, key: &AttemptKey, number: u16) -> u64 {
     let doublings = u32::from(number.saturating_sub(1)).min(40);
-    let longest = job.terms.min_backoff_ms.saturating_mul(1 << doublings).min(job.terms.max_backoff_ms);
+    let longest = job
+        .terms
+        .min_backoff_ms
+        .saturating_mul(1 << doublings)
+        .min(job.terms.max_backoff_ms);
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&key.job_id.to_le_bytes());
     bytes[8..12].copy_from_slice(&key.ordinal.to_le_bytes());
     bytes[12..].copy_from_slice(&key.attempt.to_le_bytes());
     let hash = blake3::hash(&bytes);
-    let spread =
-        u64::from(u32::from_le_bytes([hash.as_bytes()[0], hash.as_bytes()[1], hash.as_bytes()[2], hash.as_bytes()[3]]));
+    let spread = u64::from(u32::from_le_bytes([
+        hash.as_bytes()[0],
+        hash.as_bytes()[1],
+        hash.as_bytes()[2],
+        hash.as_bytes()[3],
+    ]));
     longest / 2 + (((longest - longest / 2) * spread) >> 32)
 }
 
@@ -82,20 +94,32 @@ impl Step<'_> {
     /// Takes an attempt's lease from the session that holds it, and frees its capacity. The record stays pending until
     /// [`Step::conclude`] decides.
     pub(super) fn take_lease(&mut self, session_id: u64, key: &AttemptKey) -> Option<Lease> {
-        let State { jobs, sessions, queues, licenses, time_ms, half_life_ms, .. } = &mut *self.state;
+        let State {
+            jobs,
+            sessions,
+            queues,
+            licenses,
+            time_ms,
+            half_life_ms,
+            ..
+        } = &mut *self.state;
         let held = jobs.get(key.job_id)?.records.get(&key.ordinal)?;
         if held.attempt != key.attempt || held.lease()?.session != session_id {
             return None;
         }
         let job = jobs.get_mut(key.job_id)?;
         let record = job.records.get_mut(&key.ordinal)?;
-        let Phase::Leased(lease) = std::mem::replace(&mut record.phase, Phase::Pending) else { return None };
+        let Phase::Leased(lease) = std::mem::replace(&mut record.phase, Phase::Pending) else {
+            return None;
+        };
         match lease.start_ms {
             Some(_) => job.counts.running -= 1,
             None => job.counts.leased -= 1,
         }
         let shape = lease.shape(job.terms.shape());
-        let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+        let queue = queues
+            .get_mut(&job.terms.queue)
+            .expect("a job's queue exists");
         queue.count_usage(*time_ms, *half_life_ms);
         queue.count(&job.terms.owner, |load| load.end(&shape, lease.ahead));
         licenses.give_back(&job.terms.ask.licenses);
@@ -103,23 +127,40 @@ impl Step<'_> {
         if let Some(session) = sessions.get_mut(&session_id) {
             session.holds.leases.remove(&(key.job_id, key.ordinal));
             if lease.ahead {
-                session.holds.ahead.remove(&(lease.granted_index, key.job_id, key.ordinal));
+                session
+                    .holds
+                    .ahead
+                    .remove(&(lease.granted_index, key.job_id, key.ordinal));
             } else {
                 session.holds.used.subtract(&shape);
             }
         }
-        self.state.index_budgets_of_children(key.job_id, key.ordinal);
+        self.state
+            .index_budgets_of_children(key.job_id, key.ordinal);
         Some(lease)
     }
 
     /// Gives freed capacity to the leases that a session holds ahead of need, in the order of their grants, which is
     /// the order in which the worker starts them.
     pub(super) fn promote(&mut self, session_id: u64) {
-        let State { jobs, sessions, queues, time_ms, half_life_ms, .. } = &mut *self.state;
-        let Some(session) = sessions.get_mut(&session_id) else { return };
+        let State {
+            jobs,
+            sessions,
+            queues,
+            time_ms,
+            half_life_ms,
+            ..
+        } = &mut *self.state;
+        let Some(session) = sessions.get_mut(&session_id) else {
+            return;
+        };
         while let Some(&(granted, job_id, ordinal)) = session.holds.ahead.get_min() {
             let job = jobs.get(job_id).expect("a lease is of a job");
-            let lease = job.records.get(&ordinal).and_then(|record| record.lease()).expect("a lease has a record");
+            let lease = job
+                .records
+                .get(&ordinal)
+                .and_then(|record| record.lease())
+                .expect("a lease has a record");
             let shape = lease.shape(job.terms.shape());
             if !shape.fits(&session.free()) {
                 return;
@@ -127,59 +168,110 @@ impl Step<'_> {
             session.holds.ahead.remove(&(granted, job_id, ordinal));
             session.holds.used.add(&shape);
             let job = jobs.get_mut(job_id).expect("a lease is of a job");
-            let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+            let queue = queues
+                .get_mut(&job.terms.queue)
+                .expect("a job's queue exists");
             queue.count_usage(*time_ms, *half_life_ms);
             queue.count(&job.terms.owner, |load| load.used.add(&shape));
-            job.records.get_mut(&ordinal).and_then(|record| record.lease_mut()).expect("a lease has a record").ahead =
-                false;
+            job.records
+                .get_mut(&ordinal)
+                .and_then(|record| record.lease_mut())
+                .expect("a lease has a record")
+                .ahead = false;
         }
     }
 
     /// Decides what the end of an attempt means for its task.
     pub(super) fn conclude(&mut self, mut ending: Ending) -> End {
         self.settle_eviction(&mut ending);
-        let Ending { key, mut fact, killed, retryable, manifest } = ending;
-        let State { jobs, queues, time_ms, .. } = &mut *self.state;
+        let Ending {
+            key,
+            mut fact,
+            killed,
+            retryable,
+            manifest,
+        } = ending;
+        let State {
+            jobs,
+            queues,
+            time_ms,
+            ..
+        } = &mut *self.state;
         let job = jobs.get_mut(key.job_id).expect("an attempt is of a job");
-        let record = job.records.get_mut(&key.ordinal).expect("an attempt has a record");
+        let record = job
+            .records
+            .get_mut(&key.ordinal)
+            .expect("an attempt has a record");
         let (ran, cause, exit_code) = (fact.run_ms, fact.cause, fact.exit_code);
         let succeeded = cause == Cause::ExitCode && exit_code == 0;
         let end = if killed == Some(Cause::Cancelled) || cause == Cause::Cancelled {
             End::Cancelled
         } else if succeeded {
-            if manifest.is_some() { End::Publishing } else { End::Succeeded }
+            if manifest.is_some() {
+                End::Publishing
+            } else {
+                End::Succeeded
+            }
         } else if killed == Some(Cause::Preempted) {
-            End::Retried { not_before_ms: *time_ms }
+            End::Retried {
+                not_before_ms: *time_ms,
+            }
         } else if job.terms.at_most_once || !retryable || killed.is_some() {
             End::Failed
         } else if job.terms.requeues(cause, exit_code) {
             if record.requeues < limits::REQUEUES {
                 record.requeues += 1;
                 // Starts are the shortest back-off apart, so that a task which asks at once can't spin.
-                let wait = if backs_off(cause) { job.terms.min_backoff_ms.saturating_sub(ran) } else { 0 };
-                End::Retried { not_before_ms: *time_ms + wait }
+                let wait = if backs_off(cause) {
+                    job.terms.min_backoff_ms.saturating_sub(ran)
+                } else {
+                    0
+                };
+                End::Retried {
+                    not_before_ms: *time_ms + wait,
+                }
             } else {
-                fact.detail = format!("requeued {} times, which is the limit", limits::REQUEUES).into();
+                fact.detail =
+                    format!("requeued {} times, which is the limit", limits::REQUEUES).into();
                 End::Failed
             }
         } else {
-            let code = if cause == Cause::Signal { fact.signal.saturating_add(128) } else { exit_code };
+            let code = if cause == Cause::Signal {
+                fact.signal.saturating_add(128)
+            } else {
+                exit_code
+            };
             match budget_of(&job.terms.rules, cause, code) {
                 Budget::Own if u32::from(record.failures) < job.terms.retries => {
                     record.failures = record.failures.saturating_add(1);
                     let number = record.failures;
                     if cause == Cause::OutOfMemory {
                         let memory_mib = record.memory_mib.max(job.terms.shape().memory_mib);
-                        let grown = job.terms.rules.iter().map(|rule| rule.next_memory_after(cause, memory_mib)).max();
-                        record.memory_mib = grown.filter(|grown| *grown > memory_mib).unwrap_or(record.memory_mib);
+                        let grown = job
+                            .terms
+                            .rules
+                            .iter()
+                            .map(|rule| rule.next_memory_after(cause, memory_mib))
+                            .max();
+                        record.memory_mib = grown
+                            .filter(|grown| *grown > memory_mib)
+                            .unwrap_or(record.memory_mib);
                     }
-                    End::Retried { not_before_ms: *time_ms + backoff_ms(job, &key, number) }
+                    End::Retried {
+                        not_before_ms: *time_ms + backoff_ms(job, &key, number),
+                    }
                 }
                 Budget::Infrastructure if record.lost < limits::INFRASTRUCTURE_ATTEMPTS => {
                     record.lost += 1;
                     let number = record.lost;
-                    let wait = if backs_off(cause) { backoff_ms(job, &key, number) } else { 0 };
-                    End::Retried { not_before_ms: *time_ms + wait }
+                    let wait = if backs_off(cause) {
+                        backoff_ms(job, &key, number)
+                    } else {
+                        0
+                    };
+                    End::Retried {
+                        not_before_ms: *time_ms + wait,
+                    }
                 }
                 Budget::Own | Budget::Infrastructure | Budget::None => End::Failed,
             }
@@ -192,22 +284,57 @@ impl Step<'_> {
         {
             queue.recent.note(ran);
         }
-        self.record_end(Ending { key, fact, killed, retryable, manifest }, end);
+        self.record_end(
+            Ending {
+                key,
+                fact,
+                killed,
+                retryable,
+                manifest,
+            },
+            end,
+        );
         end
     }
 
     /// Carries out the decision on an attempt.
     pub(super) fn record_end(&mut self, ending: Ending, end: End) {
-        let Ending { key, mut fact, killed, manifest, .. } = ending;
-        let State { jobs, sessions, indexes, index, time_ms, .. } = &mut *self.state;
+        let Ending {
+            key,
+            mut fact,
+            killed,
+            manifest,
+            ..
+        } = ending;
+        let State {
+            jobs,
+            sessions,
+            indexes,
+            index,
+            time_ms,
+            ..
+        } = &mut *self.state;
         let job = jobs.get_mut(key.job_id).expect("an attempt is of a job");
-        let EndedAttempt { cause, exit_code, signal, session, .. } = fact;
+        let EndedAttempt {
+            cause,
+            exit_code,
+            signal,
+            session,
+            ..
+        } = fact;
         match end {
             End::Publishing => {
                 fact.place = TaskPhase::Succeeded;
                 let assigned = sessions.contains_key(&session).then_some((session, *index));
-                let publication = Publication { assigned, fact, manifest: manifest.unwrap_or_default() };
-                let record = job.records.get_mut(&key.ordinal).expect("an attempt has a record");
+                let publication = Publication {
+                    assigned,
+                    fact,
+                    manifest: manifest.unwrap_or_default(),
+                };
+                let record = job
+                    .records
+                    .get_mut(&key.ordinal)
+                    .expect("an attempt has a record");
                 record.phase = Phase::Publishing(Arc::new(publication));
                 job.counts.publishing += 1;
                 if let Some(session) = sessions.get_mut(&session) {
@@ -233,10 +360,17 @@ impl Step<'_> {
             End::Retried { not_before_ms } => {
                 fact.place = TaskPhase::Failed;
                 job.record_fact(key.ordinal, fact);
-                let record = job.records.get_mut(&key.ordinal).expect("an attempt has a record");
+                let record = job
+                    .records
+                    .get_mut(&key.ordinal)
+                    .expect("an attempt has a record");
                 if not_before_ms > *time_ms {
-                    record.phase = Phase::Backoff { until_ms: not_before_ms };
-                    indexes.timers.insert((not_before_ms, key.job_id, key.ordinal));
+                    record.phase = Phase::Backoff {
+                        until_ms: not_before_ms,
+                    };
+                    indexes
+                        .timers
+                        .insert((not_before_ms, key.job_id, key.ordinal));
                     job.counts.backoff += 1;
                 } else {
                     record.phase = Phase::Pending;
@@ -244,10 +378,20 @@ impl Step<'_> {
                 }
             }
         }
-        let broken = end == End::Failed && job.terms.max_failures > 0 && job.counts.failed >= job.terms.max_failures;
-        self.events.push(Event::AttemptEnded { session, key, cause, exit_code, signal, end });
+        let broken = end == End::Failed
+            && job.terms.max_failures > 0
+            && job.counts.failed >= job.terms.max_failures;
+        self.events.push(Event::AttemptEnded {
+            session,
+            key,
+            cause,
+            exit_code,
+            signal,
+            end,
+        });
         if end == End::Publishing {
-            self.events.push(Event::PublicationAssigned { session, key });
+            self.events
+                .push(Event::PublicationAssigned { session, key });
         }
         self.touch_tasks(key.job_id, key.ordinal, 1);
         if broken {
@@ -263,15 +407,25 @@ impl Step<'_> {
             return;
         }
         if self.stop(id, &[Span::run(0, count)]).count > 0 {
-            let reason = format!("{failed} of its tasks failed, as many as its limit of failures allows");
-            self.state.jobs.get_mut(id).expect("it was found").extra_mut().reason = Some(reason.into());
+            let reason =
+                format!("{failed} of its tasks failed, as many as its limit of failures allows");
+            self.state
+                .jobs
+                .get_mut(id)
+                .expect("it was found")
+                .extra_mut()
+                .reason = Some(reason.into());
         }
     }
 }
 
 /// Queues a task again: with the other tasks of its job, or separately if its memory request has grown.
 pub(super) fn requeue(job: &mut Job, indexes: &mut Indexes, id: u64, ordinal: u32) {
-    match job.records.get(&ordinal).map_or(0, |record| record.memory_mib) {
+    match job
+        .records
+        .get(&ordinal)
+        .map_or(0, |record| record.memory_mib)
+    {
         0 => {
             job.tasks.set(ordinal, TaskPhase::Pending);
             job.counts.pending += 1;

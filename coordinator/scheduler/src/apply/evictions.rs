@@ -46,13 +46,25 @@ impl State {
     pub(crate) fn admit_preempt(&self, preempt: &Preempt) -> Result<(), Rejection> {
         let count = |of: fn(&preempt::Claim) -> usize| preempt.claims.iter().map(of).sum::<usize>();
         let most = limits::VICTIMS_IN_AN_ENTRY;
-        Rejection::at_most("claims", count(|claim| claim.victims.len()), most, "the entry evicts {} attempts")?;
-        Rejection::at_most("claims", count(|claim| claim.sessions.len()), most, "the entry claims room for {} tasks")
+        Rejection::at_most(
+            "claims",
+            count(|claim| claim.victims.len()),
+            most,
+            "the entry evicts {} attempts",
+        )?;
+        Rejection::at_most(
+            "claims",
+            count(|claim| claim.sessions.len()),
+            most,
+            "the entry claims room for {} tasks",
+        )
     }
 
     /// Whether a requeue takes the place of a stop: that of a node whose peer has failed, for example at the time limit.
     fn requeue_replaces(&self, job: &Job, cause: Cause) -> bool {
-        cause == Cause::Gang && self.has(Feature::TighterStops) && job.gang().is_some_and(|gang| gang.stopped.is_none())
+        cause == Cause::Gang
+            && self.has(Feature::TighterStops)
+            && job.gang().is_some_and(|gang| gang.stopped.is_none())
     }
 
     /// Whether a requeue holds although its attempt failed before the signal. Jobs ask for one as their time runs out.
@@ -65,11 +77,21 @@ impl State {
 
     /// Refuses a job that may run only once, if its queue's tasks may be evicted.
     pub(super) fn admit_preemptible(&self, job: &JobSubmission) -> Result<(), Rejection> {
-        let name = if job.queue.is_empty() { DEFAULT } else { &job.queue };
-        if !job.at_most_once || !self.queues.get(name).is_some_and(|queue| queue.policy.preemptible) {
+        let name = if job.queue.is_empty() {
+            DEFAULT
+        } else {
+            &job.queue
+        };
+        if !job.at_most_once
+            || !self
+                .queues
+                .get(name)
+                .is_some_and(|queue| queue.policy.preemptible)
+        {
             return Ok(());
         }
-        let message = format!("queue `{name}` is preemptible, so it takes no job that may run at most once");
+        let message =
+            format!("queue `{name}` is preemptible, so it takes no job that may run at most once");
         Err(Rejection::conflict(ErrorReason::PreemptibleQueue, message)
             .field("at_most_once")
             .hint("submit it to another queue, or allow it to be restarted"))
@@ -90,34 +112,55 @@ impl State {
         admit_selection(job, &requeue.tasks)?;
         if job.terms.at_most_once {
             let message = format!("job {id} may run at most once, so it can't be requeued");
-            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message).hint("cancel it, and submit it again"));
+            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message)
+                .hint("cancel it, and submit it again"));
         }
         job.admit_all_nodes(&requeue.tasks, "requeue")?;
         // Tasks that are being evicted or requeued already make no difference: they end as the caller wants.
         let stays = |ordinal: &u32| job.records[ordinal].lease().and_then(|lease| lease.kill);
         if leased(job, &requeue.tasks).iter().any(|ordinal| {
-            stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted || self.requeue_replaces(job, kill.cause))
+            stays(ordinal).is_none_or(|kill| {
+                kill.cause == Cause::Preempted || self.requeue_replaces(job, kill.cause)
+            })
         }) {
             return Ok(());
         }
-        let tasks = if requeue.tasks.is_empty() { "tasks" } else { "selected tasks" };
-        Err(not_running(format!("none of the {tasks} of job {id} is running")))
+        let tasks = if requeue.tasks.is_empty() {
+            "tasks"
+        } else {
+            "selected tasks"
+        };
+        Err(not_running(format!(
+            "none of the {tasks} of job {id} is running"
+        )))
     }
 }
 
 /// The ordinals of the selected tasks that have a lease.
 fn leased(job: &Job, tasks: &[OrdinalRange]) -> BTreeSet<u32> {
     let spans = selected(job, tasks);
-    let within = spans.iter().flat_map(|span| job.records.range(span.first..span.end).filter(|(at, _)| span.has(**at)));
-    within.filter(|(_, record)| record.lease().is_some()).map(|(ordinal, _)| *ordinal).collect()
+    let within = spans.iter().flat_map(|span| {
+        job.records
+            .range(span.first..span.end)
+            .filter(|(at, _)| span.has(**at))
+    });
+    within
+        .filter(|(_, record)| record.lease().is_some())
+        .map(|(ordinal, _)| *ordinal)
+        .collect()
 }
 
 impl<'s> Review<'s> {
     fn new(state: &'s State) -> Self {
         let (mut claimed, mut claims) = (BTreeMap::<&str, Load>::new(), BTreeMap::new());
         for claim in state.sessions.values().flat_map(|session| &session.claims) {
-            let Some(job) = state.jobs.get(claim.job) else { continue };
-            claimed.entry(&job.terms.queue).or_default().lease(&claim.shape, false);
+            let Some(job) = state.jobs.get(claim.job) else {
+                continue;
+            };
+            claimed
+                .entry(&job.terms.queue)
+                .or_default()
+                .lease(&claim.shape, false);
             *claims.entry((claim.job, claim.grown)).or_default() += 1;
         }
         Self {
@@ -136,14 +179,21 @@ impl<'s> Review<'s> {
         let job = state.jobs.get(asked.job_id)?;
         let (name, count) = (&*job.terms.queue, asked.sessions.len() as u32);
         let shape = self.shape_of(job, asked)?;
-        let queue = state.queues.get(name).filter(|queue| queue.may_evict && !queue.paused)?;
+        let queue = state
+            .queues
+            .get(name)
+            .filter(|queue| queue.may_evict && !queue.paused)?;
         let claimed = self.claimed.get(name).copied().unwrap_or_default();
         let mut load = queue.load;
         load.running += claimed.running;
         load.used.add(&claimed.used);
         let allowed = queue
             .room(&load, &shape)
-            .min(queue.quotas.room(&job.terms.owner, &queue.load_of(&job.terms.owner), &shape))
+            .min(
+                queue
+                    .quotas
+                    .room(&job.terms.owner, &queue.load_of(&job.terms.owner), &shape),
+            )
             .min(state.licenses.room(&job.terms.ask.licenses))
             .min((limits::CLAIMS_OF_A_QUEUE as u64).saturating_sub(claimed.running));
         if u64::from(count) > allowed {
@@ -152,11 +202,14 @@ impl<'s> Review<'s> {
 
         let grounds = EvictionRight::new(name, queue, &load.with(&shape, count), &shape);
         let ancestors = state.ancestors(job.text.spec());
-        let (mut staying, mut taken, mut victims) = (self.staying.clone(), BTreeSet::new(), Vec::new());
+        let (mut staying, mut taken, mut victims) =
+            (self.staying.clone(), BTreeSet::new(), Vec::new());
         let mut rooms = BTreeMap::new();
         for key in &asked.victims {
             // An attempt that has ended or is stopping needs no eviction. The check of the room decides.
-            let victim = state.victim(key.job_id, key.ordinal).filter(|victim| victim.key.attempt == key.attempt);
+            let victim = state
+                .victim(key.job_id, key.ordinal)
+                .filter(|victim| victim.key.attempt == key.attempt);
             let Some(victim) = victim else { continue };
             let task = (victim.key.job_id, victim.key.ordinal);
             if self.taken.contains(&task) || !taken.insert(task) {
@@ -171,13 +224,15 @@ impl<'s> Review<'s> {
             for (_, lease) in victim.leases() {
                 self.room(&mut rooms, lease.session)?.0.add(&victim.shape());
             }
-            victims.push((key.job_id, victim.leases().map(|(ordinal, _)| ordinal).collect()));
+            victims.push((
+                key.job_id,
+                victim.leases().map(|(ordinal, _)| ordinal).collect(),
+            ));
         }
         for id in &asked.sessions {
-            state
-                .sessions
-                .get(id)
-                .filter(|session| session.accepts() && job.terms.ask.unmet(&session.about).is_none())?;
+            state.sessions.get(id).filter(|session| {
+                session.accepts() && job.terms.ask.unmet(&session.about).is_none()
+            })?;
             let (room, claimed) = self.room(&mut rooms, *id)?;
             claimed.add(&shape);
             if !claimed.fits(room) {
@@ -198,27 +253,45 @@ impl<'s> Review<'s> {
         let (waiting, memory_mib) = match asked.grown {
             None => (job.counts.pending, 0),
             Some(ordinal) => {
-                let record = job.records.get(&ordinal).filter(|record| matches!(record.phase, Phase::Pending))?;
+                let record = job
+                    .records
+                    .get(&ordinal)
+                    .filter(|record| matches!(record.phase, Phase::Pending))?;
                 (u32::from(record.memory_mib > 0), record.memory_mib)
             }
         };
-        let claims = self.claims.get(&(asked.job_id, asked.grown)).copied().unwrap_or_default();
+        let claims = self
+            .claims
+            .get(&(asked.job_id, asked.grown))
+            .copied()
+            .unwrap_or_default();
         let (count, nodes) = (asked.sessions.len() as u32, job.terms.nodes());
         let waits = job.startable() && count > 0 && claims + count <= waiting.min(job.room());
         let shape = job.terms.ask.shapes.get(asked.alternative as usize)?;
-        let shape = Shape { memory_mib: shape.memory_mib.max(memory_mib), ..*shape };
+        let shape = Shape {
+            memory_mib: shape.memory_mib.max(memory_mib),
+            ..*shape
+        };
         (waits && (nodes <= 1 || count == nodes)).then_some(shape)
     }
 
     /// A session's entry in `rooms`, the copy that one claim changes.
-    fn room<'r>(&self, rooms: &'r mut BTreeMap<u64, (Shape, Shape)>, id: u64) -> Option<&'r mut (Shape, Shape)> {
+    fn room<'r>(
+        &self,
+        rooms: &'r mut BTreeMap<u64, (Shape, Shape)>,
+        id: u64,
+    ) -> Option<&'r mut (Shape, Shape)> {
         let session = self.state.sessions.get(&id)?;
         let from_state = || {
             let mut room = session.free();
             room.add(&self.state.leaving(session).0);
             (room, session.claimed())
         };
-        Some(rooms.entry(id).or_insert_with(|| self.rooms.get(&id).copied().unwrap_or_else(from_state)))
+        Some(
+            rooms
+                .entry(id)
+                .or_insert_with(|| self.rooms.get(&id).copied().unwrap_or_else(from_state)),
+        )
     }
 }
 
@@ -226,9 +299,17 @@ impl Step<'_> {
     /// Returns the number of tasks that got a claim.
     pub fn preempt(&mut self, preempt: &Preempt) -> Outcome {
         for release in &preempt.releases {
-            let Some(session) = self.state.sessions.get_mut(&release.session) else { continue };
+            let Some(session) = self.state.sessions.get_mut(&release.session) else {
+                continue;
+            };
             for _ in 0..release.count {
-                let Some(newest) = session.claims.iter().rposition(|claim| claim.job == release.job_id) else { break };
+                let Some(newest) = session
+                    .claims
+                    .iter()
+                    .rposition(|claim| claim.job == release.job_id)
+                else {
+                    break;
+                };
                 session.claims.remove(newest);
             }
         }
@@ -236,8 +317,11 @@ impl Step<'_> {
             return Outcome::Count(0);
         }
         let mut review = Review::new(self.state);
-        let approved: Vec<_> =
-            preempt.claims.iter().filter_map(|asked| Some((asked, review.approve(asked)?))).collect();
+        let approved: Vec<_> = preempt
+            .claims
+            .iter()
+            .filter_map(|asked| Some((asked, review.approve(asked)?)))
+            .collect();
         let mut count = 0;
         for (asked, ValidClaim { shape, victims }) in approved {
             for (victim, ordinals) in victims {
@@ -245,9 +329,19 @@ impl Step<'_> {
             }
             for id in &asked.sessions {
                 let until_ms = self.state.leaving(&self.state.sessions[id]).1;
-                let claim =
-                    Claim { job: asked.job_id, shape, alternative: asked.alternative, grown: asked.grown, until_ms };
-                self.state.sessions.get_mut(id).expect("it was looked up").claims.push(claim);
+                let claim = Claim {
+                    job: asked.job_id,
+                    shape,
+                    alternative: asked.alternative,
+                    grown: asked.grown,
+                    until_ms,
+                };
+                self.state
+                    .sessions
+                    .get_mut(id)
+                    .expect("it was looked up")
+                    .claims
+                    .push(claim);
                 count += 1;
             }
         }
@@ -255,56 +349,135 @@ impl Step<'_> {
     }
 
     fn evict(&mut self, id: u64, ordinals: &[u32], claimant: u64) {
-        let State { jobs, queues, time_ms, .. } = &mut *self.state;
-        let by = jobs.get(claimant).expect("it was looked up").terms.queue.clone();
+        let State {
+            jobs,
+            queues,
+            time_ms,
+            ..
+        } = &mut *self.state;
+        let by = jobs
+            .get(claimant)
+            .expect("it was looked up")
+            .terms
+            .queue
+            .clone();
         let job = jobs.get_mut(id).expect("it was looked up");
-        let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+        let queue = queues
+            .get_mut(&job.terms.queue)
+            .expect("a job's queue exists");
         // An attempt that is stopping anyway only loses some of its grace.
-        if ordinals.iter().any(|ordinal| job.records[ordinal].lease().is_some_and(|lease| lease.kill.is_none())) {
+        if ordinals.iter().any(|ordinal| {
+            job.records[ordinal]
+                .lease()
+                .is_some_and(|lease| lease.kill.is_none())
+        }) {
             queue.losses.evictions += 1;
             let extra = job.extra_mut();
             extra.losses.evictions += 1;
             extra.evicted_for = claimant;
         }
-        let eviction = Eviction { claimant, by, since_ms: *time_ms, max_grace_ms: queue.policy.max_grace_ms };
+        let eviction = Eviction {
+            claimant,
+            by,
+            since_ms: *time_ms,
+            max_grace_ms: queue.policy.max_grace_ms,
+        };
         self.ask_to_yield(id, ordinals.iter().copied(), &eviction);
     }
 
     pub fn requeue_tasks(&mut self, requeue: &RequeueTasks) -> Outcome {
-        let ordinals = leased(self.state.jobs.get(requeue.job_id).expect("it was looked up"), &requeue.tasks);
-        let by = requeue.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();
-        let eviction = Eviction { claimant: 0, by, since_ms: self.state.time_ms, max_grace_ms: 0 };
+        let ordinals = leased(
+            self.state
+                .jobs
+                .get(requeue.job_id)
+                .expect("it was looked up"),
+            &requeue.tasks,
+        );
+        let by = requeue
+            .request
+            .as_ref()
+            .map_or("", |request| cut(&request.owner, limits::NAME_BYTES))
+            .into();
+        let eviction = Eviction {
+            claimant: 0,
+            by,
+            since_ms: self.state.time_ms,
+            max_grace_ms: 0,
+        };
         self.ask_to_yield(requeue.job_id, ordinals, &eviction);
         Outcome::Job(requeue.job_id)
     }
 
     /// Bounds the grace of the tasks that a cancel has stopped.
     pub(super) fn limit_grace(&mut self, id: u64, cancel: &CancelTasks) {
-        let Some(max_grace_ms) = cancel.max_grace_ms else { return };
-        let ordinals = leased(self.state.jobs.get(id).expect("it was looked up"), &cancel.tasks);
-        let by = cancel.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();
-        let bound = Eviction { claimant: 0, by, since_ms: self.state.time_ms, max_grace_ms: max_grace_ms.max(1) };
+        let Some(max_grace_ms) = cancel.max_grace_ms else {
+            return;
+        };
+        let ordinals = leased(
+            self.state.jobs.get(id).expect("it was looked up"),
+            &cancel.tasks,
+        );
+        let by = cancel
+            .request
+            .as_ref()
+            .map_or("", |request| cut(&request.owner, limits::NAME_BYTES))
+            .into();
+        let bound = Eviction {
+            claimant: 0,
+            by,
+            since_ms: self.state.time_ms,
+            max_grace_ms: max_grace_ms.max(1),
+        };
         self.ask_to_yield(id, ordinals, &bound);
     }
 
     /// Asks leased tasks of a job to stop with the cause `preempted`, or tightens a stop that has begun.
-    pub(super) fn ask_to_yield(&mut self, id: u64, ordinals: impl IntoIterator<Item = u32>, eviction: &Eviction) {
+    pub(super) fn ask_to_yield(
+        &mut self,
+        id: u64,
+        ordinals: impl IntoIterator<Item = u32>,
+        eviction: &Eviction,
+    ) {
         let replaces = eviction.is_requeue()
-            && self.state.requeue_replaces(self.state.jobs.get(id).expect("it was looked up"), Cause::Gang);
+            && self.state.requeue_replaces(
+                self.state.jobs.get(id).expect("it was looked up"),
+                Cause::Gang,
+            );
         let State { jobs, index, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
         for ordinal in ordinals {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
-            let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
+            let key = AttemptKey {
+                job_id: id,
+                ordinal,
+                attempt: record.attempt,
+            };
             let replaces = replaces && record.eviction.is_none();
-            record.lease_mut().and_then(|lease| lease.kill.take_if(|kill| replaces && kill.cause == Cause::Gang));
+            record.lease_mut().and_then(|lease| {
+                lease
+                    .kill
+                    .take_if(|kill| replaces && kill.cause == Cause::Gang)
+            });
             let tighter = eviction.after(record.eviction.as_deref());
-            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none() || tighter.is_some()) else {
+            let Some(lease) = record
+                .lease_mut()
+                .filter(|lease| lease.kill.is_none() || tighter.is_some())
+            else {
                 continue;
             };
             let cause = lease.kill.map_or(Cause::Preempted, |kill| kill.cause);
-            let is_first = lease.kill.replace(Kill { index: *index, cause }).is_none();
-            self.events.push(Event::KillAsked { session: lease.session, key, cause });
+            let is_first = lease
+                .kill
+                .replace(Kill {
+                    index: *index,
+                    cause,
+                })
+                .is_none();
+            self.events.push(Event::KillAsked {
+                session: lease.session,
+                key,
+                cause,
+            });
             record.evictions += u16::from(is_first && !eviction.is_requeue());
             record.eviction = Some(Box::new(tighter.unwrap_or_else(|| eviction.clone())));
         }
@@ -314,9 +487,14 @@ impl Step<'_> {
     /// Decides whether an eviction or a requeue ended an attempt. If so, `killed` stays `Preempted`. If the attempt
     /// ended before the signal, `killed` is cleared, and the end counts as any other.
     pub(super) fn settle_eviction(&mut self, ending: &mut Ending) {
-        let Ending { key, fact, killed, .. } = ending;
+        let Ending {
+            key, fact, killed, ..
+        } = ending;
         // A worker of an older release reports any stop that it doesn't know as a cancel.
-        let mut was_stopped = matches!(fact.cause, Cause::Preempted | Cause::Cancelled | Cause::Gang);
+        let mut was_stopped = matches!(
+            fact.cause,
+            Cause::Preempted | Cause::Cancelled | Cause::Gang
+        );
         if *killed == Some(Cause::Preempted) {
             if was_stopped || matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
                 self.count_lost_cpu(key, fact.cpu_ms);
@@ -326,14 +504,26 @@ impl Step<'_> {
                 *killed = None;
             }
         }
-        let job = self.state.jobs.get_mut(key.job_id).expect("an attempt is of a job");
-        let eviction = job.records.get_mut(&key.ordinal).expect("an attempt has a record").eviction.take();
-        if let Some(eviction) = eviction.filter(|_| was_stopped && *killed == Some(Cause::Preempted)) {
+        let job = self
+            .state
+            .jobs
+            .get_mut(key.job_id)
+            .expect("an attempt is of a job");
+        let eviction = job
+            .records
+            .get_mut(&key.ordinal)
+            .expect("an attempt has a record")
+            .eviction
+            .take();
+        if let Some(eviction) =
+            eviction.filter(|_| was_stopped && *killed == Some(Cause::Preempted))
+        {
             let detail = match &*fact.detail {
                 "" => eviction.describe(),
                 detail => format!("{}; {detail}", eviction.describe()),
             };
-            (fact.cause, fact.detail) = (Cause::Preempted, cut(&detail, limits::DETAIL_BYTES).into());
+            (fact.cause, fact.detail) =
+                (Cause::Preempted, cut(&detail, limits::DETAIL_BYTES).into());
         }
     }
 
@@ -342,9 +532,17 @@ impl Step<'_> {
         if self.state.max_grace_ms(key).is_none() {
             return;
         }
-        let job = self.state.jobs.get_mut(key.job_id).expect("an attempt is of a job");
+        let job = self
+            .state
+            .jobs
+            .get_mut(key.job_id)
+            .expect("an attempt is of a job");
         if !job.terms.has_checkpoint {
-            let queue = self.state.queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+            let queue = self
+                .state
+                .queues
+                .get_mut(&job.terms.queue)
+                .expect("a job's queue exists");
             for losses in [&mut queue.losses, &mut job.extra_mut().losses] {
                 losses.cpu_ms = losses.cpu_ms.saturating_add(cpu_ms);
             }

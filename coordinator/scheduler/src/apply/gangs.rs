@@ -21,33 +21,53 @@ use crate::{
 impl State {
     /// The number of nodes of a job that its queue's limits, its owner's quota and the licenses allow now.
     pub(crate) fn room_for_nodes(&self, job: &Job) -> u64 {
-        let Some(queue) = self.queues.get(&job.terms.queue) else { return 0 };
+        let Some(queue) = self.queues.get(&job.terms.queue) else {
+            return 0;
+        };
         let (owner, shape) = (&job.terms.owner, job.terms.shape());
         let by_quota = queue.quotas.room(owner, &queue.load_of(owner), shape);
-        queue.room(&queue.load, shape).min(by_quota).min(self.licenses.room(&job.terms.ask.licenses))
+        queue
+            .room(&queue.load, shape)
+            .min(by_quota)
+            .min(self.licenses.room(&job.terms.ask.licenses))
     }
 
     /// Whether every node of a job can start on its session. This covers all that the grant of a single task checks.
     fn can_grant_gang(&self, grant: &GrantGang) -> bool {
-        let Some(job) = self.jobs.get(grant.job_id).filter(|job| job.ready()) else { return false };
-        let Some(first) = grant.sessions.first().and_then(|id| self.sessions.get(id)) else { return false };
+        let Some(job) = self.jobs.get(grant.job_id).filter(|job| job.ready()) else {
+            return false;
+        };
+        let Some(first) = grant.sessions.first().and_then(|id| self.sessions.get(id)) else {
+            return false;
+        };
         let (ask, nodes) = (&job.terms.ask, job.terms.nodes() as usize);
         let has_room = |session: &Session| {
             session.accepts()
-                && (&session.about.pool, session.about.zone()) == (&first.about.pool, first.about.zone())
+                && (&session.about.pool, session.about.zone())
+                    == (&first.about.pool, first.about.zone())
                 && ask.unmet(&session.about).is_none()
                 && ask.shape().fits(&session.room_for(grant.job_id))
         };
         grant.sessions.len() == nodes
             && grant.sessions.iter().collect::<BTreeSet<_>>().len() == nodes
-            && grant.sessions.iter().all(|id| self.sessions.get(id).is_some_and(has_room))
-            && self.queues.get(&job.terms.queue).is_some_and(|queue| !queue.paused)
+            && grant
+                .sessions
+                .iter()
+                .all(|id| self.sessions.get(id).is_some_and(has_room))
+            && self
+                .queues
+                .get(&job.terms.queue)
+                .is_some_and(|queue| !queue.paused)
             && self.room_for_nodes(job) >= nodes as u64
             && !(ask.has_outputs && self.holds_up_outputs(&job.terms.owner))
     }
 
     fn release_gang_reservation(&mut self, job: u64) {
-        let pool = self.gang_reservations.iter().find(|(_, kept)| kept.job == job).map(|(pool, _)| pool.clone());
+        let pool = self
+            .gang_reservations
+            .iter()
+            .find(|(_, kept)| kept.job == job)
+            .map(|(pool, _)| pool.clone());
         if let Some(pool) = pool {
             self.gang_reservations.remove(&pool);
         }
@@ -61,8 +81,17 @@ impl Step<'_> {
         }
         let job_id = grant.job_id;
         for (rank, session) in (0..).zip(grant.sessions.iter().copied()) {
-            let run = GrantRun { session, job_id, tasks: Some(OrdinalRange::run(rank, 1)), ..GrantRun::default() };
-            assert_eq!(self.grant_run(&run), 1, "node {rank} of job {job_id} was checked");
+            let run = GrantRun {
+                session,
+                job_id,
+                tasks: Some(OrdinalRange::run(rank, 1)),
+                ..GrantRun::default()
+            };
+            assert_eq!(
+                self.grant_run(&run),
+                1,
+                "node {rank} of job {job_id} was checked"
+            );
         }
         self.state.release_gang_reservation(job_id);
         let now_ms = self.state.time_ms;
@@ -81,26 +110,49 @@ impl Step<'_> {
     pub fn reserve_gang(&mut self, reserve: &ReserveGang) -> Outcome {
         let state = &mut *self.state;
         if reserve.job_id == 0 || state.has(Feature::Reservations) {
-            return Outcome::Count(state.gang_reservations.remove(reserve.pool.as_str()).is_some().into());
+            return Outcome::Count(
+                state
+                    .gang_reservations
+                    .remove(reserve.pool.as_str())
+                    .is_some()
+                    .into(),
+            );
         }
-        let is_there = |session: &Session| session.about.pool == reserve.pool && session.about.zone() == reserve.zone;
-        let waits = |job: &Job| job.awaits_nodes() && reserve.sessions.len() <= job.terms.nodes() as usize;
+        let is_there = |session: &Session| {
+            session.about.pool == reserve.pool && session.about.zone() == reserve.zone
+        };
+        let waits =
+            |job: &Job| job.awaits_nodes() && reserve.sessions.len() <= job.terms.nodes() as usize;
         if !state.jobs.get(reserve.job_id).is_some_and(waits)
-            || !reserve.sessions.iter().all(|id| state.sessions.get(id).is_some_and(is_there))
+            || !reserve
+                .sessions
+                .iter()
+                .all(|id| state.sessions.get(id).is_some_and(is_there))
         {
             return Outcome::Count(0);
         }
         state.release_gang_reservation(reserve.job_id);
         let (zone, sessions) = (reserve.zone.as_str().into(), reserve.sessions.clone());
-        let reservation = GangReservation { job: reserve.job_id, zone, sessions };
-        state.gang_reservations.insert(reserve.pool.as_str().into(), reservation);
+        let reservation = GangReservation {
+            job: reserve.job_id,
+            zone,
+            sessions,
+        };
+        state
+            .gang_reservations
+            .insert(reserve.pool.as_str().into(), reservation);
         Outcome::Count(1)
     }
 
     /// Notes that a node has staged its inputs; the last one starts all. Returns false if the session has no such node.
     pub(super) fn node_ready(&mut self, session: u64, key: &AttemptKey, ready: &NodeReady) -> bool {
         let (id, rank) = (key.job_id, key.ordinal);
-        let gang = self.state.jobs.get(id).and_then(Job::gang).filter(|_| self.state.holds(session, key));
+        let gang = self
+            .state
+            .jobs
+            .get(id)
+            .and_then(Job::gang)
+            .filter(|_| self.state.holds(session, key));
         let Some(gang) = gang else { return false };
         // A restarted agent stages again and repeats its report, perhaps with another port.
         if gang.is_stopping() || !gang.addresses[rank as usize].is_empty() {
@@ -119,10 +171,17 @@ impl Step<'_> {
         }
         if gang.has_started() {
             let records = &self.state.jobs.get(id).expect("it was found").records;
-            self.events.extend(records.iter().filter_map(|(ordinal, record)| {
-                let session = record.lease().filter(|lease| lease.kill.is_none())?.session;
-                Some(Event::NodeStarts { session, key: AttemptKey { ordinal: *ordinal, ..*key } })
-            }));
+            self.events
+                .extend(records.iter().filter_map(|(ordinal, record)| {
+                    let session = record.lease().filter(|lease| lease.kill.is_none())?.session;
+                    Some(Event::NodeStarts {
+                        session,
+                        key: AttemptKey {
+                            ordinal: *ordinal,
+                            ..*key
+                        },
+                    })
+                }));
         }
         self.touch(id);
         true
@@ -131,12 +190,20 @@ impl Step<'_> {
     /// Stops an attempt whose nodes were not all ready in time.
     pub(super) fn end_barrier(&mut self, id: u64) {
         let addresses = (0..).zip(&self.gang_mut(id).addresses);
-        let late: Vec<u32> = addresses.filter(|(_, address)| address.is_empty()).map(|(rank, _)| rank).collect();
+        let late: Vec<u32> = addresses
+            .filter(|(_, address)| address.is_empty())
+            .map(|(rank, _)| rank)
+            .collect();
         self.fail_unready(id, &late);
     }
 
     fn gang_mut(&mut self, id: u64) -> &mut Gang {
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
-        Arc::make_mut(job.extra_mut().gang.as_mut().expect("a node belongs to an attempt"))
+        Arc::make_mut(
+            job.extra_mut()
+                .gang
+                .as_mut()
+                .expect("a node belongs to an attempt"),
+        )
     }
 }

@@ -20,8 +20,17 @@ use crate::{
 
 impl State {
     pub(crate) fn admit_grants(&self, grants: &GrantTasks) -> Result<(), Rejection> {
-        let tasks: u64 = grants.runs.iter().map(|run| run.tasks.map_or(0, |tasks| u64::from(tasks.count))).sum();
-        Rejection::at_most("runs", tasks, limits::GRANTS_IN_AN_ENTRY as u64, "the entry grants {} tasks")
+        let tasks: u64 = grants
+            .runs
+            .iter()
+            .map(|run| run.tasks.map_or(0, |tasks| u64::from(tasks.count)))
+            .sum();
+        Rejection::at_most(
+            "runs",
+            tasks,
+            limits::GRANTS_IN_AN_ENTRY as u64,
+            "the entry grants {} tasks",
+        )
     }
 }
 
@@ -43,16 +52,39 @@ impl Step<'_> {
 
     pub(super) fn grant_run(&mut self, run: &GrantRun) -> u32 {
         let Some(range) = &run.tasks else { return 0 };
-        let held_up = |job: &Job| job.terms.ask.has_outputs && self.state.holds_up_outputs(&job.terms.owner);
-        if self.state.jobs.get(run.job_id).is_none_or(|job| !job.startable() || held_up(job)) {
+        let held_up =
+            |job: &Job| job.terms.ask.has_outputs && self.state.holds_up_outputs(&job.terms.owner);
+        if self
+            .state
+            .jobs
+            .get(run.job_id)
+            .is_none_or(|job| !job.startable() || held_up(job))
+        {
             return 0;
         }
         let binds_queues = self.state.has(Feature::QueueWorkers);
-        let State { jobs, sessions, queues, licenses, indexes, index, time_ms, wall_ms, half_life_ms, .. } =
-            &mut *self.state;
-        let Some(session) = sessions.get_mut(&run.session).filter(|session| session.accepts()) else { return 0 };
+        let State {
+            jobs,
+            sessions,
+            queues,
+            licenses,
+            indexes,
+            index,
+            time_ms,
+            wall_ms,
+            half_life_ms,
+            ..
+        } = &mut *self.state;
+        let Some(session) = sessions
+            .get_mut(&run.session)
+            .filter(|session| session.accepts())
+        else {
+            return 0;
+        };
         let job = jobs.get_mut(run.job_id).expect("it was found");
-        let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+        let queue = queues
+            .get_mut(&job.terms.queue)
+            .expect("a job's queue exists");
         let ask = job.terms.ask.clone();
         let unmet = ask.unmet(&session.about).filter(|unmet| match unmet {
             UnmetRequirement::Constraint(_) => true,
@@ -117,15 +149,24 @@ impl Granting<'_> {
         let shape = self.ask.shapes[self.alternative];
         let mut granted = Vec::new();
         if let Some(memory_mib) = self.grown_at(first) {
-            let shape = Shape { memory_mib: shape.memory_mib.max(memory_mib), ..shape };
+            let shape = Shape {
+                memory_mib: shape.memory_mib.max(memory_mib),
+                ..shape
+            };
             if self.grant_one(first, &shape) {
-                self.indexes.set_grown(self.id, self.job, first, memory_mib, false);
+                self.indexes
+                    .set_grown(self.id, self.job, first, memory_mib, false);
                 granted.push((first, 1));
             }
             return granted;
         }
         let mut at = first;
-        while let Some((run, count)) = self.job.tasks.next(at, TaskPhase::Pending).filter(|(run, _)| *run < end) {
+        while let Some((run, count)) = self
+            .job
+            .tasks
+            .next(at, TaskPhase::Pending)
+            .filter(|(run, _)| *run < end)
+        {
             let stop = end.min(run + count);
             let mut ordinal = run;
             while ordinal < stop && self.grant_one(ordinal, &shape) {
@@ -147,7 +188,8 @@ impl Granting<'_> {
     /// The memory in MiB of a queued task whose request has grown beyond its job's.
     fn grown_at(&self, ordinal: u32) -> Option<u64> {
         let record = self.job.records.get(&ordinal)?;
-        (matches!(record.phase, Phase::Pending) && record.memory_mib > 0).then_some(record.memory_mib)
+        (matches!(record.phase, Phase::Pending) && record.memory_mib > 0)
+            .then_some(record.memory_mib)
     }
 
     /// Grants one task; returns false if the job, queue, quota, licenses or worker have no room for it.
@@ -165,8 +207,10 @@ impl Granting<'_> {
         }
         let fits = shape.fits(&session.room_for(self.id));
         // A task that needs a license isn't granted ahead: it would hold the license without running.
-        let may_wait = !job.terms.at_most_once && self.ask.licenses.is_empty() && session.claims.is_empty();
-        let ahead_allowed = self.may_be_ahead && may_wait && session.holds.ahead.len() < limits::AHEAD;
+        let may_wait =
+            !job.terms.at_most_once && self.ask.licenses.is_empty() && session.claims.is_empty();
+        let ahead_allowed =
+            self.may_be_ahead && may_wait && session.holds.ahead.len() < limits::AHEAD;
         if !fits && !ahead_allowed {
             return false;
         }
@@ -185,7 +229,10 @@ impl Granting<'_> {
             pinned: (shape != self.ask.shape()).then(|| Box::new(*shape)),
         };
         let resources = lease.pinned.as_deref().map(|shape| (*shape).into());
-        let grown = job.records.get(&ordinal).is_some_and(|record| record.memory_mib > 0);
+        let grown = job
+            .records
+            .get(&ordinal)
+            .is_some_and(|record| record.memory_mib > 0);
         match job.records.get_mut(&ordinal) {
             Some(record) => (record.attempt, record.phase) = (attempt, Phase::Leased(lease)),
             None => {
@@ -202,21 +249,37 @@ impl Granting<'_> {
                 job.records.insert(ordinal, record);
             }
         }
-        *(if grown { &mut job.counts.grown } else { &mut job.counts.pending }) -= 1;
+        *(if grown {
+            &mut job.counts.grown
+        } else {
+            &mut job.counts.pending
+        }) -= 1;
         job.counts.leased += 1;
         self.licenses.take(&self.ask.licenses);
-        self.queue.reservation.take_if(|kept| kept.job == self.id && kept.sessions.contains(&self.session_id));
+        self.queue
+            .reservation
+            .take_if(|kept| kept.job == self.id && kept.sessions.contains(&self.session_id));
         job.highest_attempt = job.highest_attempt.max(attempt);
         session.holds.leases.insert((self.id, ordinal));
-        self.queue.count(&job.terms.owner, |load| load.lease(shape, !fits));
+        self.queue
+            .count(&job.terms.owner, |load| load.lease(shape, !fits));
         if fits {
             session.holds.used.add(shape);
             session.use_claim(self.id, shape);
         } else {
             session.holds.ahead.insert((self.index, self.id, ordinal));
         }
-        let key = AttemptKey { job_id: self.id, ordinal, attempt };
-        self.events.push(Event::Granted { session: self.session_id, key, ahead: !fits, resources });
+        let key = AttemptKey {
+            job_id: self.id,
+            ordinal,
+            attempt,
+        };
+        self.events.push(Event::Granted {
+            session: self.session_id,
+            key,
+            ahead: !fits,
+            resources,
+        });
         true
     }
 }

@@ -14,9 +14,14 @@ impl State {
                 format!("job {} has ended and can't be {verb}", hold.job_id),
             ));
         }
-        let only_by_cost = self.jobs.get(hold.job_id).filter(|job| !hold.hold && !job.held);
+        let only_by_cost = self
+            .jobs
+            .get(hold.job_id)
+            .filter(|job| !hold.hold && !job.held);
         match only_by_cost.and_then(|job| self.reason_of_max_cost(hold.job_id, job)) {
-            Some(reason) => Err(Rejection::conflict(ErrorReason::MaxCostReached, reason.detail).hint(reason.advice)),
+            Some(reason) => Err(
+                Rejection::conflict(ErrorReason::MaxCostReached, reason.detail).hint(reason.advice),
+            ),
             None => Ok(()),
         }
     }

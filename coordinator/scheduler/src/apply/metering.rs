@@ -25,17 +25,29 @@ impl State {
     /// The log time from which a `Tick` charges what runs; `None` while nothing with a price does.
     pub fn next_metering_ms(&self) -> Option<u64> {
         // A metering looks at every worker, so large grids pause a millisecond for each.
-        self.meter.due_ms.map(|due_ms| due_ms.max(self.meter.attempts_ms + self.sessions.len() as u64))
+        self.meter
+            .due_ms
+            .map(|due_ms| due_ms.max(self.meter.attempts_ms + self.sessions.len() as u64))
     }
 
     fn meter_within(&mut self, interval_ms: u64) {
         let due_ms = self.time_ms + interval_ms;
-        self.meter.due_ms = Some(self.meter.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
+        self.meter.due_ms = Some(
+            self.meter
+                .due_ms
+                .map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)),
+        );
     }
 
     fn metering_interval_ms(&self, job: &Job) -> u64 {
-        let has_budget = Scope::paying_for(&job.terms).iter().any(|scope| !self.budgets.of(scope).is_empty());
-        if has_budget || job.terms.max_cost_nanos > 0 { LIMITED_INTERVAL_MS } else { UNLIMITED_INTERVAL_MS }
+        let has_budget = Scope::paying_for(&job.terms)
+            .iter()
+            .any(|scope| !self.budgets.of(scope).is_empty());
+        if has_budget || job.terms.max_cost_nanos > 0 {
+            LIMITED_INTERVAL_MS
+        } else {
+            UNLIMITED_INTERVAL_MS
+        }
     }
 
     /// Schedules the metering of an attempt that has started.
@@ -51,11 +63,18 @@ impl State {
 
     /// The hourly price of all workers, and of the pools' machines that have none, in millionths.
     fn price_of_machines(&self) -> u64 {
-        let workers = self.sessions.values().filter_map(|session| self.price_of(&session.about));
+        let workers = self
+            .sessions
+            .values()
+            .filter_map(|session| self.price_of(&session.about));
         let others = self.pools.values().flat_map(|pool| {
-            let alone = pool.machines.iter().filter(|(name, machine)| self.session_on(name, machine).is_none());
+            let alone = pool
+                .machines
+                .iter()
+                .filter(|(name, machine)| self.session_on(name, machine).is_none());
             // A group's machine exists once the fleet has named it. Until then its start may be refused again and again.
-            let launched = alone.filter(|(_, machine)| machine.group.is_empty() || machine.worker.is_some());
+            let launched =
+                alone.filter(|(_, machine)| machine.group.is_empty() || machine.worker.is_some());
             launched.filter_map(|(_, machine)| pool.expected_price(pool.group(&machine.group)?))
         });
         workers.chain(others).fold(0, u64::saturating_add)
@@ -69,9 +88,10 @@ impl Step<'_> {
             return;
         }
         match command {
-            Command::SetPool(_) | Command::DeclarePool(_) | Command::NotePrices(_) | Command::SetBudget(_) => {
-                self.meter()
-            }
+            Command::SetPool(_)
+            | Command::DeclarePool(_)
+            | Command::NotePrices(_)
+            | Command::SetBudget(_) => self.meter(),
             Command::OpenSession(_)
             | Command::ExpireSession(_)
             | Command::StartMachines(_)
@@ -86,7 +106,10 @@ impl Step<'_> {
             Command::SetJob(set) if set.max_cost_nanos.is_some() => {}
             // A leader that has stalled may propose grants before the overdue tick.
             Command::Tick(_) | Command::GrantTasks(_) | Command::GrantGang(_)
-                if self.state.next_metering_ms().is_some_and(|due_ms| due_ms <= self.state.time_ms) =>
+                if self
+                    .state
+                    .next_metering_ms()
+                    .is_some_and(|due_ms| due_ms <= self.state.time_ms) =>
             {
                 self.meter();
                 return self.settle();
@@ -122,37 +145,63 @@ impl Step<'_> {
         let since_ms = std::mem::replace(&mut self.state.meter.attempts_ms, now_ms);
         let mut costs = BTreeMap::<u64, u64>::new();
         for session in self.state.sessions.values() {
-            let Some(price) = self.state.price_of(&session.about) else { continue };
+            let Some(price) = self.state.price_of(&session.about) else {
+                continue;
+            };
             for (id, ordinal) in &session.holds.leases {
                 let job = self.state.jobs.get(*id).expect("a lease is of a job");
-                let Some(lease) = job.records[ordinal].lease().filter(|lease| lease.start_ms.is_some()) else {
+                let Some(lease) = job.records[ordinal]
+                    .lease()
+                    .filter(|lease| lease.start_ms.is_some())
+                else {
                     continue;
                 };
                 let span_ms = run_ms_at(lease, since_ms)..run_ms_at(lease, now_ms);
                 let sum = costs.entry(*id).or_default();
-                *sum = sum.saturating_add(cost_nanos(price, share(job, lease, &session.about), span_ms));
+                *sum = sum.saturating_add(cost_nanos(
+                    price,
+                    share(job, lease, &session.about),
+                    span_ms,
+                ));
             }
         }
         for (id, nanos) in costs {
             self.charge_job(id, nanos);
-            let interval_ms = self.state.metering_interval_ms(self.state.jobs.get(id).expect("it was found"));
+            let interval_ms = self
+                .state
+                .metering_interval_ms(self.state.jobs.get(id).expect("it was found"));
             self.state.meter_within(interval_ms);
         }
     }
 
     /// Charges the part of an ended attempt's run time that no metering has charged.
-    pub(super) fn charge(&mut self, about: &WorkerDescriptor, id: u64, lease: &Lease, fact: &EndedAttempt) {
+    pub(super) fn charge(
+        &mut self,
+        about: &WorkerDescriptor,
+        id: u64,
+        lease: &Lease,
+        fact: &EndedAttempt,
+    ) {
         let state = &*self.state;
-        let Some(price) = state.price_of(about) else { return };
-        let (Some(start_ms), Some(job)) = (fact.start_ms, state.jobs.get(id)) else { return };
-        let between = |from_ms: i64, to_ms: i64| u64::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(0);
+        let Some(price) = state.price_of(about) else {
+            return;
+        };
+        let (Some(start_ms), Some(job)) = (fact.start_ms, state.jobs.get(id)) else {
+            return;
+        };
+        let between =
+            |from_ms: i64, to_ms: i64| u64::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(0);
         // The run time comes from the worker's clock, which may be wrong, so the lease's age caps it.
         let mut age_ms = state.time_ms.saturating_sub(lease.granted_ms);
         if state.has(Feature::Budgets) {
             // Log time stands still without a leader. That time counts if both the worker and the leader have seen it pass.
-            age_ms = age_ms.max(fact.run_ms.min(between(lease.granted_wall_ms, state.wall_ms)));
+            age_ms = age_ms.max(
+                fact.run_ms
+                    .min(between(lease.granted_wall_ms, state.wall_ms)),
+            );
         }
-        let span_ms = run_ms_at(lease, state.meter.attempts_ms)..between(start_ms, fact.end_ms).min(age_ms);
+        let span_ms =
+            run_ms_at(lease, state.meter.attempts_ms)..between(start_ms, fact.end_ms).min(age_ms);
         self.charge_job(id, cost_nanos(price, share(job, lease, about), span_ms));
     }
 
@@ -181,16 +230,22 @@ impl Step<'_> {
 
 /// The time for which an attempt had been known to run at a log time.
 fn run_ms_at(lease: &Lease, time_ms: u64) -> u64 {
-    lease.start_ms.map_or(0, |_| time_ms.saturating_sub(lease.granted_ms + u64::from(lease.start_delay_ms)))
+    lease.start_ms.map_or(0, |_| {
+        time_ms.saturating_sub(lease.granted_ms + u64::from(lease.start_delay_ms))
+    })
 }
 
 /// An attempt's share of its machine, in millionths.
 fn share(job: &Job, lease: &Lease, about: &WorkerDescriptor) -> u64 {
-    lease.shape(job.terms.shape()).millionths_of(&about.capacity)
+    lease
+        .shape(job.terms.shape())
+        .millionths_of(&about.capacity)
 }
 
 /// The cost of a share of an hourly price, both in millionths. The costs of adjacent spans add up without rounding error.
 fn cost_nanos(price: u64, share: u64, span_ms: Range<u64>) -> u64 {
-    let until = |ms: u64| (u128::from(price) * u128::from(share)).saturating_mul(ms.into()) / 1_000 / 3_600_000;
+    let until = |ms: u64| {
+        (u128::from(price) * u128::from(share)).saturating_mul(ms.into()) / 1_000 / 3_600_000
+    };
     u64::try_from(until(span_ms.end).saturating_sub(until(span_ms.start))).unwrap_or(u64::MAX)
 }

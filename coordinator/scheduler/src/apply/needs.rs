@@ -16,7 +16,12 @@ impl State {
             return Err(Rejection::invalid("resources", "the resources are missing"));
         };
         admit_resources(resources)?;
-        Rejection::at_most("alternatives", job.alternatives.len(), limits::ALTERNATIVES, "{} alternatives")?;
+        Rejection::at_most(
+            "alternatives",
+            job.alternatives.len(),
+            limits::ALTERNATIVES,
+            "{} alternatives",
+        )?;
         job.alternatives.iter().try_for_each(admit_resources)?;
         admit_constraints(&job.constraints)?;
         self.admit_licenses(&job.licenses)?;
@@ -24,12 +29,24 @@ impl State {
     }
 
     fn admit_licenses(&self, needed: &BTreeMap<String, u32>) -> Result<(), Rejection> {
-        Rejection::at_most("licenses", needed.len(), limits::LICENSES_OF_A_JOB, "{} licenses")?;
+        Rejection::at_most(
+            "licenses",
+            needed.len(),
+            limits::LICENSES_OF_A_JOB,
+            "{} licenses",
+        )?;
         for (name, count) in needed {
             if *count == 0 {
-                return Err(Rejection::invalid("licenses", format!("none of the license `{name}` is asked for")));
+                return Err(Rejection::invalid(
+                    "licenses",
+                    format!("none of the license `{name}` is asked for"),
+                ));
             }
-            let total = self.licenses.by_name.get(name.as_str()).map_or(0, |license| license.total);
+            let total = self
+                .licenses
+                .by_name
+                .get(name.as_str())
+                .map_or(0, |license| license.total);
             if total == 0 {
                 return Err(Rejection::new(
                     Code::NotFound,
@@ -40,7 +57,8 @@ impl State {
                 .hint("list them with `millgrid license ls`; an operator adds one with `millgrid license set`"));
             }
             if u64::from(*count) > total {
-                let message = format!("a task needs {count} of the license `{name}`, and there are {total}");
+                let message =
+                    format!("a task needs {count} of the license `{name}`, and there are {total}");
                 return Err(Rejection::conflict(ErrorReason::Infeasible, message).field("licenses"));
             }
         }
@@ -49,16 +67,31 @@ impl State {
 }
 
 pub(super) fn admit_constraints(constraints: &[Constraint]) -> Result<(), Rejection> {
-    Rejection::at_most("constraints", constraints.len(), limits::CONSTRAINTS, "{} constraints")?;
+    Rejection::at_most(
+        "constraints",
+        constraints.len(),
+        limits::CONSTRAINTS,
+        "{} constraints",
+    )?;
     let long = |text: &String| text.len() > limits::LABEL_BYTES;
     for one in constraints {
-        if one.labels().any(|label| label.is_empty() || label.len() > limits::LABEL_BYTES)
+        if one
+            .labels()
+            .any(|label| label.is_empty() || label.len() > limits::LABEL_BYTES)
             || one.values.iter().any(long)
         {
-            let message = format!("a constraint has no label, or more than {} bytes", limits::LABEL_BYTES);
+            let message = format!(
+                "a constraint has no label, or more than {} bytes",
+                limits::LABEL_BYTES
+            );
             return Err(Rejection::invalid("constraints", message));
         }
-        Rejection::at_most("constraints", one.values.len(), limits::CONSTRAINT_VALUES, "a constraint names {} values")?;
+        Rejection::at_most(
+            "constraints",
+            one.values.len(),
+            limits::CONSTRAINT_VALUES,
+            "a constraint names {} values",
+        )?;
         Rejection::at_most(
             "constraints",
             one.or_labels.len(),
@@ -77,15 +110,39 @@ pub(super) fn admit_resources(asked: &Resources) -> Result<(), Rejection> {
         ));
     }
     let bounds = [
-        ("resources.cpu_milli", "cpu", asked.cpu_milli, limits::CPU_MILLI),
-        ("resources.memory_mib", "memory", asked.memory_mib, limits::MEMORY_MIB),
-        ("resources.gpus", "gpus", u64::from(asked.gpus), u64::from(limits::GPUS)),
-        ("resources.scratch_gib", "scratch", asked.scratch_gib, limits::SCRATCH_GIB),
+        (
+            "resources.cpu_milli",
+            "cpu",
+            asked.cpu_milli,
+            limits::CPU_MILLI,
+        ),
+        (
+            "resources.memory_mib",
+            "memory",
+            asked.memory_mib,
+            limits::MEMORY_MIB,
+        ),
+        (
+            "resources.gpus",
+            "gpus",
+            u64::from(asked.gpus),
+            u64::from(limits::GPUS),
+        ),
+        (
+            "resources.scratch_gib",
+            "scratch",
+            asked.scratch_gib,
+            limits::SCRATCH_GIB,
+        ),
     ];
-    match bounds.into_iter().find(|(_, _, amount, most)| amount > most) {
+    match bounds
+        .into_iter()
+        .find(|(_, _, amount, most)| amount > most)
+    {
         None => Ok(()),
-        Some((field, name, amount, most)) => {
-            Err(Rejection::invalid(field, format!("{amount} of {name} is asked for, {most} at most")))
-        }
+        Some((field, name, amount, most)) => Err(Rejection::invalid(
+            field,
+            format!("{amount} of {name} is asked for, {most} at most"),
+        )),
     }
 }

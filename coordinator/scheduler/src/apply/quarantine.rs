@@ -51,9 +51,20 @@ fn wants_another_worker(fact: &EndedAttempt) -> bool {
 
 impl Step<'_> {
     /// Updates a worker's health from the end of an attempt that wasn't asked to stop, and may quarantine the worker.
-    pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &EndedAttempt, succeeded: bool) {
-        let (now_ms, needs_evidence) = (self.state.time_ms, self.state.has(Feature::QuarantineEvidence));
-        let Some(session) = self.state.sessions.get_mut(&session_id) else { return };
+    pub(super) fn note_health(
+        &mut self,
+        session_id: u64,
+        key: &AttemptKey,
+        fact: &EndedAttempt,
+        succeeded: bool,
+    ) {
+        let (now_ms, needs_evidence) = (
+            self.state.time_ms,
+            self.state.has(Feature::QuarantineEvidence),
+        );
+        let Some(session) = self.state.sessions.get_mut(&session_id) else {
+            return;
+        };
         let health = &mut session.health;
         if succeeded {
             health.failed_jobs.clear();
@@ -67,12 +78,15 @@ impl Step<'_> {
         if !speaks_against_the_worker(fact.cause) {
             return;
         }
-        if health.failed_jobs.is_empty() || now_ms - health.failing_since_ms > limits::QUARANTINE_MS {
+        if health.failed_jobs.is_empty() || now_ms - health.failing_since_ms > limits::QUARANTINE_MS
+        {
             health.failed_jobs.clear();
             health.failing_since_ms = now_ms;
             health.evidence.failed_owners.clear();
         }
-        if !health.failed_jobs.contains(&key.job_id) && health.failed_jobs.len() < limits::QUARANTINE_JOBS {
+        if !health.failed_jobs.contains(&key.job_id)
+            && health.failed_jobs.len() < limits::QUARANTINE_JOBS
+        {
             health.failed_jobs.push(key.job_id);
         }
         if needs_evidence {
@@ -82,14 +96,25 @@ impl Step<'_> {
             return;
         }
         let mut reason = self.state.fails_whatever_it_gets(session_id);
-        if reason.is_none() && self.state.has(Feature::MachineSessions) && !wants_another_worker(fact) {
+        if reason.is_none()
+            && self.state.has(Feature::MachineSessions)
+            && !wants_another_worker(fact)
+        {
             reason = self.state.fails_what_others_do(session_id, key);
         }
         let Some(reason) = reason else { return };
-        let session = self.state.sessions.get_mut(&session_id).expect("it was found");
+        let session = self
+            .state
+            .sessions
+            .get_mut(&session_id)
+            .expect("it was found");
         session.health.quarantined = Some(reason.into());
         let silent = session.silent_since_ms.is_some();
-        self.events.push(Event::SessionChanged { session: session_id, silent, draining: true });
+        self.events.push(Event::SessionChanged {
+            session: session_id,
+            silent,
+            draining: true,
+        });
     }
 }
 
@@ -99,10 +124,13 @@ impl State {
         let health = &self.sessions.get(&session_id)?.health;
         let (jobs, since_ms) = (health.failed_jobs.len(), health.failing_since_ms);
         let succeeds = |(id, other): (&u64, &Session)| {
-            *id != session_id && other.accepts() && other.health.succeeded_ms.is_some_and(|at| at >= since_ms)
+            *id != session_id
+                && other.accepts()
+                && other.health.succeeded_ms.is_some_and(|at| at >= since_ms)
         };
-        (jobs >= limits::QUARANTINE_JOBS && self.sessions.iter().any(succeeds))
-            .then(|| format!("{jobs} different jobs failed there in a row, while others succeeded elsewhere"))
+        (jobs >= limits::QUARANTINE_JOBS && self.sessions.iter().any(succeeds)).then(|| {
+            format!("{jobs} different jobs failed there in a row, while others succeeded elsewhere")
+        })
     }
 
     /// Adds a failure to the worker's streak, and returns a reason for a quarantine if neighbouring tasks succeeded
@@ -112,11 +140,17 @@ impl State {
         let counted = health.failed_row;
         // Another job keeps the streak only while it still fails here: its other tasks may run elsewhere for days.
         let goes_on = counted.job == key.job_id
-            || health.failed_jobs.contains(&counted.job) && self.jobs.get(counted.job).is_some_and(|job| !job.ended());
+            || health.failed_jobs.contains(&counted.job)
+                && self.jobs.get(counted.job).is_some_and(|job| !job.ended());
         let mut row = if counted.count > 0 && goes_on {
             counted
         } else {
-            Row { job: key.job_id, count: 0, lowest: key.ordinal, highest: key.ordinal }
+            Row {
+                job: key.job_id,
+                count: 0,
+                lowest: key.ordinal,
+                highest: key.ordinal,
+            }
         };
         if row.job != key.job_id {
             return None;
@@ -129,15 +163,25 @@ impl State {
             return None;
         }
         let job = self.jobs.get(row.job)?;
-        let first = row.lowest.max(row.highest.saturating_sub(limits::QUARANTINE_SAMPLE));
+        let first = row
+            .lowest
+            .max(row.highest.saturating_sub(limits::QUARANTINE_SAMPLE));
         let (mut succeeded, mut failed) = (0, 0);
         let elsewhere = |fact: &EndedAttempt| fact.session != session_id;
-        for fact in (first..row.highest).filter_map(|ordinal| job.newest_fact(ordinal)).filter(elsewhere) {
+        for fact in (first..row.highest)
+            .filter_map(|ordinal| job.newest_fact(ordinal))
+            .filter(elsewhere)
+        {
             succeeded += u32::from(fact.place == TaskPhase::Succeeded);
-            failed += u32::from(fact.place == TaskPhase::Failed && speaks_against_the_worker(fact.cause));
+            failed +=
+                u32::from(fact.place == TaskPhase::Failed && speaks_against_the_worker(fact.cause));
         }
         // A job can't take half of the grid out of use, whatever it does.
-        let willing = self.sessions.values().filter(|session| session.accepts()).count();
+        let willing = self
+            .sessions
+            .values()
+            .filter(|session| session.accepts())
+            .count();
         let most_go_on = 2 * willing.saturating_sub(1) >= self.sessions.len();
         (most_go_on && is_no_chance(row.count, failed, succeeded)).then(|| {
             let Row { job, count, .. } = row;
@@ -180,7 +224,11 @@ mod tests {
             (1_024, 0, 0, false),
             (u32::MAX, u32::MAX, 1_024, true),
         ] {
-            assert_eq!(is_no_chance(here, failed, succeeded), expected, "{here} here, {failed} of {succeeded} there");
+            assert_eq!(
+                is_no_chance(here, failed, succeeded),
+                expected,
+                "{here} here, {failed} of {succeeded} there"
+            );
         }
     }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use proto::{
     ErrorReason,
-    internal::{CreateQueue, DeleteQueue, SetFairShare, SetLicense, SetQueue, SetQuota, command::Command},
+    internal::{
+        CreateQueue, DeleteQueue, SetFairShare, SetLicense, SetQueue, SetQuota, command::Command,
+    },
     v1::{Placement, QueueSettings},
 };
 
@@ -21,13 +23,22 @@ impl State {
         admit_name(&create.name)?;
         if self.queues.contains_key(create.name.as_str()) {
             let message = format!("there is a queue `{}` already", create.name);
-            return Err(Rejection::new(Code::AlreadyExists, ErrorReason::QueueExists, "name", message)
-                .hint(format!("change it with `millgrid queue set {}`", create.name)));
+            return Err(Rejection::new(
+                Code::AlreadyExists,
+                ErrorReason::QueueExists,
+                "name",
+                message,
+            )
+            .hint(format!(
+                "change it with `millgrid queue set {}`",
+                create.name
+            )));
         }
         if self.queues.len() >= limits::QUEUES {
             let message = format!("there are {} queues, which is the limit", self.queues.len());
             return Err(
-                Rejection::exhausted(ErrorReason::TooManyQueues, "name", message).hint("delete one that isn't used")
+                Rejection::exhausted(ErrorReason::TooManyQueues, "name", message)
+                    .hint("delete one that isn't used"),
             );
         }
         create.settings.as_ref().map_or(Ok(()), admit_settings)
@@ -41,14 +52,24 @@ impl State {
     pub(crate) fn admit_delete_queue(&self, delete: &DeleteQueue) -> Result<(), Rejection> {
         self.admit_queue(&delete.name)?;
         if delete.name == DEFAULT {
-            let message = format!("queue `{DEFAULT}` can't be deleted: it takes the jobs that name none");
-            return Err(Rejection::conflict(ErrorReason::DefaultQueue, message).hint("pause it instead"));
+            let message =
+                format!("queue `{DEFAULT}` can't be deleted: it takes the jobs that name none");
+            return Err(
+                Rejection::conflict(ErrorReason::DefaultQueue, message).hint("pause it instead")
+            );
         }
         let open = self.open_jobs_in(&delete.name);
         if open > 0 {
-            let message = format!("queue `{}` has {open} jobs that have not ended", delete.name);
-            return Err(Rejection::conflict(ErrorReason::QueueNotEmpty, message)
-                .hint(format!("let it run empty with `millgrid queue drain {}`, or cancel them", delete.name)));
+            let message = format!(
+                "queue `{}` has {open} jobs that have not ended",
+                delete.name
+            );
+            return Err(
+                Rejection::conflict(ErrorReason::QueueNotEmpty, message).hint(format!(
+                    "let it run empty with `millgrid queue drain {}`, or cancel them",
+                    delete.name
+                )),
+            );
         }
         Ok(())
     }
@@ -61,15 +82,33 @@ impl State {
                 .hint("use the name that `millgrid whoami` prints for that user"));
         }
         if set.removed && !quotas.has(owner) {
-            let whose = if owner.is_empty() { "of each owner".to_owned() } else { format!("of `{owner}`") };
+            let whose = if owner.is_empty() {
+                "of each owner".to_owned()
+            } else {
+                format!("of `{owner}`")
+            };
             let message = format!("queue `{}` has no quota {whose}", set.queue);
-            return Err(Rejection::new(Code::NotFound, ErrorReason::QuotaNotFound, "owner", message)
-                .hint(format!("list its quotas with `millgrid queue show {}`", set.queue)));
+            return Err(Rejection::new(
+                Code::NotFound,
+                ErrorReason::QuotaNotFound,
+                "owner",
+                message,
+            )
+            .hint(format!(
+                "list its quotas with `millgrid queue show {}`",
+                set.queue
+            )));
         }
         if !set.removed && !quotas.has(owner) && quotas.len() >= limits::QUOTAS {
-            let message = format!("queue `{}` has {} quotas, which is the limit", set.queue, quotas.len());
-            return Err(Rejection::exhausted(ErrorReason::TooManyQuotas, "owner", message)
-                .hint("set a default quota for all owners by omitting the name"));
+            let message = format!(
+                "queue `{}` has {} quotas, which is the limit",
+                set.queue,
+                quotas.len()
+            );
+            return Err(
+                Rejection::exhausted(ErrorReason::TooManyQuotas, "owner", message)
+                    .hint("set a default quota for all owners by omitting the name"),
+            );
         }
         Ok(())
     }
@@ -79,21 +118,35 @@ impl State {
             return Ok(());
         }
         let message = format!("there is no queue `{name}`");
-        Err(Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "name", message)
-            .hint("list them with `millgrid queue ls`"))
+        Err(
+            Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "name", message)
+                .hint("list them with `millgrid queue ls`"),
+        )
     }
 
     /// Slow: looks at every open job. Queues are seldom deleted.
     fn open_jobs_in(&self, queue: &str) -> usize {
-        let in_it = |(_, id): &(i32, u64)| self.jobs.get(*id).is_some_and(|job| *job.terms.queue == *queue);
-        self.indexes.open.values().flat_map(|jobs| jobs.iter()).filter(in_it).count()
+        let in_it = |(_, id): &(i32, u64)| {
+            self.jobs
+                .get(*id)
+                .is_some_and(|job| *job.terms.queue == *queue)
+        };
+        self.indexes
+            .open
+            .values()
+            .flat_map(|jobs| jobs.iter())
+            .filter(in_it)
+            .count()
     }
 
     pub(crate) fn admit_fair_share(&self, set: &SetFairShare) -> Result<(), Rejection> {
         if set.half_life_ms <= limits::LONGEST_HALF_LIFE_MS {
             return Ok(());
         }
-        Err(Rejection::invalid("half_life", "the half-life is longer than 365 days"))
+        Err(Rejection::invalid(
+            "half_life",
+            "the half-life is longer than 365 days",
+        ))
     }
 
     pub(crate) fn admit_license(&self, set: &SetLicense) -> Result<(), Rejection> {
@@ -101,8 +154,15 @@ impl State {
         Rejection::at_most("total", set.total, limits::LICENSE_TOTAL, "{} licenses")?;
         let known = self.licenses.by_name.contains_key(set.name.as_str());
         if !known && self.licenses.by_name.len() >= limits::LICENSES {
-            let message = format!("there are {} licenses, which is the limit", self.licenses.by_name.len());
-            return Err(Rejection::exhausted(ErrorReason::TooManyLicenses, "name", message));
+            let message = format!(
+                "there are {} licenses, which is the limit",
+                self.licenses.by_name.len()
+            );
+            return Err(Rejection::exhausted(
+                ErrorReason::TooManyLicenses,
+                "name",
+                message,
+            ));
         }
         Ok(())
     }
@@ -111,17 +171,21 @@ impl State {
 /// Whether a command for a queue has a field that came with [`crate::Feature::Preemption`].
 pub(super) fn has_newer_fields(command: &Command) -> bool {
     match command {
-        Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }) => {
+        Command::CreateQueue(CreateQueue { settings, .. })
+        | Command::SetQueue(SetQueue { settings, .. }) => {
             settings.as_ref().is_some_and(preemption::has_newer_fields)
         }
-        Command::SetQuota(set) => set.settings.is_some_and(|settings| settings.max_gpus.is_some()),
+        Command::SetQuota(set) => set
+            .settings
+            .is_some_and(|settings| settings.max_gpus.is_some()),
         _ => false,
     }
 }
 
 pub(super) fn sets_patience(command: &Command) -> bool {
     match command {
-        Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }) => {
+        Command::CreateQueue(CreateQueue { settings, .. })
+        | Command::SetQueue(SetQueue { settings, .. }) => {
             settings.is_some_and(|settings| settings.patience.is_some())
         }
         _ => false,
@@ -138,15 +202,26 @@ pub(super) fn admit_name(name: &str) -> Result<(), Rejection> {
     }
     let most = limits::QUEUE_NAME_BYTES;
     let message = format!("`{}` is no name", name.chars().take(40).collect::<String>());
-    Err(Rejection::invalid("name", message)
-        .hint(format!("use 1 to {most} letters, digits, `_`, `-` and `.`, beginning with a letter, a digit or `_`")))
+    Err(Rejection::invalid("name", message).hint(format!(
+        "use 1 to {most} letters, digits, `_`, `-` and `.`, beginning with a letter, a digit or `_`"
+    )))
 }
 
 fn admit_settings(settings: &QueueSettings) -> Result<(), Rejection> {
-    settings.weight.map_or(Ok(()), |weight| Rejection::within("weight", weight, limits::WEIGHT))?;
-    let unknown = |placement: i32| !matches!(Placement::try_from(placement), Ok(Placement::Spread | Placement::Pack));
+    settings.weight.map_or(Ok(()), |weight| {
+        Rejection::within("weight", weight, limits::WEIGHT)
+    })?;
+    let unknown = |placement: i32| {
+        !matches!(
+            Placement::try_from(placement),
+            Ok(Placement::Spread | Placement::Pack)
+        )
+    };
     if settings.placement.is_some_and(unknown) {
-        return Err(Rejection::invalid("placement", "the placement is neither spread nor pack"));
+        return Err(Rejection::invalid(
+            "placement",
+            "the placement is neither spread nor pack",
+        ));
     }
     admit_policy(settings)
 }
@@ -162,7 +237,11 @@ impl Step<'_> {
     }
 
     pub fn set_queue(&mut self, set: &SetQueue) -> Outcome {
-        let queue = self.state.queues.get_mut(set.name.as_str()).expect("it was looked up");
+        let queue = self
+            .state
+            .queues
+            .get_mut(set.name.as_str())
+            .expect("it was looked up");
         queue.set(&set.settings.unwrap_or_default());
         self.queues_changed();
         Outcome::Queue(set.name.clone())
@@ -181,15 +260,33 @@ impl Step<'_> {
         if self.state.preempts() {
             return;
         }
-        let claimed = self.state.sessions.iter().filter(|(_, session)| !session.claims.is_empty());
+        let claimed = self
+            .state
+            .sessions
+            .iter()
+            .filter(|(_, session)| !session.claims.is_empty());
         for id in claimed.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.state.sessions.get_mut(&id).expect("it was listed").claims.clear();
+            self.state
+                .sessions
+                .get_mut(&id)
+                .expect("it was listed")
+                .claims
+                .clear();
         }
     }
 
     pub fn set_quota(&mut self, set: &SetQuota) -> Outcome {
-        let State { queues, indexes, jobs, .. } = &mut *self.state;
-        let name: Arc<str> = queues.get_key_value(&*set.queue).expect("it was looked up").0.clone();
+        let State {
+            queues,
+            indexes,
+            jobs,
+            ..
+        } = &mut *self.state;
+        let name: Arc<str> = queues
+            .get_key_value(&*set.queue)
+            .expect("it was looked up")
+            .0
+            .clone();
         let quotas = &mut queues.get_mut(&name).expect("it was looked up").quotas;
         match set.removed {
             true => quotas.remove(&set.owner),
@@ -206,7 +303,10 @@ impl Step<'_> {
             if let Some(queue) = self.state.queues.get_mut(&name) {
                 queue.count_usage(now_ms, before);
                 if set.half_life_ms == 0 {
-                    queue.usage = Usage { at_ms: now_ms, ..Usage::default() };
+                    queue.usage = Usage {
+                        at_ms: now_ms,
+                        ..Usage::default()
+                    };
                 }
             }
         }
@@ -217,7 +317,10 @@ impl Step<'_> {
     pub fn set_license(&mut self, set: &SetLicense) -> Outcome {
         let licenses = &mut self.state.licenses.by_name;
         licenses.entry(set.name.as_str().into()).or_default().total = set.total;
-        if licenses.get(set.name.as_str()).is_some_and(|license| *license == crate::licenses::License::default()) {
+        if licenses
+            .get(set.name.as_str())
+            .is_some_and(|license| *license == crate::licenses::License::default())
+        {
             licenses.remove(set.name.as_str());
         }
         Outcome::License(set.name.clone())

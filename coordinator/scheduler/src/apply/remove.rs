@@ -21,7 +21,10 @@ impl State {
     /// Owners whose newest job was removed or is in the history. `last` goes on meaning that job, so that a repeated
     /// `job rm last` hits no other.
     pub(crate) fn removed_newest(&self) -> impl Iterator<Item = (&Arc<str>, &u64)> {
-        self.indexes.newest.iter().filter(|(_, job)| self.jobs.remains(**job).is_some())
+        self.indexes
+            .newest
+            .iter()
+            .filter(|(_, job)| self.jobs.remains(**job).is_some())
     }
 
     pub(crate) fn admit_remove(&self, remove: &RemoveJob) -> Result<(), Rejection> {
@@ -31,7 +34,9 @@ impl State {
                 ErrorReason::JobNotEnded,
                 format!("job {id} has not ended and can't be removed"),
             )
-            .hint(format!("wait for it, or end it with `millgrid cancel {id}`")));
+            .hint(format!(
+                "wait for it, or end it with `millgrid cancel {id}`"
+            )));
         }
         let edges = (id, 0)..=(id, u64::MAX);
         // A retry of such a job would take the missing tasks for succeeded ones.
@@ -40,7 +45,9 @@ impl State {
                 ErrorReason::JobNeeded,
                 format!("job {other} depends on job {id} task by task"),
             )
-            .hint(format!("remove both with `millgrid job rm {id} {other}`, once they have ended")));
+            .hint(format!(
+                "remove both with `millgrid job rm {id} {other}`, once they have ended"
+            )));
         }
         // A dependent may still have to stage this job's outputs.
         match self.indexes.open_dependents.range(edges).next_back() {
@@ -49,7 +56,9 @@ impl State {
                 ErrorReason::JobNeeded,
                 format!("job {other} depends on job {id} and has not ended"),
             )
-            .hint(format!("wait for it, or end it with `millgrid cancel {other}`"))),
+            .hint(format!(
+                "wait for it, or end it with `millgrid cancel {other}`"
+            ))),
         }
     }
 
@@ -65,15 +74,23 @@ impl State {
         } else {
             return Ok(());
         };
-        Err(Rejection::conflict(ErrorReason::JobNotReported, format!("job {id} can't be removed until {until}"))
-            .hint(hint))
+        Err(Rejection::conflict(
+            ErrorReason::JobNotReported,
+            format!("job {id} can't be removed until {until}"),
+        )
+        .hint(hint))
     }
 }
 
 impl Step<'_> {
     pub fn remove(&mut self, remove: &RemoveJob) -> Outcome {
         let id = remove.job_id;
-        let State { rules, jobs, history, .. } = &mut *self.state;
+        let State {
+            rules,
+            jobs,
+            history,
+            ..
+        } = &mut *self.state;
         match jobs.get(id) {
             Some(job) => {
                 history.void(id, job);

@@ -20,42 +20,68 @@ use crate::{
 impl State {
     pub(crate) fn admit_report(&self, report: &WorkerReport) -> Result<(), Rejection> {
         self.admit_for_session(report.session)?;
-        let Some(items) = &report.report else { return Ok(()) };
+        let Some(items) = &report.report else {
+            return Ok(());
+        };
         if items.first_sequence == 0 {
-            return Err(Rejection::invalid("report.first_sequence", "reports are numbered from 1"));
+            return Err(Rejection::invalid(
+                "report.first_sequence",
+                "reports are numbered from 1",
+            ));
         }
         let oversize = |item: &ReportItem| match &item.item {
-            Some(Item::Ended(Ended { manifest: Some(manifest), .. })) => {
+            Some(Item::Ended(Ended {
+                manifest: Some(manifest),
+                ..
+            })) => {
                 // An empty entry has two bytes here, and more than a hundred in the state.
-                let too_many = self.has(Feature::BoundedOutputs) && manifest.entries.len() > limits::MANIFEST_ENTRIES;
+                let too_many = self.has(Feature::BoundedOutputs)
+                    && manifest.entries.len() > limits::MANIFEST_ENTRIES;
                 too_many || manifest.encoded_len() > limits::MANIFEST_BYTES
             }
             _ => false,
         };
         if items.items.iter().any(oversize) {
             let (bytes, entries) = (limits::MANIFEST_BYTES, limits::MANIFEST_ENTRIES);
-            let message = format!("an inline manifest has more than {bytes} bytes or {entries} entries");
-            return Err(Rejection::invalid("report.items", message).hint("store it and name it by its hash"));
+            let message =
+                format!("an inline manifest has more than {bytes} bytes or {entries} entries");
+            return Err(Rejection::invalid("report.items", message)
+                .hint("store it and name it by its hash"));
         }
         Ok(())
     }
 
     /// The verdict on a repeated or refused item, derived from the attempt's current state.
     fn verdict_of(&self, session: u64, key: &AttemptKey) -> Verdict {
-        let Some(job) = self.jobs.get(key.job_id) else { return Verdict::Fenced };
-        if let Some(record) = job.records.get(&key.ordinal).filter(|record| record.attempt == key.attempt) {
+        let Some(job) = self.jobs.get(key.job_id) else {
+            return Verdict::Fenced;
+        };
+        if let Some(record) = job
+            .records
+            .get(&key.ordinal)
+            .filter(|record| record.attempt == key.attempt)
+        {
             match &record.phase {
                 Phase::Leased(lease) if lease.session == session => return Verdict::Accepted,
                 Phase::Publishing(publication) => {
-                    let assigned = publication.assigned.is_some_and(|(assigned, _)| assigned == session);
+                    let assigned = publication
+                        .assigned
+                        .is_some_and(|(assigned, _)| assigned == session);
                     let ran_it = publication.fact.session == session;
-                    return if assigned || ran_it { Verdict::Accepted } else { Verdict::Fenced };
+                    return if assigned || ran_it {
+                        Verdict::Accepted
+                    } else {
+                        Verdict::Fenced
+                    };
                 }
                 Phase::Ended(end) if end.fact.session == session => return Verdict::Accepted,
                 Phase::Leased(_) | Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
             }
         }
-        let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(key.ordinal));
+        let outputs = job
+            .extra
+            .as_deref()
+            .and_then(|extra| extra.outputs.get(key.ordinal));
         if outputs.is_some_and(|published| published.attempt == key.attempt) {
             return Verdict::Published;
         }
@@ -63,20 +89,37 @@ impl State {
             return Verdict::Fenced;
         }
         let by_this = |fact: &EndedAttempt| fact.attempt == key.attempt && fact.session == session;
-        if job.facts(key.ordinal).iter().any(by_this) { Verdict::Accepted } else { Verdict::Fenced }
+        if job.facts(key.ordinal).iter().any(by_this) {
+            Verdict::Accepted
+        } else {
+            Verdict::Fenced
+        }
     }
 }
 
 impl Step<'_> {
     pub fn report(&mut self, report: &WorkerReport) -> Outcome {
         let id = report.session;
-        let applied = |step: &Self| step.state.sessions.get(&id).map_or(0, |session| session.applied_sequence);
+        let applied = |step: &Self| {
+            step.state
+                .sessions
+                .get(&id)
+                .map_or(0, |session| session.applied_sequence)
+        };
         let before = applied(self);
         let Some(items) = &report.report else {
-            return Outcome::Reported { applied_sequence: before, gap: false, verdicts: Vec::new() };
+            return Outcome::Reported {
+                applied_sequence: before,
+                gap: false,
+                verdicts: Vec::new(),
+            };
         };
         if items.first_sequence > before + 1 {
-            return Outcome::Reported { applied_sequence: before, gap: true, verdicts: Vec::new() };
+            return Outcome::Reported {
+                applied_sequence: before,
+                gap: true,
+                verdicts: Vec::new(),
+            };
         }
         let mut verdicts = Vec::new();
         for (sequence, item) in (items.first_sequence..).zip(&items.items) {
@@ -86,20 +129,30 @@ impl Step<'_> {
                 continue;
             }
             // A refused item consumes its number too, or all later items would wait for ever.
-            self.state.sessions.get_mut(&id).expect("it was looked up").applied_sequence = sequence;
+            self.state
+                .sessions
+                .get_mut(&id)
+                .expect("it was looked up")
+                .applied_sequence = sequence;
             if !self.take_up(id, &key, item) {
                 verdicts.push((sequence, self.state.verdict_of(id, &key)));
             }
         }
         self.promote(id);
-        Outcome::Reported { applied_sequence: applied(self), gap: false, verdicts }
+        Outcome::Reported {
+            applied_sequence: applied(self),
+            gap: false,
+            verdicts,
+        }
     }
 
     /// Applies one item; returns false if the session doesn't hold the lease or publication that it reports on.
     fn take_up(&mut self, session: u64, key: &AttemptKey, item: &ReportItem) -> bool {
         match &item.item {
             None => false,
-            Some(Item::Started(started)) => self.started(session, key, started.start_time_ms, &started.image_digest),
+            Some(Item::Started(started)) => {
+                self.started(session, key, started.start_time_ms, &started.image_digest)
+            }
             Some(Item::Ready(ready)) => self.node_ready(session, key, ready),
             Some(Item::Returned(_)) => self.returned(session, key),
             Some(Item::Ended(ended)) => self.ended(session, key, ended),
@@ -110,25 +163,46 @@ impl Step<'_> {
         }
     }
 
-    fn started(&mut self, session: u64, key: &AttemptKey, start_ms: i64, image_digest: &[u8]) -> bool {
-        let Some(held) = self.state.jobs.get(key.job_id).and_then(|job| job.records.get(&key.ordinal)) else {
+    fn started(
+        &mut self,
+        session: u64,
+        key: &AttemptKey,
+        start_ms: i64,
+        image_digest: &[u8],
+    ) -> bool {
+        let Some(held) = self
+            .state
+            .jobs
+            .get(key.job_id)
+            .and_then(|job| job.records.get(&key.ordinal))
+        else {
             return false;
         };
-        let mine = held.attempt == key.attempt && held.lease().is_some_and(|lease| lease.session == session);
+        let mine = held.attempt == key.attempt
+            && held.lease().is_some_and(|lease| lease.session == session);
         if !mine {
             return false;
         }
         let is_metered = self.state.has(Feature::Budgets);
         let job = self.state.jobs.get_mut(key.job_id).expect("it was found");
-        let lease = job.records.get_mut(&key.ordinal).and_then(|record| record.lease_mut()).expect("it was found");
+        let lease = job
+            .records
+            .get_mut(&key.ordinal)
+            .and_then(|record| record.lease_mut())
+            .expect("it was found");
         if lease.start_ms.is_some() {
             return true;
         }
         lease.start_ms = Some(start_ms);
         if is_metered {
-            lease.start_delay_ms = u32::try_from(self.state.time_ms - lease.granted_ms).unwrap_or(u32::MAX);
+            lease.start_delay_ms =
+                u32::try_from(self.state.time_ms - lease.granted_ms).unwrap_or(u32::MAX);
         }
-        lease.image = image_digest.try_into().ok().map(proto::image::Digest).map(Box::new);
+        lease.image = image_digest
+            .try_into()
+            .ok()
+            .map(proto::image::Digest)
+            .map(Box::new);
         let ahead = lease.ahead;
         job.counts.leased -= 1;
         job.counts.running += 1;
@@ -137,7 +211,8 @@ impl Step<'_> {
             self.count_start(session, key);
         }
         self.state.meter_attempt(session, key.job_id);
-        self.events.push(Event::AttemptStarted { session, key: *key });
+        self.events
+            .push(Event::AttemptStarted { session, key: *key });
         self.touch_tasks(key.job_id, key.ordinal, 1);
         true
     }
@@ -146,47 +221,95 @@ impl Step<'_> {
     /// unstarted lease of the same shape that holds capacity; a task that runs at most once is never swapped out.
     fn count_start(&mut self, session_id: u64, key: &AttemptKey) {
         self.promote(session_id);
-        let State { jobs, sessions, queues, time_ms, half_life_ms, .. } = &mut *self.state;
+        let State {
+            jobs,
+            sessions,
+            queues,
+            time_ms,
+            half_life_ms,
+            ..
+        } = &mut *self.state;
         let session = sessions.get_mut(&session_id).expect("it was looked up");
         let place = |jobs: &crate::job::Jobs, at: (u64, u32)| {
             let job = jobs.get(at.0)?;
             let lease = job.records.get(&at.1)?.lease()?;
             let idle = !lease.ahead && lease.start_ms.is_none() && !job.terms.at_most_once;
-            Some((lease.ahead, idle, lease.granted_index, lease.shape(job.terms.shape())))
+            Some((
+                lease.ahead,
+                idle,
+                lease.granted_index,
+                lease.shape(job.terms.shape()),
+            ))
         };
         let me = (key.job_id, key.ordinal);
-        let Some((true, _, granted, shape)) = place(jobs, me) else { return };
+        let Some((true, _, granted, shape)) = place(jobs, me) else {
+            return;
+        };
         let mut leases = session.holds.leases.iter().copied();
-        let overtaken =
-            leases.find(|other| place(jobs, *other).is_some_and(|(_, idle, _, theirs)| idle && theirs == shape));
+        let overtaken = leases.find(|other| {
+            place(jobs, *other).is_some_and(|(_, idle, _, theirs)| idle && theirs == shape)
+        });
         let Some(other) = overtaken else { return };
-        let Some((_, _, granted_other, _)) = place(jobs, other) else { return };
+        let Some((_, _, granted_other, _)) = place(jobs, other) else {
+            return;
+        };
         session.holds.ahead.remove(&(granted, me.0, me.1));
-        session.holds.ahead.insert((granted_other, other.0, other.1));
+        session
+            .holds
+            .ahead
+            .insert((granted_other, other.0, other.1));
         for (at, ahead) in [(me, false), (other, true)] {
             let job = jobs.get_mut(at.0).expect("it was found");
-            let lease = job.records.get_mut(&at.1).and_then(|record| record.lease_mut()).expect("it was found");
+            let lease = job
+                .records
+                .get_mut(&at.1)
+                .and_then(|record| record.lease_mut())
+                .expect("it was found");
             lease.ahead = ahead;
-            let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+            let queue = queues
+                .get_mut(&job.terms.queue)
+                .expect("a job's queue exists");
             queue.count_usage(*time_ms, *half_life_ms);
-            queue
-                .count(&job.terms.owner, |load| if ahead { load.used.subtract(&shape) } else { load.used.add(&shape) });
+            queue.count(&job.terms.owner, |load| {
+                if ahead {
+                    load.used.subtract(&shape)
+                } else {
+                    load.used.add(&shape)
+                }
+            });
         }
     }
 
     /// Requeues the task of an attempt that was returned unstarted. This costs an attempt number, but no retry.
     fn returned(&mut self, session_id: u64, key: &AttemptKey) -> bool {
-        let Some(lease) = self.take_lease(session_id, key) else { return false };
+        let Some(lease) = self.take_lease(session_id, key) else {
+            return false;
+        };
         if let Some(session) = self.state.sessions.get_mut(&session_id) {
             session.sated = true;
         }
-        self.events.push(Event::AttemptReturned { session: session_id, key: *key });
-        let (killed, is_node) = (lease.kill.map(|kill| kill.cause), self.state.nodes_of(key.job_id) > 0);
+        self.events.push(Event::AttemptReturned {
+            session: session_id,
+            key: *key,
+        });
+        let (killed, is_node) = (
+            lease.kill.map(|kill| kill.cause),
+            self.state.nodes_of(key.job_id) > 0,
+        );
         // A node can't be queued again without the others, so its return counts as the loss of its worker.
         if let Some(cause) = killed.or(is_node.then_some(Cause::WorkerLost)) {
-            let ended = Ended { cause: cause as i32, ..Ended::default() };
+            let ended = Ended {
+                cause: cause as i32,
+                ..Ended::default()
+            };
             let fact = fact_of(&lease, key, &ended, self.state.wall_ms);
-            self.end_attempt(Ending { key: *key, fact, killed, retryable: is_node, manifest: None });
+            self.end_attempt(Ending {
+                key: *key,
+                fact,
+                killed,
+                retryable: is_node,
+                manifest: None,
+            });
             return true;
         }
         let State { jobs, indexes, .. } = &mut *self.state;
@@ -198,23 +321,38 @@ impl Step<'_> {
     }
 
     fn ended(&mut self, session_id: u64, key: &AttemptKey, ended: &Ended) -> bool {
-        let Some(lease) = self.take_lease(session_id, key) else { return false };
+        let Some(lease) = self.take_lease(session_id, key) else {
+            return false;
+        };
         if let Some(session) = self.state.sessions.get_mut(&session_id) {
             session.sated = false;
         }
         let fact = fact_of(&lease, key, ended, self.state.wall_ms);
-        if let Some(about) = self.state.sessions.get(&session_id).map(|session| session.about.clone()) {
+        if let Some(about) = self
+            .state
+            .sessions
+            .get(&session_id)
+            .map(|session| session.about.clone())
+        {
             self.charge(&about, key.job_id, &lease, &fact);
         }
         if let Some(start_ms) = fact.start_ms {
             let job = self.state.jobs.get_mut(key.job_id).expect("it was found");
             job.started_ms.set_once(start_ms);
         }
-        let manifest = ended.manifest.as_ref().filter(|manifest| !is_empty(manifest));
+        let manifest = ended
+            .manifest
+            .as_ref()
+            .filter(|manifest| !is_empty(manifest));
         let good = fact.cause == Cause::ExitCode && fact.exit_code == 0;
-        let killed = self.state.stop_cause(key, ended, lease.kill.map(|kill| kill.cause));
-        let requeues =
-            self.state.jobs.get(key.job_id).is_some_and(|job| job.terms.requeues(fact.cause, fact.exit_code));
+        let killed = self
+            .state
+            .stop_cause(key, ended, lease.kill.map(|kill| kill.cause));
+        let requeues = self
+            .state
+            .jobs
+            .get(key.job_id)
+            .is_some_and(|job| job.terms.requeues(fact.cause, fact.exit_code));
         // A node's failure says nothing about its worker, since any other node may have caused it.
         if killed.is_none() && !requeues && self.state.nodes_of(key.job_id) == 0 {
             self.note_health(session_id, key, &fact, good);
@@ -236,7 +374,12 @@ fn is_empty(manifest: &Manifest) -> bool {
 }
 
 /// The fact to record for an attempt that a session reported.
-pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i64) -> EndedAttempt {
+pub(super) fn fact_of(
+    lease: &Lease,
+    key: &AttemptKey,
+    ended: &Ended,
+    wall_ms: i64,
+) -> EndedAttempt {
     let reported = (ended.start_time_ms != 0).then_some(ended.start_time_ms);
     EndedAttempt {
         attempt: key.attempt,
@@ -248,7 +391,11 @@ pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i
         granted_wall_ms: lease.granted_wall_ms,
         revision: lease.revision,
         start_ms: reported.or(lease.start_ms),
-        end_ms: if ended.end_time_ms == 0 { wall_ms } else { ended.end_time_ms },
+        end_ms: if ended.end_time_ms == 0 {
+            wall_ms
+        } else {
+            ended.end_time_ms
+        },
         run_ms: ended.run_ms,
         cpu_ms: ended.cpu_ms,
         max_memory_kib: ended.max_memory_kib,
@@ -256,7 +403,11 @@ pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i
         stderr_bytes: ended.stderr_bytes,
         log_bundle: ended.log_bundle,
         log_proof: ended.log_proof[..].try_into().ok(),
-        image: ended.image_digest[..].try_into().ok().map(proto::image::Digest).or(lease.image.as_deref().copied()),
+        image: ended.image_digest[..]
+            .try_into()
+            .ok()
+            .map(proto::image::Digest)
+            .or(lease.image.as_deref().copied()),
         detail: cut(&ended.detail, limits::DETAIL_BYTES).into(),
     }
 }

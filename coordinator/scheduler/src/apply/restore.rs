@@ -45,7 +45,10 @@ pub struct HighestIds {
 impl State {
     /// The highest ids that this state has assigned or skipped.
     pub fn given(&self) -> HighestIds {
-        HighestIds { jobs: self.jobs.len(), sessions: self.session_workers.len() as u64 }
+        HighestIds {
+            jobs: self.jobs.len(),
+            sessions: self.session_workers.len() as u64,
+        }
     }
 
     /// Turns a lost grid's state into the first state of a new grid, which assigns no id up to `given`. `wall_ms` is in
@@ -54,8 +57,15 @@ impl State {
     pub fn reset_for_new_grid(&mut self, wall_ms: i64, given: HighestIds) -> Interrupted {
         let silent_s = wall_ms.saturating_sub(self.wall_ms).max(0) as u64 / 1_000;
         self.wall_ms = self.wall_ms.max(wall_ms);
-        let leased = self.sessions.values().flat_map(|session| session.holds.leases.iter());
-        let may_repeat = |job: &u64| self.jobs.get(*job).is_some_and(|job| !job.terms.at_most_once);
+        let leased = self
+            .sessions
+            .values()
+            .flat_map(|session| session.holds.leases.iter());
+        let may_repeat = |job: &u64| {
+            self.jobs
+                .get(*job)
+                .is_some_and(|job| !job.terms.at_most_once)
+        };
         let again = leased.filter(|(job, _)| may_repeat(job)).count() as u64;
         let once = |state: &Self| -> u64 {
             let jobs = state.jobs.iter().filter(|(_, job)| job.terms.at_most_once);
@@ -69,10 +79,17 @@ impl State {
         }
         let sessions: Vec<u64> = step.state.sessions.keys().copied().collect();
         for session in sessions {
-            step.end_session(session, SessionEnd::Expired("the grid was lost, and began anew".to_owned()));
+            step.end_session(
+                session,
+                SessionEnd::Expired("the grid was lost, and began anew".to_owned()),
+            );
             step.settle();
         }
-        let unended = step.state.jobs.iter().filter(|(_, job)| job.terms.at_most_once && !job.ended());
+        let unended = step
+            .state
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.terms.at_most_once && !job.ended());
         for id in unended.map(|(id, _)| id).collect::<Vec<_>>() {
             // A task that is queued here may have run after the last known entry.
             let reason = "the grid was lost: it may have started, and must not start twice";
@@ -82,14 +99,26 @@ impl State {
         step.pause_all_schedules();
         drop(step.finish());
         let last = self.given();
-        let unused = JOBS + silent_s.saturating_mul(SKIPPED_JOB_IDS_PER_SECOND).min(MAX_JOBS);
+        let unused = JOBS
+            + silent_s
+                .saturating_mul(SKIPPED_JOB_IDS_PER_SECOND)
+                .min(MAX_JOBS);
         // A round first id makes the new grid's jobs easy to recognize.
-        let first = (last.jobs.max(given.jobs.min(last.jobs + MAX_JOBS)) + unused).next_multiple_of(JOBS);
+        let first =
+            (last.jobs.max(given.jobs.min(last.jobs + MAX_JOBS)) + unused).next_multiple_of(JOBS);
         self.jobs.skip(first - last.jobs);
-        let sessions = given.sessions.min(last.sessions + MAX_SESSIONS).saturating_sub(last.sessions) + SESSIONS;
+        let sessions = given
+            .sessions
+            .min(last.sessions + MAX_SESSIONS)
+            .saturating_sub(last.sessions)
+            + SESSIONS;
         self.next_machine = self.next_machine.saturating_add(MACHINES);
         let nobody: Arc<str> = "".into();
-        self.session_workers.extend(std::iter::repeat_n(nobody, sessions as usize));
-        Interrupted { again, at_most_once: once(self) - failed }
+        self.session_workers
+            .extend(std::iter::repeat_n(nobody, sessions as usize));
+        Interrupted {
+            again,
+            at_most_once: once(self) - failed,
+        }
     }
 }

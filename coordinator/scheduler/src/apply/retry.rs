@@ -35,13 +35,19 @@ impl State {
             within.any(|(ordinal, one)| one.publication().is_some() && span.has(*ordinal))
         };
         if job.counts.publishing > 0 && spans.iter().any(publishing) {
-            let message = format!("outputs of job {id} are being published: those tasks can't be retried now");
+            let message = format!(
+                "outputs of job {id} are being published: those tasks can't be retried now"
+            );
             return Err(Rejection::conflict(ErrorReason::Publishing, message)
                 .hint("retry when it has ended, or name other tasks"));
         }
         let count: u64 = places(job, is_failed_only(job, retry))
             .iter()
-            .flat_map(|place| spans.iter().map(move |span| u64::from(job.tasks.count_of(span, *place))))
+            .flat_map(|place| {
+                spans
+                    .iter()
+                    .map(move |span| u64::from(job.tasks.count_of(span, *place)))
+            })
             .sum();
         if count == 0 {
             let kind = if retry.failed_only { "failed" } else { "ended" };
@@ -52,22 +58,34 @@ impl State {
         }
         if !self.queues.contains_key(&job.terms.queue) {
             let message = format!("the queue `{}` of job {id} was deleted", job.terms.queue);
-            return Err(Rejection::conflict(ErrorReason::QueueNotFound, message)
-                .hint(format!("create it again with `millgrid queue create {}`", job.terms.queue)));
+            return Err(
+                Rejection::conflict(ErrorReason::QueueNotFound, message).hint(format!(
+                    "create it again with `millgrid queue create {}`",
+                    job.terms.queue
+                )),
+            );
         }
         if self.has(Feature::Quotas) {
             self.admit_waiting(&job.terms.owner, &job.terms.queue, count)?;
         }
         if job.terms.at_most_once && self.started_once(job, &spans, retry.failed_only) {
-            let message = format!("job {id} may run at most once, and these tasks may have started");
-            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message).hint("submit it as a new job"));
+            let message =
+                format!("job {id} may run at most once, and these tasks may have started");
+            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message)
+                .hint("submit it as a new job"));
         }
         if self.has(Feature::OwnerShares) {
-            self.admit_share(&job.terms.owner, Holdings::of_tasks(count, job.terms.ask.has_outputs))?;
+            self.admit_share(
+                &job.terms.owner,
+                Holdings::of_tasks(count, job.terms.ask.has_outputs),
+            )?;
         } else if self.indexes.owners.all.tasks + count > limits::UNENDED_TASKS {
-            return Err(
-                Rejection::exhausted(ErrorReason::TooManyTasks, "ranges", "the grid is full").hint("retry it later")
-            );
+            return Err(Rejection::exhausted(
+                ErrorReason::TooManyTasks,
+                "ranges",
+                "the grid is full",
+            )
+            .hint("retry it later"));
         }
         self.admit_dependencies_of_retry(id, job)
     }
@@ -77,11 +95,18 @@ impl State {
         if job.released {
             return Ok(());
         }
-        for edge in job.after().iter().filter(|edge| !edge.met && !edge.is_by_task()) {
+        for edge in job
+            .after()
+            .iter()
+            .filter(|edge| !edge.met && !edge.is_by_task())
+        {
             let state = self.state_of_job(edge.job);
             if self.bearing(edge) == DependencyState::Impossible {
                 let (word, other) = (edge.word(), edge.job);
-                let message = format!("job {id} waits for {word} of job {other}, which {}", state_word(state));
+                let message = format!(
+                    "job {id} waits for {word} of job {other}, which {}",
+                    state_word(state)
+                );
                 let hint = if self.was_removed(other) {
                     format!("job {other} was removed: submit this one again")
                 } else {
@@ -95,11 +120,15 @@ impl State {
 
     fn started_once(&self, job: &Job, spans: &[Span], failed_only: bool) -> bool {
         // After a recovery from a lost grid, a task without any attempt may have started in the old grid.
-        let lost = job.extra.as_deref().is_some_and(|extra| extra.stopped_cause == Cause::WorkerLost);
+        let lost = job
+            .extra
+            .as_deref()
+            .is_some_and(|extra| extra.stopped_cause == Cause::WorkerLost);
         let started = |fact: EndedAttempt| fact.session != 0 || fact.cause == Cause::WorkerLost;
-        places(job, failed_only)
-            .iter()
-            .any(|place| ordinals_in(job, spans, *place).any(|ordinal| job.newest_fact(ordinal).map_or(lost, started)))
+        places(job, failed_only).iter().any(|place| {
+            ordinals_in(job, spans, *place)
+                .any(|ordinal| job.newest_fact(ordinal).map_or(lost, started))
+        })
     }
 }
 
@@ -111,17 +140,26 @@ fn is_failed_only(job: &Job, retry: &RetryTasks) -> bool {
 fn places(job: &Job, failed_only: bool) -> &'static [TaskPhase] {
     match failed_only {
         // The tasks behind a failed one were skipped because of it.
-        true if job.terms.sequential && job.counts.failed > 0 => &[TaskPhase::Failed, TaskPhase::Skipped],
+        true if job.terms.sequential && job.counts.failed > 0 => {
+            &[TaskPhase::Failed, TaskPhase::Skipped]
+        }
         true => &[TaskPhase::Failed],
         false => &TaskPhase::ENDS,
     }
 }
 
-pub(crate) fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: TaskPhase) -> impl Iterator<Item = u32> + 'j {
+pub(crate) fn ordinals_in<'j>(
+    job: &'j Job,
+    spans: &'j [Span],
+    place: TaskPhase,
+) -> impl Iterator<Item = u32> + 'j {
     spans.iter().flat_map(move |span| {
         let mut at = span.first;
         std::iter::from_fn(move || {
-            let (run, count) = job.tasks.next(at, place).filter(|(run, _)| *run < span.end)?;
+            let (run, count) = job
+                .tasks
+                .next(at, place)
+                .filter(|(run, _)| *run < span.end)?;
             at = (run + count).min(span.end);
             Some((span.next_from(run)..at).step_by(span.step as usize))
         })
@@ -136,12 +174,20 @@ impl Step<'_> {
         let spans = selected(job, &retry.tasks);
         forget_failures(job, &spans);
         let by_task = job.waits_by_task();
-        let to = if by_task { TaskPhase::Blocked } else { TaskPhase::Pending };
+        let to = if by_task {
+            TaskPhase::Blocked
+        } else {
+            TaskPhase::Pending
+        };
         for place in places(job, is_failed_only(job, retry)) {
             for span in &spans {
                 let moved = job.tasks.shift_span(span, *place, to);
                 *job.counts.ended_mut(*place) -= moved;
-                *(if by_task { &mut job.counts.blocked } else { &mut job.counts.pending }) += moved;
+                *(if by_task {
+                    &mut job.counts.blocked
+                } else {
+                    &mut job.counts.pending
+                }) += moved;
             }
         }
         if job.released {
@@ -165,7 +211,10 @@ impl Step<'_> {
 
 /// Takes the failed tasks of these spans out of their groups.
 fn forget_failures(job: &mut Job, spans: &[Span]) {
-    let failed: u32 = spans.iter().map(|span| job.tasks.count_of(span, TaskPhase::Failed)).sum();
+    let failed: u32 = spans
+        .iter()
+        .map(|span| job.tasks.count_of(span, TaskPhase::Failed))
+        .sum();
     if failed == 0 {
         return;
     }
@@ -173,12 +222,25 @@ fn forget_failures(job: &mut Job, spans: &[Span]) {
         job.extra_mut().failures = crate::job::Failures::default();
         return;
     }
-    let untried = job.extra.as_deref().map_or(Cause::Unspecified, |extra| extra.stopped_cause);
+    let untried = job
+        .extra
+        .as_deref()
+        .map_or(Cause::Unspecified, |extra| extra.stopped_cause);
     let last = |ordinal| {
-        let tried = job.newest_fact(ordinal).filter(|fact| fact.place == TaskPhase::Failed);
-        (ordinal, tried.unwrap_or_else(|| EndedAttempt { cause: untried, ..given_back(0, 0) }))
+        let tried = job
+            .newest_fact(ordinal)
+            .filter(|fact| fact.place == TaskPhase::Failed);
+        (
+            ordinal,
+            tried.unwrap_or_else(|| EndedAttempt {
+                cause: untried,
+                ..given_back(0, 0)
+            }),
+        )
     };
-    let facts: Vec<_> = ordinals_in(job, spans, TaskPhase::Failed).map(last).collect();
+    let facts: Vec<_> = ordinals_in(job, spans, TaskPhase::Failed)
+        .map(last)
+        .collect();
     for (ordinal, fact) in facts {
         job.extra_mut().failures.remove(ordinal, &fact);
     }

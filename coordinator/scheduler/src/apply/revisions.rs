@@ -35,25 +35,52 @@ impl State {
             admit_resources(&Resources::from(replaced(job.terms.shape(), asked)))?;
         }
         admit_time_limit("time_limit", retry.time_limit_ms.unwrap_or_default())?;
-        let (id, Some(change)) = (retry.job_id, &retry.change) else { return Ok(()) };
+        let (id, Some(change)) = (retry.job_id, &retry.change) else {
+            return Ok(());
+        };
         if change.base_revision != job.revision() {
             let message = format!("another retry has just changed job {id}");
-            return Err(Rejection::conflict(ErrorReason::JobChanged, message)
-                .hint(format!("check it with `millgrid show {id}`, and retry again")));
+            return Err(
+                Rejection::conflict(ErrorReason::JobChanged, message).hint(format!(
+                    "check it with `millgrid show {id}`, and retry again"
+                )),
+            );
         }
         let (most, most_bytes) = (limits::REVISIONS, limits::REPLACED_SPECS_BYTES);
-        if job.former_revisions().len() >= most || job.replaced_spec_bytes() + job.text.spec().len() > most_bytes {
-            let message =
-                format!("job {id} can keep {most} earlier revisions, with {} KiB of specs in all", most_bytes >> 10);
-            return Err(Rejection::conflict(ErrorReason::TooManyRevisions, message).hint("submit it as a new job"));
+        if job.former_revisions().len() >= most
+            || job.replaced_spec_bytes() + job.text.spec().len() > most_bytes
+        {
+            let message = format!(
+                "job {id} can keep {most} earlier revisions, with {} KiB of specs in all",
+                most_bytes >> 10
+            );
+            return Err(Rejection::conflict(ErrorReason::TooManyRevisions, message)
+                .hint("submit it as a new job"));
         }
-        Rejection::at_most("change", change.spec.len(), limits::SPEC_BYTES, "the spec has {} bytes")?;
+        Rejection::at_most(
+            "change",
+            change.spec.len(),
+            limits::SPEC_BYTES,
+            "the spec has {} bytes",
+        )?;
         admit_constraints(&change.constraints)?;
         self.admit_stored(&change.blobs)?;
         let blobs = blobs_of(job).len() + new_blobs(job, change).len();
-        Rejection::at_most("change", blobs, limits::BLOBS_OF_A_JOB, "the job's revisions refer to {} blobs")?;
+        Rejection::at_most(
+            "change",
+            blobs,
+            limits::BLOBS_OF_A_JOB,
+            "the job's revisions refer to {} blobs",
+        )?;
         let bytes = change.spec.len() as u64;
-        self.admit_share(&job.terms.owner, Holdings { job_bytes: bytes, memory_bytes: bytes, ..Holdings::default() })
+        self.admit_share(
+            &job.terms.owner,
+            Holdings {
+                job_bytes: bytes,
+                memory_bytes: bytes,
+                ..Holdings::default()
+            },
+        )
     }
 }
 
@@ -61,11 +88,23 @@ impl Step<'_> {
     /// Applies the changes of a retry, if it has any.
     pub(super) fn revise(&mut self, retry: &RetryTasks) {
         let has_revisions = self.state.has(Feature::Revisions);
-        let State { jobs, indexes, blobs, history, rules, wall_ms, .. } = &mut *self.state;
+        let State {
+            jobs,
+            indexes,
+            blobs,
+            history,
+            rules,
+            wall_ms,
+            ..
+        } = &mut *self.state;
         let job = jobs.get_mut(retry.job_id).expect("it was looked up");
         let before = &*job.terms.ask;
         let mut ask = Requirements {
-            shapes: before.shapes.iter().map(|shape| replaced(shape, &retry.resources.unwrap_or_default())).collect(),
+            shapes: before
+                .shapes
+                .iter()
+                .map(|shape| replaced(shape, &retry.resources.unwrap_or_default()))
+                .collect(),
             time_limit_ms: retry.time_limit_ms.unwrap_or(before.time_limit_ms),
             ..before.clone()
         };
@@ -80,13 +119,17 @@ impl Step<'_> {
         };
         // The history has counted an ended job's bytes, which are about to change.
         history.set_free(*rules, retry.job_id, job, false);
-        let holdings = |job: &Job| Holdings { job_bytes: owners::bytes_of(job), ..Holdings::default() };
+        let holdings = |job: &Job| Holdings {
+            job_bytes: owners::bytes_of(job),
+            ..Holdings::default()
+        };
         let held = holdings(job);
         if let Some(change) = &retry.change {
             ask.constraints = change.constraints.iter().map(Into::into).collect();
             former.spec = Bytes::copy_from_slice(job.text.spec());
             job.text = Text::new(job.text.name(), &change.spec);
-            indexes.spec_bytes = indexes.spec_bytes + change.spec.len() as u64 - former.spec.len() as u64;
+            indexes.spec_bytes =
+                indexes.spec_bytes + change.spec.len() as u64 - former.spec.len() as u64;
             // The former blobs stay, because running attempts may still fetch them.
             for hash in new_blobs(job, change) {
                 blobs.take_up(&hash);
@@ -98,7 +141,10 @@ impl Step<'_> {
             Arc::make_mut(job.extra_mut().revisions.get_or_insert_default()).push(former);
         }
         indexes.owners.change(&job.terms.owner, held, holdings(job));
-        let terms = JobSettings { ask: indexes.intern_ask(ask), ..JobSettings::clone(&job.terms) };
+        let terms = JobSettings {
+            ask: indexes.intern_ask(ask),
+            ..JobSettings::clone(&job.terms)
+        };
         self.replace_terms(retry.job_id, terms);
         self.touch(retry.job_id);
     }
@@ -106,7 +152,13 @@ impl Step<'_> {
 
 /// Sets the time limit of the former revisions that still have running attempts; returns whether there are any.
 pub(super) fn limit_running_revisions(job: &mut Job, time_limit_ms: u64) -> bool {
-    let Some(revisions) = job.extra.as_deref_mut().and_then(|extra| extra.revisions.as_mut()) else { return false };
+    let Some(revisions) = job
+        .extra
+        .as_deref_mut()
+        .and_then(|extra| extra.revisions.as_mut())
+    else {
+        return false;
+    };
     let (revisions, mut found) = (Arc::make_mut(revisions), false);
     for lease in job.records.values().filter_map(Record::lease) {
         if let Some(former) = revisions.get_mut(lease.revision as usize) {
@@ -122,7 +174,12 @@ fn blobs_of(job: &Job) -> &[Hash] {
 
 fn new_blobs(job: &Job, change: &SpecChange) -> BTreeSet<Hash> {
     let known: BTreeSet<&Hash> = blobs_of(job).iter().collect();
-    change.blobs.iter().filter_map(|hash| Hash::try_from(&hash[..]).ok()).filter(|hash| !known.contains(hash)).collect()
+    change
+        .blobs
+        .iter()
+        .filter_map(|hash| Hash::try_from(&hash[..]).ok())
+        .filter(|hash| !known.contains(hash))
+        .collect()
 }
 
 /// The shape with each resource replaced that is not zero in `by`.

@@ -6,8 +6,8 @@ mod refusals;
 use proto::{
     ErrorReason,
     internal::{
-        BackfillSchedule, Caller, DeleteSchedule, PauseSchedule, Request, ResumeSchedule, SetSchedule,
-        state_schedules::Schedule,
+        BackfillSchedule, Caller, DeleteSchedule, PauseSchedule, Request, ResumeSchedule,
+        SetSchedule, state_schedules::Schedule,
     },
     v1::SlotReason,
 };
@@ -32,24 +32,46 @@ fn owner_of(request: &Option<Request>) -> &str {
 pub fn check_schedule_name(name: &str) -> Result<(), Rejection> {
     let is_valid = name.len() <= limits::SCHEDULE_NAME_BYTES
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.chars().all(|one| one.is_ascii_alphanumeric() || matches!(one, '.' | '_' | '-'));
+        && name
+            .chars()
+            .all(|one| one.is_ascii_alphanumeric() || matches!(one, '.' | '_' | '-'));
     if is_valid {
         return Ok(());
     }
     let most = limits::SCHEDULE_NAME_BYTES;
-    let hint = format!("use 1 to {most} letters, digits, `.`, `_` and `-`, beginning with a letter or a digit");
-    Err(Rejection::invalid("name", format!("invalid schedule name `{}`", name.escape_debug())).hint(hint))
+    let hint = format!(
+        "use 1 to {most} letters, digits, `.`, `_` and `-`, beginning with a letter or a digit"
+    );
+    Err(Rejection::invalid(
+        "name",
+        format!("invalid schedule name `{}`", name.escape_debug()),
+    )
+    .hint(hint))
 }
 
 impl State {
     pub(crate) fn admit_set_schedule(&self, set: &SetSchedule) -> Result<(), Rejection> {
         check_schedule_name(&set.name)?;
-        let definition =
-            set.definition.as_ref().ok_or_else(|| Rejection::invalid("specs", "the schedule has no definition"))?;
-        Rejection::at_most("specs", definition.jobs.len(), limits::SCHEDULE_BYTES, "the jobs take {} bytes")?;
-        Rejection::at_most("specs", definition.blobs.len(), limits::BLOBS_OF_A_JOB, "the jobs refer to {} blobs")?;
+        let definition = set
+            .definition
+            .as_ref()
+            .ok_or_else(|| Rejection::invalid("specs", "the schedule has no definition"))?;
+        Rejection::at_most(
+            "specs",
+            definition.jobs.len(),
+            limits::SCHEDULE_BYTES,
+            "the jobs take {} bytes",
+        )?;
+        Rejection::at_most(
+            "specs",
+            definition.blobs.len(),
+            limits::BLOBS_OF_A_JOB,
+            "the jobs refer to {} blobs",
+        )?;
         self.admit_credentials(set.caller.as_ref())?;
-        let is_stored = |hash: &[u8]| Hash::try_from(hash).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
+        let is_stored = |hash: &[u8]| {
+            Hash::try_from(hash).is_ok_and(|hash| self.blobs.stored.contains_key(&hash))
+        };
         if !definition.blobs.iter().all(|hash| is_stored(hash)) {
             return Err(Rejection::conflict(
                 ErrorReason::BlobNotFound,
@@ -58,11 +80,15 @@ impl State {
             .hint("upload it again: a blob that nothing refers to is kept for an hour"));
         }
         let owner = owner_of(&set.request);
-        let before = self.find_schedule(owner, &set.name).ok().and_then(|schedule| schedule.definition.as_ref());
+        let before = self
+            .find_schedule(owner, &set.name)
+            .ok()
+            .and_then(|schedule| schedule.definition.as_ref());
         if before.is_none() {
             let count = self.schedules.count_of(owner) as u64;
             let others = self.schedules.by_id.len() as u64 - count;
-            let most = share(limits::SCHEDULES as u64, others).min(limits::SCHEDULES_OF_AN_OWNER as u64);
+            let most =
+                share(limits::SCHEDULES as u64, others).min(limits::SCHEDULES_OF_AN_OWNER as u64);
             if count >= most {
                 let message = format!("`{owner}` has {count} schedules, and may have {most}");
                 return Err(Rejection::exhausted(ErrorReason::TooManySchedules, "name", message)
@@ -71,15 +97,26 @@ impl State {
         }
         let held = before.map_or(0, |before| holdings_of(before).job_bytes);
         let job_bytes = holdings_of(definition).job_bytes.saturating_sub(held);
-        self.admit_share(owner, Holdings { job_bytes, memory_bytes: job_bytes, ..Holdings::default() })
+        self.admit_share(
+            owner,
+            Holdings {
+                job_bytes,
+                memory_bytes: job_bytes,
+                ..Holdings::default()
+            },
+        )
     }
 
     /// Refuses credentials that were revoked while their command was on its way.
     fn admit_credentials(&self, caller: Option<&Caller>) -> Result<(), Rejection> {
-        let caller = caller.ok_or_else(|| Rejection::invalid("caller", "the owner's credentials are missing"))?;
+        let caller = caller
+            .ok_or_else(|| Rejection::invalid("caller", "the owner's credentials are missing"))?;
         if self.is_caller_revoked(caller) {
             let message = format!("`{}` was revoked", caller.name);
-            return Err(Rejection::new(Code::PermissionDenied, ErrorReason::Revoked, "", message).hint("ask an admin"));
+            return Err(
+                Rejection::new(Code::PermissionDenied, ErrorReason::Revoked, "", message)
+                    .hint("ask an admin"),
+            );
         }
         Ok(())
     }
@@ -95,12 +132,20 @@ impl State {
 
     pub(crate) fn admit_backfill(&self, backfill: &BackfillSchedule) -> Result<(), Rejection> {
         let schedule = self.find_schedule(owner_of(&backfill.request), &backfill.name)?;
-        Rejection::at_most("end_time", backfill.slots.len(), limits::BACKFILL_SLOTS, "the period has {} slots")?;
+        Rejection::at_most(
+            "end_time",
+            backfill.slots.len(),
+            limits::BACKFILL_SLOTS,
+            "the period has {} slots",
+        )?;
         if !schedule.backfill.is_empty() {
             let (name, count) = (&schedule.name, schedule.backfill.len());
             let message = format!("schedule `{name}` has a backfill with {count} slots to go");
-            return Err(Rejection::conflict(ErrorReason::BackfillRunning, message)
-                .hint(format!("wait for it, or drop it with `millgrid schedule pause {name}`")));
+            return Err(
+                Rejection::conflict(ErrorReason::BackfillRunning, message).hint(format!(
+                    "wait for it, or drop it with `millgrid schedule pause {name}`"
+                )),
+            );
         }
         self.admit_credentials(backfill.caller.as_ref())
     }
@@ -114,17 +159,21 @@ impl Step<'_> {
     pub fn set_schedule(&mut self, set: &SetSchedule) -> Outcome {
         let (owner, wall_ms) = (owner_of(&set.request), self.state.wall_ms);
         let version = self.state.schedules.next_version();
-        let mut schedule = self.state.take_schedule(owner, &set.name).unwrap_or_else(|| Schedule {
-            id: version,
-            owner: owner.to_owned(),
-            name: set.name.clone(),
-            created_ms: wall_ms,
-            last_slot_ms: wall_ms,
-            ..Schedule::default()
-        });
+        let mut schedule = self
+            .state
+            .take_schedule(owner, &set.name)
+            .unwrap_or_else(|| Schedule {
+                id: version,
+                owner: owner.to_owned(),
+                name: set.name.clone(),
+                created_ms: wall_ms,
+                last_slot_ms: wall_ms,
+                ..Schedule::default()
+            });
         // With the same times, a slot that is due but has not fired yet stays due.
         let definitions = schedule.definition.as_ref().zip(set.definition.as_ref());
-        let keeps_times = definitions.is_some_and(|(old, new)| (&old.cron, &old.tz) == (&new.cron, &new.tz));
+        let keeps_times =
+            definitions.is_some_and(|(old, new)| (&old.cron, &old.tz) == (&new.cron, &new.tz));
         restart_slots(&mut schedule, wall_ms, !keeps_times);
         (schedule.version, schedule.updated_ms) = (version, wall_ms);
         schedule.definition.clone_from(&set.definition);
@@ -137,11 +186,18 @@ impl Step<'_> {
     pub fn pause_schedule(&mut self, pause: &PauseSchedule) -> Outcome {
         let id = self.schedule_id(&pause.owner, &pause.name);
         let skipped = self.suspend(id, &format!("`{}` paused it", owner_of(&pause.request)));
-        Outcome::Schedule(ScheduleOutcome { id, skipped, ..ScheduleOutcome::default() })
+        Outcome::Schedule(ScheduleOutcome {
+            id,
+            skipped,
+            ..ScheduleOutcome::default()
+        })
     }
 
     pub fn resume_schedule(&mut self, resume: &ResumeSchedule) -> Outcome {
-        let (id, wall_ms) = (self.schedule_id(owner_of(&resume.request), &resume.name), self.state.wall_ms);
+        let (id, wall_ms) = (
+            self.schedule_id(owner_of(&resume.request), &resume.name),
+            self.state.wall_ms,
+        );
         let version = self.state.schedules.next_version();
         let schedule = self.state.schedules.get_mut(id);
         let was_paused = schedule.paused.take().is_some();
@@ -152,7 +208,10 @@ impl Step<'_> {
     }
 
     pub fn backfill(&mut self, backfill: &BackfillSchedule) -> Outcome {
-        let (id, wall_ms) = (self.schedule_id(owner_of(&backfill.request), &backfill.name), self.state.wall_ms);
+        let (id, wall_ms) = (
+            self.schedule_id(owner_of(&backfill.request), &backfill.name),
+            self.state.wall_ms,
+        );
         let schedule = self.state.schedules.get_mut(id);
         schedule.backfill.clone_from(&backfill.slots);
         renew(schedule, &backfill.caller, wall_ms);
@@ -160,14 +219,22 @@ impl Step<'_> {
     }
 
     pub fn delete_schedule(&mut self, delete: &DeleteSchedule) -> Outcome {
-        changed(self.state.take_schedule(&delete.owner, &delete.name).expect("it was looked up").id)
+        changed(
+            self.state
+                .take_schedule(&delete.owner, &delete.name)
+                .expect("it was looked up")
+                .id,
+        )
     }
 
     /// Pauses the schedules that a new revocation covers. Only valid credentials resume them, so they stay stopped after
     /// the revocation has expired or was lifted.
     pub(super) fn pause_revoked_schedules(&mut self) {
         let is_revoked = |caller: &Caller| self.state.is_caller_revoked(caller);
-        let revoked = self.state.schedules().filter(|schedule| schedule.caller.as_ref().is_some_and(is_revoked));
+        let revoked = self
+            .state
+            .schedules()
+            .filter(|schedule| schedule.caller.as_ref().is_some_and(is_revoked));
         for id in revoked.map(|schedule| schedule.id).collect::<Vec<_>>() {
             self.suspend(id, "its owner's credentials were revoked");
         }
@@ -175,7 +242,12 @@ impl Step<'_> {
 
     /// Pauses all schedules, after a restore: the lost grid may have fired slots that the backup doesn't know.
     pub(super) fn pause_all_schedules(&mut self) {
-        for id in self.state.schedules().map(|schedule| schedule.id).collect::<Vec<_>>() {
+        for id in self
+            .state
+            .schedules()
+            .map(|schedule| schedule.id)
+            .collect::<Vec<_>>()
+        {
             self.suspend(id, "the grid was restored");
         }
     }
@@ -189,7 +261,10 @@ impl Step<'_> {
     }
 
     fn schedule_id(&self, owner: &str, name: &str) -> u64 {
-        self.state.find_schedule(owner, name).expect("it was looked up").id
+        self.state
+            .find_schedule(owner, name)
+            .expect("it was looked up")
+            .id
     }
 }
 
@@ -207,5 +282,8 @@ fn renew(schedule: &mut Schedule, caller: &Option<Caller>, wall_ms: i64) {
 }
 
 fn changed(id: u64) -> Outcome {
-    Outcome::Schedule(ScheduleOutcome { id, ..ScheduleOutcome::default() })
+    Outcome::Schedule(ScheduleOutcome {
+        id,
+        ..ScheduleOutcome::default()
+    })
 }

@@ -17,35 +17,63 @@ impl State {
             return Err(Rejection::conflict(ErrorReason::JobEnded, message));
         }
         if self.nodes_of(set.job_id) > 0 && set.max_running.max(set.max_failures) > Some(0) {
-            let field = if set.max_running > Some(0) { "max_running" } else { "max_failures" };
-            return Err(Rejection::invalid(field, "the nodes of a multi-node job start and stop together"));
+            let field = if set.max_running > Some(0) {
+                "max_running"
+            } else {
+                "max_failures"
+            };
+            return Err(Rejection::invalid(
+                field,
+                "the nodes of a multi-node job start and stop together",
+            ));
         }
         if set.max_cost_nanos > Some(0) {
-            admit_max_cost(self.jobs.get(set.job_id).is_some_and(|job| job.terms.at_most_once))?;
+            admit_max_cost(
+                self.jobs
+                    .get(set.job_id)
+                    .is_some_and(|job| job.terms.at_most_once),
+            )?;
         }
-        set.priority.map_or(Ok(()), |priority| Rejection::within("priority", priority, limits::PRIORITY))?;
+        set.priority.map_or(Ok(()), |priority| {
+            Rejection::within("priority", priority, limits::PRIORITY)
+        })?;
         let limits = [
             ("time_limit", set.time_limit_ms),
             ("queue_time_limit", set.queue_time_limit_ms),
             ("total_time_limit", set.total_time_limit_ms),
         ];
-        limits.into_iter().try_for_each(|(field, limit)| limit.map_or(Ok(()), |limit| admit_time_limit(field, limit)))
+        limits.into_iter().try_for_each(|(field, limit)| {
+            limit.map_or(Ok(()), |limit| admit_time_limit(field, limit))
+        })
     }
 }
 
 impl Step<'_> {
     pub fn set_job(&mut self, set: &SetJob) -> Outcome {
         let id = set.job_id;
-        let before = self.state.jobs.get(id).expect("it was looked up").terms.clone();
+        let before = self
+            .state
+            .jobs
+            .get(id)
+            .expect("it was looked up")
+            .terms
+            .clone();
         let time_limit_ms = set.time_limit_ms.unwrap_or(before.ask.time_limit_ms);
-        let ask = self.state.indexes.intern_ask(Requirements { time_limit_ms, ..Requirements::clone(&before.ask) });
+        let ask = self.state.indexes.intern_ask(Requirements {
+            time_limit_ms,
+            ..Requirements::clone(&before.ask)
+        });
         let terms = JobSettings {
             ask,
             priority: set.priority.unwrap_or(before.priority),
             max_running: set.max_running.unwrap_or(before.max_running),
             max_failures: set.max_failures.unwrap_or(before.max_failures),
-            queue_time_limit_ms: set.queue_time_limit_ms.unwrap_or(before.queue_time_limit_ms),
-            total_time_limit_ms: set.total_time_limit_ms.unwrap_or(before.total_time_limit_ms),
+            queue_time_limit_ms: set
+                .queue_time_limit_ms
+                .unwrap_or(before.queue_time_limit_ms),
+            total_time_limit_ms: set
+                .total_time_limit_ms
+                .unwrap_or(before.total_time_limit_ms),
             max_cost_nanos: set.max_cost_nanos.unwrap_or(before.max_cost_nanos),
             ..JobSettings::clone(&before)
         };
@@ -60,9 +88,14 @@ impl Step<'_> {
             let since = job.extra.as_deref().and_then(|extra| extra.released_ms);
             job.start_limits(since.unwrap_or(now_ms));
         }
-        let reaches_former = set.time_limit_ms.is_some_and(|limit_ms| limit_running_revisions(job, limit_ms));
+        let reaches_former = set
+            .time_limit_ms
+            .is_some_and(|limit_ms| limit_running_revisions(job, limit_ms));
         if time_limit_ms != before.ask.time_limit_ms || reaches_former {
-            self.events.push(Event::TimeLimitChanged { job: id, time_limit_ms });
+            self.events.push(Event::TimeLimitChanged {
+                job: id,
+                time_limit_ms,
+            });
         }
         self.touch(id);
         Outcome::Job(id)
@@ -87,10 +120,18 @@ impl Step<'_> {
         }
         let before = *job.terms.shape();
         if *terms.shape() != before {
-            let leased: Vec<u32> =
-                job.records.iter().filter(|(_, one)| one.lease().is_some()).map(|(at, _)| *at).collect();
+            let leased: Vec<u32> = job
+                .records
+                .iter()
+                .filter(|(_, one)| one.lease().is_some())
+                .map(|(at, _)| *at)
+                .collect();
             for ordinal in leased {
-                if let Some(lease) = job.records.get_mut(&ordinal).and_then(|record| record.lease_mut()) {
+                if let Some(lease) = job
+                    .records
+                    .get_mut(&ordinal)
+                    .and_then(|record| record.lease_mut())
+                {
                     // The lease must release the resources that it took, not the new ones.
                     lease.pinned.get_or_insert_with(|| Box::new(before));
                 }

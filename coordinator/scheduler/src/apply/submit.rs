@@ -17,8 +17,8 @@ use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
     blobs::Hash,
     job::{
-        Array, Counts, Edge, HasJobTerms, Indexed, Job, JobSettings, OptionalTime, RareFields, Runs, TaskPhase, Tasks,
-        Text, backoff_of,
+        Array, Counts, Edge, HasJobTerms, Indexed, Job, JobSettings, OptionalTime, RareFields,
+        Runs, TaskPhase, Tasks, Text, backoff_of,
     },
     limits,
     memory::footprint,
@@ -29,7 +29,10 @@ use crate::{
 impl State {
     pub(crate) fn admit_submit(&self, submit: &SubmitJobs) -> Result<(), Rejection> {
         let jobs = self.jobs_in(submit)?;
-        self.admit_jobs(submit.request.as_ref().map_or("", |request| &request.owner), &jobs)
+        self.admit_jobs(
+            submit.request.as_ref().map_or("", |request| &request.owner),
+            &jobs,
+        )
     }
 
     /// Refuses what a submit of these jobs would be refused for, except missing blobs, which it removes from them.
@@ -45,18 +48,37 @@ impl State {
     pub(super) fn admit_jobs(&self, owner: &str, jobs: &[JobSubmission]) -> Result<(), Rejection> {
         let count = jobs.len();
         if count == 0 {
-            return Err(Rejection::invalid("specs", "there is no job in the request"));
+            return Err(Rejection::invalid(
+                "specs",
+                "there is no job in the request",
+            ));
         }
         if count > limits::JOBS_IN_A_SUBMIT {
-            let message = format!("the request has {count} jobs, {} at most", limits::JOBS_IN_A_SUBMIT);
-            return Err(Rejection::invalid("specs", message).hint("submit them in several requests"));
+            let message = format!(
+                "the request has {count} jobs, {} at most",
+                limits::JOBS_IN_A_SUBMIT
+            );
+            return Err(
+                Rejection::invalid("specs", message).hint("submit them in several requests")
+            );
         }
         if owner.len() > limits::NAME_BYTES {
-            return Err(Rejection::invalid("owner", format!("the owner's name has {} bytes", owner.len())));
+            return Err(Rejection::invalid(
+                "owner",
+                format!("the owner's name has {} bytes", owner.len()),
+            ));
         }
         if !self.has(Feature::OwnerShares) && self.jobs.here() + count as u64 > limits::JOBS {
-            let message = format!("the grid is full: {} jobs of {}", self.jobs.here(), limits::JOBS);
-            return Err(Rejection::exhausted(ErrorReason::TooManyJobs, "specs", message));
+            let message = format!(
+                "the grid is full: {} jobs of {}",
+                self.jobs.here(),
+                limits::JOBS
+            );
+            return Err(Rejection::exhausted(
+                ErrorReason::TooManyJobs,
+                "specs",
+                message,
+            ));
         }
         let (mut tasks, mut spec_bytes, mut job_bytes) = (0, 0, 0);
         let (mut output_tasks, mut memory_bytes) = (0, 0);
@@ -77,7 +99,14 @@ impl State {
             let jobs = count as u64;
             self.admit_share(
                 owner,
-                Holdings { jobs, tasks, job_bytes, output_tasks, memory_bytes, ..Holdings::default() },
+                Holdings {
+                    jobs,
+                    tasks,
+                    job_bytes,
+                    output_tasks,
+                    memory_bytes,
+                    ..Holdings::default()
+                },
             )?;
         } else {
             self.admit_sums(tasks, spec_bytes)?;
@@ -96,20 +125,34 @@ impl State {
     }
 
     /// Refuses tasks that would wait beyond what the queue, or an owner in it, may have.
-    pub(super) fn admit_waiting(&self, owner: &str, name: &str, more: u64) -> Result<(), Rejection> {
+    pub(super) fn admit_waiting(
+        &self,
+        owner: &str,
+        name: &str,
+        more: u64,
+    ) -> Result<(), Rejection> {
         let queue = self.queues.get(name).expect("its queue was looked up");
         let (queued, most) = (queue.load.queued, queue.limits.max_queued);
         if most > 0 && queued + more > most {
-            let message = format!("queue `{name}` is full: {queued} of {most} tasks, {more} more asked");
-            let hint = format!("retry later or raise its limit with `millgrid queue set {name} --max-queued`");
+            let message =
+                format!("queue `{name}` is full: {queued} of {most} tasks, {more} more asked");
+            let hint = format!(
+                "retry later or raise its limit with `millgrid queue set {name} --max-queued`"
+            );
             return Err(Rejection::exhausted(ErrorReason::QueueFull, "queue", message).hint(hint));
         }
         let most = queue.quotas.of(owner).limits.max_queued;
-        let queued = if most > 0 { queue.load_of(owner).queued } else { 0 };
+        let queued = if most > 0 {
+            queue.load_of(owner).queued
+        } else {
+            0
+        };
         if most > 0 && queued + more > most {
-            let message =
-                format!("`{owner}` has {queued} of {most} tasks waiting in queue `{name}`, {more} more asked");
-            let hint = format!("submit them when some have started; see `millgrid queue show {name}`");
+            let message = format!(
+                "`{owner}` has {queued} of {most} tasks waiting in queue `{name}`, {more} more asked"
+            );
+            let hint =
+                format!("submit them when some have started; see `millgrid queue show {name}`");
             return Err(Rejection::exhausted(ErrorReason::OwnerQuota, "queue", message).hint(hint));
         }
         Ok(())
@@ -124,13 +167,20 @@ impl State {
                 limits::UNENDED_TASKS
             );
             return Err(
-                Rejection::exhausted(ErrorReason::TooManyTasks, "array", message).hint("retry when some have ended")
+                Rejection::exhausted(ErrorReason::TooManyTasks, "array", message)
+                    .hint("retry when some have ended"),
             );
         }
         if self.indexes.spec_bytes + spec_bytes > limits::SPECS_BYTES {
-            let message =
-                format!("the specs of all jobs take {} bytes, the most there may be", self.indexes.spec_bytes);
-            return Err(Rejection::exhausted(ErrorReason::SpecsFull, "specs", message));
+            let message = format!(
+                "the specs of all jobs take {} bytes, the most there may be",
+                self.indexes.spec_bytes
+            );
+            return Err(Rejection::exhausted(
+                ErrorReason::SpecsFull,
+                "specs",
+                message,
+            ));
         }
         Ok(())
     }
@@ -138,14 +188,30 @@ impl State {
     /// Validates one job and returns its number of tasks. `sizes` has the task counts of the submit's earlier jobs.
     fn admit_job(&self, owner: &str, job: &JobSubmission, sizes: &[u64]) -> Result<u64, Rejection> {
         if job.spec.len() > limits::SPEC_BYTES {
-            let message = format!("the spec has {} bytes, {} at most", job.spec.len(), limits::SPEC_BYTES);
-            return Err(Rejection::invalid("spec", message).hint("put large values into blobs or on S3"));
+            let message = format!(
+                "the spec has {} bytes, {} at most",
+                job.spec.len(),
+                limits::SPEC_BYTES
+            );
+            return Err(
+                Rejection::invalid("spec", message).hint("put large values into blobs or on S3")
+            );
         }
-        Rejection::at_most("name", job.name.len(), limits::NAME_BYTES, "the name has {} bytes")?;
+        Rejection::at_most(
+            "name",
+            job.name.len(),
+            limits::NAME_BYTES,
+            "the name has {} bytes",
+        )?;
         if !self.queues.contains_key(queue_of(job)) {
             let message = format!("there is no queue `{}`", job.queue);
-            return Err(Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "queue", message)
-                .hint("list them with `millgrid queue ls`"));
+            return Err(Rejection::new(
+                Code::NotFound,
+                ErrorReason::QueueNotFound,
+                "queue",
+                message,
+            )
+            .hint("list them with `millgrid queue ls`"));
         }
         admit_labels(&job.labels)?;
         Rejection::within("priority", job.priority, limits::PRIORITY)?;
@@ -156,7 +222,10 @@ impl State {
         let tasks = ranges::validate_within(&mut Effort::unbounded(), &job.ranges)
             .map_err(|why| Rejection::invalid("array.ranges", why.to_string()))?;
         if !job.is_array && job.nodes == 0 && (tasks != 1 || job.ranges[0].first != 0) {
-            return Err(Rejection::invalid("array.ranges", "a job that isn't an array has the index 0 alone"));
+            return Err(Rejection::invalid(
+                "array.ranges",
+                "a job that isn't an array has the index 0 alone",
+            ));
         }
         self.admit_dependencies(job, tasks, sizes)?;
         admit_blob_count(job)?;
@@ -166,7 +235,8 @@ impl State {
 
     pub(super) fn admit_stored(&self, blobs: &[Bytes]) -> Result<(), Rejection> {
         for hash in blobs {
-            let known = Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
+            let known =
+                Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
             if !known {
                 let message = "the job refers to a blob that isn't stored, or isn't any more";
                 return Err(Rejection::conflict(ErrorReason::BlobNotFound, message)
@@ -176,11 +246,21 @@ impl State {
         Ok(())
     }
 
-    fn admit_dependencies(&self, job: &JobSubmission, tasks: u64, sizes: &[u64]) -> Result<(), Rejection> {
+    fn admit_dependencies(
+        &self,
+        job: &JobSubmission,
+        tasks: u64,
+        sizes: &[u64],
+    ) -> Result<(), Rejection> {
         let position = sizes.len();
         if job.after.len() > limits::DEPENDENCIES {
-            let message = format!("the job waits for {} others, {} at most", job.after.len(), limits::DEPENDENCIES);
-            return Err(Rejection::invalid("after", message).hint("let a job in between wait for some of them"));
+            let message = format!(
+                "the job waits for {} others, {} at most",
+                job.after.len(),
+                limits::DEPENDENCIES
+            );
+            return Err(Rejection::invalid("after", message)
+                .hint("let a job in between wait for some of them"));
         }
         for dependency in &job.after {
             if dependency.condition() == DependencyCondition::Unspecified {
@@ -202,15 +282,19 @@ impl State {
                 },
                 Some(On::Position(other)) if (other as usize) < position => sizes[other as usize],
                 Some(On::Position(other)) => {
-                    let message =
-                        format!("job {position} of the request can't wait for job {other}, which isn't before it");
+                    let message = format!(
+                        "job {position} of the request can't wait for job {other}, which isn't before it"
+                    );
                     return Err(Rejection::invalid("edges", message));
                 }
                 None => return Err(Rejection::invalid("after", "a dependency names no job")),
             };
             if dependency.condition() == DependencyCondition::Element && size != tasks {
-                let message = format!("an array of {tasks} tasks can't wait task by task for one of {size}");
-                return Err(Rejection::invalid("after", message).hint("make both arrays of one size"));
+                let message =
+                    format!("an array of {tasks} tasks can't wait task by task for one of {size}");
+                return Err(
+                    Rejection::invalid("after", message).hint("make both arrays of one size")
+                );
             }
         }
         Ok(())
@@ -223,10 +307,14 @@ impl State {
         }
         let mut jobs = Vec::new();
         for hash in &submit.parts {
-            let blob = Hash::try_from(&hash[..]).ok().and_then(|hash| self.blobs.stored.get(&hash));
+            let blob = Hash::try_from(&hash[..])
+                .ok()
+                .and_then(|hash| self.blobs.stored.get(&hash));
             let Some(blob) = blob else {
                 let message = "a part of the request isn't stored, or isn't any more";
-                return Err(Rejection::conflict(ErrorReason::PartNotFound, message).hint("submit it again"));
+                return Err(
+                    Rejection::conflict(ErrorReason::PartNotFound, message).hint("submit it again")
+                );
             };
             let part = JobSubmissions::decode(blob.data.clone())
                 .map_err(|_| Rejection::invalid("parts", "a part of the request can't be read"))?;
@@ -241,21 +329,46 @@ impl State {
     pub(crate) fn admit_blob(&self, put: &PutBlob) -> Result<(), Rejection> {
         let length = put.data.len();
         if length == 0 || length > limits::BLOB_BYTES {
-            let message = format!("the blob has {length} bytes, not 1 to {}", limits::BLOB_BYTES);
+            let message = format!(
+                "the blob has {length} bytes, not 1 to {}",
+                limits::BLOB_BYTES
+            );
             return Err(Rejection::invalid("data", message).hint("cut it into chunks"));
         }
         if put.owner.len() > limits::NAME_BYTES {
-            return Err(Rejection::invalid("owner", format!("the owner's name has {} bytes", put.owner.len())));
+            return Err(Rejection::invalid(
+                "owner",
+                format!("the owner's name has {} bytes", put.owner.len()),
+            ));
         }
-        let is_stored = || self.blobs.stored.contains_key(blake3::hash(&put.data).as_bytes());
+        let is_stored = || {
+            self.blobs
+                .stored
+                .contains_key(blake3::hash(&put.data).as_bytes())
+        };
         if self.has(Feature::OwnerShares) {
-            let admitted = self.admit_share(&put.owner, Holdings { blob_bytes: length as u64, ..Holdings::default() });
-            return if admitted.is_err() && is_stored() { Ok(()) } else { admitted };
+            let admitted = self.admit_share(
+                &put.owner,
+                Holdings {
+                    blob_bytes: length as u64,
+                    ..Holdings::default()
+                },
+            );
+            return if admitted.is_err() && is_stored() {
+                Ok(())
+            } else {
+                admitted
+            };
         }
         if self.blobs.bytes + length as u64 > limits::BLOBS_BYTES && !is_stored() {
-            let message = format!("all blobs together take {} bytes of {}", self.blobs.bytes, limits::BLOBS_BYTES);
+            let message = format!(
+                "all blobs together take {} bytes of {}",
+                self.blobs.bytes,
+                limits::BLOBS_BYTES
+            );
             return Err(
-                Rejection::exhausted(ErrorReason::BlobsFull, "data", message).hint("put the data on S3 instead")
+                Rejection::exhausted(ErrorReason::BlobsFull, "data", message)
+                    .hint("put the data on S3 instead"),
             );
         }
         Ok(())
@@ -263,7 +376,12 @@ impl State {
 }
 
 fn admit_blob_count(job: &JobSubmission) -> Result<(), Rejection> {
-    Rejection::at_most("array.rows", job.blobs.len(), limits::BLOBS_OF_A_JOB, "the job refers to {} blobs")
+    Rejection::at_most(
+        "array.rows",
+        job.blobs.len(),
+        limits::BLOBS_OF_A_JOB,
+        "the job refers to {} blobs",
+    )
 }
 
 /// Refuses a task-by-task dependency on a job in the history unless it succeeded: only its overall outcome is known.
@@ -271,8 +389,10 @@ fn admit_gone(id: u64, state: JobState, dependency: &Dependency) -> Result<(), R
     if dependency.condition() != DependencyCondition::Element || state == JobState::Succeeded {
         return Ok(());
     }
-    let message =
-        format!("job {id} {}, and has moved to the history: no task can wait for one of its tasks", state_word(state));
+    let message = format!(
+        "job {id} {}, and has moved to the history: no task can wait for one of its tasks",
+        state_word(state)
+    );
     Err(Rejection::conflict(ErrorReason::JobMoved, message)
         .field("after")
         .hint("wait for its success, failure or end as a whole"))
@@ -283,25 +403,41 @@ fn admit_exit_codes(dependency: &Dependency) -> Result<(), Rejection> {
     if dependency.condition() != DependencyCondition::ExitCode {
         return match codes.is_empty() {
             true => Ok(()),
-            false => Err(Rejection::invalid("after", "exit codes belong to a dependency on exit codes")),
+            false => Err(Rejection::invalid(
+                "after",
+                "exit codes belong to a dependency on exit codes",
+            )),
         };
     }
-    if codes.is_empty() || codes.len() > limits::EXIT_CODES || codes.iter().any(|code| *code > 255) {
-        let message = format!("a dependency on exit codes names 1 to {}, each from 0 to 255", limits::EXIT_CODES);
+    if codes.is_empty() || codes.len() > limits::EXIT_CODES || codes.iter().any(|code| *code > 255)
+    {
+        let message = format!(
+            "a dependency on exit codes names 1 to {}, each from 0 to 255",
+            limits::EXIT_CODES
+        );
         return Err(Rejection::invalid("after", message));
     }
     Ok(())
 }
 
 pub(super) fn admit_labels(labels: &BTreeMap<String, String>) -> Result<(), Rejection> {
-    Rejection::at_most("labels", labels.len(), limits::LABELS, "there are {} labels")?;
+    Rejection::at_most(
+        "labels",
+        labels.len(),
+        limits::LABELS,
+        "there are {} labels",
+    )?;
     let bad = |text: &str| text.len() > limits::LABEL_BYTES;
-    match labels.iter().find(|(name, value)| name.is_empty() || bad(name) || bad(value)) {
+    match labels
+        .iter()
+        .find(|(name, value)| name.is_empty() || bad(name) || bad(value))
+    {
         None => Ok(()),
         Some((name, _)) => {
             let most = limits::LABEL_BYTES;
             let start: String = name.chars().take(40).collect();
-            let message = format!("the label `{start}` has an empty name, or more than {most} bytes");
+            let message =
+                format!("the label `{start}` has an empty name, or more than {most} bytes");
             Err(Rejection::invalid("labels", message))
         }
     }
@@ -318,7 +454,11 @@ fn name_of(asked: &str, job: u64, rules: u32) -> String {
 }
 
 fn queue_of(job: &JobSubmission) -> &str {
-    if job.queue.is_empty() { DEFAULT } else { &job.queue }
+    if job.queue.is_empty() {
+        DEFAULT
+    } else {
+        &job.queue
+    }
 }
 
 impl Step<'_> {
@@ -326,25 +466,45 @@ impl Step<'_> {
         let owner = submit.request.as_ref().map_or("", |request| &request.owner);
         let owner = self.state.indexes.owner(owner);
         let first = self.state.jobs.len() + 1;
-        let jobs = self.state.jobs_in(submit).expect("the parts were looked at");
+        let jobs = self
+            .state
+            .jobs_in(submit)
+            .expect("the parts were looked at");
         for job in jobs.iter() {
             self.accept(owner.clone(), first, job);
         }
         if self.state.has(Feature::MemoryLimit) {
-            for hash in submit.parts.iter().filter_map(|hash| Hash::try_from(&hash[..]).ok()) {
+            for hash in submit
+                .parts
+                .iter()
+                .filter_map(|hash| Hash::try_from(&hash[..]).ok())
+            {
                 self.state.blobs.expire_soon(hash, self.state.time_ms);
             }
         }
         let count = jobs.len() as u32;
-        Outcome::Jobs { first, count, duplicate: false }
+        Outcome::Jobs {
+            first,
+            count,
+            duplicate: false,
+        }
     }
 
     pub(super) fn accept(&mut self, owner: Arc<str>, first: u64, asked: &JobSubmission) {
         let state = &mut *self.state;
-        let queue = state.queues.get_key_value(queue_of(asked)).expect("its queue was looked up").0.clone();
+        let queue = state
+            .queues
+            .get_key_value(queue_of(asked))
+            .expect("its queue was looked up")
+            .0
+            .clone();
         let (min_backoff_ms, max_backoff_ms) = backoff_of(asked);
         let ask = state.indexes.intern_ask(asked.ask());
-        let terms = JobSettings { min_backoff_ms, max_backoff_ms, ..asked.terms(owner, queue, ask) };
+        let terms = JobSettings {
+            min_backoff_ms,
+            max_backoff_ms,
+            ..asked.terms(owner, queue, ask)
+        };
         let terms = state.indexes.intern(terms);
         let count: u64 = asked.ranges.iter().map(proto::v1::IndexRange::count).sum();
         let count = u32::try_from(count).expect("an array's size was looked at");
@@ -362,20 +522,45 @@ impl Step<'_> {
                 met: false,
             })
             .collect();
-        let blobs: Vec<Hash> = asked.blobs.iter().filter_map(|hash| Hash::try_from(&hash[..]).ok()).collect();
+        let blobs: Vec<Hash> = asked
+            .blobs
+            .iter()
+            .filter_map(|hash| Hash::try_from(&hash[..]).ok())
+            .collect();
         for hash in &blobs {
             state.blobs.take_up(hash);
         }
         // Tasks with a task-by-task dependency start out blocked.
         let by_task = asked.sequential || edges.iter().any(Edge::is_by_task);
         let (place, counts) = match by_task {
-            true => (TaskPhase::Blocked, Counts { blocked: count, ..Counts::default() }),
-            false => (TaskPhase::Pending, Counts { pending: count, ..Counts::default() }),
+            true => (
+                TaskPhase::Blocked,
+                Counts {
+                    blocked: count,
+                    ..Counts::default()
+                },
+            ),
+            false => (
+                TaskPhase::Pending,
+                Counts {
+                    pending: count,
+                    ..Counts::default()
+                },
+            ),
         };
         let ranges = (asked.is_array || asked.nodes > 0).then(|| Array::new(asked.ranges.clone()));
         let not_before_ms = asked.not_before_ms;
-        let extra = (ranges.is_some() || not_before_ms.is_some() || !edges.is_empty() || !blobs.is_empty())
-            .then(|| Box::new(RareFields { ranges, after: edges, blobs, not_before_ms, ..RareFields::default() }));
+        let extra =
+            (ranges.is_some() || not_before_ms.is_some() || !edges.is_empty() || !blobs.is_empty())
+                .then(|| {
+                    Box::new(RareFields {
+                        ranges,
+                        after: edges,
+                        blobs,
+                        not_before_ms,
+                        ..RareFields::default()
+                    })
+                });
         let id = state.jobs.len() + 1;
         let mut job = Job {
             // The spec is copied: a slice would keep the whole entry in memory.
@@ -399,7 +584,12 @@ impl Step<'_> {
             job.start_limits(state.time_ms);
         }
         let newest_before = state.indexes.newest.get(&job.terms.owner).copied();
-        let twins: Vec<u64> = job.after().iter().filter(|edge| edge.is_by_task()).map(|edge| edge.job).collect();
+        let twins: Vec<u64> = job
+            .after()
+            .iter()
+            .filter(|edge| edge.is_by_task())
+            .map(|edge| edge.job)
+            .collect();
         state.indexes.add_job(id, &job);
         state.jobs.push(job);
         // The owner's previous newest job may now move to the history; jobs that this job needs task by task may not.
@@ -418,11 +608,22 @@ impl Step<'_> {
 
     pub fn put_blob(&mut self, put: &PutBlob) -> Outcome {
         let hash = *blake3::hash(&put.data).as_bytes();
-        let State { blobs, indexes, time_ms, .. } = &mut *self.state;
+        let State {
+            blobs,
+            indexes,
+            time_ms,
+            ..
+        } = &mut *self.state;
         let owner = indexes.owner(&put.owner);
         if !blobs.stored.contains_key(&hash) {
             self.events.push(Event::BlobStored { hash });
-            indexes.owners.add(&owner, Holdings { blob_bytes: put.data.len() as u64, ..Holdings::default() });
+            indexes.owners.add(
+                &owner,
+                Holdings {
+                    blob_bytes: put.data.len() as u64,
+                    ..Holdings::default()
+                },
+            );
         }
         blobs.put(hash, &put.data, &owner, *time_ms);
         Outcome::Blob(hash)
@@ -440,7 +641,11 @@ mod tests {
             ("{{job}}", "{job}", "{job}"),
             ("{\"a\":{\"b\":1}}", "{\"a\":{\"b\":1}", "{\"a\":{\"b\":1}}"),
         ] {
-            assert_eq!([2, 3].map(|rules| name_of(asked, 41, rules)), [older, newer], "{asked}");
+            assert_eq!(
+                [2, 3].map(|rules| name_of(asked, 41, rules)),
+                [older, newer],
+                "{asked}"
+            );
         }
     }
 }

@@ -14,12 +14,19 @@ impl Step<'_> {
     pub fn tick(&mut self, _: &Tick) -> Outcome {
         let mut count = 0;
         // Timers beyond this bound stay due, and the leader proposes the next tick at once.
-        let most = if self.state.has(Feature::BoundedTicks) { limits::DUE_IN_A_TICK } else { u32::MAX };
+        let most = if self.state.has(Feature::BoundedTicks) {
+            limits::DUE_IN_A_TICK
+        } else {
+            u32::MAX
+        };
         while let Some((until_ms, id, ordinal)) = self.due().filter(|_| count < most) {
             let State { jobs, indexes, .. } = &mut *self.state;
             indexes.timers.remove(&(until_ms, id, ordinal));
             let job = jobs.get_mut(id).expect("a back-off is of a job");
-            job.records.get_mut(&ordinal).expect("a back-off has a record").phase = Phase::Pending;
+            job.records
+                .get_mut(&ordinal)
+                .expect("a back-off has a record")
+                .phase = Phase::Pending;
             job.counts.backoff -= 1;
             requeue(job, indexes, id, ordinal);
             self.touch_tasks(id, ordinal, 1);
@@ -29,13 +36,21 @@ impl Step<'_> {
         count += self.review_quarantines(most);
         let time_ms = self.state.time_ms;
         count += self.state.requests.expire(time_ms);
-        let State { streams, blobs, indexes, .. } = &mut *self.state;
+        let State {
+            streams,
+            blobs,
+            indexes,
+            ..
+        } = &mut *self.state;
         while let Some(stream) = streams.expire(time_ms) {
             indexes.owners.take(&stream.owner, ONE_STREAM);
             count += 1;
         }
         while let Some((hash, blob)) = blobs.expire(time_ms) {
-            let bytes = Holdings { blob_bytes: blob.data.len() as u64, ..Holdings::default() };
+            let bytes = Holdings {
+                blob_bytes: blob.data.len() as u64,
+                ..Holdings::default()
+            };
             indexes.owners.take(&blob.owner, bytes);
             self.events.push(Event::BlobForgotten { hash });
             count += 1;
@@ -44,6 +59,11 @@ impl Step<'_> {
     }
 
     fn due(&self) -> Option<(u64, u64, u32)> {
-        self.state.indexes.timers.get_min().copied().filter(|(until_ms, ..)| *until_ms <= self.state.time_ms)
+        self.state
+            .indexes
+            .timers
+            .get_min()
+            .copied()
+            .filter(|(until_ms, ..)| *until_ms <= self.state.time_ms)
     }
 }

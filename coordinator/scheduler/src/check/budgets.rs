@@ -6,14 +6,28 @@ use crate::State;
 impl State {
     pub(super) fn check_budgets(&self) -> Result<(), Violation> {
         for budget in self.budgets.iter() {
-            let is_noted = budget.spent_index.is_some() == (budget.spent_nanos >= budget.limit_nanos);
-            holds("a budget is spent from its limit on", is_noted, || budget.name.clone())?;
+            let is_noted =
+                budget.spent_index.is_some() == (budget.spent_nanos >= budget.limit_nanos);
+            holds("a budget is spent from its limit on", is_noted, || {
+                budget.name.clone()
+            })?;
         }
         for (id, job) in self.jobs.iter() {
             let is_noted = job.is_blocked_by_budget() == self.is_over_budget(job);
-            holds("blocked jobs agree with the budgets", is_noted, || format!("job {id}"))?;
-            let stops = || job.records.values().filter_map(|record| record.lease()).all(|lease| lease.kill.is_some());
-            holds("a job stops at its cost limit", !job.is_at_max_cost() || stops(), || format!("job {id}"))?;
+            holds("blocked jobs agree with the budgets", is_noted, || {
+                format!("job {id}")
+            })?;
+            let stops = || {
+                job.records
+                    .values()
+                    .filter_map(|record| record.lease())
+                    .all(|lease| lease.kill.is_some())
+            };
+            holds(
+                "a job stops at its cost limit",
+                !job.is_at_max_cost() || stops(),
+                || format!("job {id}"),
+            )?;
         }
         Ok(())
     }

@@ -7,7 +7,10 @@ use crate::{Holdings, State, definitions::holdings_of};
 
 impl State {
     /// Checks the definitions, and adds the active ones to their owners' totals.
-    pub(super) fn check_definitions(&self, owners: &mut BTreeMap<Arc<str>, Holdings>) -> Result<(), Violation> {
+    pub(super) fn check_definitions(
+        &self,
+        owners: &mut BTreeMap<Arc<str>, Holdings>,
+    ) -> Result<(), Violation> {
         let (table, mut inactive_bytes) = (&self.definitions, 0);
         for ((owner, (name, _)), definition) in &table.stored {
             let bytes = holdings_of(&definition.body).definition_bytes;
@@ -16,9 +19,18 @@ impl State {
             } else {
                 inactive_bytes += bytes;
             }
-            let is_sound = !definition.shared || (definition.is_active() && table.shared_by(name) == Some(&**owner));
-            holds("a shared name has active revisions of one owner", is_sound, || name.to_string())?;
+            let is_sound = !definition.shared
+                || (definition.is_active() && table.shared_by(name) == Some(&**owner));
+            holds(
+                "a shared name has active revisions of one owner",
+                is_sound,
+                || name.to_string(),
+            )?;
         }
-        equal("inactive definitions add up", &table.inactive_bytes, &inactive_bytes)
+        equal(
+            "inactive definitions add up",
+            &table.inactive_bytes,
+            &inactive_bytes,
+        )
     }
 }

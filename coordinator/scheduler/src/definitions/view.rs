@@ -17,7 +17,10 @@ const PAGE_BYTES: usize = 1 << 20;
 impl State {
     /// One revision of a job definition.
     pub fn definition(&self, id: &DefinitionId) -> Option<v1::Definition> {
-        self.definitions.stored.get_key_value(&key_of(&id.owner, &id.name, id.revision)).map(view)
+        self.definitions
+            .stored
+            .get_key_value(&key_of(&id.owner, &id.name, id.revision))
+            .map(view)
     }
 
     /// A page of the definitions that `caller` sees, by name and with the newest revision first.
@@ -32,8 +35,16 @@ impl State {
             .take_while(|name| asked.name.is_empty() || **name == *asked.name)
             .flat_map(|name| table.visible(caller, start.clone().max((name, Reverse(u32::MAX)))))
             .take_while(|((_, (_, Reverse(revision))), _)| [0, *revision].contains(&asked.revision))
-            .filter(|(_, definition)| asked.active.is_none_or(|active| active == definition.is_active()));
-        let size = if asked.page_size == 0 { PAGE_SIZE } else { PAGE_SIZE.min(asked.page_size as usize) };
+            .filter(|(_, definition)| {
+                asked
+                    .active
+                    .is_none_or(|active| active == definition.is_active())
+            });
+        let size = if asked.page_size == 0 {
+            PAGE_SIZE
+        } else {
+            PAGE_SIZE.min(asked.page_size as usize)
+        };
         let (mut page, mut bytes) = (ListDefinitionsResponse::default(), 0);
         for definition in matching.map(view) {
             if page.definitions.len() == size || bytes >= PAGE_BYTES {
@@ -51,38 +62,80 @@ impl Definitions {
     /// The first name from a position on that is the caller's own or shared.
     fn next_name(&self, caller: &str, from: &Position) -> Option<Arc<str>> {
         let key: DefinitionKey = (caller.into(), from.clone());
-        let own =
-            self.stored.get_next(&key).filter(|((owner, _), _)| **owner == *caller).map(|((_, (name, _)), _)| name);
-        own.into_iter().chain(self.shared.get_next(from).map(|((name, _), _)| name)).min().cloned()
+        let own = self
+            .stored
+            .get_next(&key)
+            .filter(|((owner, _), _)| **owner == *caller)
+            .map(|((_, (name, _)), _)| name);
+        own.into_iter()
+            .chain(self.shared.get_next(from).map(|((name, _), _)| name))
+            .min()
+            .cloned()
     }
 
     /// One name's revisions from a position on. The caller's own hide the shared ones while one of them is active.
-    fn visible(&self, caller: &str, from: Position) -> impl Iterator<Item = (&DefinitionKey, &Definition)> {
+    fn visible(
+        &self,
+        caller: &str,
+        from: Position,
+    ) -> impl Iterator<Item = (&DefinitionKey, &Definition)> {
         let (name, Reverse(newest)) = from;
-        let has_own = || self.revisions(caller, &name).any(|(_, definition)| definition.is_active());
+        let has_own = || {
+            self.revisions(caller, &name)
+                .any(|(_, definition)| definition.is_active())
+        };
         let other = self.shared_by(&name).filter(|_| !has_own());
         let key = |revision| key_of(other.unwrap_or(caller), &name, revision);
-        self.stored.range(key(newest)..=key(0)).filter(move |(_, definition)| other.is_none() || definition.shared)
+        self.stored
+            .range(key(newest)..=key(0))
+            .filter(move |(_, definition)| other.is_none() || definition.shared)
     }
 }
 
 fn start_of(asked: &ListDefinitionsRequest) -> Result<Position, Rejection> {
     if asked.name.is_empty() && asked.revision > 0 {
-        return Err(Rejection::invalid("revision", "a revision needs the name of its definition"));
+        return Err(Rejection::invalid(
+            "revision",
+            "a revision needs the name of its definition",
+        ));
     }
-    let first = (asked.name.as_str().into(), Reverse(if asked.revision == 0 { u32::MAX } else { asked.revision }));
+    let first = (
+        asked.name.as_str().into(),
+        Reverse(if asked.revision == 0 {
+            u32::MAX
+        } else {
+            asked.revision
+        }),
+    );
     if asked.page_token.is_empty() {
         return Ok(first);
     }
-    let parse = |(name, revision): (&str, &str)| Some((name.into(), Reverse(revision.parse().ok()?)));
+    let parse =
+        |(name, revision): (&str, &str)| Some((name.into(), Reverse(revision.parse().ok()?)));
     let next: Option<Position> = asked.page_token.split_once(':').and_then(parse);
     next.map(|next| next.max(first)).ok_or_else(|| {
-        Rejection::invalid("page_token", "the page token is invalid").hint("pass the token of the previous page")
+        Rejection::invalid("page_token", "the page token is invalid")
+            .hint("pass the token of the previous page")
     })
 }
 
 fn view((key, definition): (&DefinitionKey, &Definition)) -> v1::Definition {
-    let DefinitionId { owner, name, revision } = id_of(key);
-    let (body, active, shared) = (definition.body.clone(), definition.is_active(), definition.shared);
-    v1::Definition { owner, name, revision, body, active, shared }
+    let DefinitionId {
+        owner,
+        name,
+        revision,
+    } = id_of(key);
+    let (body, active, shared) = (
+        definition.body.clone(),
+        definition.is_active(),
+        definition.shared,
+    );
+    v1::Definition {
+        owner,
+        name,
+        revision,
+        body,
+        active,
+        shared,
+    }
 }

@@ -23,8 +23,15 @@ const JOBS_WITH_VICTIMS: usize = 8;
 impl Pool {
     /// Whether the largest instance of some pool could hold one such task, in one of the ways it asks for. `Err` says,
     /// for each pool, what lacks and what is the most that could be asked.
-    pub fn feasible(pools: &[Self], resources: &Resources, alternatives: &[Resources]) -> Result<(), String> {
-        let shapes: Vec<Shape> = std::iter::once(resources).chain(alternatives).map(Shape::from).collect();
+    pub fn feasible(
+        pools: &[Self],
+        resources: &Resources,
+        alternatives: &[Resources],
+    ) -> Result<(), String> {
+        let shapes: Vec<Shape> = std::iter::once(resources)
+            .chain(alternatives)
+            .map(Shape::from)
+            .collect();
         feasible(&shapes, pools)
     }
 }
@@ -42,7 +49,12 @@ pub(super) fn feasible(shapes: &[Shape], pools: &[Pool]) -> Result<(), String> {
             .lacking(&largest)
             .map(|resource: Resource| {
                 let (asked, most) = (shape.amount(resource), largest.amount(resource));
-                format!("{} {} asked, {} at most", resource.name(), resource.amount(asked), resource.amount(most))
+                format!(
+                    "{} {} asked, {} at most",
+                    resource.name(),
+                    resource.amount(asked),
+                    resource.amount(most)
+                )
             })
             .collect();
         lacks.push(format!("pool `{}`: {}", pool.name, parts.join(", ")));
@@ -50,7 +62,10 @@ pub(super) fn feasible(shapes: &[Shape], pools: &[Pool]) -> Result<(), String> {
     if lacks.is_empty() {
         return Err("there is no pool that could launch a worker for it".to_owned());
     }
-    Err(format!("no pool could ever hold one such task ({})", lacks.join("; ")))
+    Err(format!(
+        "no pool could ever hold one such task ({})",
+        lacks.join("; ")
+    ))
 }
 
 impl State {
@@ -61,24 +76,55 @@ impl State {
 
     /// [`Self::plan_job`] for several jobs. Victims and reservations count for the first few, since that looks at every lease.
     pub fn plan_jobs(&self, jobs: &[JobSubmission], pools: &[Pool]) -> Vec<JobPlan> {
-        jobs.iter().enumerate().map(|(position, job)| self.dry_run(job, pools, position < JOBS_WITH_VICTIMS)).collect()
+        jobs.iter()
+            .enumerate()
+            .map(|(position, job)| self.dry_run(job, pools, position < JOBS_WITH_VICTIMS))
+            .collect()
     }
 
     fn dry_run(&self, job: &JobSubmission, pools: &[Pool], counts_victims: bool) -> JobPlan {
         let resources = job.resources.unwrap_or_default();
-        let ask = JobSubmission { resources: Some(resources), ..job.clone() }.ask();
+        let ask = JobSubmission {
+            resources: Some(resources),
+            ..job.clone()
+        }
+        .ask();
         let task_count: u64 = job.ranges.iter().map(IndexRange::count).sum();
-        let most = if job.max_running == 0 { task_count } else { task_count.min(u64::from(job.max_running)) };
+        let most = if job.max_running == 0 {
+            task_count
+        } else {
+            task_count.min(u64::from(job.max_running))
+        };
         let (mut workers_that_fit, mut workers_free_now, mut startable) = (0, 0, 0u64);
-        let willing = |session: &&crate::session::Session| session.accepts() && ask.unmet(&session.about).is_none();
+        let willing = |session: &&crate::session::Session| {
+            session.accepts() && ask.unmet(&session.about).is_none()
+        };
         // The job would be last among its priority.
         let turn = (-job.priority, u64::MAX);
-        let barriers = if counts_victims { self.barriers(0, turn, &ask) } else { Barriers::default() };
+        let barriers = if counts_victims {
+            self.barriers(0, turn, &ask)
+        } else {
+            Barriers::default()
+        };
         for (id, session) in self.sessions.iter().filter(|(_, session)| willing(session)) {
-            let free = if barriers.by_session.contains_key(id) { Shape::default() } else { session.room_for(0) };
-            workers_that_fit += u32::from(ask.shapes.iter().any(|shape| shape.fits(&session.about.capacity)));
+            let free = if barriers.by_session.contains_key(id) {
+                Shape::default()
+            } else {
+                session.room_for(0)
+            };
+            workers_that_fit += u32::from(
+                ask.shapes
+                    .iter()
+                    .any(|shape| shape.fits(&session.about.capacity)),
+            );
             workers_free_now += u32::from(ask.shapes.iter().any(|shape| shape.fits(&free)));
-            startable = startable.saturating_add(ask.shapes.iter().map(|shape| shape.times(&free)).max().unwrap_or(0));
+            startable = startable.saturating_add(
+                ask.shapes
+                    .iter()
+                    .map(|shape| shape.times(&free))
+                    .max()
+                    .unwrap_or(0),
+            );
         }
         if ask.nodes > 0 && !self.has_room_for_gang(&ask, &barriers) {
             startable = 0;
@@ -87,10 +133,21 @@ impl State {
         // If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
 
-        let queue = if job.queue.is_empty() { DEFAULT } else { &job.queue };
-        let claimant = Claimant { id: 0, queue, ask: &ask, nodes: job.nodes, spec: &job.spec };
+        let queue = if job.queue.is_empty() {
+            DEFAULT
+        } else {
+            &job.queue
+        };
+        let claimant = Claimant {
+            id: 0,
+            queue,
+            ask: &ask,
+            nodes: job.nodes,
+            spec: &job.spec,
+        };
         let unplaced = most.min(self.licenses.room(&ask.licenses)) - tasks_startable_now;
-        let (victims, protection) = self.plan_evictions(&claimant, if counts_victims { unplaced } else { 0 });
+        let (victims, protection) =
+            self.plan_evictions(&claimant, if counts_victims { unplaced } else { 0 });
         let mut reasons = self.reasons_of_placement(0, &ask, pools, &barriers);
         if workers_that_fit == 0
             && let Some(growth) = self.growth_for(&ask)
@@ -106,7 +163,11 @@ impl State {
             reasons: protection.into_iter().chain(reasons).collect(),
             victims,
             infeasible: feasible(&ask.shapes, pools).err().unwrap_or_default(),
-            estimated_start_time: if waits { self.start_of_turn(&job.queue, turn) } else { None },
+            estimated_start_time: if waits {
+                self.start_of_turn(&job.queue, turn)
+            } else {
+                None
+            },
             task_hour_cost_nanos: self.task_hour_cost_nanos(&ask),
             currency: self.currency().to_owned(),
             budget_warnings: Vec::new(),
@@ -120,21 +181,38 @@ impl State {
             let suits = |group| ask.shape_on(&pool.next_worker(name, group)).is_some();
             pool.max >= nodes && !avoided.contains(&&***name) && pool.groups.iter().any(suits)
         });
-        let (name, pool) =
-            suited.min_by_key(|(_, pool)| (pool.most_machines() < nodes, pool.lowest_price().unwrap_or(u64::MAX)))?;
-        let (reason, detail, advice) = match pool.limit_name().filter(|_| pool.most_machines() < nodes) {
+        let (name, pool) = suited.min_by_key(|(_, pool)| {
+            (
+                pool.most_machines() < nodes,
+                pool.lowest_price().unwrap_or(u64::MAX),
+            )
+        })?;
+        let (reason, detail, advice) = match pool
+            .limit_name()
+            .filter(|_| pool.most_machines() < nodes)
+        {
             Some(limit) => (
                 WaitReason::PoolAtMax,
                 format!("its machines in pool `{name}` would exceed the shared limit `{limit}`"),
-                format!("raise the limit with `millgrid pool set {name} --shared-limit {limit}=CPUS`"),
+                format!(
+                    "raise the limit with `millgrid pool set {name} --shared-limit {limit}=CPUS`"
+                ),
             ),
             None => (
                 WaitReason::ScalingUp,
-                format!("pool `{name}` can start machines for it, which takes about {} s", pool.boot_ms / 1_000),
+                format!(
+                    "pool `{name}` can start machines for it, which takes about {} s",
+                    pool.boot_ms / 1_000
+                ),
                 String::new(),
             ),
         };
-        Some(Reason { reason: reason as i32, workers: 0, detail, advice })
+        Some(Reason {
+            reason: reason as i32,
+            workers: 0,
+            detail,
+            advice,
+        })
     }
 
     /// A task's hourly cost on the most expensive machine that exists or could be started for it. Machines with GPUs that it
@@ -143,12 +221,23 @@ impl State {
         let cost = |about: &WorkerDescriptor, micros: u64| {
             let shape = ask.shape_on(about)?;
             let is_suited = shape.gpus > 0 || about.capacity.gpus == 0;
-            Some((is_suited, micros.saturating_mul(shape.millionths_of(&about.capacity)) / 1_000))
+            Some((
+                is_suited,
+                micros.saturating_mul(shape.millionths_of(&about.capacity)) / 1_000,
+            ))
         };
-        let present = self.sessions.values().filter_map(|session| cost(&session.about, self.price_of(&session.about)?));
+        let present = self
+            .sessions
+            .values()
+            .filter_map(|session| cost(&session.about, self.price_of(&session.about)?));
         let startable = self.pools.iter().flat_map(|(name, pool)| {
-            let groups = pool.groups.iter().filter(|group| group.machine.is_some() && pool.most_machines_of(group) > 0);
-            groups.filter_map(move |group| cost(&pool.next_worker(name, group), pool.highest_price(group)?))
+            let groups = pool
+                .groups
+                .iter()
+                .filter(|group| group.machine.is_some() && pool.most_machines_of(group) > 0);
+            groups.filter_map(move |group| {
+                cost(&pool.next_worker(name, group), pool.highest_price(group)?)
+            })
         });
         present.chain(startable).max().map(|(_, nanos)| nanos)
     }

@@ -25,7 +25,10 @@ impl State {
         self.lease_of(&parent)?;
         // The capacity that parent tasks hold, by session. A task counts once, however many jobs it has submitted.
         let mut held: BTreeMap<u64, Shape> = BTreeMap::new();
-        let mut parents: Vec<ParentTask> = self.open_jobs_of(&job.terms.owner).filter_map(parent_of).collect();
+        let mut parents: Vec<ParentTask> = self
+            .open_jobs_of(&job.terms.owner)
+            .filter_map(parent_of)
+            .collect();
         parents.sort_unstable_by_key(|one| (one.job_id, one.index));
         parents.dedup();
         let mut holders = 0;
@@ -69,7 +72,9 @@ impl State {
     fn open_jobs_of(&self, owner: &str) -> impl Iterator<Item = &Job> {
         let line = self.indexes.open.get(owner).into_iter();
         let newest = line.flat_map(|line| line.before((0, u64::MAX)).rev());
-        let jobs = newest.take(MAX_SEARCHED_JOBS).filter_map(|(_, id)| self.jobs.get(id));
+        let jobs = newest
+            .take(MAX_SEARCHED_JOBS)
+            .filter_map(|(_, id)| self.jobs.get(id));
         jobs.scan(0, |bytes, job| {
             *bytes += job.text.size();
             (*bytes <= MAX_SEARCHED_BYTES).then_some(job)
@@ -78,7 +83,9 @@ impl State {
 
     /// The lease of a task that runs still, and what it takes of its worker.
     fn lease_of(&self, parent: &ParentTask) -> Option<(&Lease, Shape)> {
-        let (job, lease) = self.attempt_of_parent(parent).filter(|(_, lease)| !lease.ahead)?;
+        let (job, lease) = self
+            .attempt_of_parent(parent)
+            .filter(|(_, lease)| !lease.ahead)?;
         Some((lease, lease.shape(job.terms.shape())))
     }
 
@@ -86,7 +93,10 @@ impl State {
     pub(crate) fn attempt_of_parent(&self, parent: &ParentTask) -> Option<(&Job, &Lease)> {
         let job = self.jobs.get(parent.job_id)?;
         let ordinal = proto::ranges::ordinal_of(job.ranges(), parent.index)?;
-        let record = job.records.get(&ordinal).filter(|record| record.attempt == parent.attempt)?;
+        let record = job
+            .records
+            .get(&ordinal)
+            .filter(|record| record.attempt == parent.attempt)?;
         Some((job, record.lease()?))
     }
 }

@@ -28,10 +28,17 @@ impl State {
             return (None, None);
         }
         let turn = turn_of(&job.terms, id);
-        let lines = self.indexes.ready.iter().filter(|(bucket, _): &(&Bucket, _)| bucket.queue == job.terms.queue);
+        let lines = self
+            .indexes
+            .ready
+            .iter()
+            .filter(|(bucket, _): &(&Bucket, _)| bucket.queue == job.terms.queue);
         let (mut before, mut ahead) = (0usize, None);
         for (_, line) in lines {
-            before += line.before(turn).take(COUNTED_AHEAD + 1 - before.min(COUNTED_AHEAD)).count();
+            before += line
+                .before(turn)
+                .take(COUNTED_AHEAD + 1 - before.min(COUNTED_AHEAD))
+                .count();
             ahead = ahead.max(line.before(turn).next_back());
         }
         let position = (before <= COUNTED_AHEAD).then_some(before as u64 + 1);
@@ -49,10 +56,12 @@ impl State {
                 && self.queues.get(&bucket.queue).is_some_and(|queue| {
                     !queue.paused
                         && queue.room(&queue.load, bucket.ask.shape()) > 0
-                        && bucket
-                            .owner
-                            .as_deref()
-                            .is_none_or(|owner| queue.quotas.room(owner, &queue.load_of(owner), bucket.ask.shape()) > 0)
+                        && bucket.owner.as_deref().is_none_or(|owner| {
+                            queue
+                                .quotas
+                                .room(owner, &queue.load_of(owner), bucket.ask.shape())
+                                > 0
+                        })
                         && rank_of(self, queue, &capacity) < mine
                 })
         };
@@ -61,8 +70,15 @@ impl State {
         let (tier, other_tier) = (ours.policy.tier, theirs.policy.tier);
         let is_short = theirs.is_short(&theirs.load) && !ours.is_short(&ours.load);
         if tier != other_tier {
-            let why = if is_short { "is below its guarantee".to_owned() } else { format!("has tier {other_tier}") };
-            let detail = format!("queue `{}` {why}, and comes before queue `{name}` (tier {tier})", other.queue);
+            let why = if is_short {
+                "is below its guarantee".to_owned()
+            } else {
+                format!("has tier {other_tier}")
+            };
+            let detail = format!(
+                "queue `{}` {why}, and comes before queue `{name}` (tier {tier})",
+                other.queue
+            );
             return Some(reason(WaitReason::FairShare, 0, detail, ""));
         }
         let of = |queue: &str| self.queue(queue).unwrap_or_default();
@@ -75,20 +91,32 @@ impl State {
             this.weight,
             100.0 * this.usage
         );
-        let advice = format!("`millgrid queue set {name} --weight N` gives its queue a larger share");
+        let advice =
+            format!("`millgrid queue set {name} --weight N` gives its queue a larger share");
         Some(reason(WaitReason::FairShare, 0, detail, advice))
     }
 
     /// Estimates the start of a job that waits only for its turn and for capacity, from the tasks ahead of it and the
     /// rate at which its queue's tasks end. `None` if no task has ended yet, or running tasks take much longer.
     pub(super) fn estimated_start(&self, id: u64, job: &Job) -> Option<Timestamp> {
-        if job.ready() { self.start_of_turn(&job.terms.queue, turn_of(&job.terms, id)) } else { None }
+        if job.ready() {
+            self.start_of_turn(&job.terms.queue, turn_of(&job.terms, id))
+        } else {
+            None
+        }
     }
 
     /// Estimates the start of any job at position `turn` of a queue.
     pub(super) fn start_of_turn(&self, name: &str, turn: QueuePosition) -> Option<Timestamp> {
-        let queue = self.queues.get(name).filter(|queue| queue.load.running > 0)?;
-        let lines = self.indexes.ready.iter().filter(|(bucket, _): &(&Bucket, _)| *bucket.queue == *name);
+        let queue = self
+            .queues
+            .get(name)
+            .filter(|queue| queue.load.running > 0)?;
+        let lines = self
+            .indexes
+            .ready
+            .iter()
+            .filter(|(bucket, _): &(&Bucket, _)| *bucket.queue == *name);
         let (mut jobs, mut tasks) = (0, 0u64);
         for (_, line) in lines {
             for (_, before) in line.before(turn) {
@@ -96,7 +124,10 @@ impl State {
                 if jobs > WEIGHED_AHEAD {
                     return None;
                 }
-                tasks += self.jobs.get(before).map_or(0, |job| u64::from(job.counts.pending));
+                tasks += self
+                    .jobs
+                    .get(before)
+                    .map_or(0, |job| u64::from(job.counts.pending));
             }
         }
         let recent_ms = queue.recent.run_ms / u64::from(queue.recent.ends.max(1));
@@ -107,7 +138,9 @@ impl State {
         let mean_ms = recent_ms.max(age_ms);
         // As many tasks as run now end, and are replaced, within one mean run time.
         let wait_ms = (tasks + 1).saturating_mul(mean_ms.max(1)) / queue.load.running;
-        let wall_ms = self.wall_ms.saturating_add(i64::try_from(wait_ms).unwrap_or(i64::MAX));
+        let wall_ms = self
+            .wall_ms
+            .saturating_add(i64::try_from(wait_ms).unwrap_or(i64::MAX));
         Some(crate::view::timestamp(wall_ms))
     }
 
@@ -115,12 +148,25 @@ impl State {
     /// earlier tasks took.
     fn mean_age_ms(&self, queue: &str) -> u64 {
         let held = |(id, ordinal): &(u64, u32)| {
-            let job = self.jobs.get(*id).filter(|job| *job.terms.queue == *queue)?;
-            let lease = job.records.get(ordinal)?.lease().filter(|lease| !lease.ahead)?;
+            let job = self
+                .jobs
+                .get(*id)
+                .filter(|job| *job.terms.queue == *queue)?;
+            let lease = job
+                .records
+                .get(ordinal)?
+                .lease()
+                .filter(|lease| !lease.ahead)?;
             Some(self.time_ms.saturating_sub(lease.granted_ms))
         };
-        let leases = self.sessions.values().flat_map(|session| session.holds.leases.iter()).take(MAX_SAMPLED_LEASES);
-        let (count, total) = leases.filter_map(held).fold((0, 0), |(count, total), age| (count + 1, total + age));
+        let leases = self
+            .sessions
+            .values()
+            .flat_map(|session| session.holds.leases.iter())
+            .take(MAX_SAMPLED_LEASES);
+        let (count, total) = leases
+            .filter_map(held)
+            .fold((0, 0), |(count, total), age| (count + 1, total + age));
         total / u64::max(count, 1)
     }
 }

@@ -13,27 +13,49 @@ const MIN_ADVISED_MS: u64 = 10_000;
 impl Barrier {
     pub(super) fn reason(&self, kind: WaitReason, workers: u32, subject: &str) -> Reason {
         let why = match self.outranks {
-            Some(Precedence { guaranteed: true, .. }) => "which is within its queue's guarantee".to_owned(),
+            Some(Precedence {
+                guaranteed: true, ..
+            }) => "which is within its queue's guarantee".to_owned(),
             Some(Precedence { tier, .. }) => format!("whose queue has tier {tier}"),
             None => "whose turn came first".to_owned(),
         };
         // A margin keeps the advice true for a while.
         let advice = match self.backfill_ms - (self.backfill_ms / 4).min(300_000) {
             ..MIN_ADVISED_MS => format!("see `millgrid explain {}`", self.job),
-            limit_ms @ ..120_000 => format!("with `--time {}s` or less it could use that room now", limit_ms / 1_000),
-            limit_ms => format!("with `--time {}m` or less it could use that room now", limit_ms / 60_000),
+            limit_ms @ ..120_000 => format!(
+                "with `--time {}s` or less it could use that room now",
+                limit_ms / 1_000
+            ),
+            limit_ms => format!(
+                "with `--time {}m` or less it could use that room now",
+                limit_ms / 60_000
+            ),
         };
-        reason(kind, workers, format!("{subject} reserved for job {}, {why}", self.job), advice)
+        reason(
+            kind,
+            workers,
+            format!("{subject} reserved for job {}, {why}", self.job),
+            advice,
+        )
     }
 }
 
 impl State {
     /// One reason for each job that has reserved some of these workers.
-    pub(super) fn reasons_of_reserved_workers(&self, barriers: impl IntoIterator<Item = Barrier>) -> Vec<Reason> {
+    pub(super) fn reasons_of_reserved_workers(
+        &self,
+        barriers: impl IntoIterator<Item = Barrier>,
+    ) -> Vec<Reason> {
         let mut counts: BTreeMap<Barrier, u32> = BTreeMap::new();
-        barriers.into_iter().for_each(|barrier| *counts.entry(barrier).or_default() += 1);
+        barriers
+            .into_iter()
+            .for_each(|barrier| *counts.entry(barrier).or_default() += 1);
         let of = |(barrier, count): (Barrier, u32)| {
-            barrier.reason(WaitReason::Priority, count, &format!("{count} of {} workers:", self.sessions.len()))
+            barrier.reason(
+                WaitReason::Priority,
+                count,
+                &format!("{count} of {} workers:", self.sessions.len()),
+            )
         };
         counts.into_iter().map(of).collect()
     }

@@ -11,16 +11,29 @@ impl State {
     pub(super) fn job_summary(&self, id: u64, job: &Job, reasons: &[Reason]) -> String {
         let counts = &job.counts;
         let total = job.tasks.count();
-        let reason = job.extra.as_deref().and_then(|extra| extra.reason.as_deref()).unwrap_or_default();
+        let reason = job
+            .extra
+            .as_deref()
+            .and_then(|extra| extra.reason.as_deref())
+            .unwrap_or_default();
         let summary = match job.state() {
             JobState::Unspecified => String::new(),
-            JobState::Waiting if job.not_before_ms().is_some() => format!("job {id} waits{}", because(reasons)),
+            JobState::Waiting if job.not_before_ms().is_some() => {
+                format!("job {id} waits{}", because(reasons))
+            }
             JobState::Waiting => format!("job {id} waits for other jobs{}", because(reasons)),
             JobState::Queued => format!("job {id} is queued{}", because(reasons)),
             JobState::Running => {
                 let rest = counts.pending + counts.backoff;
-                let waiting = if rest > 0 { format!(", {rest} are queued{}", because(reasons)) } else { String::new() };
-                format!("job {id} runs: {} of {total} tasks have a worker{waiting}", counts.active())
+                let waiting = if rest > 0 {
+                    format!(", {rest} are queued{}", because(reasons))
+                } else {
+                    String::new()
+                };
+                format!(
+                    "job {id} runs: {} of {total} tasks have a worker{waiting}",
+                    counts.active()
+                )
             }
             JobState::Succeeded => format!("job {id} succeeded: all {total} tasks succeeded"),
             JobState::Failed => {
@@ -37,8 +50,16 @@ impl State {
                         })
                         .collect()
                 });
-                let more = if reason.is_empty() { String::new() } else { format!("; {reason}") };
-                format!("job {id} failed: {} of {total} tasks did, {}{more}", counts.failed, kinds.join("; "))
+                let more = if reason.is_empty() {
+                    String::new()
+                } else {
+                    format!("; {reason}")
+                };
+                format!(
+                    "job {id} failed: {} of {total} tasks did, {}{more}",
+                    counts.failed,
+                    kinds.join("; ")
+                )
             }
             JobState::Cancelled if reason.is_empty() => format!("job {id} was cancelled"),
             JobState::Cancelled => format!("job {id} was cancelled: {reason}"),
@@ -47,8 +68,16 @@ impl State {
         summary + &remarks_on_outputs(id, job)
     }
 
-    pub(super) fn task_summary(&self, id: u64, job: &Job, ordinal: u32, reasons: &[Reason]) -> String {
-        let Some(task) = self.task(id, ordinal, false) else { return String::new() };
+    pub(super) fn task_summary(
+        &self,
+        id: u64,
+        job: &Job,
+        ordinal: u32,
+        reasons: &[Reason],
+    ) -> String {
+        let Some(task) = self.task(id, ordinal, false) else {
+            return String::new();
+        };
         let name = format!("task {id}.{}", task.index);
         let cause = Cause::try_from(task.cause).unwrap_or_default();
         match state_of(job, ordinal) {
@@ -58,24 +87,40 @@ impl State {
             }
             TaskState::Waiting => format!("{name} waits for other jobs{}", because(reasons)),
             TaskState::Queued => format!("{name} is queued{}", because(reasons)),
-            TaskState::Leased => format!("{name} is leased to worker `{}`, which has not started it yet", task.worker),
+            TaskState::Leased => format!(
+                "{name} is leased to worker `{}`, which has not started it yet",
+                task.worker
+            ),
             TaskState::Running if task.publishing => {
                 format!("{name} has exited with 0 and its outputs are being published")
             }
-            TaskState::Running => format!("{name} runs on worker `{}` as attempt {}", task.worker, task.attempt),
+            TaskState::Running => format!(
+                "{name} runs on worker `{}` as attempt {}",
+                task.worker, task.attempt
+            ),
             TaskState::Succeeded => {
                 let more = if task.detail.is_empty() { "" } else { "; " };
-                format!("{name} succeeded on worker `{}`, attempt {}{more}{}", task.worker, task.attempt, task.detail)
+                format!(
+                    "{name} succeeded on worker `{}`, attempt {}{more}{}",
+                    task.worker, task.attempt, task.detail
+                )
             }
             TaskState::Failed => {
                 let end = describe_end(cause, task.exit_code, task.signal, &task.detail);
-                let place =
-                    if task.worker.is_empty() { String::new() } else { format!(" on worker `{}`", task.worker) };
+                let place = if task.worker.is_empty() {
+                    String::new()
+                } else {
+                    format!(" on worker `{}`", task.worker)
+                };
                 format!("{name} failed by {end}, attempt {}{place}", task.attempt)
             }
             TaskState::Cancelled => format!("{name} was cancelled"),
             TaskState::Skipped => {
-                let reason = job.extra.as_deref().and_then(|extra| extra.reason.as_deref()).unwrap_or_default();
+                let reason = job
+                    .extra
+                    .as_deref()
+                    .and_then(|extra| extra.reason.as_deref())
+                    .unwrap_or_default();
                 format!("{name} was skipped: {reason}")
             }
         }
@@ -84,16 +129,26 @@ impl State {
 
 /// Further clauses for a job's summary: outputs that were overwritten, and the first task that wasn't reused.
 fn remarks_on_outputs(id: u64, job: &Job) -> String {
-    let Some(extra) = job.extra.as_deref() else { return String::new() };
+    let Some(extra) = job.extra.as_deref() else {
+        return String::new();
+    };
     let name = |ordinal: u32| format!("{id}.{}", job.index_of(ordinal).unwrap_or_default());
     let mut remarks = String::new();
     if let Some([one, other]) = extra.overwriting.map(|ordinals| ordinals.map(name)) {
         let count = extra.overwritten_outputs;
-        remarks += &format!("; tasks {one} and {other} published the same key (overwritten outputs: {count})");
+        remarks += &format!(
+            "; tasks {one} and {other} published the same key (overwritten outputs: {count})"
+        );
     }
     let mut outputs = extra.outputs.iter_from(0).take(MAX_SCANNED_OUTPUTS);
-    if let Some((ordinal, run)) = outputs.find(|(_, published)| !published.manifest.not_reused.is_empty()) {
-        remarks += &format!("; task {} was not reused: {}", name(ordinal), run.manifest.not_reused);
+    if let Some((ordinal, run)) =
+        outputs.find(|(_, published)| !published.manifest.not_reused.is_empty())
+    {
+        remarks += &format!(
+            "; task {} was not reused: {}",
+            name(ordinal),
+            run.manifest.not_reused
+        );
     }
     remarks
 }
@@ -103,18 +158,33 @@ fn because(reasons: &[Reason]) -> String {
     match reasons {
         [] => String::new(),
         [one] => format!(": {}", reason_text(one)),
-        [first, rest @ ..] => format!(": {}, and for {} more reason(s)", reason_text(first), rest.len()),
+        [first, rest @ ..] => format!(
+            ": {}, and for {} more reason(s)",
+            reason_text(first),
+            rest.len()
+        ),
     }
 }
 
 fn reason_text(reason: &Reason) -> String {
-    let word = v1::WaitReason::try_from(reason.reason).unwrap_or_default().as_str_name();
+    let word = v1::WaitReason::try_from(reason.reason)
+        .unwrap_or_default()
+        .as_str_name();
     let word = word.trim_start_matches("WAIT_REASON_").to_lowercase();
-    if reason.detail.is_empty() { word } else { format!("{word} ({})", reason.detail) }
+    if reason.detail.is_empty() {
+        word
+    } else {
+        format!("{word} ({})", reason.detail)
+    }
 }
 
 /// Describes an end: its cause, exit code or signal, and detail.
-pub(crate) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, detail: &str) -> String {
+pub(crate) fn describe_end(
+    cause: Cause,
+    exit_code: Option<i32>,
+    signal: i32,
+    detail: &str,
+) -> String {
     let what = match cause {
         Cause::ExitCode => format!("exit code {}", exit_code.unwrap_or_default()),
         Cause::Signal => format!("signal {signal}"),
@@ -132,7 +202,14 @@ pub(crate) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, de
         | Cause::Infeasible
         | Cause::Cancelled
         | Cause::Gang
-        | Cause::Dependency => cause.as_str_name().trim_start_matches("CAUSE_").to_lowercase(),
+        | Cause::Dependency => cause
+            .as_str_name()
+            .trim_start_matches("CAUSE_")
+            .to_lowercase(),
     };
-    if detail.is_empty() { what } else { format!("{what} ({detail})") }
+    if detail.is_empty() {
+        what
+    } else {
+        format!("{what} ({detail})")
+    }
 }

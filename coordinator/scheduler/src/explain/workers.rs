@@ -39,7 +39,13 @@ enum Obstacle {
 }
 
 impl State {
-    fn obstacle(&self, id: u64, session: &Session, kept: Option<Barrier>, ask: &Requirements) -> Obstacle {
+    fn obstacle(
+        &self,
+        id: u64,
+        session: &Session,
+        kept: Option<Barrier>,
+        ask: &Requirements,
+    ) -> Obstacle {
         if session.draining.is_some() {
             return Obstacle::Draining;
         }
@@ -60,7 +66,9 @@ impl State {
             return Obstacle::Silent;
         }
         match ask.unmet(&session.about) {
-            Some(UnmetRequirement::Constraint(constraint)) => return Obstacle::Constraint(constraint.describe()),
+            Some(UnmetRequirement::Constraint(constraint)) => {
+                return Obstacle::Constraint(constraint.describe());
+            }
             Some(UnmetRequirement::Queue) => return Obstacle::OtherQueue,
             Some(UnmetRequirement::OldWorker) => return Obstacle::OldWorker,
             None => {}
@@ -69,7 +77,11 @@ impl State {
         if !ask.shapes.iter().any(|shape| shape.fits(&free)) {
             return Obstacle::Lacking(ask.shape().lacking(&free).collect());
         }
-        if !ask.shapes.iter().any(|shape| shape.fits(&session.room_for(id))) {
+        if !ask
+            .shapes
+            .iter()
+            .any(|shape| shape.fits(&session.room_for(id)))
+        {
             return Obstacle::Claimed(session.claims[0].job);
         }
         kept.map_or(Obstacle::None, Obstacle::Kept)
@@ -77,14 +89,21 @@ impl State {
 
     /// The constraint that rules out the machines of every pool, such as `images=on` for pools of containers.
     fn unmet_by_pools(&self, ask: &Requirements) -> Option<String> {
-        let groups =
-            self.pools.iter().flat_map(|(name, pool)| pool.groups.iter().map(move |group| (name, pool, group)));
-        let mut unmet = groups.map(|(name, pool, group)| match ask.unmet(&pool.next_worker(name, group)) {
-            Some(UnmetRequirement::Constraint(constraint)) => Some(constraint.describe()),
-            Some(UnmetRequirement::Queue | UnmetRequirement::OldWorker) | None => None,
-        });
+        let groups = self
+            .pools
+            .iter()
+            .flat_map(|(name, pool)| pool.groups.iter().map(move |group| (name, pool, group)));
+        let mut unmet =
+            groups.map(
+                |(name, pool, group)| match ask.unmet(&pool.next_worker(name, group)) {
+                    Some(UnmetRequirement::Constraint(constraint)) => Some(constraint.describe()),
+                    Some(UnmetRequirement::Queue | UnmetRequirement::OldWorker) | None => None,
+                },
+            );
         let first = unmet.next()??;
-        unmet.all(|other| other.as_ref() == Some(&first)).then(|| first.trim_end_matches("|mount:*").to_owned())
+        unmet
+            .all(|other| other.as_ref() == Some(&first))
+            .then(|| first.trim_end_matches("|mount:*").to_owned())
     }
 
     /// The obstacles of all workers, grouped and counted; empty if some worker could start a task now.
@@ -99,13 +118,16 @@ impl State {
         if all == 0 {
             let detail = match feasible(&ask.shapes, pools) {
                 Ok(()) => match self.unmet_by_pools(ask) {
-                    Some(constraint) => format!("no worker has joined, and no pool's machines have {constraint}"),
+                    Some(constraint) => {
+                        format!("no worker has joined, and no pool's machines have {constraint}")
+                    }
                     None => "no worker has joined".to_owned(),
                 },
                 Err(most) => format!("no worker has joined, and {most}"),
             };
-            let suits_no_pool =
-                id != 0 && !self.pools.is_empty() && !self.pools.keys().any(|pool| self.fits_machine(id, pool));
+            let suits_no_pool = id != 0
+                && !self.pools.is_empty()
+                && !self.pools.keys().any(|pool| self.fits_machine(id, pool));
             let advice = if suits_no_pool {
                 "no pool's machines meet its constraints and size: change them, or start a worker"
             } else {
@@ -147,13 +169,28 @@ impl State {
         let of = |workers: u32| format!("{workers} of {all} workers");
         let mut reasons = Vec::new();
         let holds = |session: &Session| {
-            session.in_service() && ask.shapes.iter().any(|shape| shape.fits(&session.about.capacity))
+            session.in_service()
+                && ask
+                    .shapes
+                    .iter()
+                    .any(|shape| shape.fits(&session.about.capacity))
         };
         let large_enough = self.sessions.values().any(holds);
         for (resource, (workers, most)) in lacking {
-            let (asked, free) = (resource.amount(ask.shape().amount(resource)), resource.amount(most));
-            let detail = format!("{}: {} {asked} asked, {free} free at most", of(workers), resource.name());
-            let advice = if large_enough { "it starts when running tasks end" } else { "" };
+            let (asked, free) = (
+                resource.amount(ask.shape().amount(resource)),
+                resource.amount(most),
+            );
+            let detail = format!(
+                "{}: {} {asked} asked, {free} free at most",
+                of(workers),
+                resource.name()
+            );
+            let advice = if large_enough {
+                "it starts when running tasks end"
+            } else {
+                ""
+            };
             reasons.push(reason(reason_of(resource), workers, detail, advice));
         }
         for (text, workers) in constraints {
@@ -181,28 +218,58 @@ impl State {
         }
         if of_others > 0 {
             let detail = format!("{}: restricted to another queue", of(of_others));
-            reasons.push(reason(WaitReason::Constraint, of_others, detail, "add workers that serve this queue"));
+            reasons.push(reason(
+                WaitReason::Constraint,
+                of_others,
+                detail,
+                "add workers that serve this queue",
+            ));
         }
         if too_old > 0 {
-            let detail = format!("{}: their release is too old for this job's options", of(too_old));
-            reasons.push(reason(WaitReason::Constraint, too_old, detail, "upgrade the workers"));
+            let detail = format!(
+                "{}: their release is too old for this job's options",
+                of(too_old)
+            );
+            reasons.push(reason(
+                WaitReason::Constraint,
+                too_old,
+                detail,
+                "upgrade the workers",
+            ));
         }
         if upgrading > 0 {
             let detail = format!("{}: being upgraded", of(upgrading));
-            let advice = "they take new tasks when those started by the previous release have ended";
-            reasons.push(reason(WaitReason::WorkerDraining, upgrading, detail, advice));
+            let advice =
+                "they take new tasks when those started by the previous release have ended";
+            reasons.push(reason(
+                WaitReason::WorkerDraining,
+                upgrading,
+                detail,
+                advice,
+            ));
         }
         reasons.extend(self.reasons_of_reserved_workers(kept));
         if claimed.0 > 0 {
-            let detail =
-                format!("{}: tasks were evicted there for other jobs, such as job {}", of(claimed.0), claimed.1);
+            let detail = format!(
+                "{}: tasks were evicted there for other jobs, such as job {}",
+                of(claimed.0),
+                claimed.1
+            );
             reasons.push(reason(WaitReason::Priority, claimed.0, detail, ""));
         }
         if draining > 0 {
             let detail = format!("{}: drained, they get no further tasks", of(draining));
-            reasons.push(reason(WaitReason::WorkerDraining, draining, detail, "restart a drained worker, or add one"));
+            reasons.push(reason(
+                WaitReason::WorkerDraining,
+                draining,
+                detail,
+                "restart a drained worker, or add one",
+            ));
         }
-        for (workers, what) in [(cordoned, "cordoned"), (quarantined, "quarantined after repeated failures")] {
+        for (workers, what) in [
+            (cordoned, "cordoned"),
+            (quarantined, "quarantined after repeated failures"),
+        ] {
             if workers > 0 {
                 let detail = format!("{}: {what}", of(workers));
                 let advice = "return one to service with `millgrid worker uncordon NAME`";
@@ -215,11 +282,22 @@ impl State {
             reasons.push(reason(WaitReason::ResourcesScratch, full.0, detail, advice));
         }
         if silent > 0 {
-            let detail = format!("{}: silent for more than half the session timeout", of(silent));
-            reasons.push(reason(WaitReason::NoWorkers, silent, detail, "check those machines and their network"));
+            let detail = format!(
+                "{}: silent for more than half the session timeout",
+                of(silent)
+            );
+            reasons.push(reason(
+                WaitReason::NoWorkers,
+                silent,
+                detail,
+                "check those machines and their network",
+            ));
         }
         if !large_enough {
-            let detail = format!("no worker is large enough for {}, even when idle", ask.shape().describe());
+            let detail = format!(
+                "no worker is large enough for {}, even when idle",
+                ask.shape().describe()
+            );
             let advice = "ask for less, or add larger workers";
             reasons.push(reason(WaitReason::NoCapacity, all, detail, advice));
         }

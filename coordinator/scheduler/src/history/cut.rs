@@ -7,7 +7,9 @@ use prost::Message;
 use proto::wire::Wire;
 use proto::{
     ErrorReason,
-    internal::{CutSegment, HistoryHeader, HistoryJobs, HistoryPiece, StateTasks, history_piece::Piece},
+    internal::{
+        CutSegment, HistoryHeader, HistoryJobs, HistoryPiece, StateTasks, history_piece::Piece,
+    },
 };
 
 use super::{Cut, NextPart, Part, Segment};
@@ -22,9 +24,19 @@ use crate::{
 impl State {
     pub(crate) fn admit_cut(&self, _: &CutSegment) -> Result<(), Rejection> {
         let history = &self.history;
-        if history.segments.len() as u64 - u64::from(history.settled) >= u64::from(limits::UNSETTLED_SEGMENTS) {
-            let message = format!("{} segments wait for a majority to hold them", limits::UNSETTLED_SEGMENTS);
-            return Err(Rejection::new(Code::ResourceExhausted, ErrorReason::UnsettledSegments, "", message));
+        if history.segments.len() as u64 - u64::from(history.settled)
+            >= u64::from(limits::UNSETTLED_SEGMENTS)
+        {
+            let message = format!(
+                "{} segments wait for a majority to hold them",
+                limits::UNSETTLED_SEGMENTS
+            );
+            return Err(Rejection::new(
+                Code::ResourceExhausted,
+                ErrorReason::UnsettledSegments,
+                "",
+                message,
+            ));
         }
         Ok(())
     }
@@ -37,32 +49,73 @@ impl Step<'_> {
         let number = self.state.history.segments.len() as u32 + 1;
         let mut writer = Writer::new(rules, number);
         while writer.has_room() {
-            let Some(mut part) = self.state.history.part.or_else(|| self.begin(number, &mut writer)) else { break };
-            let job = self.state.jobs.get(part.job).expect("a job that is being written is there");
+            let Some(mut part) = self
+                .state
+                .history
+                .part
+                .or_else(|| self.begin(number, &mut writer))
+            else {
+                break;
+            };
+            let job = self
+                .state
+                .jobs
+                .get(part.job)
+                .expect("a job that is being written is there");
             let whole = writer.tasks(job, &mut part);
             let history = &mut self.state.history;
             if whole {
-                let Part { job, first_segment, .. } = part;
-                history.cuts.insert(job, Cut { first_segment, segments: number - first_segment + 1 });
+                let Part {
+                    job, first_segment, ..
+                } = part;
+                history.cuts.insert(
+                    job,
+                    Cut {
+                        first_segment,
+                        segments: number - first_segment + 1,
+                    },
+                );
             }
             history.part = (!whole).then_some(part);
         }
-        let Some((data, jobs)) = writer.finish() else { return Outcome::Count(0) };
+        let Some((data, jobs)) = writer.finish() else {
+            return Outcome::Count(0);
+        };
         let checksum = *blake3::hash(&data).as_bytes();
-        self.state.history.segments.push_back(Segment { index, bytes: data.len() as u32, checksum, jobs });
-        self.events.push(Event::SegmentCut { number, checksum, data });
+        self.state.history.segments.push_back(Segment {
+            index,
+            bytes: data.len() as u32,
+            checksum,
+            jobs,
+        });
+        self.events.push(Event::SegmentCut {
+            number,
+            checksum,
+            data,
+        });
         Outcome::Count(jobs)
     }
 
     /// Writes the record of the next job that is due.
     fn begin(&mut self, number: u32, writer: &mut Writer) -> Option<Part> {
-        let id = self.state.next_to_write(self.state.time_ms, self.state.wall_ms)?;
-        let State { rules, jobs, history, .. } = &mut *self.state;
+        let id = self
+            .state
+            .next_to_write(self.state.time_ms, self.state.wall_ms)?;
+        let State {
+            rules,
+            jobs,
+            history,
+            ..
+        } = &mut *self.state;
         let job = jobs.get(id).expect("what is due is there");
         history.set_free(*rules, id, job, false);
         history.written_bytes += job.indexed.footprint;
         writer.job(id, job);
-        Some(Part { job: id, first_segment: number, next: NextPart::Chunk(0) })
+        Some(Part {
+            job: id,
+            first_segment: number,
+            next: NextPart::Chunk(0),
+        })
     }
 }
 
@@ -80,7 +133,10 @@ struct Writer {
 impl Writer {
     fn new(rules_version: u32, number: u32) -> Self {
         Self {
-            header: HistoryHeader { rules_version, number },
+            header: HistoryHeader {
+                rules_version,
+                number,
+            },
             jobs: HistoryJobs::default(),
             terms: BTreeMap::new(),
             tasks: Vec::new(),
@@ -108,7 +164,10 @@ impl Writer {
 
     /// Writes a job's tasks and outputs until the segment is full; returns whether the job is complete.
     fn tasks(&mut self, job: &Job, part: &mut Part) -> bool {
-        let mut piece = StateTasks { job: part.job, ..StateTasks::default() };
+        let mut piece = StateTasks {
+            job: part.job,
+            ..StateTasks::default()
+        };
         if let NextPart::Chunk(from) = part.next {
             part.next = NextPart::Output(0);
             for (number, chunk) in job.tasks.chunks_from(from) {
@@ -124,7 +183,11 @@ impl Writer {
         let mut whole = false;
         if let NextPart::Output(from) = part.next {
             whole = true;
-            let outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.iter_from(from));
+            let outputs = job
+                .extra
+                .as_deref()
+                .into_iter()
+                .flat_map(|extra| extra.outputs.iter_from(from));
             for (ordinal, published) in outputs {
                 if self.bytes >= limits::SEGMENT_BYTES {
                     part.next = NextPart::Output(ordinal);
@@ -149,8 +212,10 @@ impl Writer {
             return None;
         }
         let jobs = (count > 0).then_some(Piece::Jobs(self.jobs));
-        let pieces =
-            [Piece::Header(self.header)].into_iter().chain(jobs).chain(self.tasks.into_iter().map(Piece::Tasks));
+        let pieces = [Piece::Header(self.header)]
+            .into_iter()
+            .chain(jobs)
+            .chain(self.tasks.into_iter().map(Piece::Tasks));
         let mut data = Vec::with_capacity(self.bytes + self.bytes / 8 + 64);
         pieces.for_each(|piece| append_piece(piece, &mut data));
         Some((data.into(), count))

@@ -9,14 +9,23 @@ use crate::{Outcome, Rejection, State, apply::Step, job::Tombstone, limits};
 impl State {
     pub(crate) fn admit_settle(&self, settle: &SettleSegments) -> Result<(), Rejection> {
         if settle.through as usize > self.history.segments.len() {
-            return Err(Rejection::invalid("through", format!("there is no segment {}", settle.through)));
+            return Err(Rejection::invalid(
+                "through",
+                format!("there is no segment {}", settle.through),
+            ));
         }
         Ok(())
     }
 
     pub(crate) fn admit_history(&self, set: &SetHistory) -> Result<(), Rejection> {
-        if set.keep_ms.is_some_and(|keep_ms| keep_ms > limits::LONGEST_KEEP_MS) {
-            return Err(Rejection::invalid("keep", "ended jobs can't be kept for more than 10 years"));
+        if set
+            .keep_ms
+            .is_some_and(|keep_ms| keep_ms > limits::LONGEST_KEEP_MS)
+        {
+            return Err(Rejection::invalid(
+                "keep",
+                "ended jobs can't be kept for more than 10 years",
+            ));
         }
         Ok(())
     }
@@ -27,11 +36,20 @@ impl Step<'_> {
     pub fn settle_segments(&mut self, settle: &SettleSegments) -> Outcome {
         let history = &mut self.state.history;
         history.settled = history.settled.max(settle.through);
-        let held = history.cuts.iter().filter(|(_, cut)| cut.last_segment() <= settle.through);
+        let held = history
+            .cuts
+            .iter()
+            .filter(|(_, cut)| cut.last_segment() <= settle.through);
         let leaving: Vec<(u64, Cut)> = held.map(|(id, cut)| (*id, *cut)).collect();
         let mut count = 0;
         for (id, cut) in leaving {
-            self.state.history.void(id, self.state.jobs.get(id).expect("a job that was written is there"));
+            self.state.history.void(
+                id,
+                self.state
+                    .jobs
+                    .get(id)
+                    .expect("a job that was written is there"),
+            );
             if self.state.is_bound(id) {
                 // A task-by-task dependent was submitted after the job was written.
                 self.state.weigh_for_history(id);
@@ -46,11 +64,27 @@ impl Step<'_> {
 
     /// Takes an ended job out of the state and its indexes.
     pub(crate) fn leave(&mut self, id: u64, cut: Cut) {
-        let State { jobs, indexes, blobs, .. } = &mut *self.state;
-        let job = jobs.get(id).expect("what was written and not voided is there");
+        let State {
+            jobs,
+            indexes,
+            blobs,
+            ..
+        } = &mut *self.state;
+        let job = jobs
+            .get(id)
+            .expect("what was written and not voided is there");
         let state = job.state();
-        let exit_code = if state == JobState::Failed { job.exit_code() } else { None };
-        let gone = Tombstone { state, exit_code, first_segment: cut.first_segment, segments: cut.segments };
+        let exit_code = if state == JobState::Failed {
+            job.exit_code()
+        } else {
+            None
+        };
+        let gone = Tombstone {
+            state,
+            exit_code,
+            first_segment: cut.first_segment,
+            segments: cut.segments,
+        };
         let job = jobs.leave(id, gone).expect("it was found");
         indexes.remove_job(id, &job);
         for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {

@@ -51,7 +51,9 @@ impl ReadyQueue {
 
     pub fn remove(&mut self, turn: QueuePosition) {
         let (at, bit) = place(turn);
-        let Some(word) = self.words.get_mut(&at) else { return };
+        let Some(word) = self.words.get_mut(&at) else {
+            return;
+        };
         self.len -= usize::from(*word >> bit & 1 == 1);
         *word &= !(1 << bit);
         if *word == 0 {
@@ -76,22 +78,43 @@ impl ReadyQueue {
         let (at, bit) = place(turn);
         let rest = self.words.get(&at).map_or(0, |word| word & u64::MAX << bit);
         let (at, word) = match rest {
-            0 => self.words.range((at.0, at.1 + 1)..).next().map(|(at, word)| (*at, *word))?,
+            0 => self
+                .words
+                .range((at.0, at.1 + 1)..)
+                .next()
+                .map(|(at, word)| (*at, *word))?,
             rest => (at, rest),
         };
         Bits { at, word }.next()
     }
 
     /// The turns before `turn`, in order.
-    pub fn before(&self, turn: QueuePosition) -> impl DoubleEndedIterator<Item = QueuePosition> + '_ {
+    pub fn before(
+        &self,
+        turn: QueuePosition,
+    ) -> impl DoubleEndedIterator<Item = QueuePosition> + '_ {
         let (end, bit) = place(turn);
-        let last = self.words.get(&end).map_or(0, |word| word & !(u64::MAX << bit));
-        let words = self.words.range(..end).map(|(at, word)| Bits { at: *at, word: *word });
-        words.chain(std::iter::once(Bits { at: end, word: last })).flatten()
+        let last = self
+            .words
+            .get(&end)
+            .map_or(0, |word| word & !(u64::MAX << bit));
+        let words = self.words.range(..end).map(|(at, word)| Bits {
+            at: *at,
+            word: *word,
+        });
+        words
+            .chain(std::iter::once(Bits {
+                at: end,
+                word: last,
+            }))
+            .flatten()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = QueuePosition> + '_ {
-        self.words.iter().flat_map(|(at, word)| Bits { at: *at, word: *word })
+        self.words.iter().flat_map(|(at, word)| Bits {
+            at: *at,
+            word: *word,
+        })
     }
 }
 
@@ -107,7 +130,9 @@ mod tests {
         let mut plain: BTreeSet<QueuePosition> = BTreeSet::new();
         let mut seed = 7u64;
         for step in 0..6_000 {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            seed = seed
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             let turn = ((seed >> 60) as i32 - 8, seed >> 33 & 0x1ff);
             if seed >> 40 & 3 == 0 {
                 line.remove(turn);
@@ -116,13 +141,23 @@ mod tests {
                 line.insert(turn);
                 plain.insert(turn);
             }
-            assert_eq!((line.len(), line.is_empty()), (plain.len(), plain.is_empty()));
+            assert_eq!(
+                (line.len(), line.is_empty()),
+                (plain.len(), plain.is_empty())
+            );
             assert_eq!(line.get_next(turn), plain.range(turn..).next().copied());
-            assert_eq!(line.before(turn).next_back(), plain.range(..turn).next_back().copied());
+            assert_eq!(
+                line.before(turn).next_back(),
+                plain.range(..turn).next_back().copied()
+            );
             if step % 100 == 0 {
                 assert!(line.iter().eq(plain.iter().copied()));
                 assert!(line.before(turn).eq(plain.range(..turn).copied()));
-                assert!(line.before(turn).rev().eq(plain.range(..turn).rev().copied()));
+                assert!(
+                    line.before(turn)
+                        .rev()
+                        .eq(plain.range(..turn).rev().copied())
+                );
                 assert_eq!(line.get_min(), plain.first().copied());
             }
         }

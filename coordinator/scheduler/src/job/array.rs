@@ -26,7 +26,10 @@ impl Array {
             });
             ends.collect()
         });
-        Self { ranges: ranges.into(), ends }
+        Self {
+            ranges: ranges.into(),
+            ends,
+        }
     }
 
     pub fn ranges(&self) -> &[IndexRange] {
@@ -34,7 +37,9 @@ impl Array {
     }
 
     pub fn index_of(&self, ordinal: u32) -> Option<u64> {
-        let Some(ends) = &self.ends else { return ranges::index_of(&self.ranges, ordinal) };
+        let Some(ends) = &self.ends else {
+            return ranges::index_of(&self.ranges, ordinal);
+        };
         let at = ends.partition_point(|end| *end <= ordinal);
         let before = at.checked_sub(1).map_or(0, |before| ends[before]);
         ranges::index_of(self.ranges.get(at..=at)?, ordinal - before)
@@ -47,10 +52,24 @@ mod tests {
 
     #[test]
     fn an_index_is_found_among_few_and_among_many_ranges() {
-        for count in [1, BINARY_SEARCH_THRESHOLD as u64 - 1, BINARY_SEARCH_THRESHOLD as u64, 100] {
-            let ranges: Vec<IndexRange> =
-                (0..count).rev().map(|at| IndexRange { first: 100 * at, last: 100 * at + at % 3, step: 1 }).collect();
-            let indexes: Vec<u64> = ranges.iter().flat_map(|range| range.first..=range.last).collect();
+        for count in [
+            1,
+            BINARY_SEARCH_THRESHOLD as u64 - 1,
+            BINARY_SEARCH_THRESHOLD as u64,
+            100,
+        ] {
+            let ranges: Vec<IndexRange> = (0..count)
+                .rev()
+                .map(|at| IndexRange {
+                    first: 100 * at,
+                    last: 100 * at + at % 3,
+                    step: 1,
+                })
+                .collect();
+            let indexes: Vec<u64> = ranges
+                .iter()
+                .flat_map(|range| range.first..=range.last)
+                .collect();
             let array = Array::new(ranges);
             for (ordinal, index) in indexes.iter().enumerate() {
                 assert_eq!(array.index_of(ordinal as u32), Some(*index));

@@ -73,7 +73,10 @@ struct Head {
 
 impl AttemptRecords {
     pub fn new(length: usize) -> Self {
-        Self { newest: vec![0; length].into_boxed_slice(), entries: Vec::new() }
+        Self {
+            newest: vec![0; length].into_boxed_slice(),
+            entries: Vec::new(),
+        }
     }
 
     pub fn newest_attempt(&self, position: usize) -> u32 {
@@ -117,7 +120,11 @@ impl AttemptRecords {
 
     pub fn append(&mut self, position: usize, base_ms: i64, fact: &EndedAttempt) {
         let mut before = self.newest[position];
-        let mut depth = if before == 0 { 0 } else { self.head(before).0.depth + 1 };
+        let mut depth = if before == 0 {
+            0
+        } else {
+            self.head(before).0.depth + 1
+        };
         // Rewriting only at twice the kept number amortizes its cost.
         if depth >= 2 * limits::ATTEMPTS {
             self.rewrite(base_ms);
@@ -142,13 +149,27 @@ impl AttemptRecords {
         *self = kept;
     }
 
-    fn write(&mut self, position: usize, before: u32, depth: u32, base_ms: i64, fact: &EndedAttempt) {
+    fn write(
+        &mut self,
+        position: usize,
+        before: u32,
+        depth: u32,
+        base_ms: i64,
+        fact: &EndedAttempt,
+    ) {
         let at = self.entries.len() as u32 + 1;
         let out = &mut self.entries;
         if out.capacity() - out.len() < 64 {
             out.reserve_exact((out.len() / 4).max(64));
         }
-        encode_varint(if before == 0 { 0 } else { u64::from(at - before) }, out);
+        encode_varint(
+            if before == 0 {
+                0
+            } else {
+                u64::from(at - before)
+            },
+            out,
+        );
         encode_varint(u64::from(depth), out);
         encode_varint(u64::from(fact.attempt), out);
         let started = if fact.start_ms.is_some() { STARTED } else { 0 };
@@ -165,7 +186,13 @@ impl AttemptRecords {
             encode_varint(zigzag(start.wrapping_sub(fact.granted_wall_ms)), out);
         }
         encode_varint(zigzag(fact.end_ms.wrapping_sub(fact.granted_wall_ms)), out);
-        for amount in [fact.run_ms, fact.cpu_ms, fact.max_memory_kib, fact.stdout_bytes, fact.stderr_bytes] {
+        for amount in [
+            fact.run_ms,
+            fact.cpu_ms,
+            fact.max_memory_kib,
+            fact.stdout_bytes,
+            fact.stderr_bytes,
+        ] {
             encode_varint(amount, out);
         }
         encode_varint(u64::from(fact.log_bundle), out);
@@ -190,7 +217,14 @@ impl AttemptRecords {
         let before = if back == 0 { 0 } else { at - back };
         let depth = varint(&mut rest) as u32;
         let attempt = varint(&mut rest) as u32;
-        (Head { before, depth, attempt }, rest)
+        (
+            Head {
+                before,
+                depth,
+                attempt,
+            },
+            rest,
+        )
     }
 
     fn read(&self, at: u32, base_ms: i64) -> (EndedAttempt, u32) {
@@ -201,11 +235,17 @@ impl AttemptRecords {
         let exit_code = unzigzag(varint(&mut rest)) as i32;
         let signal = unzigzag(varint(&mut rest)) as i32;
         let granted_wall_ms = base_ms.wrapping_add(unzigzag(varint(&mut rest)));
-        let start_ms = (flags & STARTED != 0).then(|| granted_wall_ms.wrapping_add(unzigzag(varint(&mut rest))));
+        let start_ms = (flags & STARTED != 0)
+            .then(|| granted_wall_ms.wrapping_add(unzigzag(varint(&mut rest))));
         let end_ms = granted_wall_ms.wrapping_add(unzigzag(varint(&mut rest)));
-        let [run_ms, cpu_ms, max_memory_kib, stdout_bytes, stderr_bytes] = [(); 5].map(|()| varint(&mut rest));
+        let [run_ms, cpu_ms, max_memory_kib, stdout_bytes, stderr_bytes] =
+            [(); 5].map(|()| varint(&mut rest));
         let log_bundle = varint(&mut rest) as u32;
-        let revision = if flags & REVISED != 0 { varint(&mut rest) as u32 } else { 0 };
+        let revision = if flags & REVISED != 0 {
+            varint(&mut rest) as u32
+        } else {
+            0
+        };
         let log_proof = (flags & PROVEN != 0).then(|| {
             let mut proof = LogProof::default();
             rest.copy_to_slice(&mut proof);
@@ -246,7 +286,9 @@ impl AttemptRecords {
         self.newest.iter().all(|at| {
             let mut at = *at;
             while at != 0 {
-                let Some(before) = self.skim(at) else { return false };
+                let Some(before) = self.skim(at) else {
+                    return false;
+                };
                 at = before;
             }
             true
@@ -264,8 +306,16 @@ impl AttemptRecords {
             return None;
         }
         let numbers = 11 + (rest[0] & (STARTED | REVISED)).count_ones();
-        let proof = if rest[0] & PROVEN != 0 { size_of::<LogProof>() } else { 0 };
-        let image = if rest[0] & IN_IMAGE != 0 { size_of::<Digest>() } else { 0 };
+        let proof = if rest[0] & PROVEN != 0 {
+            size_of::<LogProof>()
+        } else {
+            0
+        };
+        let image = if rest[0] & IN_IMAGE != 0 {
+            size_of::<Digest>()
+        } else {
+            0
+        };
         rest.advance(2);
         for _ in 0..numbers {
             next(&mut rest)?;
@@ -286,7 +336,8 @@ fn varint(rest: &mut &[u8]) -> u64 {
         *rest = tail;
         return u64::from(*byte);
     }
-    decode_varint(rest).expect("facts were written by this module, or were looked through when they were decoded")
+    decode_varint(rest)
+        .expect("facts were written by this module, or were looked through when they were decoded")
 }
 
 fn zigzag(value: i64) -> u64 {
@@ -320,7 +371,9 @@ mod tests {
             log_bundle: 7,
             revision: attempt / 4,
             log_proof: attempt.is_multiple_of(3).then_some([attempt as u8; 12]),
-            image: attempt.is_multiple_of(5).then_some(Digest([attempt as u8; 32])),
+            image: attempt
+                .is_multiple_of(5)
+                .then_some(Digest([attempt as u8; 32])),
             detail: format!("attempt {attempt} é").into(),
         }
     }
@@ -334,11 +387,26 @@ mod tests {
         }
         facts.append(0, 1_700_000_000_000, &fact(5));
         assert_eq!(facts.all(0, 1_700_000_000_000), [fact(5)]);
-        let kept: Vec<u32> = facts.all(1, 1_700_000_000_000).iter().map(|fact| fact.attempt).collect();
-        assert_eq!(kept, (1_000 - limits::ATTEMPTS + 1..=1_000).collect::<Vec<_>>());
-        assert!(facts.sessions(1).eq(kept.iter().rev().map(|attempt| fact(*attempt).session)));
+        let kept: Vec<u32> = facts
+            .all(1, 1_700_000_000_000)
+            .iter()
+            .map(|fact| fact.attempt)
+            .collect();
+        assert_eq!(
+            kept,
+            (1_000 - limits::ATTEMPTS + 1..=1_000).collect::<Vec<_>>()
+        );
+        assert!(
+            facts
+                .sessions(1)
+                .eq(kept.iter().rev().map(|attempt| fact(*attempt).session))
+        );
         assert_eq!(facts.newest_attempt(1), 1_000);
-        assert!(facts.entries.len() < 100 * 2 * limits::ATTEMPTS as usize, "{} bytes", facts.entries.len());
+        assert!(
+            facts.entries.len() < 100 * 2 * limits::ATTEMPTS as usize,
+            "{} bytes",
+            facts.entries.len()
+        );
         assert!(facts.readable());
     }
 
@@ -364,7 +432,14 @@ mod tests {
         facts.append(0, 1_700_000_000_000, &ordinary);
         assert!(facts.entries.len() <= 24, "{} bytes", facts.entries.len());
         let without = facts.entries.len();
-        facts.append(0, 1_700_000_000_000, &EndedAttempt { log_proof: Some([1; 12]), ..ordinary });
+        facts.append(
+            0,
+            1_700_000_000_000,
+            &EndedAttempt {
+                log_proof: Some([1; 12]),
+                ..ordinary
+            },
+        );
         assert_eq!(facts.entries.len(), 2 * without + 12);
     }
 
@@ -373,9 +448,18 @@ mod tests {
         let mut facts = AttemptRecords::new(1);
         facts.append(0, 0, &fact(6));
         for length in 0..facts.entries.len() {
-            let cut = AttemptRecords { newest: facts.newest.clone(), entries: facts.entries[..length].to_vec() };
+            let cut = AttemptRecords {
+                newest: facts.newest.clone(),
+                entries: facts.entries[..length].to_vec(),
+            };
             assert!(!cut.readable(), "cut to {length} bytes");
         }
-        assert!(!AttemptRecords { newest: vec![1_000].into_boxed_slice(), ..facts }.readable());
+        assert!(
+            !AttemptRecords {
+                newest: vec![1_000].into_boxed_slice(),
+                ..facts
+            }
+            .readable()
+        );
     }
 }

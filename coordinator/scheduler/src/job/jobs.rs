@@ -48,7 +48,11 @@ impl Tombstone {
 
     /// The exit code that dependencies on the job are checked against.
     pub(crate) fn end_code(&self) -> Option<i32> {
-        if self.state == JobState::Succeeded { Some(0) } else { self.exit_code }
+        if self.state == JobState::Succeeded {
+            Some(0)
+        } else {
+            self.exit_code
+        }
     }
 }
 
@@ -72,11 +76,17 @@ impl Shard {
     /// The memory of the runs, and of the slots that stay until the shard's last job has left.
     fn tombstone_bytes(&self) -> u64 {
         let slots = if self.jobs.is_empty() { 0 } else { 8 * SHARD };
-        if self.gone.is_empty() { 0 } else { (80 + 28 * self.gone.len() + slots) as u64 }
+        if self.gone.is_empty() {
+            0
+        } else {
+            (80 + 28 * self.gone.len() + slots) as u64
+        }
     }
 
     fn gone(&self, position: usize) -> Option<Tombstone> {
-        let behind = self.gone.partition_point(|run| usize::from(run.first) <= position);
+        let behind = self
+            .gone
+            .partition_point(|run| usize::from(run.first) <= position);
         let run = self.gone.get(behind.checked_sub(1)?)?;
         (position < usize::from(run.first + run.count)).then_some(run.gone)
     }
@@ -86,17 +96,36 @@ impl Shard {
         let position = position as u16;
         let at = self.gone.partition_point(|run| run.first <= position) - 1;
         let run = self.gone[at];
-        let before = Run { count: position - run.first, ..run };
-        let behind = Run { first: position + 1, count: run.count - before.count - 1, ..run };
-        self.gone.splice(at..=at, [before, behind].into_iter().filter(|run| run.count > 0));
+        let before = Run {
+            count: position - run.first,
+            ..run
+        };
+        let behind = Run {
+            first: position + 1,
+            count: run.count - before.count - 1,
+            ..run
+        };
+        self.gone.splice(
+            at..=at,
+            [before, behind].into_iter().filter(|run| run.count > 0),
+        );
     }
 
     fn note_gone(&mut self, position: usize, gone: Tombstone) {
         let position = position as u16;
         let at = self.gone.partition_point(|run| run.first < position);
-        self.gone.insert(at, Run { first: position, count: 1, gone });
+        self.gone.insert(
+            at,
+            Run {
+                first: position,
+                count: 1,
+                gone,
+            },
+        );
         for at in [at + 1, at] {
-            if let Some([before, after]) = at.checked_sub(1).and_then(|before| self.gone.get(before..=at))
+            if let Some([before, after]) = at
+                .checked_sub(1)
+                .and_then(|before| self.gone.get(before..=at))
                 && before.first + before.count == after.first
                 && before.gone == after.gone
             {
@@ -121,7 +150,13 @@ impl Jobs {
     /// A table that holds only one job, under its id.
     pub fn alone(id: u64, job: Arc<Job>) -> Self {
         let base = (id.saturating_sub(1) / SHARD as u64) as usize;
-        let mut jobs = Self { shards: vec![Arc::default()], base, len: id, here: 1, ..Self::default() };
+        let mut jobs = Self {
+            shards: vec![Arc::default()],
+            base,
+            len: id,
+            here: 1,
+            ..Self::default()
+        };
         jobs.put_back(id, job);
         jobs
     }
@@ -133,7 +168,10 @@ impl Jobs {
 
     /// The number of jobs in the history.
     pub fn left(&self) -> u64 {
-        self.len - self.here - self.removed - self.unused.iter().map(|(_, count)| count).sum::<u64>()
+        self.len
+            - self.here
+            - self.removed
+            - self.unused.iter().map(|(_, count)| count).sum::<u64>()
     }
 
     /// The number of removed jobs.
@@ -226,10 +264,13 @@ impl Jobs {
         self.len += count;
         let (whole, rest) = (self.len as usize / SHARD, self.len as usize % SHARD);
         let empty = Arc::<Shard>::default();
-        self.shards.resize_with(self.shards.len().max(whole), || Arc::clone(&empty));
+        self.shards
+            .resize_with(self.shards.len().max(whole), || Arc::clone(&empty));
         if rest > 0 {
             self.shards.resize_with(whole + 1, Arc::default);
-            Arc::make_mut(&mut self.shards[whole]).jobs.resize(rest, None);
+            Arc::make_mut(&mut self.shards[whole])
+                .jobs
+                .resize(rest, None);
         }
     }
 
@@ -252,7 +293,10 @@ impl Jobs {
 
     fn next_shard(&mut self) -> &mut Shard {
         if self.len.is_multiple_of(SHARD as u64) {
-            self.shards.push(Arc::new(Shard { jobs: Vec::with_capacity(SHARD), gone: Vec::new() }));
+            self.shards.push(Arc::new(Shard {
+                jobs: Vec::with_capacity(SHARD),
+                gone: Vec::new(),
+            }));
         }
         Arc::make_mut(self.shards.last_mut().expect("there is one"))
     }
@@ -272,19 +316,32 @@ impl Jobs {
 
     /// Forgets where in the history a job is, so that nobody finds it there.
     pub fn remove_from_history(&mut self, id: u64) {
-        let (Some(gone), Some((shard, position))) = (self.gone(id), self.place_of(id)) else { return };
+        let (Some(gone), Some((shard, position))) = (self.gone(id), self.place_of(id)) else {
+            return;
+        };
         let shard = Arc::make_mut(&mut self.shards[shard]);
         self.tombstone_bytes -= shard.tombstone_bytes();
         shard.split_run(position);
-        shard.note_gone(position, Tombstone { first_segment: 0, segments: 0, ..gone });
+        shard.note_gone(
+            position,
+            Tombstone {
+                first_segment: 0,
+                segments: 0,
+                ..gone
+            },
+        );
         self.tombstone_bytes += shard.tombstone_bytes();
         self.removed += 1;
     }
 
     /// Restores a job from the history, only for reading.
     pub fn put_back(&mut self, id: u64, job: Arc<Job>) {
-        let Some((shard, position)) = self.place_of(id) else { return };
-        let Some(shard) = self.shards.get_mut(shard).map(Arc::make_mut) else { return };
+        let Some((shard, position)) = self.place_of(id) else {
+            return;
+        };
+        let Some(shard) = self.shards.get_mut(shard).map(Arc::make_mut) else {
+            return;
+        };
         if shard.jobs.is_empty() {
             shard.jobs.resize(SHARD, None);
         }
@@ -295,7 +352,8 @@ impl Jobs {
     pub fn by_shard(&self) -> impl Iterator<Item = Vec<(u64, &Arc<Job>)>> {
         self.shards.iter().enumerate().map(|(number, shard)| {
             let jobs = shard.jobs.iter().zip((number * SHARD) as u64 + 1..);
-            jobs.filter_map(|(job, id)| Some((id, job.as_ref()?))).collect()
+            jobs.filter_map(|(job, id)| Some((id, job.as_ref()?)))
+                .collect()
         })
     }
 
@@ -303,7 +361,9 @@ impl Jobs {
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &Job)> {
         self.shards.iter().enumerate().flat_map(|(number, shard)| {
             let jobs = shard.jobs.iter().enumerate();
-            jobs.filter_map(move |(position, job)| Some(((number * SHARD + position) as u64 + 1, job.as_deref()?)))
+            jobs.filter_map(move |(position, job)| {
+                Some(((number * SHARD + position) as u64 + 1, job.as_deref()?))
+            })
         })
     }
 
@@ -311,7 +371,10 @@ impl Jobs {
     pub fn gone_runs(&self) -> impl Iterator<Item = (u64, u32, Tombstone)> + '_ {
         let runs = self.shards.iter().enumerate().flat_map(|(number, shard)| {
             let first = (number * SHARD) as u64 + 1;
-            shard.gone.iter().map(move |run| (first + u64::from(run.first), u32::from(run.count), run.gone))
+            shard
+                .gone
+                .iter()
+                .map(move |run| (first + u64::from(run.first), u32::from(run.count), run.gone))
         });
         let mut runs = runs.peekable();
         std::iter::from_fn(move || {
@@ -331,7 +394,12 @@ mod tests {
     use super::*;
 
     fn gone(first_segment: u32) -> Tombstone {
-        Tombstone { state: JobState::Succeeded, exit_code: None, first_segment, segments: 1 }
+        Tombstone {
+            state: JobState::Succeeded,
+            exit_code: None,
+            first_segment,
+            segments: 1,
+        }
     }
 
     #[test]
@@ -340,9 +408,18 @@ mod tests {
         jobs.push_gone(1_500, gone(1));
         assert_eq!((jobs.len(), jobs.here()), (1_500, 0));
         assert_eq!(jobs.gone_runs().collect::<Vec<_>>(), [(1, 1_500, gone(1))]);
-        assert!(jobs.shards[..2].iter().all(|shard| shard.jobs.is_empty() && shard.gone.len() == 1));
+        assert!(
+            jobs.shards[..2]
+                .iter()
+                .all(|shard| shard.jobs.is_empty() && shard.gone.len() == 1)
+        );
         assert_eq!(
-            (jobs.gone(1), jobs.gone(1_500), jobs.gone(1_501), jobs.gone(0)),
+            (
+                jobs.gone(1),
+                jobs.gone(1_500),
+                jobs.gone(1_501),
+                jobs.gone(0)
+            ),
             (Some(gone(1)), Some(gone(1)), None, None)
         );
     }
@@ -354,36 +431,79 @@ mod tests {
         for id in [1, 511, 513, 512, 600] {
             jobs.remove_from_history(id);
         }
-        let runs: Vec<_> = jobs.gone_runs().map(|(first, count, gone)| (first, count, gone.is_removed())).collect();
-        assert_eq!(runs, [(1, 1, true), (2, 509, false), (511, 3, true), (514, 86, false), (600, 1, true)]);
+        let runs: Vec<_> = jobs
+            .gone_runs()
+            .map(|(first, count, gone)| (first, count, gone.is_removed()))
+            .collect();
+        assert_eq!(
+            runs,
+            [
+                (1, 1, true),
+                (2, 509, false),
+                (511, 3, true),
+                (514, 86, false),
+                (600, 1, true)
+            ]
+        );
         assert_eq!((jobs.left(), jobs.gone(512)), (595, None));
     }
 
     #[test]
     fn numbers_that_are_left_out_belong_to_nobody() {
-        for (before, count) in [(0, 3), (0, 512), (3, 509), (3, 1_000_000), (512, 1), (700, 324)] {
+        for (before, count) in [
+            (0, 3),
+            (0, 512),
+            (3, 509),
+            (3, 1_000_000),
+            (512, 1),
+            (700, 324),
+        ] {
             let mut jobs = Jobs::default();
             jobs.push_gone(before, gone(1));
             jobs.skip(count);
             jobs.push_gone(2, gone(1));
             let last = u64::from(before) + count;
             assert_eq!((jobs.len(), jobs.left()), (last + 2, u64::from(before) + 2));
-            assert_eq!((jobs.gone(last), jobs.gone(last + 1)), (None, Some(gone(1))), "{before} {count}");
-            assert_eq!(jobs.numbers_below(last + 2).take(2).collect::<Vec<_>>()[0], last + 1);
-            assert_eq!(jobs.numbers_below(last + 3).count() as u64, u64::from(before) + 2);
+            assert_eq!(
+                (jobs.gone(last), jobs.gone(last + 1)),
+                (None, Some(gone(1))),
+                "{before} {count}"
+            );
+            assert_eq!(
+                jobs.numbers_below(last + 2).take(2).collect::<Vec<_>>()[0],
+                last + 1
+            );
+            assert_eq!(
+                jobs.numbers_below(last + 3).count() as u64,
+                u64::from(before) + 2
+            );
         }
     }
 
     #[test]
     fn runs_are_the_same_in_whatever_order_jobs_leave() {
         let leave = |order: &[usize]| {
-            let mut shard = Shard { jobs: vec![None; SHARD], gone: Vec::new() };
+            let mut shard = Shard {
+                jobs: vec![None; SHARD],
+                gone: Vec::new(),
+            };
             for position in order {
                 shard.note_gone(*position, gone(if *position < 4 { 1 } else { 2 }));
             }
             shard.gone
         };
-        let expected = [Run { first: 1, count: 3, gone: gone(1) }, Run { first: 4, count: 2, gone: gone(2) }];
+        let expected = [
+            Run {
+                first: 1,
+                count: 3,
+                gone: gone(1),
+            },
+            Run {
+                first: 4,
+                count: 2,
+                gone: gone(2),
+            },
+        ];
         for order in [[1, 2, 3, 4, 5], [5, 3, 1, 2, 4], [2, 4, 5, 1, 3]] {
             assert_eq!(leave(&order), expected);
         }

@@ -39,21 +39,38 @@ impl Outputs {
 
     pub fn get(&self, ordinal: u32) -> Option<Published> {
         let mut entries = entries(self.blocks.get(&(ordinal / BLOCK))?);
-        entries.find(|(position, _)| *position == ordinal % BLOCK).map(|(_, message)| decode(message))
+        entries
+            .find(|(position, _)| *position == ordinal % BLOCK)
+            .map(|(_, message)| decode(message))
     }
 
     /// The outputs of the tasks from this ordinal on.
     pub fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, Published)> {
         let blocks = self.blocks.range(first / BLOCK..);
         blocks
-            .flat_map(|(number, block)| entries(block).map(move |(at, message)| (number * BLOCK + at, message)))
+            .flat_map(|(number, block)| {
+                entries(block).map(move |(at, message)| (number * BLOCK + at, message))
+            })
             .filter(move |(ordinal, _)| *ordinal >= first)
             .map(|(ordinal, message)| (ordinal, decode(message)))
     }
 
     /// Sets or replaces a task's outputs.
-    pub fn insert(&mut self, ordinal: u32, Published { attempt, manifest, etags }: Published) {
-        let message = state_tasks::Published { ordinal: 0, attempt, manifest: Some(manifest), etags };
+    pub fn insert(
+        &mut self,
+        ordinal: u32,
+        Published {
+            attempt,
+            manifest,
+            etags,
+        }: Published,
+    ) {
+        let message = state_tasks::Published {
+            ordinal: 0,
+            attempt,
+            manifest: Some(manifest),
+            etags,
+        };
         self.insert_encoded(ordinal / BLOCK, ordinal % BLOCK, &message.encode_to_vec());
     }
 
@@ -61,7 +78,9 @@ impl Outputs {
     pub fn extend(&mut self, other: &Self) {
         for (number, block) in other.blocks.range(..) {
             if self.blocks.contains_key(number) {
-                entries(block).for_each(|(position, message)| self.insert_encoded(*number, position, message));
+                entries(block).for_each(|(position, message)| {
+                    self.insert_encoded(*number, position, message)
+                });
             } else {
                 self.set_block(*number, block.clone());
             }
@@ -88,7 +107,10 @@ impl Outputs {
     fn set_block(&mut self, number: u32, block: Arc<[u8]>) {
         let footprint = |block: &[u8]| allocated(16 + block.len() as u64);
         self.block_bytes += footprint(&block);
-        self.block_bytes -= self.blocks.insert(number, block).map_or(0, |former| footprint(&former));
+        self.block_bytes -= self
+            .blocks
+            .insert(number, block)
+            .map_or(0, |former| footprint(&former));
     }
 }
 
@@ -103,5 +125,9 @@ fn entries(mut block: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 fn decode(message: &[u8]) -> Published {
     let message = state_tasks::Published::decode(message).expect("this module encoded it");
-    Published { attempt: message.attempt, manifest: message.manifest.unwrap_or_default(), etags: message.etags }
+    Published {
+        attempt: message.attempt,
+        manifest: message.manifest.unwrap_or_default(),
+        etags: message.etags,
+    }
 }

@@ -24,20 +24,33 @@ impl PublishedKeys {
 
     /// Removes the keys of a task that is published again. Returns how many of them another task has published too.
     pub fn remove(&mut self, ordinal: u32, manifest: &Manifest) -> u64 {
-        let is_shared = |key: &u64| self.0.remove(&(*key, ordinal)).is_some() && self.publisher(*key).is_some();
+        let is_shared =
+            |key: &u64| self.0.remove(&(*key, ordinal)).is_some() && self.publisher(*key).is_some();
         fingerprints(manifest).filter(is_shared).count() as u64
     }
 
     pub fn footprint(&self) -> u64 {
-        if self.0.is_empty() { 0 } else { 320 + 34 * self.0.len() as u64 }
+        if self.0.is_empty() {
+            0
+        } else {
+            320 + 34 * self.0.len() as u64
+        }
     }
 
     fn publisher(&self, key: u64) -> Option<u32> {
-        self.0.get_next(&(key, 0)).filter(|(found, _)| *found == key).map(|(_, ordinal)| *ordinal)
+        self.0
+            .get_next(&(key, 0))
+            .filter(|(found, _)| *found == key)
+            .map(|(_, ordinal)| *ordinal)
     }
 }
 
 fn fingerprints(manifest: &Manifest) -> impl Iterator<Item = u64> {
     let stored = manifest.key_fingerprints.iter().copied();
-    manifest.entries.iter().map(fingerprint).chain(stored).take(limits::MANIFEST_ENTRIES)
+    manifest
+        .entries
+        .iter()
+        .map(fingerprint)
+        .chain(stored)
+        .take(limits::MANIFEST_ENTRIES)
 }

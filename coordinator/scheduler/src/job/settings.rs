@@ -61,7 +61,11 @@ impl JobSettings {
     /// answer to SIGTERM, or its machine was taken back and a checkpoint keeps what it has done.
     pub fn requeues(&self, cause: Cause, exit_code: i32) -> bool {
         let asked = self.requeue_exit != 0 && u32::try_from(exit_code) == Ok(self.requeue_exit);
-        (asked && matches!(cause, Cause::ExitCode | Cause::TimeLimit | Cause::SpotReclaimed))
+        (asked
+            && matches!(
+                cause,
+                Cause::ExitCode | Cause::TimeLimit | Cause::SpotReclaimed
+            ))
             || (self.has_checkpoint && cause == Cause::SpotReclaimed)
     }
 
@@ -90,9 +94,16 @@ impl JobSettings {
             ready_time_ms: self.ready_time_ms,
             is_array: self.is_array,
             labels: self.labels.clone(),
-            alternatives: ask.shapes[1..].iter().map(|shape| (*shape).into()).collect(),
+            alternatives: ask.shapes[1..]
+                .iter()
+                .map(|shape| (*shape).into())
+                .collect(),
             constraints: ask.constraints.iter().map(Into::into).collect(),
-            licenses: ask.licenses.iter().map(|(name, count)| (name.to_string(), *count)).collect(),
+            licenses: ask
+                .licenses
+                .iter()
+                .map(|(name, count)| (name.to_string(), *count))
+                .collect(),
             time_limit_ms: ask.time_limit_ms,
             queue_time_limit_ms: self.queue_time_limit_ms,
             total_time_limit_ms: self.total_time_limit_ms,
@@ -179,8 +190,14 @@ impl Rule {
         if self.memory_factor_milli == 0 || self.cause != cause as i32 {
             return memory_mib;
         }
-        let grown = memory_mib.saturating_mul(u64::from(self.memory_factor_milli)).div_ceil(1000);
-        let bound = if self.max_memory_mib == 0 { limits::MEMORY_MIB } else { self.max_memory_mib };
+        let grown = memory_mib
+            .saturating_mul(u64::from(self.memory_factor_milli))
+            .div_ceil(1000);
+        let bound = if self.max_memory_mib == 0 {
+            limits::MEMORY_MIB
+        } else {
+            self.max_memory_mib
+        };
         grown.min(bound).max(memory_mib)
     }
 }
@@ -216,7 +233,9 @@ pub(crate) fn admit_terms(job: &JobSubmission, most_retries: u32) -> Result<(), 
         ("queue_time_limit", job.queue_time_limit_ms),
         ("total_time_limit", job.total_time_limit_ms),
     ];
-    limits.into_iter().try_for_each(|(field, limit)| admit_time_limit(field, limit))
+    limits
+        .into_iter()
+        .try_for_each(|(field, limit)| admit_time_limit(field, limit))
 }
 
 impl State {
@@ -232,13 +251,22 @@ impl State {
         if job.sequential {
             self.admit_since(Feature::BatchJobs.since())?;
             if !job.is_array {
-                return Err(Rejection::invalid("sequential", "only an array can be sequential"));
+                return Err(Rejection::invalid(
+                    "sequential",
+                    "only an array can be sequential",
+                ));
             }
         }
-        if job.retry_rules.iter().any(|rule| rule.cause() == Cause::Signal && !rule.exit_codes.is_empty()) {
+        if job
+            .retry_rules
+            .iter()
+            .any(|rule| rule.cause() == Cause::Signal && !rule.exit_codes.is_empty())
+        {
             // Older members refuse such a rule as invalid, and all members must give the same answer.
-            let as_invalid = |old: Rejection| Rejection::invalid("retry.rules", old.message).hint(old.hint);
-            self.admit_since(Feature::BatchJobs.since()).map_err(as_invalid)?;
+            let as_invalid =
+                |old: Rejection| Rejection::invalid("retry.rules", old.message).hint(old.hint);
+            self.admit_since(Feature::BatchJobs.since())
+                .map_err(as_invalid)?;
         }
         Ok(())
     }
@@ -247,7 +275,8 @@ impl State {
 /// Refuses a cost limit that couldn't be enforced.
 pub(crate) fn admit_max_cost(at_most_once: bool) -> Result<(), Rejection> {
     if at_most_once {
-        let message = "a cost limit requeues tasks, but a job with `at_most_once` has no next attempt";
+        let message =
+            "a cost limit requeues tasks, but a job with `at_most_once` has no next attempt";
         return Err(Rejection::invalid("max_cost", message).hint("give it a time limit instead"));
     }
     Ok(())
@@ -255,10 +284,22 @@ pub(crate) fn admit_max_cost(at_most_once: bool) -> Result<(), Rejection> {
 
 /// Shortest and longest wait before a retry.
 pub(crate) fn backoff_of(job: &JobSubmission) -> (u64, u64) {
-    let low = if job.min_backoff_ms == 0 { limits::MIN_BACKOFF_MS } else { job.min_backoff_ms };
-    let high = if job.max_backoff_ms == 0 { limits::MAX_BACKOFF_MS.max(low) } else { job.max_backoff_ms };
+    let low = if job.min_backoff_ms == 0 {
+        limits::MIN_BACKOFF_MS
+    } else {
+        job.min_backoff_ms
+    };
+    let high = if job.max_backoff_ms == 0 {
+        limits::MAX_BACKOFF_MS.max(low)
+    } else {
+        job.max_backoff_ms
+    };
     // A maximum below the default minimum lowers the minimum to match.
-    let low = if job.min_backoff_ms == 0 { low.min(high) } else { low };
+    let low = if job.min_backoff_ms == 0 {
+        low.min(high)
+    } else {
+        low
+    };
     (low, high)
 }
 
@@ -266,18 +307,34 @@ pub(crate) fn admit_time_limit(field: &'static str, limit_ms: u64) -> Result<(),
     if limit_ms <= limits::TIME_LIMIT_MS {
         return Ok(());
     }
-    Err(Rejection::invalid(field, format!("{limit_ms} ms is more than a thousand years")))
+    Err(Rejection::invalid(
+        field,
+        format!("{limit_ms} ms is more than a thousand years"),
+    ))
 }
 
 fn admit_retries(job: &JobSubmission, most: u32) -> Result<(), Rejection> {
-    Rejection::at_most("retry.retries", job.retries, most, "{} retries are asked for")?;
+    Rejection::at_most(
+        "retry.retries",
+        job.retries,
+        most,
+        "{} retries are asked for",
+    )?;
     let (low, high) = backoff_of(job);
     if low > high || high > limits::BACKOFF_MS {
-        let message = format!("a back-off from {low} ms to {high} ms isn't a rising span up to one day");
+        let message =
+            format!("a back-off from {low} ms to {high} ms isn't a rising span up to one day");
         return Err(Rejection::invalid("retry.max_backoff", message));
     }
-    Rejection::at_most("retry.rules", job.retry_rules.len(), limits::RETRY_RULES, "{} rules of retry")?;
-    job.retry_rules.iter().try_for_each(|rule| admit_rule(rule, job))
+    Rejection::at_most(
+        "retry.rules",
+        job.retry_rules.len(),
+        limits::RETRY_RULES,
+        "{} rules of retry",
+    )?;
+    job.retry_rules
+        .iter()
+        .try_for_each(|rule| admit_rule(rule, job))
 }
 
 fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
@@ -286,7 +343,11 @@ fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
         return Err(Rejection::invalid("requeue_exit", message).hint("give one from 1 to 255"));
     }
     if job.at_most_once && (job.has_checkpoint || job.requeue_exit != 0) {
-        let field = if job.has_checkpoint { "checkpoint" } else { "requeue_exit" };
+        let field = if job.has_checkpoint {
+            "checkpoint"
+        } else {
+            "requeue_exit"
+        };
         let message = "a job with `at_most_once` has no next attempt";
         return Err(Rejection::invalid(field, message).hint("give one of the two"));
     }
@@ -296,9 +357,17 @@ fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
 fn admit_rule(rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection> {
     let invalid = |message: String| Err(Rejection::invalid("retry.rules", message));
     let cause = rule.cause();
-    let own = [Cause::ExitCode, Cause::Signal, Cause::OutOfMemory, Cause::TimeLimit];
+    let own = [
+        Cause::ExitCode,
+        Cause::Signal,
+        Cause::OutOfMemory,
+        Cause::TimeLimit,
+    ];
     if !own.contains(&cause) {
-        let word = cause.as_str_name().trim_start_matches("CAUSE_").to_lowercase();
+        let word = cause
+            .as_str_name()
+            .trim_start_matches("CAUSE_")
+            .to_lowercase();
         let message = format!("ends by {word} can't be retried by a rule");
         return Err(Rejection::invalid("retry.rules", message)
             .hint("name exit_code, signal, out_of_memory or time_limit; what the grid lost is tried again anyway"));
@@ -306,8 +375,13 @@ fn admit_rule(rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection
     if !rule.exit_codes.is_empty() && !matches!(cause, Cause::ExitCode | Cause::Signal) {
         return invalid("exit codes belong to the causes exit_code and signal".to_owned());
     }
-    if rule.exit_codes.len() > limits::EXIT_CODES || rule.exit_codes.iter().any(|code| !(1..=255).contains(code)) {
-        return invalid(format!("a rule names 1 to {} exit codes, each from 1 to 255", limits::EXIT_CODES));
+    if rule.exit_codes.len() > limits::EXIT_CODES
+        || rule.exit_codes.iter().any(|code| !(1..=255).contains(code))
+    {
+        return invalid(format!(
+            "a rule names 1 to {} exit codes, each from 1 to 255",
+            limits::EXIT_CODES
+        ));
     }
     if rule.memory_factor_milli == 0 {
         return Ok(());
@@ -318,9 +392,14 @@ fn admit_rule(rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection
     if !limits::MEMORY_FACTOR_MILLI.contains(&rule.memory_factor_milli) {
         return invalid("memory grows by a factor above 1, 100 at most".to_owned());
     }
-    if job.resources.is_none_or(|resources| resources.memory_mib == 0) {
-        return Err(Rejection::invalid("retry.rules", "memory can't grow that isn't asked for")
-            .hint("say with `--mem` how much the first attempt gets"));
+    if job
+        .resources
+        .is_none_or(|resources| resources.memory_mib == 0)
+    {
+        return Err(
+            Rejection::invalid("retry.rules", "memory can't grow that isn't asked for")
+                .hint("say with `--mem` how much the first attempt gets"),
+        );
     }
     Ok(())
 }

@@ -48,9 +48,14 @@ impl<V: Clone> SmallMap<V> {
     pub fn insert(&mut self, key: u32, value: V) -> Option<V> {
         match self {
             Self::Empty => *self = Self::One(key, value),
-            Self::One(only, former) if *only == key => return Some(std::mem::replace(former, value)),
+            Self::One(only, former) if *only == key => {
+                return Some(std::mem::replace(former, value));
+            }
             Self::One(only, other) => {
-                *self = Self::Many(Box::new(OrdMap::from_iter([(*only, other.clone()), (key, value)])));
+                *self = Self::Many(Box::new(OrdMap::from_iter([
+                    (*only, other.clone()),
+                    (key, value),
+                ])));
             }
             Self::Many(map) => return map.insert(key, value),
         }

@@ -14,18 +14,27 @@ pub(crate) struct Span {
 impl From<&OrdinalRange> for Span {
     /// Converts a validated range, whose end is at most the size of an array.
     fn from(range: &OrdinalRange) -> Self {
-        Self { first: range.first, end: range.end() as u32, step: range.stride() }
+        Self {
+            first: range.first,
+            end: range.end() as u32,
+            step: range.stride(),
+        }
     }
 }
 
 impl Span {
     /// A span of consecutive tasks.
     pub fn run(first: u32, end: u32) -> Self {
-        Self { first, end, step: 1 }
+        Self {
+            first,
+            end,
+            step: 1,
+        }
     }
 
     pub fn has(&self, ordinal: u32) -> bool {
-        (self.first..self.end).contains(&ordinal) && (ordinal - self.first).is_multiple_of(self.step)
+        (self.first..self.end).contains(&ordinal)
+            && (ordinal - self.first).is_multiple_of(self.step)
     }
 
     /// The span's first ordinal at or after `ordinal`; the result may be past the end.
@@ -37,7 +46,11 @@ impl Span {
     /// The number of the span's tasks in `low..high`.
     pub fn count_between(&self, low: u32, high: u32) -> u32 {
         let (low, high) = (self.next_from(low), self.end.min(high));
-        if low < high { (high - 1 - low) / self.step + 1 } else { 0 }
+        if low < high {
+            (high - 1 - low) / self.step + 1
+        } else {
+            0
+        }
     }
 
     /// A bit mask of the span's tasks in `base..base + 64`.
@@ -48,7 +61,9 @@ impl Span {
         }
         let every = match self.step {
             1 => u64::MAX,
-            step => (0..64).step_by(step as usize).fold(0, |bits, at| bits | 1 << at),
+            step => (0..64)
+                .step_by(step as usize)
+                .fold(0, |bits, at| bits | 1 << at),
         };
         let below = u64::MAX >> (64 - (high - base));
         (every << (low - base)) & below
@@ -67,10 +82,19 @@ mod tests {
                 let all: Vec<u32> = (first..end).step_by(step as usize).collect();
                 for at in 0..320 {
                     assert_eq!(span.has(at), all.contains(&at), "{span:?} {at}");
-                    let between = all.iter().filter(|one| (at..at + 70).contains(*one)).count();
-                    assert_eq!(span.count_between(at, at + 70) as usize, between, "{span:?} {at}");
-                    let bits =
-                        all.iter().filter(|one| (at..at + 64).contains(*one)).fold(0, |b, one| b | 1 << (one - at));
+                    let between = all
+                        .iter()
+                        .filter(|one| (at..at + 70).contains(*one))
+                        .count();
+                    assert_eq!(
+                        span.count_between(at, at + 70) as usize,
+                        between,
+                        "{span:?} {at}"
+                    );
+                    let bits = all
+                        .iter()
+                        .filter(|one| (at..at + 64).contains(*one))
+                        .fold(0, |b, one| b | 1 << (one - at));
                     assert_eq!(span.bits(at), bits, "{span:?} {at}");
                 }
             }

@@ -31,7 +31,12 @@ pub(crate) enum TaskPhase {
 }
 
 impl TaskPhase {
-    pub const ENDS: [Self; 4] = [Self::Succeeded, Self::Failed, Self::Cancelled, Self::Skipped];
+    pub const ENDS: [Self; 4] = [
+        Self::Succeeded,
+        Self::Failed,
+        Self::Cancelled,
+        Self::Skipped,
+    ];
 
     /// Decodes a place. Panics on an unknown code, which the validation of snapshots rules out.
     pub fn from_code(code: u8) -> Self {
@@ -69,8 +74,17 @@ pub(crate) struct Chunk {
 impl Chunk {
     fn uniform(place: TaskPhase) -> Self {
         let code = place as u8;
-        let plane = |bit: u8| if code >> bit & 1 == 1 { [u64::MAX; WORDS] } else { [0; WORDS] };
-        Self { planes: [plane(0), plane(1), plane(2)], facts: None }
+        let plane = |bit: u8| {
+            if code >> bit & 1 == 1 {
+                [u64::MAX; WORDS]
+            } else {
+                [0; WORDS]
+            }
+        };
+        Self {
+            planes: [plane(0), plane(1), plane(2)],
+            facts: None,
+        }
     }
 
     fn facts_bytes(&self) -> u64 {
@@ -79,7 +93,9 @@ impl Chunk {
 
     pub fn place(&self, position: u32) -> TaskPhase {
         let (word, bit) = (position as usize / 64, position % 64);
-        let code = (0..3).fold(0, |code, plane| code | ((self.planes[plane][word] >> bit & 1) as u8) << plane);
+        let code = (0..3).fold(0, |code, plane| {
+            code | ((self.planes[plane][word] >> bit & 1) as u8) << plane
+        });
         TaskPhase::from_code(code)
     }
 
@@ -88,7 +104,11 @@ impl Chunk {
         let code = place as u8;
         (0..3).fold(u64::MAX, |bits, plane| {
             let plane_bits = self.planes[plane][word];
-            bits & if code >> plane & 1 == 1 { plane_bits } else { !plane_bits }
+            bits & if code >> plane & 1 == 1 {
+                plane_bits
+            } else {
+                !plane_bits
+            }
         })
     }
 
@@ -150,14 +170,24 @@ fn masks(from: u32, end: u32) -> impl Iterator<Item = (usize, u64)> {
     (from / 64..end.div_ceil(64)).map(move |word| {
         let low = from.saturating_sub(word * 64).min(64);
         let high = (end - word * 64).min(64);
-        let mask = if high == 64 { u64::MAX } else { (1 << high) - 1 };
+        let mask = if high == 64 {
+            u64::MAX
+        } else {
+            (1 << high) - 1
+        };
         (word as usize, mask & (u64::MAX << low))
     })
 }
 
 impl Tasks {
     pub fn new(count: u32, place: TaskPhase) -> Self {
-        Self { count, rest: place, chunks: SmallMap::Empty, facts_bytes: 0, low: 0 }
+        Self {
+            count,
+            rest: place,
+            chunks: SmallMap::Empty,
+            facts_bytes: 0,
+            low: 0,
+        }
     }
 
     pub fn count(&self) -> u32 {
@@ -170,22 +200,35 @@ impl Tasks {
 
     /// The chunks from this number on.
     pub fn chunks_from(&self, from: u32) -> impl Iterator<Item = (u32, &Arc<Chunk>)> {
-        self.chunks.range(from..).map(|(number, chunk)| (*number, chunk))
+        self.chunks
+            .range(from..)
+            .map(|(number, chunk)| (*number, chunk))
     }
 
     /// Starts to restore tasks from a snapshot; [`Tasks::insert`] adds the chunks.
     pub fn restore(count: u32, rest: TaskPhase) -> Self {
-        Self { count, rest, chunks: SmallMap::Empty, facts_bytes: 0, low: 0 }
+        Self {
+            count,
+            rest,
+            chunks: SmallMap::Empty,
+            facts_bytes: 0,
+            low: 0,
+        }
     }
 
     /// Adds a chunk from a snapshot.
     pub fn insert(&mut self, number: u32, chunk: Arc<Chunk>) {
         self.facts_bytes += chunk.facts_bytes();
-        self.facts_bytes -= self.chunks.insert(number, chunk).map_or(0, |former| former.facts_bytes());
+        self.facts_bytes -= self
+            .chunks
+            .insert(number, chunk)
+            .map_or(0, |former| former.facts_bytes());
     }
 
     pub fn place(&self, ordinal: u32) -> TaskPhase {
-        self.chunks.get(&(ordinal / CHUNK)).map_or(self.rest, |chunk| chunk.place(ordinal % CHUNK))
+        self.chunks
+            .get(&(ordinal / CHUNK))
+            .map_or(self.rest, |chunk| chunk.place(ordinal % CHUNK))
     }
 
     /// The number of tasks in a chunk; only the last chunk may be short.
@@ -195,7 +238,11 @@ impl Tasks {
 
     /// The first run of tasks in a place at or above `from`. It may be a part of a longer one.
     pub fn next(&self, from: u32, place: TaskPhase) -> Option<(u32, u32)> {
-        let mut at = if place == TaskPhase::Pending { from.max(self.low) } else { from };
+        let mut at = if place == TaskPhase::Pending {
+            from.max(self.low)
+        } else {
+            from
+        };
         if at >= self.count {
             return None;
         }
@@ -224,7 +271,10 @@ impl Tasks {
     /// A task's place, and how many consecutive tasks from it on share that place; the real run may be longer.
     pub fn run_at(&self, ordinal: u32) -> (TaskPhase, u32) {
         let place = self.place(ordinal);
-        (place, self.next(ordinal, place).map_or(1, |(_, count)| count))
+        (
+            place,
+            self.next(ordinal, place).map_or(1, |(_, count)| count),
+        )
     }
 
     /// The number of tasks of `first..end` that are in a place.
@@ -263,12 +313,22 @@ impl Tasks {
             return self.count_in(span.first, span.end, place);
         }
         let (mut total, mut at) = (0, span.first);
-        let untouched = |from, to| if self.rest == place { span.count_between(from, to) } else { 0 };
-        for (number, chunk) in self.chunks.range(span.first / CHUNK..=(span.end - 1) / CHUNK) {
+        let untouched = |from, to| {
+            if self.rest == place {
+                span.count_between(from, to)
+            } else {
+                0
+            }
+        };
+        for (number, chunk) in self
+            .chunks
+            .range(span.first / CHUNK..=(span.end - 1) / CHUNK)
+        {
             let start = number * CHUNK;
             total += untouched(at, start);
             for word in 0..WORDS {
-                total += (chunk.word(word, place) & span.bits(start + word as u32 * 64)).count_ones();
+                total +=
+                    (chunk.word(word, place) & span.bits(start + word as u32 * 64)).count_ones();
             }
             at = start + CHUNK;
         }
@@ -276,23 +336,34 @@ impl Tasks {
     }
 
     /// The tasks of a span that have ended and had not in `before`, found 64 at a time.
-    pub fn ended_since<'t>(&'t self, before: &'t Tasks, span: Span) -> impl Iterator<Item = u32> + 't {
-        let bases = std::iter::successors(Some(span.first), move |at| Some(span.next_from(at / 64 * 64 + 64)));
-        bases.take_while(move |at| *at < span.end).map(|at| at / 64 * 64).flat_map(move |base| {
-            let mut bits = self.ended_word(base) & !before.ended_word(base) & span.bits(base);
-            std::iter::from_fn(move || {
-                let lowest = (bits != 0).then(|| bits.trailing_zeros())?;
-                bits &= bits - 1;
-                Some(base + lowest)
+    pub fn ended_since<'t>(
+        &'t self,
+        before: &'t Tasks,
+        span: Span,
+    ) -> impl Iterator<Item = u32> + 't {
+        let bases = std::iter::successors(Some(span.first), move |at| {
+            Some(span.next_from(at / 64 * 64 + 64))
+        });
+        bases
+            .take_while(move |at| *at < span.end)
+            .map(|at| at / 64 * 64)
+            .flat_map(move |base| {
+                let mut bits = self.ended_word(base) & !before.ended_word(base) & span.bits(base);
+                std::iter::from_fn(move || {
+                    let lowest = (bits != 0).then(|| bits.trailing_zeros())?;
+                    bits &= bits - 1;
+                    Some(base + lowest)
+                })
             })
-        })
     }
 
     /// A bit for each of the 64 tasks from `base` on that has ended.
     fn ended_word(&self, base: u32) -> u64 {
         let word = (base % CHUNK / 64) as usize;
         match self.chunks.get(&(base / CHUNK)) {
-            Some(chunk) => TaskPhase::ENDS.iter().fold(0, |bits, place| bits | chunk.word(word, *place)),
+            Some(chunk) => TaskPhase::ENDS
+                .iter()
+                .fold(0, |bits, place| bits | chunk.word(word, *place)),
             None if TaskPhase::ENDS.contains(&self.rest) => u64::MAX,
             None => 0,
         }
@@ -325,7 +396,11 @@ impl Tasks {
         let mut moved = 0;
         if whole {
             if self.rest == from {
-                let present: u32 = self.chunks.keys().map(|number| self.length_of(*number)).sum();
+                let present: u32 = self
+                    .chunks
+                    .keys()
+                    .map(|number| self.length_of(*number))
+                    .sum();
                 moved += self.count - present;
                 self.rest = to;
             }
@@ -420,19 +495,26 @@ impl Tasks {
 
     /// Raises `low` to the first pending task.
     pub fn raise_low(&mut self) {
-        self.low = self.next(self.low, TaskPhase::Pending).map_or(self.count, |(first, _)| first);
+        self.low = self
+            .next(self.low, TaskPhase::Pending)
+            .map_or(self.count, |(first, _)| first);
     }
 
     fn chunk_mut(&mut self, number: u32) -> &mut Chunk {
         let rest = self.rest;
-        Arc::make_mut(self.chunks.get_or_insert_with(number, || Arc::new(Chunk::uniform(rest))))
+        Arc::make_mut(
+            self.chunks
+                .get_or_insert_with(number, || Arc::new(Chunk::uniform(rest))),
+        )
     }
 
     pub fn append_fact(&mut self, ordinal: u32, base_ms: i64, fact: &EndedAttempt) {
         let length = self.length_of(ordinal / CHUNK) as usize;
         let chunk = self.chunk_mut(ordinal / CHUNK);
         let before = chunk.facts_bytes();
-        let facts = chunk.facts.get_or_insert_with(|| AttemptRecords::new(length));
+        let facts = chunk
+            .facts
+            .get_or_insert_with(|| AttemptRecords::new(length));
         facts.append((ordinal % CHUNK) as usize, base_ms, fact);
         self.facts_bytes = facts.bytes() + self.facts_bytes - before;
     }
@@ -444,7 +526,10 @@ impl Tasks {
 
     /// The memory of the chunks and their facts, whose buffers have a quarter to spare.
     pub fn footprint(&self) -> u64 {
-        self.chunks.footprint() + 168 * self.chunks.len() as u64 + self.facts_bytes + self.facts_bytes / 4
+        self.chunks.footprint()
+            + 168 * self.chunks.len() as u64
+            + self.facts_bytes
+            + self.facts_bytes / 4
     }
 
     fn facts_at(&self, ordinal: u32) -> Option<&AttemptRecords> {
@@ -452,15 +537,19 @@ impl Tasks {
     }
 
     pub fn newest_attempt(&self, ordinal: u32) -> u32 {
-        self.facts_at(ordinal).map_or(0, |facts| facts.newest_attempt((ordinal % CHUNK) as usize))
+        self.facts_at(ordinal)
+            .map_or(0, |facts| facts.newest_attempt((ordinal % CHUNK) as usize))
     }
 
     pub fn newest_fact(&self, ordinal: u32, base_ms: i64) -> Option<EndedAttempt> {
-        self.facts_at(ordinal)?.newest((ordinal % CHUNK) as usize, base_ms)
+        self.facts_at(ordinal)?
+            .newest((ordinal % CHUNK) as usize, base_ms)
     }
 
     pub fn facts(&self, ordinal: u32, base_ms: i64) -> Vec<EndedAttempt> {
-        self.facts_at(ordinal).map_or_else(Vec::new, |facts| facts.all((ordinal % CHUNK) as usize, base_ms))
+        self.facts_at(ordinal).map_or_else(Vec::new, |facts| {
+            facts.all((ordinal % CHUNK) as usize, base_ms)
+        })
     }
 
     /// Counts by place, slowly; for checks.
@@ -504,11 +593,13 @@ mod tests {
             1 => Just((0, count)),
             4 => (0..count, 1..count + 1).prop_map(move |(first, length)| (first, (first + length).min(count))),
         ];
-        (span, prop::option::of(place()), place()).prop_map(|((first, end), from, to)| (first, end, from, to))
+        (span, prop::option::of(place()), place())
+            .prop_map(|((first, end), from, to)| (first, end, from, to))
     }
 
     fn scenario() -> impl Strategy<Value = (u32, Vec<Operation>)> {
-        (1..1_500u32).prop_flat_map(|count| (Just(count), prop::collection::vec(operation(count), 0..20)))
+        (1..1_500u32)
+            .prop_flat_map(|count| (Just(count), prop::collection::vec(operation(count), 0..20)))
     }
 
     proptest! {
@@ -550,21 +641,49 @@ mod tests {
 
     #[test]
     fn a_span_with_steps_is_moved_as_task_by_task() {
-        for (first, end, step) in [(0, 1_500, 2), (3, 1_499, 7), (255, 1_025, 256), (1, 1_200, 300), (9, 10, 5)] {
+        for (first, end, step) in [
+            (0, 1_500, 2),
+            (3, 1_499, 7),
+            (255, 1_025, 256),
+            (1, 1_200, 300),
+            (9, 10, 5),
+        ] {
             let span = Span { first, end, step };
-            let (mut by_span, mut one_by_one) =
-                (Tasks::new(1_500, TaskPhase::Pending), Tasks::new(1_500, TaskPhase::Pending));
+            let (mut by_span, mut one_by_one) = (
+                Tasks::new(1_500, TaskPhase::Pending),
+                Tasks::new(1_500, TaskPhase::Pending),
+            );
             for tasks in [&mut by_span, &mut one_by_one] {
                 tasks.fill(600, 700, TaskPhase::Failed);
             }
-            for (from, to) in [(TaskPhase::Pending, TaskPhase::Cancelled), (TaskPhase::Failed, TaskPhase::Pending)] {
-                let expected = (first..end).step_by(step as usize).filter(|at| one_by_one.place(*at) == from);
+            for (from, to) in [
+                (TaskPhase::Pending, TaskPhase::Cancelled),
+                (TaskPhase::Failed, TaskPhase::Pending),
+            ] {
+                let expected = (first..end)
+                    .step_by(step as usize)
+                    .filter(|at| one_by_one.place(*at) == from);
                 let expected: Vec<u32> = expected.collect();
-                assert_eq!(by_span.count_of(&span, from), expected.len() as u32, "{span:?}");
-                assert_eq!(by_span.shift_span(&span, from, to), expected.len() as u32, "{span:?}");
+                assert_eq!(
+                    by_span.count_of(&span, from),
+                    expected.len() as u32,
+                    "{span:?}"
+                );
+                assert_eq!(
+                    by_span.shift_span(&span, from, to),
+                    expected.len() as u32,
+                    "{span:?}"
+                );
                 expected.iter().for_each(|at| one_by_one.set(*at, to));
-                assert!((0..1_500).all(|at| by_span.place(at) == one_by_one.place(at)), "{span:?}");
-                assert_eq!(by_span.next(0, TaskPhase::Pending), one_by_one.next(0, TaskPhase::Pending), "{span:?}");
+                assert!(
+                    (0..1_500).all(|at| by_span.place(at) == one_by_one.place(at)),
+                    "{span:?}"
+                );
+                assert_eq!(
+                    by_span.next(0, TaskPhase::Pending),
+                    one_by_one.next(0, TaskPhase::Pending),
+                    "{span:?}"
+                );
             }
         }
     }
@@ -572,26 +691,52 @@ mod tests {
     #[test]
     fn half_of_a_long_array_is_cancelled_in_few_chunks() {
         let mut tasks = Tasks::new(3_000_000, TaskPhase::Pending);
-        let span = Span { first: 0, end: 2_999_999, step: 2 };
-        assert_eq!(tasks.shift_span(&span, TaskPhase::Pending, TaskPhase::Cancelled), 1_500_000);
-        let distinct: std::collections::BTreeSet<_> =
-            tasks.chunks_from(0).map(|(_, chunk)| Arc::as_ptr(chunk)).collect();
+        let span = Span {
+            first: 0,
+            end: 2_999_999,
+            step: 2,
+        };
+        assert_eq!(
+            tasks.shift_span(&span, TaskPhase::Pending, TaskPhase::Cancelled),
+            1_500_000
+        );
+        let distinct: std::collections::BTreeSet<_> = tasks
+            .chunks_from(0)
+            .map(|(_, chunk)| Arc::as_ptr(chunk))
+            .collect();
         assert!(distinct.len() <= 2, "{} chunks", distinct.len());
     }
 
     #[test]
     fn an_untouched_array_has_no_chunk_and_its_end_makes_none() {
         let mut tasks = Tasks::new(1_000_000, TaskPhase::Pending);
-        assert_eq!(tasks.shift(0, 1_000_000, TaskPhase::Pending, TaskPhase::Cancelled), 1_000_000);
-        assert_eq!(tasks.shift(0, 1_000_000, TaskPhase::Cancelled, TaskPhase::Pending), 1_000_000);
+        assert_eq!(
+            tasks.shift(0, 1_000_000, TaskPhase::Pending, TaskPhase::Cancelled),
+            1_000_000
+        );
+        assert_eq!(
+            tasks.shift(0, 1_000_000, TaskPhase::Cancelled, TaskPhase::Pending),
+            1_000_000
+        );
         assert_eq!(tasks.chunks.len(), 0);
     }
 
     #[test]
     fn whole_chunks_of_one_kind_share_one() {
         let mut tasks = Tasks::new(1_000_000, TaskPhase::Pending);
-        assert_eq!(tasks.shift(100, 900_000, TaskPhase::Pending, TaskPhase::Cancelled), 899_900);
-        let whole: Vec<_> = tasks.chunks.range(..).filter(|(number, _)| (1..3_515).contains(*number)).collect();
-        assert!(whole.windows(2).all(|pair| Arc::ptr_eq(pair[0].1, pair[1].1)));
+        assert_eq!(
+            tasks.shift(100, 900_000, TaskPhase::Pending, TaskPhase::Cancelled),
+            899_900
+        );
+        let whole: Vec<_> = tasks
+            .chunks
+            .range(..)
+            .filter(|(number, _)| (1..3_515).contains(*number))
+            .collect();
+        assert!(
+            whole
+                .windows(2)
+                .all(|pair| Arc::ptr_eq(pair[0].1, pair[1].1))
+        );
     }
 }

@@ -14,7 +14,11 @@ impl Text {
         while !name.is_char_boundary(end) {
             end -= 1;
         }
-        Self([&(end as u16).to_le_bytes(), &name.as_bytes()[..end], spec].concat().into_boxed_slice())
+        Self(
+            [&(end as u16).to_le_bytes(), &name.as_bytes()[..end], spec]
+                .concat()
+                .into_boxed_slice(),
+        )
     }
 
     /// The size in bytes.
@@ -42,7 +46,12 @@ mod tests {
 
     #[test]
     fn name_and_spec_come_back_as_they_were() {
-        for (name, spec) in [("", &b""[..]), ("jos\u{e9}", b"\x00\xff"), ("", b"spec"), ("name", b"")] {
+        for (name, spec) in [
+            ("", &b""[..]),
+            ("jos\u{e9}", b"\x00\xff"),
+            ("", b"spec"),
+            ("name", b""),
+        ] {
             let text = Text::new(name, spec);
             assert_eq!((text.name(), text.spec()), (name, spec));
         }

@@ -36,7 +36,11 @@ pub(crate) fn allocated(bytes: u64) -> u64 {
 pub(crate) fn of_job(job: &Job) -> u64 {
     let records = match job.records.len() as u64 {
         0 => 0,
-        count => RECORDS_BYTES + count * RECORD_BYTES + u64::from(job.counts.publishing) * PUBLICATION_BYTES,
+        count => {
+            RECORDS_BYTES
+                + count * RECORD_BYTES
+                + u64::from(job.counts.publishing) * PUBLICATION_BYTES
+        }
     };
     let listed = if job.ended() { INDEX_BYTES } else { 0 };
     let extra = job.extra.as_deref().map_or(0, of_extra);
@@ -44,28 +48,66 @@ pub(crate) fn of_job(job: &Job) -> u64 {
 }
 
 fn of_extra(extra: &RareFields) -> u64 {
-    let ranges = extra.ranges.as_ref().map_or(0, |array| 16 + 28 * array.ranges().len());
-    let lists = [ranges, 32 * extra.blobs.len(), extra.reason.as_deref().map_or(0, str::len)];
+    let ranges = extra
+        .ranges
+        .as_ref()
+        .map_or(0, |array| 16 + 28 * array.ranges().len());
+    let lists = [
+        ranges,
+        32 * extra.blobs.len(),
+        extra.reason.as_deref().map_or(0, str::len),
+    ];
     let lists: u64 = lists.into_iter().map(|bytes| allocated(bytes as u64)).sum();
     let edges = extra.after.len() as u64 * 3 * INDEX_BYTES;
-    let groups = extra.failures.groups.values().map(|group| 128 + group.detail.len() as u64);
-    let failures = if groups.len() == 0 { 0 } else { MAP_BYTES + groups.sum::<u64>() };
+    let groups = extra
+        .failures
+        .groups
+        .values()
+        .map(|group| 128 + group.detail.len() as u64);
+    let failures = if groups.len() == 0 {
+        0
+    } else {
+        MAP_BYTES + groups.sum::<u64>()
+    };
     let revisions = extra.revisions.as_deref().into_iter().flatten();
-    let revisions: u64 = revisions.map(|former| REVISION_BYTES + allocated(former.spec.len() as u64)).sum();
-    EXTRA_BYTES + lists + revisions + edges + failures + extra.outputs.footprint() + extra.keys.footprint()
+    let revisions: u64 = revisions
+        .map(|former| REVISION_BYTES + allocated(former.spec.len() as u64))
+        .sum();
+    EXTRA_BYTES
+        + lists
+        + revisions
+        + edges
+        + failures
+        + extra.outputs.footprint()
+        + extra.keys.footprint()
 }
 
 pub(crate) fn of_settings(settings: &JobSettings) -> u64 {
     let ask = &settings.ask;
-    let labels = settings.labels.iter().flat_map(|(name, value)| [name.len(), value.len()]);
-    let words = ask.constraints.iter().flat_map(|one| one.values.iter().chain(&one.or_labels).chain([&one.label]));
+    let labels = settings
+        .labels
+        .iter()
+        .flat_map(|(name, value)| [name.len(), value.len()]);
+    let words = ask
+        .constraints
+        .iter()
+        .flat_map(|one| one.values.iter().chain(&one.or_labels).chain([&one.label]));
     let texts = labels.chain(words.chain(ask.licenses.keys()).map(|word| word.len()));
     let maps = u64::from(!settings.labels.is_empty()) + u64::from(!ask.licenses.is_empty());
     let items = (ask.shapes.len() + ask.constraints.len() + settings.rules.len()) as u64;
-    SETTINGS_BYTES + maps * MAP_BYTES + 48 * items + texts.map(|bytes| 32 + allocated(bytes as u64)).sum::<u64>()
+    SETTINGS_BYTES
+        + maps * MAP_BYTES
+        + 48 * items
+        + texts.map(|bytes| 32 + allocated(bytes as u64)).sum::<u64>()
 }
 
 /// An estimate of [`of_job`] right after the submit.
 pub(crate) fn of_submission(job: &JobSubmission) -> u64 {
-    JOB_BYTES + allocated(bytes_asked(job)) + if job.is_array || !job.after.is_empty() { EXTRA_BYTES } else { 0 }
+    JOB_BYTES
+        + allocated(bytes_asked(job))
+        + if job.is_array || !job.after.is_empty() {
+            EXTRA_BYTES
+        } else {
+            0
+        }
 }

@@ -24,7 +24,10 @@ pub(crate) struct Ledger {
 }
 
 fn memory(memory_bytes: u64) -> Holdings {
-    Holdings { memory_bytes, ..Holdings::default() }
+    Holdings {
+        memory_bytes,
+        ..Holdings::default()
+    }
 }
 
 impl Indexes {
@@ -34,7 +37,8 @@ impl Indexes {
             return;
         }
         if job.indexed.open {
-            self.owners.change(&job.terms.owner, memory(before), memory(now));
+            self.owners
+                .change(&job.terms.owner, memory(before), memory(now));
         } else {
             self.ledger.ended_bytes = self.ledger.ended_bytes + now - before;
         }
@@ -47,18 +51,24 @@ impl Indexes {
         } else {
             self.ledger.settings.insert(settings.clone(), 1);
             self.ledger.settings_bytes += footprint::of_settings(settings);
-            self.owners.add(&settings.owner, memory(footprint::of_settings(settings)));
+            self.owners
+                .add(&settings.owner, memory(footprint::of_settings(settings)));
         }
     }
 
     /// Undoes [`Self::use_settings`].
     pub fn release_settings(&mut self, settings: &Arc<JobSettings>) {
-        let jobs = self.ledger.settings.get_mut(settings).expect("a job's settings are counted");
+        let jobs = self
+            .ledger
+            .settings
+            .get_mut(settings)
+            .expect("a job's settings are counted");
         *jobs -= 1;
         if *jobs == 0 {
             self.ledger.settings.remove(settings);
             self.ledger.settings_bytes -= footprint::of_settings(settings);
-            self.owners.take(&settings.owner, memory(footprint::of_settings(settings)));
+            self.owners
+                .take(&settings.owner, memory(footprint::of_settings(settings)));
         }
     }
 }

@@ -19,11 +19,27 @@ pub(super) struct Deliveries {
 impl Deliveries {
     /// Records the status of a job's end, unless the job has ended again since.
     pub fn record(&mut self, job: u64, position: u64, status: &WebhookStatus) {
-        if self.by_job.get(&job).is_some_and(|(latest, _)| *latest > position) {
+        if self
+            .by_job
+            .get(&job)
+            .is_some_and(|(latest, _)| *latest > position)
+        {
             return;
         }
-        let detail = status.detail[..status.detail.floor_char_boundary(limits::WEBHOOK_DETAIL_BYTES)].to_owned();
-        if let Some((former, _)) = self.by_job.insert(job, (position, WebhookStatus { state: status.state, detail })) {
+        let detail = status.detail[..status
+            .detail
+            .floor_char_boundary(limits::WEBHOOK_DETAIL_BYTES)]
+            .to_owned();
+        if let Some((former, _)) = self.by_job.insert(
+            job,
+            (
+                position,
+                WebhookStatus {
+                    state: status.state,
+                    detail,
+                },
+            ),
+        ) {
             self.by_age.remove(&(former, job));
         }
         self.by_age.insert((position, job));
@@ -49,12 +65,17 @@ impl State {
     pub(crate) fn awaits_webhook(&self, job: u64) -> bool {
         let outbox = self.outbox(Destination::Webhooks);
         let delivery = outbox.deliveries.by_job.get(&job);
-        delivery.is_some_and(|(position, status)| outbox.holds(*position) && status.detail.is_empty())
+        delivery
+            .is_some_and(|(position, status)| outbox.holds(*position) && status.detail.is_empty())
     }
 
     /// The status of an ended job's webhook, if it is still kept. The job may be in the history.
     pub fn webhook_status(&self, job: u64) -> Option<WebhookStatus> {
-        let (_, status) = self.outbox(Destination::Webhooks).deliveries.by_job.get(&job)?;
+        let (_, status) = self
+            .outbox(Destination::Webhooks)
+            .deliveries
+            .by_job
+            .get(&job)?;
         self.job_has_ended(job).then(|| status.clone())
     }
 }

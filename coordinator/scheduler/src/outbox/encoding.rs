@@ -17,11 +17,18 @@ impl Outbox {
     pub(crate) fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
         let is_unused = *self == Self::new(self.destination);
         let empty = (self.ends.is_empty() && !is_unused).then(|| self.header());
-        let ends = self.ends.keys().step_by(ENDS_PER_PIECE).map(|first| self.piece_from(*first));
+        let ends = self
+            .ends
+            .keys()
+            .step_by(ENDS_PER_PIECE)
+            .map(|first| self.piece_from(*first));
         let mut rest = self.deliveries.messages();
         let deliveries = iter::from_fn(move || {
             let deliveries: Vec<_> = rest.by_ref().take(DELIVERIES_PER_PIECE).collect();
-            (!deliveries.is_empty()).then(|| StateOutbox { deliveries, ..self.header() })
+            (!deliveries.is_empty()).then(|| StateOutbox {
+                deliveries,
+                ..self.header()
+            })
         });
         empty.into_iter().chain(ends).chain(deliveries)
     }
@@ -39,8 +46,13 @@ impl Outbox {
 
     fn piece_from(&self, first: u64) -> StateOutbox {
         let (mut piece, mut numbers) = (self.header(), BTreeMap::new());
-        let following = self.since(first + 1).map(|(position, _)| position).chain([self.next]);
-        for ((position, (notice, owner)), next) in self.ends.range(first..).zip(following).take(ENDS_PER_PIECE) {
+        let following = self
+            .since(first + 1)
+            .map(|(position, _)| position)
+            .chain([self.next]);
+        for ((position, (notice, owner)), next) in
+            self.ends.range(first..).zip(following).take(ENDS_PER_PIECE)
+        {
             let (job, task) = match *notice {
                 Notice::End(end) => (end.job, end.task.map_or(0, |ordinal| ordinal + 1)),
                 Notice::Slot { schedule, run } => {
@@ -51,12 +63,14 @@ impl Outbox {
             piece.jobs.push(job);
             piece.tasks.push(task);
             piece.gaps.push(next - position - 1);
-            piece.owner_numbers.push(owner.as_deref().map_or(0, |owner| {
-                *numbers.entry(owner).or_insert_with(|| {
-                    piece.owners.push(owner.to_owned());
-                    piece.owners.len() as u32
-                })
-            }));
+            piece
+                .owner_numbers
+                .push(owner.as_deref().map_or(0, |owner| {
+                    *numbers.entry(owner).or_insert_with(|| {
+                        piece.owners.push(owner.to_owned());
+                        piece.owners.len() as u32
+                    })
+                }));
         }
         // Members of older releases must compute the same digest.
         if piece.owners.is_empty() {
@@ -72,7 +86,12 @@ impl Outbox {
         self.next = self.next.max(piece.first);
         if Destination::try_from(piece.destination).is_err()
             || piece.jobs.len() != piece.tasks.len()
-            || piece.gaps.iter().copied().fold(self.next, u64::saturating_add) > u64::MAX / 2
+            || piece
+                .gaps
+                .iter()
+                .copied()
+                .fold(self.next, u64::saturating_add)
+                > u64::MAX / 2
         {
             return Err(SnapshotError("an outbox that no grid has written"));
         }
@@ -81,16 +100,28 @@ impl Outbox {
         let (mut numbers, mut gaps) = (piece.owner_numbers.into_iter(), piece.gaps.into_iter());
         let mut slots = piece.slots.into_iter().peekable();
         for ((job, task), position) in piece.jobs.into_iter().zip(piece.tasks).zip(0..) {
-            let owner = numbers.next().and_then(|number| owners.get(number.checked_sub(1)? as usize));
+            let owner = numbers
+                .next()
+                .and_then(|number| owners.get(number.checked_sub(1)? as usize));
             let notice = match slots.next_if_eq(&position) {
-                Some(_) => Notice::Slot { schedule: job, run: task },
-                None => Notice::End(UnsentEnd { job, task: task.checked_sub(1) }),
+                Some(_) => Notice::Slot {
+                    schedule: job,
+                    run: task,
+                },
+                None => Notice::End(UnsentEnd {
+                    job,
+                    task: task.checked_sub(1),
+                }),
             };
             self.push(notice, owner);
             self.next += gaps.next().unwrap_or(0);
         }
         for delivery in piece.deliveries {
-            self.deliveries.record(delivery.job, delivery.position, &delivery.status.unwrap_or_default());
+            self.deliveries.record(
+                delivery.job,
+                delivery.position,
+                &delivery.status.unwrap_or_default(),
+            );
         }
         Ok(())
     }

@@ -26,7 +26,11 @@ impl Outbox {
     fn takes_tasks_of(&self, job: &Job) -> bool {
         self.open
             && match self.destination {
-                Destination::Events => job.terms.labels.get(TASKS_LABEL.0).is_some_and(|value| value == TASKS_LABEL.1),
+                Destination::Events => job
+                    .terms
+                    .labels
+                    .get(TASKS_LABEL.0)
+                    .is_some_and(|value| value == TASKS_LABEL.1),
                 Destination::Accounting => self.all_tasks,
                 Destination::Webhooks => false,
             }
@@ -41,18 +45,41 @@ impl Outbox {
         count: u32,
         capacity: usize,
     ) {
-        let ends = ordinals.map(|ordinal| UnsentEnd { job, task: Some(ordinal) });
-        self.add(owner, ends, count as usize, limits::UNSENT_TASK_ENDS.min(capacity / 2));
+        let ends = ordinals.map(|ordinal| UnsentEnd {
+            job,
+            task: Some(ordinal),
+        });
+        self.add(
+            owner,
+            ends,
+            count as usize,
+            limits::UNSENT_TASK_ENDS.min(capacity / 2),
+        );
     }
 
     pub(super) fn add_webhook(&mut self, job: u64, owner: Option<&Arc<str>>, capacity: usize) {
         let position = self.next;
-        self.add(owner, once(UnsentEnd { job, task: None }), 1, limits::UNSENT_WEBHOOKS.min(capacity));
+        self.add(
+            owner,
+            once(UnsentEnd { job, task: None }),
+            1,
+            limits::UNSENT_WEBHOOKS.min(capacity),
+        );
         let (state, detail) = match self.holds(position) {
             true => (WebhookState::Pending, ""),
-            false => (WebhookState::Failed, "too many webhooks were waiting to be sent"),
+            false => (
+                WebhookState::Failed,
+                "too many webhooks were waiting to be sent",
+            ),
         };
-        self.deliveries.record(job, position, &WebhookStatus { state: state.into(), detail: detail.to_owned() });
+        self.deliveries.record(
+            job,
+            position,
+            &WebhookStatus {
+                state: state.into(),
+                detail: detail.to_owned(),
+            },
+        );
     }
 }
 
@@ -64,9 +91,19 @@ impl State {
         for outbox in self.outboxes.iter_mut().filter(|outbox| outbox.open) {
             match outbox.destination {
                 Destination::Events | Destination::Accounting => {
-                    outbox.add(owner, once(UnsentEnd { job: id, task: None }), 1, capacity);
+                    outbox.add(
+                        owner,
+                        once(UnsentEnd {
+                            job: id,
+                            task: None,
+                        }),
+                        1,
+                        capacity,
+                    );
                 }
-                Destination::Webhooks if job.terms.has_webhook => outbox.add_webhook(id, owner, capacity),
+                Destination::Webhooks if job.terms.has_webhook => {
+                    outbox.add_webhook(id, owner, capacity)
+                }
                 Destination::Webhooks => {}
             }
         }
@@ -74,9 +111,16 @@ impl State {
 
     pub(crate) fn post_skipped_slot(&mut self, schedule: u64, run: u32) {
         if self.outbox(Destination::Events).open {
-            let owner = self.schedule_by_id(schedule).map(|schedule| self.indexes.owner(&schedule.owner));
+            let owner = self
+                .schedule_by_id(schedule)
+                .map(|schedule| self.indexes.owner(&schedule.owner));
             let capacity = self.outbox_capacity();
-            self.outbox_mut(Destination::Events).add(owner.as_ref(), once(Notice::Slot { schedule, run }), 1, capacity);
+            self.outbox_mut(Destination::Events).add(
+                owner.as_ref(),
+                once(Notice::Slot { schedule, run }),
+                1,
+                capacity,
+            );
         }
     }
 
@@ -86,9 +130,19 @@ impl State {
             && let Some(job) = self.jobs.get(id)
         {
             let capacity = self.outbox_capacity();
-            for outbox in self.outboxes.iter_mut().filter(|outbox| outbox.takes_tasks_of(job)) {
+            for outbox in self
+                .outboxes
+                .iter_mut()
+                .filter(|outbox| outbox.takes_tasks_of(job))
+            {
                 if TaskPhase::ENDS.contains(&job.tasks.place(run.first)) {
-                    outbox.add_tasks(id, Some(&job.terms.owner), run.first..run.end, run.end - run.first, capacity);
+                    outbox.add_tasks(
+                        id,
+                        Some(&job.terms.owner),
+                        run.first..run.end,
+                        run.end - run.first,
+                        capacity,
+                    );
                 }
             }
         }
@@ -97,17 +151,41 @@ impl State {
     /// The baseline that [`Self::post_ends_since`] compares with; absent if the ends of this job's tasks aren't sent.
     pub(crate) fn before_ends(&self, id: u64) -> Option<TasksBeforeChange> {
         let job = self.jobs.get(id).filter(|_| self.may_post_task_ends())?;
-        let is_taken = self.outboxes.iter().any(|outbox| outbox.takes_tasks_of(job));
-        is_taken.then(|| TasksBeforeChange { job: id, tasks: job.tasks.clone(), unended: job.counts.unended() })
+        let is_taken = self
+            .outboxes
+            .iter()
+            .any(|outbox| outbox.takes_tasks_of(job));
+        is_taken.then(|| TasksBeforeChange {
+            job: id,
+            tasks: job.tasks.clone(),
+            unended: job.counts.unended(),
+        })
     }
 
     /// Posts the tasks that have ended since `before`, all of which lie in `span`.
     pub(crate) fn post_ends_since(&mut self, before: Option<TasksBeforeChange>, span: Span) {
-        let Some(TasksBeforeChange { job: id, tasks, unended }) = before else { return };
+        let Some(TasksBeforeChange {
+            job: id,
+            tasks,
+            unended,
+        }) = before
+        else {
+            return;
+        };
         let job = self.jobs.get(id).expect("the job was there before");
         let (count, capacity) = (unended - job.counts.unended(), self.outbox_capacity());
-        for outbox in self.outboxes.iter_mut().filter(|outbox| outbox.takes_tasks_of(job)) {
-            outbox.add_tasks(id, Some(&job.terms.owner), job.tasks.ended_since(&tasks, span), count, capacity);
+        for outbox in self
+            .outboxes
+            .iter_mut()
+            .filter(|outbox| outbox.takes_tasks_of(job))
+        {
+            outbox.add_tasks(
+                id,
+                Some(&job.terms.owner),
+                job.tasks.ended_since(&tasks, span),
+                count,
+                capacity,
+            );
         }
     }
 
@@ -117,17 +195,26 @@ impl State {
             return;
         }
         let outbox = &mut self.outboxes[Destination::Events as usize];
-        let Some(job) = self.jobs.get(id).filter(|job| outbox.takes_tasks_of(job)) else { return };
+        let Some(job) = self.jobs.get(id).filter(|job| outbox.takes_tasks_of(job)) else {
+            return;
+        };
         let spans = [changed];
         for place in TaskPhase::ENDS {
             let count = job.tasks.count_of(&changed, place);
-            outbox.add_tasks(id, None, ordinals_in(job, &spans, place), count, limits::UNSENT_ENDS);
+            outbox.add_tasks(
+                id,
+                None,
+                ordinals_in(job, &spans, place),
+                count,
+                limits::UNSENT_ENDS,
+            );
         }
     }
 
     /// Whether any outbox takes tasks as they end. Most grids thus skip the lookup of the job.
     fn may_post_task_ends(&self) -> bool {
         self.has(Feature::OutboxShares)
-            && (self.outbox(Destination::Events).open || self.outbox(Destination::Accounting).all_tasks)
+            && (self.outbox(Destination::Events).open
+                || self.outbox(Destination::Accounting).all_tasks)
     }
 }

@@ -39,7 +39,8 @@ impl<'s> Planner<'s> {
                 }
                 self.steps = self.steps.saturating_sub(1 + open.len());
                 let ask = &head.bucket.ask;
-                let alone = head.grown.is_some() || ask.shapes.len() > 1 || !ask.licenses.is_empty();
+                let alone =
+                    head.grown.is_some() || ask.shapes.len() > 1 || !ask.licenses.is_empty();
                 if let Some(depth) = depth(self.job(head.turn.1)).filter(|_| !alone) {
                     self.fill_ahead(&head, &open, depth);
                 }
@@ -58,13 +59,22 @@ impl<'s> Planner<'s> {
 
     /// Whether a worker has a task of this job. Only then is a slot sure to free up soon: other jobs may run long.
     fn runs(&self, worker: &Worker, id: u64) -> bool {
-        let leases = |session: &Session| session.holds.leases.range((id, 0)..=(id, u32::MAX)).next().is_some();
+        let leases = |session: &Session| {
+            session
+                .holds
+                .leases
+                .range((id, 0)..=(id, u32::MAX))
+                .next()
+                .is_some()
+        };
         worker.granted == id || self.state.sessions.get(&worker.session).is_some_and(leases)
     }
 
     fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
         let (id, ask) = (head.turn.1, &head.bucket.ask);
-        let room = u64::from(self.pending(head)).min(self.allowance(head, ask.shape())).min(self.tasks as u64);
+        let room = u64::from(self.pending(head))
+            .min(self.allowance(head, ask.shape()))
+            .min(self.tasks as u64);
         let mut hungry: Vec<(usize, usize)> = Vec::new();
         for worker in open {
             let one = &self.workers[*worker];
@@ -74,8 +84,16 @@ impl<'s> Planner<'s> {
             // A worker is topped up when half is gone: many small entries would cost more than they bring.
             let low = places >= 1.0 && one.ahead * 2 <= target && one.ahead < target;
             // On a worker with a reservation, another job's waiting tasks would take the reserved capacity.
-            let is_open = || one.barrier(ask, &one.about.capacity, |held| held.holder.job == id).is_none();
-            if !one.sated && low && ask.unmet(one.about).is_none() && self.runs(one, id) && is_open() {
+            let is_open = || {
+                one.barrier(ask, &one.about.capacity, |held| held.holder.job == id)
+                    .is_none()
+            };
+            if !one.sated
+                && low
+                && ask.unmet(one.about).is_none()
+                && self.runs(one, id)
+                && is_open()
+            {
                 hungry.push((*worker, target - one.ahead));
             }
         }

@@ -65,24 +65,42 @@ impl<'s> Planner<'s> {
         if self.try_gang(head) {
             return GangOutcome::Started;
         }
-        if self.preempt(head) || self.reserve(head) { GangOutcome::Reserved } else { GangOutcome::Blocked }
+        if self.preempt(head) || self.reserve(head) {
+            GangOutcome::Reserved
+        } else {
+            GangOutcome::Blocked
+        }
     }
 
     /// Starts a multi-node job if it has room. Returns whether it did.
     pub(super) fn try_gang(&mut self, head: &Head<'s>) -> bool {
         let ask = &*head.bucket.ask;
         // Counting spares most waiting jobs the matching of labels.
-        let with_room = self.workers.iter().filter(|worker| ask.shape().fits(&worker.free)).count() as u64;
+        let with_room = self
+            .workers
+            .iter()
+            .filter(|worker| ask.shape().fits(&worker.free))
+            .count() as u64;
         if with_room.min(self.allowance(head, ask.shape())) < u64::from(ask.nodes) {
             return false;
         }
         let sites = self.sites(ask);
-        let placements = sites.iter().filter_map(|site| self.free_workers(head, site));
+        let placements = sites
+            .iter()
+            .filter_map(|site| self.free_workers(head, site));
         let cost = |workers: &Vec<usize>| {
-            let preference_score: usize = workers.iter().map(|at| ask.preference_score(self.workers[*at].about)).sum();
-            (Reverse(preference_score), self.workers[workers[0]].tenure != WorkerLifetime::Fixed)
+            let preference_score: usize = workers
+                .iter()
+                .map(|at| ask.preference_score(self.workers[*at].about))
+                .sum();
+            (
+                Reverse(preference_score),
+                self.workers[workers[0]].tenure != WorkerLifetime::Fixed,
+            )
         };
-        let Some(workers) = placements.min_by_key(cost) else { return false };
+        let Some(workers) = placements.min_by_key(cost) else {
+            return false;
+        };
         self.start_gang(head, &workers);
         true
     }
@@ -104,9 +122,15 @@ impl<'s> Planner<'s> {
     /// An upper bound on the number of workers that each pool has or could get.
     fn pool_sizes(&self) -> &BTreeMap<&'s str, u32> {
         self.gangs.pool_sizes.get_or_init(|| {
-            let mut sizes: BTreeMap<_, _> =
-                self.state.pools.iter().map(|(name, pool)| (&**name, pool.most_machines())).collect();
-            self.workers.iter().for_each(|worker| *sizes.entry(worker.about.pool.as_str()).or_default() += 1);
+            let mut sizes: BTreeMap<_, _> = self
+                .state
+                .pools
+                .iter()
+                .map(|(name, pool)| (&**name, pool.most_machines()))
+                .collect();
+            self.workers
+                .iter()
+                .for_each(|worker| *sizes.entry(worker.about.pool.as_str()).or_default() += 1);
             sizes
         })
     }
@@ -116,9 +140,15 @@ impl<'s> Planner<'s> {
         let state = self.state;
         self.gangs.launches.get_or_init(|| {
             let machines = state.pools.values().flat_map(|pool| pool.machines.values());
-            let jobs: BTreeSet<u64> = machines.filter_map(|machine| Some(machine.launch.as_ref()?.job_id)).collect();
-            let waiting = jobs.into_iter().filter(|id| state.jobs.get(*id).is_some_and(Job::awaits_nodes));
-            waiting.filter_map(|id| Some((id, state.launch_for(id)?))).collect()
+            let jobs: BTreeSet<u64> = machines
+                .filter_map(|machine| Some(machine.launch.as_ref()?.job_id))
+                .collect();
+            let waiting = jobs
+                .into_iter()
+                .filter(|id| state.jobs.get(*id).is_some_and(Job::awaits_nodes));
+            waiting
+                .filter_map(|id| Some((id, state.launch_for(id)?)))
+                .collect()
         })
     }
 
@@ -128,7 +158,8 @@ impl<'s> Planner<'s> {
             self.steps = self.steps.saturating_sub(self.workers.len());
             let mut sites: BTreeMap<(&'s str, &'s str), Vec<usize>> = BTreeMap::new();
             for (at, worker) in self.workers.iter().enumerate() {
-                let suits = worker.tenure != WorkerLifetime::Expected && ask.shape_on(worker.about).is_some();
+                let suits = worker.tenure != WorkerLifetime::Expected
+                    && ask.shape_on(worker.about).is_some();
                 if suits || worker.tenure == WorkerLifetime::Pooled {
                     sites
                         .entry((worker.about.pool.as_str(), worker.about.zone()))
@@ -136,9 +167,20 @@ impl<'s> Planner<'s> {
                         .extend(suits.then_some(at));
                 }
             }
-            sites.into_iter().map(|((pool, zone), workers)| Site { pool, zone, workers }).collect()
+            sites
+                .into_iter()
+                .map(|((pool, zone), workers)| Site {
+                    pool,
+                    zone,
+                    workers,
+                })
+                .collect()
         };
-        self.gangs.sites.entry((*ask.shape(), &*ask.queue, &*ask.constraints)).or_insert_with(search).clone()
+        self.gangs
+            .sites
+            .entry((*ask.shape(), &*ask.queue, &*ask.constraints))
+            .or_insert_with(search)
+            .clone()
     }
 
     /// A worker for each node, if the site has enough with room now. Preferred workers come first, then the least busy.
@@ -155,7 +197,10 @@ impl<'s> Planner<'s> {
             return None;
         }
         free.sort_by_cached_key(|at| {
-            (Reverse(ask.preference_score(self.workers[*at].about)), self.workers[*at].leases)
+            (
+                Reverse(ask.preference_score(self.workers[*at].about)),
+                self.workers[*at].leases,
+            )
         });
         free.truncate(nodes);
         Some(free)

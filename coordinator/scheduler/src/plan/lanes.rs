@@ -52,13 +52,22 @@ impl<'s> Lane<'s> {
     pub fn push_next(&mut self, state: &'s State, head: &Head<'s>) {
         let (priority, job) = head.turn;
         let next = match head.grown {
-            None => state.indexes.ready[head.bucket].get_next((priority, job + 1)).map(|turn| (turn, None)),
+            None => state.indexes.ready[head.bucket]
+                .get_next((priority, job + 1))
+                .map(|turn| (turn, None)),
             Some(ordinal) => {
                 let line = &state.indexes.grown[head.bucket];
-                line.get_next(&(head.turn, ordinal + 1)).map(|(turn, ordinal)| (*turn, Some(*ordinal)))
+                line.get_next(&(head.turn, ordinal + 1))
+                    .map(|(turn, ordinal)| (*turn, Some(*ordinal)))
             }
         };
-        self.heads.extend(next.map(|(turn, grown)| Reverse(Head { turn, grown, bucket: head.bucket })));
+        self.heads.extend(next.map(|(turn, grown)| {
+            Reverse(Head {
+                turn,
+                grown,
+                bucket: head.bucket,
+            })
+        }));
     }
 
     pub fn peek(&self) -> Option<&Head<'s>> {
@@ -94,7 +103,9 @@ impl<'s> Lanes<'s> {
             (Some(Reverse((next, _))), Some(_)) if next.tier != rank.tier => u64::MAX,
             (Some(Reverse((next, _))), Some(head)) => {
                 let each = planner.share_of(head.bucket.ask.shape(), lane.queue).max(1);
-                u64::try_from(next.share.saturating_sub(rank.share) / each).unwrap_or(u64::MAX).saturating_add(1)
+                u64::try_from(next.share.saturating_sub(rank.share) / each)
+                    .unwrap_or(u64::MAX)
+                    .saturating_add(1)
             }
         };
         Some((lane, quota))
@@ -102,7 +113,11 @@ impl<'s> Lanes<'s> {
 
     pub fn put_back(&mut self, lane: Lane<'s>, planner: &Planner<'s>) {
         let rank = planner.rank(&lane.name, lane.queue);
-        let free = self.lanes.iter().position(Option::is_none).expect("it was taken out");
+        let free = self
+            .lanes
+            .iter()
+            .position(Option::is_none)
+            .expect("it was taken out");
         self.lanes[free] = Some(lane);
         self.order.push(Reverse((rank, free)));
     }
@@ -119,7 +134,10 @@ impl<'s> Lanes<'s> {
             (lane.name, turn)
         });
         let closed = self.closed.into_iter().map(|name| (name, None));
-        Cursor { at: open.chain(closed).collect(), ..Cursor::default() }
+        Cursor {
+            at: open.chain(closed).collect(),
+            ..Cursor::default()
+        }
     }
 
     /// All lanes, the one that is to be served first in front.
@@ -138,10 +156,17 @@ impl<'s> Planner<'s> {
         let mut by_queue: BTreeMap<&Arc<str>, BinaryHeap<Reverse<Head<'s>>>> = BTreeMap::new();
         let indexes = &self.state.indexes;
         let mut add = |bucket: &'s Bucket, head: Option<(QueuePosition, Option<u32>)>| {
-            let head = head.map(|(turn, grown)| Reverse(Head { turn, grown, bucket }));
+            let head = head.map(|(turn, grown)| {
+                Reverse(Head {
+                    turn,
+                    grown,
+                    bucket,
+                })
+            });
             by_queue.entry(&bucket.queue).or_default().extend(head);
         };
-        let closed = |bucket: &Bucket| !self.open(bucket) || cursor.at.get(&bucket.queue) == Some(&None);
+        let closed =
+            |bucket: &Bucket| !self.open(bucket) || cursor.at.get(&bucket.queue) == Some(&None);
         let from = |bucket: &Bucket| cursor.at.get(&bucket.queue).copied().flatten();
         for (bucket, line) in indexes.ready.iter().filter(|(bucket, _)| !closed(bucket)) {
             let first = from(bucket).map_or_else(|| line.get_min(), |at| line.get_next(at));
@@ -154,13 +179,28 @@ impl<'s> Planner<'s> {
         let lanes: Vec<_> = by_queue
             .into_iter()
             .map(|(name, heads)| {
-                let queue = self.state.queues.get(name).expect("a bucket's queue exists");
-                Some(Lane { name: name.clone(), queue, heads })
+                let queue = self
+                    .state
+                    .queues
+                    .get(name)
+                    .expect("a bucket's queue exists");
+                Some(Lane {
+                    name: name.clone(),
+                    queue,
+                    heads,
+                })
             })
             .collect();
-        let ranks = lanes.iter().flatten().map(|lane| self.rank(&lane.name, lane.queue));
+        let ranks = lanes
+            .iter()
+            .flatten()
+            .map(|lane| self.rank(&lane.name, lane.queue));
         let order = ranks.zip(0..).map(Reverse).collect();
-        Lanes { order, lanes, closed: Vec::new() }
+        Lanes {
+            order,
+            lanes,
+            closed: Vec::new(),
+        }
     }
 
     /// The place in the queue of a job, or of its task whose memory has grown, if it may start.
@@ -169,14 +209,26 @@ impl<'s> Planner<'s> {
         let job = self.state.jobs.get(id)?;
         let turn = turn_of(&job.terms, id);
         let bucket = match grown {
-            None => indexes.ready.get_key_value(&indexes.bucket(&job.terms)).filter(|_| job.ready())?.0,
+            None => {
+                indexes
+                    .ready
+                    .get_key_value(&indexes.bucket(&job.terms))
+                    .filter(|_| job.ready())?
+                    .0
+            }
             Some(ordinal) => {
                 let ask = Arc::new(job.terms.ask.grown(job.records.get(&ordinal)?.memory_mib));
-                let line = indexes.grown.get_key_value(&indexes.bucket_for(&job.terms, ask));
+                let line = indexes
+                    .grown
+                    .get_key_value(&indexes.bucket_for(&job.terms, ask));
                 line.filter(|(_, line)| line.contains(&(turn, ordinal)))?.0
             }
         };
-        Some(Head { turn, grown, bucket })
+        Some(Head {
+            turn,
+            grown,
+            bucket,
+        })
     }
 
     pub(super) fn is_served_before(&self, one: &Bucket, other: &Bucket) -> bool {
@@ -190,27 +242,36 @@ impl<'s> Planner<'s> {
 
     /// The amount that one more task of this shape adds to its queue's share.
     fn share_of(&self, shape: &Shape, queue: &Queue) -> u128 {
-        dominant(|resource| u128::from(shape.amount(resource)) * u128::from(PRESENT_MS), queue, &self.capacity)
+        dominant(
+            |resource| u128::from(shape.amount(resource)) * u128::from(PRESENT_MS),
+            queue,
+            &self.capacity,
+        )
     }
 }
 
 impl State {
     /// Whether a job comes before another in one queue.
     pub(crate) fn stands_before(&self, id: u64, other: u64) -> bool {
-        let (Some(one), Some(two)) = (self.jobs.get(id), self.jobs.get(other)) else { return false };
+        let (Some(one), Some(two)) = (self.jobs.get(id), self.jobs.get(other)) else {
+            return false;
+        };
         one.terms.queue == two.terms.queue && turn_of(&one.terms, id) < turn_of(&two.terms, other)
     }
 }
 
 /// A queue's rank in the current state, for `explain`.
 pub(crate) fn rank_of(state: &State, queue: &Queue, capacity: &Shape) -> Rank {
-    let usage = queue.usage.until(state.time_ms, &queue.load.used, state.half_life_ms);
+    let usage = queue
+        .usage
+        .until(state.time_ms, &queue.load.used, state.half_life_ms);
     rank(queue, &queue.load, &usage, capacity)
 }
 
 fn rank(queue: &Queue, load: &Load, usage: &Usage, capacity: &Shape) -> Rank {
     let used = |resource: Resource| {
-        u128::from(usage.amount(resource)) + u128::from(load.used.amount(resource)) * u128::from(PRESENT_MS)
+        u128::from(usage.amount(resource))
+            + u128::from(load.used.amount(resource)) * u128::from(PRESENT_MS)
     };
     Rank {
         has_its_guarantee: !queue.is_short(load),
@@ -225,5 +286,9 @@ fn dominant(amount: impl Fn(Resource) -> u128, queue: &Queue, capacity: &Shape) 
         let all = u128::from(capacity.amount(resource)) * u128::from(queue.weight.max(1));
         (all > 0).then(|| amount(resource).saturating_mul(UNIT) / all)
     };
-    Resource::ALL.into_iter().filter_map(part).max().unwrap_or_default()
+    Resource::ALL
+        .into_iter()
+        .filter_map(part)
+        .max()
+        .unwrap_or_default()
 }

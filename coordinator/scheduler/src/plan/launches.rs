@@ -125,8 +125,11 @@ impl State {
         if jobs.is_empty() {
             return GangDemand::default();
         }
-        let sources: Vec<Source> =
-            offers.iter().enumerate().flat_map(|(rank, offer)| self.sources(offer, rank)).collect();
+        let sources: Vec<Source> = offers
+            .iter()
+            .enumerate()
+            .flat_map(|(rank, offer)| self.sources(offer, rank))
+            .collect();
         let mut planner = Planner::new(self, heard, 0);
         planner.take_up_reservations();
         let workers = planner.workers.iter().map(|worker| Host {
@@ -137,40 +140,89 @@ impl State {
         });
         let hosts: Vec<Host> = workers.chain(booting(&sources)).collect();
         let most = (BUDGET / hosts.len().max(1)).max(1);
-        let claimants = self.sessions.values().flat_map(|session| &session.claims).map(|claim| claim.job).collect();
+        let claimants = self
+            .sessions
+            .values()
+            .flat_map(|session| &session.claims)
+            .map(|claim| claim.job)
+            .collect();
         let (sizes, room) = (self.sizes(), self.pool_room());
         let (clearing, demand) = Default::default();
-        let mut survey = Survey { planner, sources: &sources, hosts, now_ms, claimants, sizes, room, clearing, demand };
-        jobs.into_iter().take(most).for_each(|(id, job)| survey.serve(id, job));
+        let mut survey = Survey {
+            planner,
+            sources: &sources,
+            hosts,
+            now_ms,
+            claimants,
+            sizes,
+            room,
+            clearing,
+            demand,
+        };
+        jobs.into_iter()
+            .take(most)
+            .for_each(|(id, job)| survey.serve(id, job));
         survey.demand
     }
 
     /// The waiting multi-node jobs by standing: those with a reservation, those with new machines, and then the others.
     fn gangs_in_turn(&self) -> Vec<(u64, &Job)> {
         let reserved: Vec<u64> = self.reservations().iter().map(|one| one.job_id).collect();
-        let machines = self.pools.values().flat_map(|pool| pool.machines.values()).filter(|machine| !machine.retired);
-        let launched: BTreeSet<u64> = machines.filter_map(|machine| Some(machine.launch.as_ref()?.job_id)).collect();
-        let lines = self.indexes.ready.iter().filter(|(bucket, _)| bucket.ask.nodes > 0);
+        let machines = self
+            .pools
+            .values()
+            .flat_map(|pool| pool.machines.values())
+            .filter(|machine| !machine.retired);
+        let launched: BTreeSet<u64> = machines
+            .filter_map(|machine| Some(machine.launch.as_ref()?.job_id))
+            .collect();
+        let lines = self
+            .indexes
+            .ready
+            .iter()
+            .filter(|(bucket, _)| bucket.ask.nodes > 0);
         let mut turns: Vec<_> = lines.flat_map(|(_, line)| line.iter().take(JOBS)).collect();
         turns.retain(|(_, id)| !reserved.contains(id));
         turns.sort_by_key(|&(priority, id)| (!launched.contains(&id), priority, id));
-        let ids = reserved.iter().copied().chain(turns.into_iter().map(|(_, id)| id));
-        let mut jobs: Vec<_> =
-            ids.filter_map(|id| Some((id, self.jobs.get(id).filter(|job| job.awaits_nodes())?))).collect();
+        let ids = reserved
+            .iter()
+            .copied()
+            .chain(turns.into_iter().map(|(_, id)| id));
+        let mut jobs: Vec<_> = ids
+            .filter_map(|id| Some((id, self.jobs.get(id).filter(|job| job.awaits_nodes())?)))
+            .collect();
         jobs.sort_by_cached_key(|(id, _)| self.by_standing(*id));
         jobs.truncate(JOBS);
         jobs
     }
 
     fn sources<'s>(&'s self, offer: &'s Offer, rank: usize) -> Vec<Source<'s>> {
-        let found = self.pools.get(&*offer.pool).and_then(|pool| Some((pool, pool.group(&offer.group)?)));
-        let Some((pool, group)) = found else { return Vec::new() };
-        let machines = || pool.machines.iter().filter(|(_, machine)| machine.group == group.name && !machine.retired);
+        let found = self
+            .pools
+            .get(&*offer.pool)
+            .and_then(|pool| Some((pool, pool.group(&offer.group)?)));
+        let Some((pool, group)) = found else {
+            return Vec::new();
+        };
+        let machines = || {
+            pool.machines
+                .iter()
+                .filter(|(_, machine)| machine.group == group.name && !machine.retired)
+        };
         let mut zones: BTreeSet<&str> = offer.zones.iter().map(String::as_str).collect();
         if zones.is_empty() {
-            let sessions = machines().filter_map(|(name, machine)| self.sessions.get(&self.session_on(name, machine)?));
-            zones.extend(sessions.filter_map(|session| session.about.labels.get(ZONE_LABEL)).map(String::as_str));
-            zones.extend(machines().map(|(_, machine)| machine.zone()).filter(|zone| !zone.is_empty()));
+            let sessions = machines()
+                .filter_map(|(name, machine)| self.sessions.get(&self.session_on(name, machine)?));
+            zones.extend(
+                sessions
+                    .filter_map(|session| session.about.labels.get(ZONE_LABEL))
+                    .map(String::as_str),
+            );
+            zones.extend(
+                machines()
+                    .map(|(_, machine)| machine.zone())
+                    .filter(|zone| !zone.is_empty()),
+            );
         }
         // A scaling policy chooses the zones by itself.
         if pool.metrics && zones.len() > 1 {
@@ -196,9 +248,17 @@ impl State {
 /// The booting machines whose zone is known, or doesn't matter.
 fn booting<'s>(sources: &'s [Source<'s>]) -> Vec<Host<'s>> {
     let mut hosts = Vec::new();
-    for of_group in sources.chunk_by(|one, other| one.rank == other.rank).filter(|of_group| !of_group[0].is_probing) {
+    for of_group in sources
+        .chunk_by(|one, other| one.rank == other.rank)
+        .filter(|of_group| !of_group[0].is_probing)
+    {
         let first = &of_group[0];
-        for machine in first.pool.machines.values().filter(|one| one.boots() && one.group == first.group.name) {
+        for machine in first
+            .pool
+            .machines
+            .values()
+            .filter(|one| one.boots() && one.group == first.group.name)
+        {
             let source = match machine.zone() {
                 "" => (machine.launch.is_some() || of_group.len() == 1).then_some(first),
                 zone => of_group.iter().find(|source| source.zone == zone),
@@ -217,9 +277,17 @@ fn booting<'s>(sources: &'s [Source<'s>]) -> Vec<Host<'s>> {
 /// The candidates of a zone, with the pool's booting machines whose zone is open.
 fn within(zones: &Zones, pool: &str, zone: Option<&str>) -> Candidates {
     let keys = BTreeSet::from([zone, None]);
-    let parts =
-        || zones.iter().filter(|((of, zone), _)| *of == pool && keys.contains(zone)).rev().map(|(_, part)| part);
-    Candidates { free: parts().flat_map(|part| &part.free).copied().collect(), all: parts().map(|part| part.all).sum() }
+    let parts = || {
+        zones
+            .iter()
+            .filter(|((of, zone), _)| *of == pool && keys.contains(zone))
+            .rev()
+            .map(|(_, part)| part)
+    };
+    Candidates {
+        free: parts().flat_map(|part| &part.free).copied().collect(),
+        all: parts().map(|part| part.all).sum(),
+    }
 }
 
 impl<'s> Survey<'s> {
@@ -229,41 +297,76 @@ impl<'s> Survey<'s> {
         let nodes = ask.nodes;
         let contender = self.planner.contender(id, ask);
         // The nodes of an attempt that is being stopped still count against the limits.
-        let is_allowed =
-            job.gang().is_some() || self.planner.allowance_of(&contender, ask.shape()).0 >= u64::from(nodes);
+        let is_allowed = job.gang().is_some()
+            || self.planner.allowance_of(&contender, ask.shape()).0 >= u64::from(nodes);
         if !is_allowed || !self.planner.open(&bucket) || self.claimants.contains(&id) {
             return;
         }
         let held = self.planner.reservation_of(id).cloned();
         let choice = held.as_ref().map(|held| &held.choice);
-        let survivors = choice.filter(|_| job.gang().is_some()).map_or(&[][..], |choice| &choice.sessions);
+        let survivors = choice
+            .filter(|_| job.gang().is_some())
+            .map_or(&[][..], |choice| &choice.sessions);
         let zones = self.candidates(&contender, survivors);
-        let reserved = choice.and_then(|choice| choice.site.as_ref()).map(|(pool, zone)| (&**pool, &**zone));
+        let reserved = choice
+            .and_then(|choice| choice.site.as_ref())
+            .map(|(pool, zone)| (&**pool, &**zone));
         // An idle machine isn't paid for until a start that is far off or unknown.
-        let awaited = held.iter().filter(|held| held.is_near()).flat_map(|held| &held.choice.sessions);
-        let own: Vec<u64> = awaited.copied().filter(|id| self.demand.spared.insert(*id)).collect();
+        let awaited = held
+            .iter()
+            .filter(|held| held.is_near())
+            .flat_map(|held| &held.choice.sessions);
+        let own: Vec<u64> = awaited
+            .copied()
+            .filter(|id| self.demand.spared.insert(*id))
+            .collect();
         let home = state.launch_for(id).or(reserved);
-        let place =
-            |&(pool, zone): &(&str, Option<&str>)| (home != zone.map(|zone| (pool, zone)), within(&zones, pool, zone));
+        let place = |&(pool, zone): &(&str, Option<&str>)| {
+            (
+                home != zone.map(|zone| (pool, zone)),
+                within(&zones, pool, zone),
+            )
+        };
         let mut places: Vec<(bool, Candidates)> = zones.keys().map(place).collect();
         places.sort_by_key(|(is_away, _)| *is_away);
-        if let Some((_, place)) = places.iter().find(|(_, place)| place.free.len() >= nodes as usize) {
+        if let Some((_, place)) = places
+            .iter()
+            .find(|(_, place)| place.free.len() >= nodes as usize)
+        {
             return self.take(id, job, &place.free[..nodes as usize]);
         }
         let mut options = self.options(ask, &zones, home);
-        options.retain(|(source, _)| self.planner.keeper_of_places(&contender, &source.offer.pool).is_none());
+        options.retain(|(source, _)| {
+            self.planner
+                .keeper_of_places(&contender, &source.offer.pool)
+                .is_none()
+        });
         if options.iter().any(|(source, _)| source.is_probing) {
             return;
         }
         for (source, place) in &options {
             let missing = nodes - place.free.len() as u32;
-            let count = if source.group.machine.is_none() { 1 } else { missing };
-            let room = self.room.machines(&source.offer.pool, source.pool, source.group);
+            let count = if source.group.machine.is_none() {
+                1
+            } else {
+                missing
+            };
+            let room = self
+                .room
+                .machines(&source.offer.pool, source.pool, source.group);
             if missing <= room && count <= self.largest_launch(source) {
                 let yields = self.is_overtaken(&contender, source);
                 self.hold(source, missing, !yields);
-                let (Offer { pool, group, .. }, zone) = (source.offer.clone(), source.zone.to_owned());
-                self.demand.launches.push(WantedLaunch { job: id, pool, group, zone, count, yields });
+                let (Offer { pool, group, .. }, zone) =
+                    (source.offer.clone(), source.zone.to_owned());
+                self.demand.launches.push(WantedLaunch {
+                    job: id,
+                    pool,
+                    group,
+                    zone,
+                    count,
+                    yields,
+                });
                 return self.take(id, job, &place.free);
             }
         }
@@ -277,7 +380,8 @@ impl<'s> Survey<'s> {
             let is_ready = reserved == Some((&source.offer.pool, source.next.zone()))
                 && choice.is_some_and(|choice| !choice.awaits_tasks);
             (is_ready || may_move)
-                && (source.pool.shared_limit.is_none() || nodes - place.free.len() as u32 > self.places(source))
+                && (source.pool.shared_limit.is_none()
+                    || nodes - place.free.len() as u32 > self.places(source))
                 && nodes - place.free.len() as u32 <= self.largest_launch(source)
                 && !self.is_overtaken(&contender, source)
         };
@@ -289,12 +393,22 @@ impl<'s> Survey<'s> {
     /// The hosts that suit a job. The `survivors` of its last attempt count as free.
     fn candidates(&self, job: &Contender, survivors: &[u64]) -> Zones<'s> {
         let (mut zones, ask) = (Zones::new(), job.ask);
-        for (position, host) in self.hosts.iter().enumerate().filter(|(_, host)| ask.shape_on(host.about).is_some()) {
-            let is_open =
-                self.planner.workers.get(position).is_none_or(|worker| self.planner.has_room(job, worker, ask.shape()));
-            let is_free =
-                (is_open && ask.shape().fits(&host.free)) || host.session.is_some_and(|id| survivors.contains(&id));
-            let candidates = zones.entry((host.about.pool.as_str(), host.zone)).or_default();
+        for (position, host) in self
+            .hosts
+            .iter()
+            .enumerate()
+            .filter(|(_, host)| ask.shape_on(host.about).is_some())
+        {
+            let is_open = self
+                .planner
+                .workers
+                .get(position)
+                .is_none_or(|worker| self.planner.has_room(job, worker, ask.shape()));
+            let is_free = (is_open && ask.shape().fits(&host.free))
+                || host.session.is_some_and(|id| survivors.contains(&id));
+            let candidates = zones
+                .entry((host.about.pool.as_str(), host.zone))
+                .or_default();
             candidates.all += 1;
             candidates.free.extend(is_free.then_some(position));
         }
@@ -309,15 +423,25 @@ impl<'s> Survey<'s> {
         home: Option<(&str, &str)>,
     ) -> Vec<(&'s Source<'s>, Candidates)> {
         let avoided = avoided_pools(&self.sizes, ask);
-        let sources = self
-            .sources
-            .iter()
-            .filter(|source| ask.shape_on(&source.next).is_some() && !avoided.contains(&&*source.offer.pool));
-        let mut options: Vec<_> =
-            sources.map(|source| (source, within(zones, &source.offer.pool, Some(source.next.zone())))).collect();
+        let sources = self.sources.iter().filter(|source| {
+            ask.shape_on(&source.next).is_some() && !avoided.contains(&&*source.offer.pool)
+        });
+        let mut options: Vec<_> = sources
+            .map(|source| {
+                (
+                    source,
+                    within(zones, &source.offer.pool, Some(source.next.zone())),
+                )
+            })
+            .collect();
         options.sort_by_cached_key(|(source, place)| {
             let is_away = home.is_none_or(|(pool, _)| pool != source.offer.pool);
-            (self.doubted_until_ms(source), is_away, source.rank, Reverse((place.free.len(), place.all)))
+            (
+                self.doubted_until_ms(source),
+                is_away,
+                source.rank,
+                Reverse((place.free.len(), place.all)),
+            )
         });
         options
     }
@@ -326,7 +450,9 @@ impl<'s> Survey<'s> {
     fn is_overtaken(&self, job: &Contender, source: &Source) -> bool {
         let state = self.planner.state;
         let lines = state.indexes.ready.iter().take(JOBS);
-        let lines = lines.filter(|(bucket, _)| bucket.ask.nodes == 0 && bucket.ask.shape_on(&source.next).is_some());
+        let lines = lines.filter(|(bucket, _)| {
+            bucket.ask.nodes == 0 && bucket.ask.shape_on(&source.next).is_some()
+        });
         let mut heads = lines.filter_map(|(bucket, line)| Some((bucket, line.get_min()?.1)));
         let planner = &self.planner;
         heads.any(|(bucket, id)| {
@@ -344,16 +470,30 @@ impl<'s> Survey<'s> {
             self.demand.spared.extend(host.session);
         }
         let indexes = &self.planner.state.indexes;
-        if let Some((bucket, _)) = indexes.ready.get_key_value(&indexes.bucket(&job.terms)).filter(|_| job.ready()) {
-            let head = Head { turn: turn_of(&job.terms, id), grown: None, bucket };
-            self.planner.count_grants(&head, job.terms.nodes(), 0, false);
+        if let Some((bucket, _)) = indexes
+            .ready
+            .get_key_value(&indexes.bucket(&job.terms))
+            .filter(|_| job.ready())
+        {
+            let head = Head {
+                turn: turn_of(&job.terms, id),
+                grown: None,
+                bucket,
+            };
+            self.planner
+                .count_grants(&head, job.terms.nodes(), 0, false);
         }
     }
 
     /// Takes room in a pool from later multi-node jobs, and perhaps from ordinary tasks too.
     fn hold(&mut self, source: &Source<'s>, machines: u32, from_tasks: bool) {
-        self.room.take(&source.offer.pool, source.pool, source.group, machines);
-        *self.demand.held.entry(source.offer.pool.clone()).or_default() += if from_tasks { machines } else { 0 };
+        self.room
+            .take(&source.offer.pool, source.pool, source.group, machines);
+        *self
+            .demand
+            .held
+            .entry(source.offer.pool.clone())
+            .or_default() += if from_tasks { machines } else { 0 };
     }
 
     /// Has machines drained for a job that only a shared limit keeps from its launch. Returns whether that makes enough room.
@@ -368,12 +508,23 @@ impl<'s> Survey<'s> {
             source.pool.shared_limit.is_some() && missing(place) <= self.places(source).min(largest)
         });
         let smallest = open.min_by_key(|(source, _)| source.group.cpu_milli());
-        let Some((source, place)) = smallest.filter(|(source, _)| !self.is_overtaken(job, source)) else {
+        let Some((source, place)) = smallest.filter(|(source, _)| !self.is_overtaken(job, source))
+        else {
             return false;
         };
-        let spared: Vec<u64> = place.free.iter().filter_map(|at| self.hosts[*at].session).collect();
-        let need = (source.pool, source.group.cpu_milli() * u64::from(missing(place)));
-        self.demand.drains = self.planner.state.clearing(job.job, need, &self.room, &spared, self.now_ms);
+        let spared: Vec<u64> = place
+            .free
+            .iter()
+            .filter_map(|at| self.hosts[*at].session)
+            .collect();
+        let need = (
+            source.pool,
+            source.group.cpu_milli() * u64::from(missing(place)),
+        );
+        self.demand.drains =
+            self.planner
+                .state
+                .clearing(job.job, need, &self.room, &spared, self.now_ms);
         if self.demand.drains.is_some() {
             self.hold(source, missing(place), true);
         }
@@ -381,11 +532,20 @@ impl<'s> Survey<'s> {
     }
 
     /// Frees the places of idle machines that a job can't use, if that makes enough. It has reserved the sessions in `own`.
-    fn make_room(&mut self, (id, job): (u64, &Job), source: &Source<'s>, lacking: u32, own: &[u64]) {
+    fn make_room(
+        &mut self,
+        (id, job): (u64, &Job),
+        source: &Source<'s>,
+        lacking: u32,
+        own: &[u64],
+    ) {
         let state = self.planner.state;
         let (mut coming, mut others) = (self.places(source), Vec::new());
         for (name, machine) in &source.pool.machines {
-            match state.session_on(name, machine).map(|id| (id, &state.sessions[&id])) {
+            match state
+                .session_on(name, machine)
+                .map(|id| (id, &state.sessions[&id]))
+            {
                 _ if machine.retired => coming += 1,
                 // A machine whose worker is lost goes first.
                 None => others.extend(machine.joined.then_some((None, name))),
@@ -393,16 +553,23 @@ impl<'s> Survey<'s> {
                     let suits = session.accepts()
                         && session.about.zone() == source.next.zone()
                         && job.terms.ask.shape_on(&session.about).is_some();
-                    let is_spare =
-                        session.holds.leases.is_empty() && (own.contains(&id) || !self.demand.spared.contains(&id));
-                    others.extend((is_spare && !suits && session.cordoned.is_none()).then_some((Some(id), name)));
+                    let is_spare = session.holds.leases.is_empty()
+                        && (own.contains(&id) || !self.demand.spared.contains(&id));
+                    others.extend(
+                        (is_spare && !suits && session.cordoned.is_none())
+                            .then_some((Some(id), name)),
+                    );
                 }
             }
         }
         if coming + others.len() as u32 >= lacking && self.clearing.insert(&source.offer.pool) {
             others.sort_unstable();
-            let displaced = others.into_iter().take(lacking.saturating_sub(coming) as usize);
-            self.demand.displaced.extend(displaced.map(|(_, name)| (name.to_string(), id)));
+            let displaced = others
+                .into_iter()
+                .take(lacking.saturating_sub(coming) as usize);
+            self.demand
+                .displaced
+                .extend(displaced.map(|(_, name)| (name.to_string(), id)));
             self.hold(source, lacking, true);
         }
     }
@@ -413,13 +580,18 @@ impl<'s> Survey<'s> {
     }
 
     fn largest_launch(&self, source: &Source) -> u32 {
-        source.pool.largest_launch(&source.offer.group, source.zone, self.now_ms)
+        source
+            .pool
+            .largest_launch(&source.offer.group, source.zone, self.now_ms)
     }
 
     /// The end of a source's last back-off, if that is recent; else 0. Failures may take longer than a back-off, and the first
     /// zone would otherwise be tried again before the last one has had its turn.
     fn doubted_until_ms(&self, source: &Source) -> u64 {
-        let ends = source.pool.shortages_in(&source.offer.group, source.zone).map(|shortage| shortage.until_ms);
+        let ends = source
+            .pool
+            .shortages_in(&source.offer.group, source.zone)
+            .map(|shortage| shortage.until_ms);
         ends.filter(|until_ms| self.now_ms < until_ms + ZONE_PENALTY_BOOTS * source.pool.boot_ms)
             .max()
             .unwrap_or_default()

@@ -34,7 +34,9 @@ impl<'s> Planner<'s> {
             } else if holders.held_mib.is_empty() {
                 // Tasks whose inputs nobody holds are placed together, as those without inputs are.
                 let room = self.spreads[&key].room(&self.workers, shape, most - granted);
-                let Some(count) = self.tasks_before_held(head, ordinal, room) else { break };
+                let Some(count) = self.tasks_before_held(head, ordinal, room) else {
+                    break;
+                };
                 count
             } else {
                 1
@@ -69,6 +71,11 @@ impl<'s> Planner<'s> {
     /// The first queued task at or above `from`, and the holders of its inputs.
     fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
         let (ordinal, job) = (self.queued_from(head, from)?, self.job(head.turn.1));
-        Some((ordinal, self.locality.as_deref_mut()?.holders(head.turn.1, job.text.spec(), ordinal)?))
+        Some((
+            ordinal,
+            self.locality
+                .as_deref_mut()?
+                .holders(head.turn.1, job.text.spec(), ordinal)?,
+        ))
     }
 }

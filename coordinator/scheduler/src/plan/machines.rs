@@ -47,33 +47,76 @@ impl State {
     /// Tasks that are being evicted count as queued. Multi-node jobs are left to [`Self::gang_demand`].
     ///
     /// The cost is that of two plans at most, however many tasks are queued.
-    pub fn demand(&self, heard: &BTreeSet<u64>, deferred: &[Deferred], name: &str, group: &str, most: u32) -> Demand {
-        let found = self.pools.get(name).and_then(|pool| Some((pool, pool.group(group)?)));
-        let Some((pool, group)) = found else { return Demand::default() };
-        let most = if group.machine.is_none() { most.min(1) } else { most } as usize;
+    pub fn demand(
+        &self,
+        heard: &BTreeSet<u64>,
+        deferred: &[Deferred],
+        name: &str,
+        group: &str,
+        most: u32,
+    ) -> Demand {
+        let found = self
+            .pools
+            .get(name)
+            .and_then(|pool| Some((pool, pool.group(group)?)));
+        let Some((pool, group)) = found else {
+            return Demand::default();
+        };
+        let most = if group.machine.is_none() {
+            most.min(1)
+        } else {
+            most
+        } as usize;
         let (booting, next) = (self.booting(), pool.next_worker(name, group));
         let deferred = deferred.iter().filter_map(|some| {
             let pool = self.pools.get(&*some.pool)?;
-            Some((pool.next_worker(&some.pool, pool.group(&some.group)?), some.machines as usize))
+            Some((
+                pool.next_worker(&some.pool, pool.group(&some.group)?),
+                some.machines as usize,
+            ))
         });
         let deferred: Vec<_> = deferred.collect();
-        let deferred = deferred.iter().flat_map(|(about, count)| repeat_n(about, *count));
-        let expected = booting.iter().map(|(_, machines)| machines.len()).sum::<usize>() + deferred.clone().count();
+        let deferred = deferred
+            .iter()
+            .flat_map(|(about, count)| repeat_n(about, *count));
+        let expected = booting
+            .iter()
+            .map(|(_, machines)| machines.len())
+            .sum::<usize>()
+            + deferred.clone().count();
         let first_new = self.next_session() + expected as u64;
         // The planner fills machines of pools one after the other, and takes the new ones last.
-        let (grants, mut steps) =
-            Planner::filled(self, heard, &booting, deferred.clone().chain(repeat_n(&next, most))).into_grants();
+        let (grants, mut steps) = Planner::filled(
+            self,
+            heard,
+            &booting,
+            deferred.clone().chain(repeat_n(&next, most)),
+        )
+        .into_grants();
         let mut used = BTreeSet::new();
-        let firsts = grants.iter().filter(|run| run.session >= first_new && used.insert(run.session));
+        let firsts = grants
+            .iter()
+            .filter(|run| run.session >= first_new && used.insert(run.session));
         let mut firsts: Vec<&Job> = firsts.filter_map(|run| self.jobs.get(run.job_id)).collect();
         // A job with a choice may take a new machine although it has room elsewhere.
-        if firsts.iter().any(|job| job.terms.ask.shapes.len() > 1 || job.terms.ask.preference_score(&next) > 0) {
-            let (without, more_steps) = Planner::filled(self, heard, &booting, deferred).into_grants();
+        if firsts
+            .iter()
+            .any(|job| job.terms.ask.shapes.len() > 1 || job.terms.ask.preference_score(&next) > 0)
+        {
+            let (without, more_steps) =
+                Planner::filled(self, heard, &booting, deferred).into_grants();
             steps += more_steps;
             firsts.truncate(tasks(&grants).saturating_sub(tasks(&without)));
         }
-        let urgent = firsts.iter().filter(|job| self.has_eviction_right(job)).count() as u32;
-        Demand { machines: firsts.iter().map(|job| job.created_ms).collect(), urgent, steps }
+        let urgent = firsts
+            .iter()
+            .filter(|job| self.has_eviction_right(job))
+            .count() as u32;
+        Demand {
+            machines: firsts.iter().map(|job| job.created_ms).collect(),
+            urgent,
+            steps,
+        }
     }
 
     /// A pool that is growing or could grow for a job, with its boot time.
@@ -83,34 +126,65 @@ impl State {
         let grows = |(name, pool): &(&Arc<str>, &Pool)| {
             let suits = |group: &&Group| ask.shape_on(&pool.next_worker(name, group)).is_some();
             let groups: Vec<&Group> = pool.groups.iter().filter(suits).collect();
-            let booting =
-                pool.machines.values().filter(|one| one.boots() && groups.iter().any(|group| group.name == one.group));
-            let room = groups.iter().map(|group| room.machines(name, pool, group) as usize).max();
-            !avoided.contains(&&***name) && room.is_some_and(|room| room + booting.count() >= needed)
+            let booting = pool
+                .machines
+                .values()
+                .filter(|one| one.boots() && groups.iter().any(|group| group.name == one.group));
+            let room = groups
+                .iter()
+                .map(|group| room.machines(name, pool, group) as usize)
+                .max();
+            !avoided.contains(&&***name)
+                && room.is_some_and(|room| room + booting.count() >= needed)
         };
-        self.pools.iter().find(grows).map(|(name, pool)| (&**name, pool.boot_ms))
+        self.pools
+            .iter()
+            .find(grows)
+            .map(|(name, pool)| (&**name, pool.boot_ms))
     }
 
     /// The queued tasks that a machine of a pool's group could run, and the milliseconds that it would need for them alone.
     /// The first 1,000 jobs are counted, and the time is extrapolated to the others.
     pub fn work_for_a_machine(&self, name: &str, group: &str, log_ms: u64) -> (u64, u64) {
-        let next = self.pools.get(name).and_then(|pool| Some(pool.next_worker(name, pool.group(group)?)));
+        let next = self
+            .pools
+            .get(name)
+            .and_then(|pool| Some(pool.next_worker(name, pool.group(group)?)));
         let Some(next) = next else { return (0, 0) };
-        let lines = self.indexes.ready.iter().take(MAX_SUMMED_ITEMS).filter_map(|(bucket, line)| {
-            let at_once = bucket.ask.shape_on(&next).filter(|_| bucket.ask.nodes == 0)?.times(&next.capacity).max(1);
-            (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket)).then_some((line, at_once))
-        });
+        let lines =
+            self.indexes
+                .ready
+                .iter()
+                .take(MAX_SUMMED_ITEMS)
+                .filter_map(|(bucket, line)| {
+                    let at_once = bucket
+                        .ask
+                        .shape_on(&next)
+                        .filter(|_| bucket.ask.nodes == 0)?
+                        .times(&next.capacity)
+                        .max(1);
+                    (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket))
+                        .then_some((line, at_once))
+                });
         let (mut tasks, mut work_ms, mut weighed, mut jobs) = (0, 0u64, 0, 0);
         for (line, at_once) in lines {
             jobs += line.len() as u64;
-            for job in line.iter().take(MAX_SUMMED_ITEMS - weighed).filter_map(|(_, id)| self.jobs.get(id)) {
+            for job in line
+                .iter()
+                .take(MAX_SUMMED_ITEMS - weighed)
+                .filter_map(|(_, id)| self.jobs.get(id))
+            {
                 let pending = u64::from(job.counts.pending);
                 tasks += pending;
-                work_ms = work_ms.saturating_add(pending.saturating_mul(run_time(job, log_ms)) / at_once);
+                work_ms =
+                    work_ms.saturating_add(pending.saturating_mul(run_time(job, log_ms)) / at_once);
                 weighed += 1;
             }
         }
-        (tasks, work_ms.saturating_mul(jobs) / (weighed as u64).max(1))
+        (
+            tasks,
+            work_ms.saturating_mul(jobs) / (weighed as u64).max(1),
+        )
     }
 }
 
@@ -123,11 +197,19 @@ impl<'s> Planner<'s> {
         more: impl Iterator<Item = &'s WorkerDescriptor>,
     ) -> Self {
         let mut planner = Self::new(state, heard, 0);
-        planner.add_workers(booting.iter().flat_map(|(about, machines)| repeat_n(about, machines.len())).chain(more));
+        planner.add_workers(
+            booting
+                .iter()
+                .flat_map(|(about, machines)| repeat_n(about, machines.len()))
+                .chain(more),
+        );
         planner.steps = BUDGET + planner.workers.len();
         planner.take_up_reservations();
         planner.serve_new_machines();
-        let purposes = booting.iter().flat_map(|(_, machines)| machines).map(|machine| &*machine.purpose);
+        let purposes = booting
+            .iter()
+            .flat_map(|(_, machines)| machines)
+            .map(|machine| &*machine.purpose);
         planner.serve_purposes(&planner.expected().zip(purposes).collect::<Vec<_>>());
         planner.fill(&Cursor::default());
         planner
@@ -164,7 +246,12 @@ impl<'s> Planner<'s> {
                 let worker = &mut self.workers[position];
                 worker.free = worker.free.less(&shape);
                 let tasks = Some(OrdinalRange::run(ordinal, 1));
-                self.grants.push(GrantRun { session: worker.session, job_id, tasks, ..GrantRun::default() });
+                self.grants.push(GrantRun {
+                    session: worker.session,
+                    job_id,
+                    tasks,
+                    ..GrantRun::default()
+                });
             } else if ask.nodes == 0 {
                 unplaced.push(job_id);
             }
@@ -174,7 +261,11 @@ impl<'s> Planner<'s> {
 }
 
 fn tasks(grants: &[GrantRun]) -> usize {
-    grants.iter().filter_map(|run| run.tasks).map(|tasks| tasks.count as usize).sum()
+    grants
+        .iter()
+        .filter_map(|run| run.tasks)
+        .map(|tasks| tasks.count as usize)
+        .sum()
 }
 
 /// A task's expected run time: the mean of those that ended, and before that at least as long as its first one has run.
@@ -183,7 +274,9 @@ pub(super) fn run_time(job: &Job, log_ms: u64) -> u64 {
         return mean_ms.max(1);
     }
     let first = job.records.get_min().and_then(|(_, record)| record.lease());
-    let guess_ms = first.map_or(0, |lease| log_ms.saturating_sub(lease.granted_ms)).max(UNKNOWN_MS);
+    let guess_ms = first
+        .map_or(0, |lease| log_ms.saturating_sub(lease.granted_ms))
+        .max(UNKNOWN_MS);
     match job.terms.ask.time_limit_ms {
         0 => guess_ms,
         limit_ms => limit_ms.min(guess_ms),

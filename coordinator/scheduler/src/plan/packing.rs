@@ -27,7 +27,13 @@ pub(super) struct FreeCapacity {
 impl FreeCapacity {
     pub fn new(position: usize, worker: &Worker, shape: &Shape, preference_score: usize) -> Self {
         let (is_empty, tasks) = (worker.leases == 0, shape.times(&worker.free));
-        Self { preference_score, is_empty, tasks, cpu_milli: worker.free.cpu_milli, worker: position }
+        Self {
+            preference_score,
+            is_empty,
+            tasks,
+            cpu_milli: worker.free.cpu_milli,
+            worker: position,
+        }
     }
 }
 
@@ -55,11 +61,25 @@ impl Packing {
     pub fn pop(&mut self, tasks: u64) -> Option<FreeCapacity> {
         let preference_score = self.preference_score()?;
         let between = |is_empty, least, most| {
-            let first = FreeCapacity { preference_score, is_empty, tasks: least, cpu_milli: 0, worker: 0 };
-            self.0.range(first..=FreeCapacity { tasks: most, cpu_milli: u64::MAX, worker: usize::MAX, ..first })
+            let first = FreeCapacity {
+                preference_score,
+                is_empty,
+                tasks: least,
+                cpu_milli: 0,
+                worker: 0,
+            };
+            self.0.range(
+                first..=FreeCapacity {
+                    tasks: most,
+                    cpu_milli: u64::MAX,
+                    worker: usize::MAX,
+                    ..first
+                },
+            )
         };
         let tightest = |is_empty, least| between(is_empty, least, u64::MAX).next();
-        let largest_filled = |is_empty| tightest(is_empty, between(is_empty, 0, tasks).next_back()?.tasks);
+        let largest_filled =
+            |is_empty| tightest(is_empty, between(is_empty, 0, tasks).next_back()?.tasks);
         let best = *largest_filled(true)
             .or_else(|| tightest(false, tasks))
             .or_else(|| largest_filled(false))

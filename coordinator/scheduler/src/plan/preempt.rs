@@ -18,8 +18,8 @@ use super::{
     worker::{ReservedCapacity, Worker},
 };
 use crate::{
-    State, job::Job, limits, preemption::EvictionRight, requirements::Requirements, reservations::Precedence,
-    shape::Shape,
+    State, job::Job, limits, preemption::EvictionRight, requirements::Requirements,
+    reservations::Precedence, shape::Shape,
 };
 
 /// The pause after a search, in milliseconds, is the number of leases divided by this. It bounds the cost of claimants
@@ -44,7 +44,9 @@ pub(super) struct Preempting<'s> {
 impl Preempting<'_> {
     /// The log time before which the next plans should not search, if this one has.
     pub fn pause_until_ms(&self, now_ms: u64) -> Option<u64> {
-        self.search.as_ref().map(|search| now_ms + search.leases / LEASES_PER_MS)
+        self.search
+            .as_ref()
+            .map(|search| now_ms + search.leases / LEASES_PER_MS)
     }
 }
 
@@ -63,7 +65,13 @@ pub(crate) struct Claimant<'c> {
 
 impl<'c> Claimant<'c> {
     pub fn of(id: u64, job: &'c Job, ask: &'c Requirements) -> Self {
-        Self { id, queue: &job.terms.queue, ask, nodes: job.terms.nodes(), spec: job.text.spec() }
+        Self {
+            id,
+            queue: &job.terms.queue,
+            ask,
+            nodes: job.terms.nodes(),
+            spec: job.text.spec(),
+        }
     }
 }
 
@@ -85,9 +93,13 @@ impl State {
         let mut forecast = Forecast::default();
         for shape in &claimant.ask.shapes {
             let queue = &self.queues[claimant.queue];
-            let most = (most - forecast.tasks as u64).min(queue.room(&planner.loads[claimant.queue].0, shape));
+            let most = (most - forecast.tasks as u64)
+                .min(queue.room(&planner.loads[claimant.queue].0, shape));
             for found in planner.find_room(claimant, shape, most) {
-                found.workers.iter().for_each(|worker| planner.withhold(*worker, shape));
+                found
+                    .workers
+                    .iter()
+                    .for_each(|worker| planner.withhold(*worker, shape));
                 forecast.tasks += found.workers.len();
                 forecast.victims += found.attempts;
                 forecast.later_ms = forecast.later_ms.into_iter().chain(found.later_ms).min();
@@ -98,12 +110,16 @@ impl State {
 
     /// The log time before which a job evicts nobody, and the pool that is to grow for it until then.
     pub(crate) fn evicts_from(&self, job: &Job) -> (u64, Option<&str>) {
-        let Some(since_ms) = job.waiting_since_ms() else { return (0, None) };
+        let Some(since_ms) = job.waiting_since_ms() else {
+            return (0, None);
+        };
         match self.queues[&job.terms.queue].policy.after_ms {
             Some(after_ms) => (since_ms + after_ms, None),
-            None => {
-                self.pool_that_grows_for(job).map_or((0, None), |(pool, boot_ms)| (since_ms + 2 * boot_ms, Some(pool)))
-            }
+            None => self
+                .pool_that_grows_for(job)
+                .map_or((0, None), |(pool, boot_ms)| {
+                    (since_ms + 2 * boot_ms, Some(pool))
+                }),
         }
     }
 }
@@ -124,8 +140,13 @@ impl<'s> Planner<'s> {
             return true;
         }
         // Released room may suffice. The next plan sees it, and follows at once.
-        let search_from_ms = self.preempting.search_from_ms.filter(|_| self.preempting.command.releases.is_empty());
-        let Some(search_from_ms) = search_from_ms else { return false };
+        let search_from_ms = self
+            .preempting
+            .search_from_ms
+            .filter(|_| self.preempting.command.releases.is_empty());
+        let Some(search_from_ms) = search_from_ms else {
+            return false;
+        };
         let (id, job) = (head.turn.1, self.job(head.turn.1));
         let from_ms = search_from_ms.max(self.state.evicts_from(job).0);
         if from_ms > self.state.time_ms {
@@ -140,12 +161,19 @@ impl<'s> Planner<'s> {
                 if found.workers.is_empty() {
                     continue;
                 }
-                found.workers.iter().for_each(|worker| self.withhold(*worker, shape));
+                found
+                    .workers
+                    .iter()
+                    .for_each(|worker| self.withhold(*worker, shape));
                 self.count_load(head, found.workers.len() as u32, alternative, false);
                 *self.preempting.claims.entry(name).or_default() += found.workers.len();
                 self.preempting.command.claims.push(preempt::Claim {
                     job_id: id,
-                    sessions: found.workers.iter().map(|worker| self.workers[*worker].session).collect(),
+                    sessions: found
+                        .workers
+                        .iter()
+                        .map(|worker| self.workers[*worker].session)
+                        .collect(),
                     alternative: alternative as u32,
                     grown: head.grown,
                     victims: found.victims,
@@ -164,25 +192,50 @@ impl<'s> Planner<'s> {
     /// Whether the command is large enough. The next plan goes on.
     fn fills_an_entry(&self) -> bool {
         let size = |claim: &preempt::Claim| claim.victims.len().max(claim.sessions.len());
-        self.preempting.command.claims.iter().map(size).sum::<usize>() >= limits::VICTIMS_IN_AN_ENTRY / 2
+        self.preempting
+            .command
+            .claims
+            .iter()
+            .map(size)
+            .sum::<usize>()
+            >= limits::VICTIMS_IN_AN_ENTRY / 2
     }
 
     /// Looks for room for up to `most` tasks: first for those within their queue's guarantee, then for the others.
     fn find_room(&mut self, claimant: &Claimant, shape: &Shape, most: u64) -> Vec<FoundCapacity> {
         let state = self.state;
         let queue = &state.queues[claimant.queue];
-        let claims = self.preempting.claims.get(claimant.queue).copied().unwrap_or_default();
+        let claims = self
+            .preempting
+            .claims
+            .get(claimant.queue)
+            .copied()
+            .unwrap_or_default();
         let mut left = most.min(limits::CLAIMS_OF_A_QUEUE.saturating_sub(claims) as u64) as u32;
         let (mut load, mut all) = (self.loads[claimant.queue].0, Vec::new());
         while left >= claimant.nodes.max(1) && !self.fills_an_entry() {
-            let guaranteed =
-                (1..=left).take_while(|count| queue.is_guaranteed(&load.with(shape, *count), shape)).last();
-            let count = if claimant.nodes > 1 { claimant.nodes } else { guaranteed.unwrap_or(left) };
-            let grounds = EvictionRight::new(claimant.queue, queue, &load.with(shape, count), shape);
-            if !state.queues.iter().any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other)) {
+            let guaranteed = (1..=left)
+                .take_while(|count| queue.is_guaranteed(&load.with(shape, *count), shape))
+                .last();
+            let count = if claimant.nodes > 1 {
+                claimant.nodes
+            } else {
+                guaranteed.unwrap_or(left)
+            };
+            let grounds =
+                EvictionRight::new(claimant.queue, queue, &load.with(shape, count), shape);
+            if !state
+                .queues
+                .iter()
+                .any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other))
+            {
                 break;
             }
-            let want = CapacityRequest { shape: *shape, grounds, ancestors: &state.ancestors(claimant.spec) };
+            let want = CapacityRequest {
+                shape: *shape,
+                grounds,
+                ancestors: &state.ancestors(claimant.spec),
+            };
             let found = self.search(claimant, &want, count as usize, all.is_empty());
             let is_complete = found.workers.len() == count as usize;
             all.push(found);
@@ -195,11 +248,22 @@ impl<'s> Planner<'s> {
     }
 
     /// `is_first`: the workers' rooms have changed since the last search, other than by that search.
-    fn search(&mut self, claimant: &Claimant, want: &CapacityRequest, count: usize, is_first: bool) -> FoundCapacity {
+    fn search(
+        &mut self,
+        claimant: &Claimant,
+        want: &CapacityRequest,
+        count: usize,
+        is_first: bool,
+    ) -> FoundCapacity {
         self.steps = self.steps.saturating_sub(self.workers.len());
         let is_eligible = |at: &usize| self.is_eligible(&self.workers[*at], claimant, want);
         let eligible: Vec<usize> = (0..self.workers.len()).filter(is_eligible).collect();
-        let Self { state, workers, preempting: Preempting { search, held, .. }, .. } = self;
+        let Self {
+            state,
+            workers,
+            preempting: Preempting { search, held, .. },
+            ..
+        } = self;
         let search = search.get_or_insert_with(|| Search::new(state, workers));
         for (at, worker) in workers.iter().enumerate().filter(|_| is_first) {
             let (claimed, mut free) = held.get(&at).copied().unwrap_or_default();
@@ -211,7 +275,10 @@ impl<'s> Planner<'s> {
         }
         let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for at in eligible {
-            zones.entry((&workers[at].about.pool, workers[at].about.zone())).or_default().push(at);
+            zones
+                .entry((&workers[at].about.pool, workers[at].about.zone()))
+                .or_default()
+                .push(at);
         }
         search.for_nodes(want, &zones.into_values().collect::<Vec<_>>(), count)
     }
@@ -219,16 +286,28 @@ impl<'s> Planner<'s> {
     /// Whether a claimant could run on a worker, and takes precedence over any job for which the worker is reserved.
     fn is_eligible(&self, worker: &Worker, claimant: &Claimant, want: &CapacityRequest) -> bool {
         let is_open = |kept: &ReservedCapacity| {
-            let standing = Precedence { guaranteed: want.grounds.guaranteed, tier: want.grounds.tier };
+            let standing = Precedence {
+                guaranteed: want.grounds.guaranteed,
+                tier: want.grounds.tier,
+            };
             kept.admits(claimant.ask)
-                || self.passes(&Contender { standing, ..self.contender(claimant.id, claimant.ask) }, &kept.held)
+                || self.passes(
+                    &Contender {
+                        standing,
+                        ..self.contender(claimant.id, claimant.ask)
+                    },
+                    &kept.held,
+                )
         };
         worker.could_hold(claimant.ask, &want.shape) && worker.kept.iter().all(is_open)
     }
 
     /// Keeps other tasks out of a claim's room.
     fn withhold(&mut self, at: usize, shape: &Shape) {
-        let (worker, (claimed, free)) = (&mut self.workers[at], self.preempting.held.entry(at).or_default());
+        let (worker, (claimed, free)) = (
+            &mut self.workers[at],
+            self.preempting.held.entry(at).or_default(),
+        );
         claimed.add(shape);
         free.add(&worker.free);
         worker.free = free.less(claimed);

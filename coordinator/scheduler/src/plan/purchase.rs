@@ -60,25 +60,42 @@ impl State {
         now_ms: u64,
     ) -> Purchase {
         let (sizes, booting) = (self.sizes(), self.booting());
-        let most = sizes.iter().map(|size| supply_of(supplies, size).map_or(0, |at| supplies[at].most)).collect();
+        let most = sizes
+            .iter()
+            .map(|size| supply_of(supplies, size).map_or(0, |at| supplies[at].most))
+            .collect();
         let empty = Basket::new(&sizes, most, Room::new(self, held));
         let planner = Planner::filled(self, heard, &booting, std::iter::empty());
-        let Waiting { kinds, due, backlog, waited_ms } = Waiting::find(planner, &sizes, &empty.rooms(), now_ms);
+        let Waiting {
+            kinds,
+            due,
+            backlog,
+            waited_ms,
+        } = Waiting::find(planner, &sizes, &empty.rooms(), now_ms);
 
         // Large tasks first give the best packing, but scarce room must go to the tasks in their turn.
         let (mut basket, mut clearings) = (empty.clone(), Vec::new());
         if !basket.add_largest_first(&kinds, due.clone()) {
             basket = empty;
-            let trusted: Vec<bool> =
-                sizes.iter().map(|size| supply_of(supplies, size).is_some_and(|at| !supplies[at].has_failed)).collect();
+            let trusted: Vec<bool> = sizes
+                .iter()
+                .map(|size| supply_of(supplies, size).is_some_and(|at| !supplies[at].has_failed))
+                .collect();
             clearings = basket.add_in_turn(self, &kinds, due, &trusted, now_ms);
         }
         let machines = std::mem::take(&mut basket.machines);
         basket.add_largest_first(&kinds, backlog);
-        let supplied = |(size, purpose): (usize, MachinePurpose)| Some((supply_of(supplies, &sizes[size])?, purpose));
+        let supplied = |(size, purpose): (usize, MachinePurpose)| {
+            Some((supply_of(supplies, &sizes[size])?, purpose))
+        };
         Purchase {
             machines: machines.into_iter().filter_map(supplied).collect(),
-            deferred: basket.machines.into_iter().filter_map(supplied).map(|(supply, _)| supply).collect(),
+            deferred: basket
+                .machines
+                .into_iter()
+                .filter_map(supplied)
+                .map(|(supply, _)| supply)
+                .collect(),
             clearings,
             waited_ms,
         }
@@ -86,7 +103,9 @@ impl State {
 }
 
 fn supply_of(supplies: &[Supply], size: &Size) -> Option<usize> {
-    supplies.iter().position(|supply| supply.pool == size.name && *supply.group == *size.group.name)
+    supplies
+        .iter()
+        .position(|supply| supply.pool == size.name && *supply.group == *size.group.name)
 }
 
 impl<'s> Planner<'s> {
@@ -95,11 +114,18 @@ impl<'s> Planner<'s> {
     fn walk(&mut self, mut take: impl FnMut(&mut Self, &Head<'s>, u64) -> u64) {
         let mut lanes = self.lanes(&Cursor::default());
         for _ in 0..WALK_STEPS {
-            let Some((mut lane, quota)) = lanes.first(self) else { return };
+            let Some((mut lane, quota)) = lanes.first(self) else {
+                return;
+            };
             let Some(head) = lane.pop() else { continue };
             let offered = u64::from(self.pending(&head)).min(quota);
-            if head.bucket.ask.nodes == 0 && (offered == 0 || take(self, &head, offered) == offered) {
-                if self.pending(&head) > 0 { lane.push(head) } else { lane.push_next(self.state, &head) }
+            if head.bucket.ask.nodes == 0 && (offered == 0 || take(self, &head, offered) == offered)
+            {
+                if self.pending(&head) > 0 {
+                    lane.push(head)
+                } else {
+                    lane.push_next(self.state, &head)
+                }
             }
             lanes.put_back(lane, self);
         }

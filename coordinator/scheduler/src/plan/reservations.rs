@@ -98,21 +98,36 @@ impl<'s> Planner<'s> {
     fn renew(&mut self, stored: &Reservation) -> Option<PlannedReservation<'s>> {
         let (id, job) = (stored.job_id, self.state.jobs.get(stored.job_id)?);
         let restarts = job.gang().is_some() && job.awaits_nodes();
-        let head = self.head_of(id, stored.grown).filter(|head| self.open(head.bucket) && self.pending(head) > 0);
-        let holder = self.contender(id, if restarts { &job.terms.ask } else { &head?.bucket.ask });
+        let head = self
+            .head_of(id, stored.grown)
+            .filter(|head| self.open(head.bucket) && self.pending(head) > 0);
+        let holder = self.contender(
+            id,
+            if restarts {
+                &job.terms.ask
+            } else {
+                &head?.bucket.ask
+            },
+        );
         let clock = self.clock(&holder, stored.since_ms);
         // The nodes of an attempt that is being stopped still count against the limits.
-        let stage = if restarts { Stage::Restart } else { self.stage(&holder)? };
+        let stage = if restarts {
+            Stage::Restart
+        } else {
+            self.stage(&holder)?
+        };
         let choice = match stage {
             Stage::Restart => self.stay(&holder, &clock, stored),
             Stage::Workers
-                if self.reserving.is_resumed || stored.sessions.iter().any(|id| self.is_reconnecting(*id)) =>
+                if self.reserving.is_resumed
+                    || stored.sessions.iter().any(|id| self.is_reconnecting(*id)) =>
             {
                 self.stay(&holder, &clock, stored)
             }
             Stage::Workers => {
                 let sites = self.sites_for(&holder, Some(stored));
-                self.choose(&holder, &clock, &sites, Some(stored)).or_else(|| self.interim(&holder, &clock, stored))?
+                self.choose(&holder, &clock, &sites, Some(stored))
+                    .or_else(|| self.interim(&holder, &clock, stored))?
             }
             _ => Choice::at(self.start_within_limits(&holder, stage, &clock)),
         };
@@ -136,7 +151,12 @@ impl<'s> Planner<'s> {
                 .pool_that_grows_for(self.job(holder.job))
                 .map(|_| Choice::at(clock.end(clock.now_ms, 0)));
         }
-        let is_silent = |id| self.state.sessions.get(id).is_some_and(|session| session.silent_since_ms.is_some());
+        let is_silent = |id| {
+            self.state
+                .sessions
+                .get(id)
+                .is_some_and(|session| session.silent_since_ms.is_some())
+        };
         let mut choice = self.stay(holder, clock, stored);
         (choice.start, choice.awaits_tasks) = (Start::UNKNOWN, true);
         (holder.ask.nodes > 0 && stored.sessions.iter().any(is_silent)).then_some(choice)
@@ -150,7 +170,10 @@ impl<'s> Planner<'s> {
     }
 
     pub(super) fn reservation_of(&self, job: u64) -> Option<&Rc<PlannedReservation<'s>>> {
-        self.reserving.held.iter().find(|held| held.holder.job == job)
+        self.reserving
+            .held
+            .iter()
+            .find(|held| held.holder.job == job)
     }
 
     /// Reserves room for a job that can't start, if its turn has come. Returns whether it now has an expected start.
@@ -162,36 +185,74 @@ impl<'s> Planner<'s> {
             self.overtake(&held);
             self.hold(held);
         }
-        let is_known = self.reservation_of(holder.job).map(|held| held.choice.start.is_known());
-        if is_known.unwrap_or(holder.ask.nodes == 0) && self.stage(&holder) == Some(Stage::Workers) {
+        let is_known = self
+            .reservation_of(holder.job)
+            .map(|held| held.choice.start.is_known());
+        if is_known.unwrap_or(holder.ask.nodes == 0) && self.stage(&holder) == Some(Stage::Workers)
+        {
             self.reserving.passed.push(holder.ask);
         }
         is_known == Some(true)
     }
 
-    fn begin(&mut self, holder: Contender<'s>, grown: Option<u32>) -> Option<PlannedReservation<'s>> {
+    fn begin(
+        &mut self,
+        holder: Contender<'s>,
+        grown: Option<u32>,
+    ) -> Option<PlannedReservation<'s>> {
         let has_launch = holder.ask.nodes > 0 && self.launches().contains_key(&holder.job);
-        let is_earlier =
-            |held: &&Rc<PlannedReservation>| !has_launch && self.state.stands_before(held.holder.job, holder.job);
-        let earlier: Vec<Rc<PlannedReservation>> = self.reserving.held.iter().filter(is_earlier).cloned().collect();
-        let tried = self.reserving.tried.get(holder.queue()).copied().unwrap_or_default();
-        let ahead = self.reserving.held.iter().filter(|held| held.holder.standing >= holder.standing).count();
-        if (tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE && !has_launch) || ahead >= limits::RESERVATIONS
+        let is_earlier = |held: &&Rc<PlannedReservation>| {
+            !has_launch && self.state.stands_before(held.holder.job, holder.job)
+        };
+        let earlier: Vec<Rc<PlannedReservation>> = self
+            .reserving
+            .held
+            .iter()
+            .filter(is_earlier)
+            .cloned()
+            .collect();
+        let tried = self
+            .reserving
+            .tried
+            .get(holder.queue())
+            .copied()
+            .unwrap_or_default();
+        let ahead = self
+            .reserving
+            .held
+            .iter()
+            .filter(|held| held.holder.standing >= holder.standing)
+            .count();
+        if (tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE && !has_launch)
+            || ahead >= limits::RESERVATIONS
         {
             return None;
         }
-        let (stage, clock) = (self.stage(&holder)?, self.clock(&holder, self.state.time_ms));
-        let is_needed =
-            if stage == Stage::Workers { self.is_passable(holder.ask) } else { self.shares_limit(&holder, stage) };
+        let (stage, clock) = (
+            self.stage(&holder)?,
+            self.clock(&holder, self.state.time_ms),
+        );
+        let is_needed = if stage == Stage::Workers {
+            self.is_passable(holder.ask)
+        } else {
+            self.shares_limit(&holder, stage)
+        };
         if !is_needed {
             return None;
         }
         let mut sites = self.sites_for(&holder, None);
         let may_boot = sites.is_empty()
             && stage < Stage::Workers
-            && self.state.pool_that_grows_for(self.job(holder.job)).is_some();
+            && self
+                .state
+                .pool_that_grows_for(self.job(holder.job))
+                .is_some();
         // Beside a reservation for an earlier job of the queue, a second one is only for a start that is much sooner.
-        sites.retain(|site| !earlier.iter().any(|held| held.is_near() && held.choice.overlaps(site)));
+        sites.retain(|site| {
+            !earlier
+                .iter()
+                .any(|held| held.is_near() && held.choice.overlaps(site))
+        });
         if sites.is_empty() && !may_boot {
             return None;
         }
@@ -208,10 +269,15 @@ impl<'s> Planner<'s> {
             return None;
         }
         // Pools act on the stored reservations, so the first multi-node job in line doesn't wait for a contest.
-        let is_wanted =
-            |at: &usize| self.reserving.passed.iter().any(|ask| ask.shape_on(self.workers[*at].about).is_some());
-        let is_first =
-            holder.ask.nodes > 0 && stage == Stage::Workers && !choice.workers.iter().any(|(at, _)| is_wanted(at));
+        let is_wanted = |at: &usize| {
+            self.reserving
+                .passed
+                .iter()
+                .any(|ask| ask.shape_on(self.workers[*at].about).is_some())
+        };
+        let is_first = holder.ask.nodes > 0
+            && stage == Stage::Workers
+            && !choice.workers.iter().any(|(at, _)| is_wanted(at));
         Some(PlannedReservation {
             holder,
             choice,
@@ -230,16 +296,35 @@ impl<'s> Planner<'s> {
     /// Whether some queued task is smaller. Otherwise the first room that comes free is large enough.
     fn is_passable(&mut self, ask: &'s Requirements) -> bool {
         let indexes = &self.state.indexes;
-        let mut shapes = indexes.ready.keys().chain(indexes.grown.keys()).flat_map(|bucket| &bucket.ask.shapes);
+        let mut shapes = indexes
+            .ready
+            .keys()
+            .chain(indexes.grown.keys())
+            .flat_map(|bucket| &bucket.ask.shapes);
         let has_smaller = || shapes.any(|other| !ask.shapes.iter().any(|shape| shape.fits(other)));
-        ask.nodes > 0 || *self.reserving.passable.entry(ask).or_insert_with(has_smaller)
+        ask.nodes > 0
+            || *self
+                .reserving
+                .passable
+                .entry(ask)
+                .or_insert_with(has_smaller)
     }
 
     /// Releases what later jobs of the same queue have reserved on the workers of a new reservation.
     fn overtake(&mut self, new: &PlannedReservation<'s>) {
-        let kept = new.choice.workers.iter().flat_map(|(at, _)| &self.workers[*at].kept);
-        let is_later = |job: &u64| new.choice.start.is_known() && self.state.stands_before(new.holder.job, *job);
-        for job in kept.map(|kept| kept.held.holder.job).filter(is_later).collect::<Vec<_>>() {
+        let kept = new
+            .choice
+            .workers
+            .iter()
+            .flat_map(|(at, _)| &self.workers[*at].kept);
+        let is_later = |job: &u64| {
+            new.choice.start.is_known() && self.state.stands_before(new.holder.job, *job)
+        };
+        for job in kept
+            .map(|kept| kept.held.holder.job)
+            .filter(is_later)
+            .collect::<Vec<_>>()
+        {
             self.release(job);
             new.contest();
         }
@@ -250,12 +335,22 @@ impl<'s> Planner<'s> {
         self.wake_at(held.choice.start.review_ms);
         for &(at, shape) in &held.choice.workers {
             let is_new = self.is_new_machine(&self.workers[at], &held);
-            self.workers[at].kept.push(ReservedCapacity { held: held.clone(), shape, is_new });
+            self.workers[at].kept.push(ReservedCapacity {
+                held: held.clone(),
+                shape,
+                is_new,
+            });
         }
         let expected = self.expected();
-        for worker in self.workers[expected].iter_mut().filter(|worker| held.choice.keeps_places_of(&worker.about.pool))
+        for worker in self.workers[expected]
+            .iter_mut()
+            .filter(|worker| held.choice.keeps_places_of(&worker.about.pool))
         {
-            worker.kept.push(ReservedCapacity { held: held.clone(), shape: worker.about.capacity, is_new: true });
+            worker.kept.push(ReservedCapacity {
+                held: held.clone(),
+                shape: worker.about.capacity,
+                is_new: true,
+            });
         }
         self.reserving.held.push(held.clone());
         if held.choice.start.awaits_parent {
@@ -265,17 +360,32 @@ impl<'s> Planner<'s> {
 
     /// Ends a job's reservation, if it has one.
     pub(super) fn release(&mut self, job: u64) {
-        for held in self.reserving.held.extract_if(.., |held| held.holder.job == job) {
+        for held in self
+            .reserving
+            .held
+            .extract_if(.., |held| held.holder.job == job)
+        {
             for (at, _) in &held.choice.workers {
-                self.workers[*at].kept.retain(|kept| kept.held.holder.job != job);
+                self.workers[*at]
+                    .kept
+                    .retain(|kept| kept.held.holder.job != job);
             }
         }
     }
 
     /// Ends the reservation of a job that was granted tasks, unless its next task still waits for the reserved worker.
     pub(super) fn note_start(&mut self, head: &Head<'s>, shares: &[(usize, usize)]) {
-        let Some(held) = self.reservation_of(head.turn.1).filter(|held| held.grown == head.grown) else { return };
-        let is_used = held.choice.workers.iter().all(|(at, _)| shares.iter().any(|(granted, _)| granted == at));
+        let Some(held) = self
+            .reservation_of(head.turn.1)
+            .filter(|held| held.grown == head.grown)
+        else {
+            return;
+        };
+        let is_used = held
+            .choice
+            .workers
+            .iter()
+            .all(|(at, _)| shares.iter().any(|(granted, _)| granted == at));
         if is_used || self.pending(head) == 0 || self.stage(&held.holder) != Some(Stage::Workers) {
             self.release(head.turn.1);
         }
@@ -284,16 +394,36 @@ impl<'s> Planner<'s> {
     /// The commands that bring the stored reservations up to date.
     pub(super) fn reservation_changes(&self) -> Vec<Command> {
         let (mut kept, mut added) = (Vec::new(), Vec::new());
-        for held in self.reserving.held.iter().rev().filter(|held| held.matters.get()) {
+        for held in self
+            .reserving
+            .held
+            .iter()
+            .rev()
+            .filter(|held| held.matters.get())
+        {
             // An earlier reservation on the same worker must be stored too, or it would lose its precedence.
             for (at, _) in &held.choice.workers {
-                let earlier = self.workers[*at].kept.iter().take_while(|kept| !Rc::ptr_eq(&kept.held, held));
+                let earlier = self.workers[*at]
+                    .kept
+                    .iter()
+                    .take_while(|kept| !Rc::ptr_eq(&kept.held, held));
                 earlier.for_each(|kept| kept.held.contest());
             }
             let (pool, zone) = held.choice.site.clone().unwrap_or_default();
             let (job_id, sessions) = (held.holder.job, held.choice.sessions.clone());
-            let one = Reservation { job_id, grown: held.grown, since_ms: held.clock.since_ms, sessions, pool, zone };
-            if held.is_stored { kept.insert(0, one) } else { added.insert(0, one) }
+            let one = Reservation {
+                job_id,
+                grown: held.grown,
+                since_ms: held.clock.since_ms,
+                sessions,
+                pool,
+                zone,
+            };
+            if held.is_stored {
+                kept.insert(0, one)
+            } else {
+                added.insert(0, one)
+            }
         }
         self.state.commands_for(kept, added)
     }

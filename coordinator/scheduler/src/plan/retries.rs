@@ -15,11 +15,21 @@ impl<'s> Planner<'s> {
         let (job, mut granted) = (self.job(head.turn.1), 0);
         while granted < most
             && let Some(ordinal) = self.queued_from(head, self.next_ordinal(head))
-            && job.newest_fact(ordinal).is_some_and(|attempt| attempt.failed_to_stage())
+            && job
+                .newest_fact(ordinal)
+                .is_some_and(|attempt| attempt.failed_to_stage())
         {
-            let failures = job.facts(ordinal).into_iter().filter(|attempt| attempt.failed_to_stage());
-            let avoided: Vec<usize> = failures.filter_map(|attempt| self.position_of(attempt.session)).collect();
-            let spread = self.spreads.get_mut(&(&*head.bucket.queue, ask, alternative)).expect("it was made");
+            let failures = job
+                .facts(ordinal)
+                .into_iter()
+                .filter(|attempt| attempt.failed_to_stage());
+            let avoided: Vec<usize> = failures
+                .filter_map(|attempt| self.position_of(attempt.session))
+                .collect();
+            let spread = self
+                .spreads
+                .get_mut(&(&*head.bucket.queue, ask, alternative))
+                .expect("it was made");
             // If no other worker has room, the oldest failure is forgiven first.
             let shares = (0..=avoided.len())
                 .map(|forgiven| spread.take(&mut self.workers, ask, shape, 1, &avoided[forgiven..]))

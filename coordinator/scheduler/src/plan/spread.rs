@@ -38,8 +38,13 @@ impl Eq for Entry {}
 
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
-        let by_liking = self.preference_score.cmp(&other.preference_score).then(self.share.total_cmp(&other.share));
-        by_liking.then(other.leases.cmp(&self.leases)).then(other.worker.cmp(&self.worker))
+        let by_liking = self
+            .preference_score
+            .cmp(&other.preference_score)
+            .then(self.share.total_cmp(&other.share));
+        by_liking
+            .then(other.leases.cmp(&self.leases))
+            .then(other.worker.cmp(&self.worker))
     }
 }
 
@@ -59,7 +64,12 @@ fn share(worker: &Worker, placement: Placement) -> f64 {
 }
 
 impl Spread {
-    pub fn new(workers: &[Worker], ask: &Requirements, shape: &Shape, placement: Placement) -> Self {
+    pub fn new(
+        workers: &[Worker],
+        ask: &Requirements,
+        shape: &Shape,
+        placement: Placement,
+    ) -> Self {
         let fitting = workers.iter().enumerate().filter(|(_, worker)| {
             // The cheapest question first: most workers are full most of the time.
             shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape)
@@ -78,28 +88,58 @@ impl Spread {
                 });
             }
         }
-        Self { heap: entries.into(), machines: Packing::new(rooms), placement }
+        Self {
+            heap: entries.into(),
+            machines: Packing::new(rooms),
+            placement,
+        }
     }
 
     /// A spread over the sessions that hold inputs, in which a worker is liked for how much it holds. A job's own preferences
     /// weigh more: a holder that meets fewer of them than the best worker with room is left out.
-    pub fn of_holders(&self, workers: &[Worker], ask: &Requirements, held_mib: &BTreeMap<u64, u32>) -> Self {
-        let best = self.heap.peek().map(|top| top.preference_score).max(self.machines.preference_score());
+    pub fn of_holders(
+        &self,
+        workers: &[Worker],
+        ask: &Requirements,
+        held_mib: &BTreeMap<u64, u32>,
+    ) -> Self {
+        let best = self
+            .heap
+            .peek()
+            .map(|top| top.preference_score)
+            .max(self.machines.preference_score());
         let entry = |(session, mib): (&u64, &u32)| {
-            let position = workers.binary_search_by_key(session, |worker| worker.session).ok()?;
+            let position = workers
+                .binary_search_by_key(session, |worker| worker.session)
+                .ok()?;
             let worker = &workers[position];
-            let suits = ask.unmet(worker.about).is_none() && ask.preference_score(worker.about) >= best?;
+            let suits =
+                ask.unmet(worker.about).is_none() && ask.preference_score(worker.about) >= best?;
             let share = share(worker, self.placement);
-            suits.then_some(Entry { preference_score: *mib as usize, share, leases: worker.leases, worker: position })
+            suits.then_some(Entry {
+                preference_score: *mib as usize,
+                share,
+                leases: worker.leases,
+                worker: position,
+            })
         };
-        Self { heap: held_mib.iter().filter_map(entry).collect(), machines: Packing::new(Vec::new()), ..*self }
+        Self {
+            heap: held_mib.iter().filter_map(entry).collect(),
+            machines: Packing::new(Vec::new()),
+            ..*self
+        }
     }
 
     /// The approximate number of tasks that still fit, counted up to `most`.
     pub fn room(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
-        let mut positions = self.heap.iter().map(|entry| entry.worker).chain(self.machines.workers());
+        let mut positions = self
+            .heap
+            .iter()
+            .map(|entry| entry.worker)
+            .chain(self.machines.workers());
         let add = |sum: u64, position: usize| {
-            Some(sum.saturating_add(shape.times(&workers[position].free).max(1))).filter(|sum| *sum < most)
+            Some(sum.saturating_add(shape.times(&workers[position].free).max(1)))
+                .filter(|sum| *sum < most)
         };
         positions.try_fold(0, add).unwrap_or(most)
     }
@@ -141,7 +181,11 @@ impl Spread {
                 skipped_workers.push(top);
                 continue;
             }
-            let now = Entry { share: share(worker, self.placement), leases: worker.leases, ..top };
+            let now = Entry {
+                share: share(worker, self.placement),
+                leases: worker.leases,
+                ..top
+            };
             if now < top {
                 self.heap.push(now);
                 continue;
@@ -151,10 +195,16 @@ impl Spread {
             shares.push((top.worker, 1));
             left -= 1;
             if worker.fits(ask, shape) {
-                self.heap.push(Entry { share: share(worker, self.placement), leases: worker.leases, ..top });
+                self.heap.push(Entry {
+                    share: share(worker, self.placement),
+                    leases: worker.leases,
+                    ..top
+                });
             }
         }
-        skipped_machines.into_iter().for_each(|room| self.machines.push(room));
+        skipped_machines
+            .into_iter()
+            .for_each(|room| self.machines.push(room));
         self.heap.extend(skipped_workers);
         // One run of consecutive tasks per worker keeps the log entry small.
         shares.sort_unstable();
@@ -171,9 +221,14 @@ impl Spread {
         let preference_score = self.machines.preference_score()?;
         let is_before = |top: &Entry| {
             top.preference_score > preference_score
-                || (top.preference_score == preference_score && workers[top.worker].tenure == WorkerLifetime::Fixed)
+                || (top.preference_score == preference_score
+                    && workers[top.worker].tenure == WorkerLifetime::Fixed)
         };
-        if self.heap.peek().is_some_and(is_before) { None } else { self.machines.pop(tasks as u64) }
+        if self.heap.peek().is_some_and(is_before) {
+            None
+        } else {
+            self.machines.pop(tasks as u64)
+        }
     }
 
     /// Gives a machine up to `wanted` tasks, and returns how many. A machine whose room other shapes have changed
@@ -185,7 +240,8 @@ impl Spread {
         (ask, shape): (&Requirements, &Shape),
         wanted: usize,
     ) -> usize {
-        let is_current = room == FreeCapacity::new(room.worker, worker, shape, room.preference_score);
+        let is_current =
+            room == FreeCapacity::new(room.worker, worker, shape, room.preference_score);
         let mut taken = 0;
         while is_current && taken < wanted && worker.fits(ask, shape) {
             worker.free = worker.free.less(shape);
@@ -193,7 +249,12 @@ impl Spread {
             taken += 1;
         }
         if worker.fits(ask, shape) {
-            self.machines.push(FreeCapacity::new(room.worker, worker, shape, room.preference_score));
+            self.machines.push(FreeCapacity::new(
+                room.worker,
+                worker,
+                shape,
+                room.preference_score,
+            ));
         }
         taken
     }

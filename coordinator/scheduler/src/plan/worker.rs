@@ -100,10 +100,14 @@ impl<'s> Worker<'s> {
         shape: &Shape,
         passes: impl Fn(&PlannedReservation) -> bool,
     ) -> Option<&PlannedReservation<'s>> {
-        let mut wanted =
-            self.kept.iter().filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
+        let mut wanted = self
+            .kept
+            .iter()
+            .filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
         // All are contested, and so stored: `explain` must know the one behind the first too.
         wanted.clone().for_each(|kept| kept.held.contest());
-        wanted.find(|kept| !kept.admits(ask)).map(|kept| &*kept.held)
+        wanted
+            .find(|kept| !kept.admits(ask))
+            .map(|kept| &*kept.held)
     }
 }

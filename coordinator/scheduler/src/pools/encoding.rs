@@ -23,7 +23,10 @@ pub(super) fn group(group: &Group) -> MachineGroup {
 }
 
 pub(super) fn price((instance_type, micros): (&Arc<str>, &u64)) -> MachinePrice {
-    MachinePrice { instance_type: instance_type.to_string(), micros_an_hour: *micros }
+    MachinePrice {
+        instance_type: instance_type.to_string(),
+        micros_an_hour: *micros,
+    }
 }
 
 pub(crate) fn read_price(price: &MachinePrice) -> (Arc<str>, u64) {
@@ -51,7 +54,11 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         backlog_ms: pool.backlog_ms,
         metrics: pool.metrics,
         labels: (*pool.labels).clone(),
-        stopped: pool.stopped.iter().map(|(name, at_ms)| (name.to_string(), *at_ms)).collect(),
+        stopped: pool
+            .stopped
+            .iter()
+            .map(|(name, at_ms)| (name.to_string(), *at_ms))
+            .collect(),
         groups: pool.groups.iter().map(group).collect(),
         machines: pool.machines.iter().map(machine).collect(),
         prices: pool.prices.iter().map(price).collect(),
@@ -71,7 +78,11 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
 
 pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
     let group = |one: MachineGroup| Group {
-        zones: written.zones.get(&one.name).map_or("", String::as_str).into(),
+        zones: written
+            .zones
+            .get(&one.name)
+            .map_or("", String::as_str)
+            .into(),
         name: one.name.into(),
         machine: one.machine.as_ref().map(Shape::from),
         instance_type: one.instance_type.into(),
@@ -104,7 +115,11 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
         backlog_ms: written.backlog_ms,
         metrics: written.metrics,
         labels: Arc::new(written.labels),
-        stopped: written.stopped.into_iter().map(|(name, at_ms)| (Arc::<str>::from(name), at_ms)).collect(),
+        stopped: written
+            .stopped
+            .into_iter()
+            .map(|(name, at_ms)| (Arc::<str>::from(name), at_ms))
+            .collect(),
         groups: written.groups.into_iter().map(group).collect(),
         prices: written.prices.iter().map(read_price).collect(),
         machines: written.machines.into_iter().map(machine).collect(),

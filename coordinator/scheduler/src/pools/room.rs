@@ -11,7 +11,8 @@ use crate::State;
 impl Group {
     /// The CPUs with which a machine counts against a shared limit: one while its size is unknown.
     pub fn cpu_milli(&self) -> u64 {
-        self.machine.map_or(1_000, |machine| machine.cpu_milli.max(1))
+        self.machine
+            .map_or(1_000, |machine| machine.cpu_milli.max(1))
     }
 }
 
@@ -22,7 +23,11 @@ impl Pool {
 
     /// The most machines that the pool could have if all other pools were empty.
     pub fn most_machines(&self) -> u32 {
-        self.groups.iter().map(|group| self.most_machines_of(group)).max().unwrap_or_default()
+        self.groups
+            .iter()
+            .map(|group| self.most_machines_of(group))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Like [`Self::most_machines`], for one group.
@@ -32,17 +37,25 @@ impl Pool {
 
     /// A machine whose group was removed counts like one of the first group.
     pub fn cpu_milli_of(&self, machine: &Machine) -> u64 {
-        self.group(&machine.group).unwrap_or(&self.groups[0]).cpu_milli()
+        self.group(&machine.group)
+            .unwrap_or(&self.groups[0])
+            .cpu_milli()
     }
 
     pub fn limit_cpu_milli(&self) -> u64 {
-        self.shared_limit.as_ref().map_or(u64::MAX, |limit| u64::from(limit.max_cpus()) * 1_000)
+        self.shared_limit
+            .as_ref()
+            .map_or(u64::MAX, |limit| u64::from(limit.max_cpus()) * 1_000)
     }
 
     fn used_cpu_milli(&self) -> u64 {
         match &*self.groups {
             [only] => only.cpu_milli() * self.machines.len() as u64,
-            _ => self.machines.values().map(|machine| self.cpu_milli_of(machine)).sum(),
+            _ => self
+                .machines
+                .values()
+                .map(|machine| self.cpu_milli_of(machine))
+                .sum(),
         }
     }
 }
@@ -73,18 +86,24 @@ impl<'s> Room<'s> {
 
     /// The machines that a pool's own maximum allows.
     pub fn places(&self, name: &str, pool: &Pool) -> u32 {
-        pool.max.saturating_sub(pool.machines.len() as u32 + self.planned.get(name).unwrap_or(&0))
+        pool.max
+            .saturating_sub(pool.machines.len() as u32 + self.planned.get(name).unwrap_or(&0))
     }
 
     /// The machines of a group that both limits allow.
     pub fn machines(&self, name: &str, pool: &Pool, group: &Group) -> u32 {
-        let free = pool.limit_cpu_milli().saturating_sub(self.used_cpu_milli(pool));
+        let free = pool
+            .limit_cpu_milli()
+            .saturating_sub(self.used_cpu_milli(pool));
         (free / group.cpu_milli()).min(self.places(name, pool).into()) as u32
     }
 
     /// The CPUs in use under a pool's shared limit.
     pub fn used_cpu_milli(&self, pool: &Pool) -> u64 {
-        pool.limit_name().and_then(|limit| self.used_cpu_milli.get(limit)).copied().unwrap_or_default()
+        pool.limit_name()
+            .and_then(|limit| self.used_cpu_milli.get(limit))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Takes room for machines, even more than there is.
@@ -103,12 +122,16 @@ impl State {
 
     /// The number of further machines that a group may have beside the `held` machines of each pool.
     pub fn room_of_group(&self, name: &str, group: &str, held: &BTreeMap<String, u32>) -> u32 {
-        let Some(pool) = self.pools.get(name) else { return 0 };
+        let Some(pool) = self.pools.get(name) else {
+            return 0;
+        };
         Room::new(self, held).machines(name, pool, pool.group(group).unwrap_or(&pool.groups[0]))
     }
 
     /// The pools under a shared limit.
     pub(crate) fn pools_under(&self, limit: &str) -> impl Iterator<Item = &Pool> {
-        self.pools.values().filter(move |pool| pool.limit_name() == Some(limit))
+        self.pools
+            .values()
+            .filter(move |pool| pool.limit_name() == Some(limit))
     }
 }

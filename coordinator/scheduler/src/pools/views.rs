@@ -81,8 +81,14 @@ impl State {
     /// Whether the pool has a worker whose name or label matches none of its machines.
     pub fn has_strangers(&self, pool: &str) -> bool {
         let machines = self.pools.get(pool).map(|pool| &pool.machines);
-        let mut of_it = self.sessions.values().map(|session| &session.about).filter(|about| about.pool == pool);
-        of_it.any(|about| machines.is_none_or(|machines| !machines.contains_key(about.pool_machine())))
+        let mut of_it = self
+            .sessions
+            .values()
+            .map(|session| &session.about)
+            .filter(|about| about.pool == pool);
+        of_it.any(|about| {
+            machines.is_none_or(|machines| !machines.contains_key(about.pool_machine()))
+        })
     }
 
     /// Whether any publication waits to be assigned to a session.
@@ -101,7 +107,9 @@ impl State {
     }
 
     fn pool_or_deleted(&self, name: &str) -> Option<&Pool> {
-        self.pools.get(name).or_else(|| self.deleted_pools.get(name))
+        self.pools
+            .get(name)
+            .or_else(|| self.deleted_pools.get(name))
     }
 
     /// The number of the next machine, of whichever pool.
@@ -117,7 +125,18 @@ impl State {
     /// A pool's settings.
     pub fn pool_terms(&self, name: &str) -> Option<PoolTerms> {
         let pool = self.pool_or_deleted(name)?;
-        let &Pool { min, max, idle_ms, auto_idle, boot_ms, backlog_ms, metrics, auto_prices, ref groups, .. } = pool;
+        let &Pool {
+            min,
+            max,
+            idle_ms,
+            auto_idle,
+            boot_ms,
+            backlog_ms,
+            metrics,
+            auto_prices,
+            ref groups,
+            ..
+        } = pool;
         let terms = |group: &Group| GroupTerms {
             name: group.name.to_string(),
             machine: group.machine.map(Into::into),
@@ -129,24 +148,51 @@ impl State {
         }
         let groups = groups.into_iter().map(terms).collect();
         let price = pool.lowest_price();
-        Some(PoolTerms { min, max, idle_ms, auto_idle, boot_ms, backlog_ms, metrics, price, auto_prices, groups })
+        Some(PoolTerms {
+            min,
+            max,
+            idle_ms,
+            auto_idle,
+            boot_ms,
+            backlog_ms,
+            metrics,
+            price,
+            auto_prices,
+            groups,
+        })
     }
 
     /// Machines of a pool that were stopped before this log time, and whose stop isn't confirmed yet.
     pub fn stopped_before(&self, pool: &str, time_ms: u64) -> Vec<MachineView> {
-        let stopped = self.pool_or_deleted(pool).into_iter().flat_map(|pool| &pool.stopped);
-        let view = |name: &str| MachineView { name: name.to_owned(), retired: true, ..MachineView::default() };
-        stopped.filter(|(_, at_ms)| **at_ms < time_ms).map(|(name, _)| view(name)).collect()
+        let stopped = self
+            .pool_or_deleted(pool)
+            .into_iter()
+            .flat_map(|pool| &pool.stopped);
+        let view = |name: &str| MachineView {
+            name: name.to_owned(),
+            retired: true,
+            ..MachineView::default()
+        };
+        stopped
+            .filter(|(_, at_ms)| **at_ms < time_ms)
+            .map(|(name, _)| view(name))
+            .collect()
     }
 
     /// The machines of a pool, by name.
     pub fn machines(&self, pool: &str) -> Vec<MachineView> {
-        let machines = self.pools.get(pool).into_iter().flat_map(|pool| &pool.machines);
+        let machines = self
+            .pools
+            .get(pool)
+            .into_iter()
+            .flat_map(|pool| &pool.machines);
 
         let view = |(name, machine): (&Arc<str>, &Machine)| {
             let session = self.session_on(name, machine);
             let living = session.and_then(|id| self.sessions.get(&id));
-            let (holds, health) = living.map(|session| (&session.holds, &session.health)).unzip();
+            let (holds, health) = living
+                .map(|session| (&session.holds, &session.health))
+                .unzip();
             MachineView {
                 name: name.to_string(),
                 group: machine.group.to_string(),
@@ -156,8 +202,14 @@ impl State {
                 retired: machine.retired,
                 session,
                 draining: living.is_some_and(|session| session.draining.is_some()),
-                worked_ms: health.map_or(0, |health| health.succeeded_ms.unwrap_or(0).max(health.failing_since_ms)),
-                idle: holds.is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
+                worked_ms: health.map_or(0, |health| {
+                    health
+                        .succeeded_ms
+                        .unwrap_or(0)
+                        .max(health.failing_since_ms)
+                }),
+                idle: holds
+                    .is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
                 launch: machine.launch.clone(),
                 is_astray: living.is_some_and(|session| is_astray(&session.about, machine.zone())),
                 is_reserved: living.is_some_and(|session| !session.claims.is_empty()),
@@ -170,17 +222,26 @@ impl State {
     pub(crate) fn booting(&self) -> Vec<(WorkerDescriptor, Vec<&Machine>)> {
         let mut booting = Vec::new();
         for (name, pool) in &self.pools {
-            let waits = |launch: &Launch| self.jobs.get(launch.job_id).is_some_and(|job| job.counts.pending > 0);
+            let waits = |launch: &Launch| {
+                self.jobs
+                    .get(launch.job_id)
+                    .is_some_and(|job| job.counts.pending > 0)
+            };
             let starts = |name, machine: &Machine| {
                 !machine.retired
                     && self.session_on(name, machine).is_none()
                     && !machine.launch.as_deref().is_some_and(waits)
             };
             let mut by_group: BTreeMap<&str, Vec<&Machine>> = BTreeMap::new();
-            for (_, machine) in pool.machines.iter().filter(|(name, machine)| starts(name, machine)) {
+            for (_, machine) in pool
+                .machines
+                .iter()
+                .filter(|(name, machine)| starts(name, machine))
+            {
                 by_group.entry(&machine.group).or_default().push(machine);
             }
-            let expected = |(group, machines)| Some((pool.next_worker(name, pool.group(group)?), machines));
+            let expected =
+                |(group, machines)| Some((pool.next_worker(name, pool.group(group)?), machines));
             booting.extend(by_group.into_iter().filter_map(expected));
         }
         booting
@@ -190,8 +251,13 @@ impl State {
     pub fn pool(&self, name: &str) -> Option<v1::Pool> {
         let pool = self.pools.get(name)?;
         let machines = self.machines(name);
-        let count = |which: fn(&MachineView) -> bool| machines.iter().filter(|one| which(one)).count() as u32;
-        let priced = |one| v1::MachineGroup { expected_micros_an_hour: pool.expected_price(one), ..group(one) };
+        let count = |which: fn(&MachineView) -> bool| {
+            machines.iter().filter(|one| which(one)).count() as u32
+        };
+        let priced = |one| v1::MachineGroup {
+            expected_micros_an_hour: pool.expected_price(one),
+            ..group(one)
+        };
         Some(v1::Pool {
             name: name.to_owned(),
             min: pool.min,
@@ -220,15 +286,33 @@ impl State {
 
     /// The largest worker of each pool, beside those that the configuration knows under other names.
     pub fn ceilings(&self, known: &[Ceiling]) -> Vec<Ceiling> {
-        let groups = self.pools.iter().flat_map(|(name, pool)| pool.groups.iter().map(move |group| (name, group)));
-        let own = groups.map(|(name, group)| Ceiling { name: name.to_string(), largest: group.shape().into() });
-        known.iter().filter(|known| !self.pools.contains_key(&*known.name)).cloned().chain(own).collect()
+        let groups = self
+            .pools
+            .iter()
+            .flat_map(|(name, pool)| pool.groups.iter().map(move |group| (name, group)));
+        let own = groups.map(|(name, group)| Ceiling {
+            name: name.to_string(),
+            largest: group.shape().into(),
+        });
+        known
+            .iter()
+            .filter(|known| !self.pools.contains_key(&*known.name))
+            .cloned()
+            .chain(own)
+            .collect()
     }
 
     /// Whether a new machine of a pool could run a task of a job.
     pub fn fits_machine(&self, job: u64, name: &str) -> bool {
-        let (Some(job), Some(pool)) = (self.jobs.get(job), self.pools.get(name)) else { return false };
-        pool.groups.iter().any(|group| job.terms.ask.shape_on(&pool.next_worker(name, group)).is_some())
+        let (Some(job), Some(pool)) = (self.jobs.get(job), self.pools.get(name)) else {
+            return false;
+        };
+        pool.groups.iter().any(|group| {
+            job.terms
+                .ask
+                .shape_on(&pool.next_worker(name, group))
+                .is_some()
+        })
     }
 }
 

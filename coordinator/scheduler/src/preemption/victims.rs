@@ -32,7 +32,11 @@ pub(crate) struct Victim<'s> {
 impl<'s> Victim<'s> {
     /// The ordinal and the lease of each attempt that the eviction stops.
     pub fn leases(&self) -> impl Iterator<Item = (u32, &'s Lease)> + use<'s> {
-        let last = if self.job.terms.nodes() > 1 { u32::MAX } else { self.key.ordinal };
+        let last = if self.job.terms.nodes() > 1 {
+            u32::MAX
+        } else {
+            self.key.ordinal
+        };
         let records = self.job.records.range(self.key.ordinal..=last);
         records.filter_map(|(ordinal, record)| Some((*ordinal, record.lease()?)))
     }
@@ -44,7 +48,10 @@ impl<'s> Victim<'s> {
 
     /// Whether the victim is, or includes, one of these tasks.
     pub fn is_among(&self, tasks: &BTreeSet<(u64, u32)>) -> bool {
-        !tasks.is_empty() && self.leases().any(|(ordinal, _)| tasks.contains(&(self.key.job_id, ordinal)))
+        !tasks.is_empty()
+            && self
+                .leases()
+                .any(|(ordinal, _)| tasks.contains(&(self.key.job_id, ordinal)))
     }
 }
 
@@ -55,14 +62,24 @@ pub(crate) struct RemainingLoad<'s>(BTreeMap<&'s str, Load>);
 impl<'s> RemainingLoad<'s> {
     /// Looks at every lease if a preemptible queue has a guarantee, and otherwise at none.
     pub fn of(state: &'s State) -> Self {
-        let guarded =
-            state.queues.iter().filter(|(_, one)| one.policy.preemptible && one.guarantee != Default::default());
-        let mut loads: BTreeMap<&str, Load> = guarded.map(|(name, queue)| (&**name, queue.load)).collect();
+        let guarded = state
+            .queues
+            .iter()
+            .filter(|(_, one)| one.policy.preemptible && one.guarantee != Default::default());
+        let mut loads: BTreeMap<&str, Load> =
+            guarded.map(|(name, queue)| (&**name, queue.load)).collect();
         if loads.is_empty() {
             return Self(loads);
         }
-        for (job, _, lease) in state.sessions.values().flat_map(|session| state.leases_on(session)) {
-            if let Some(load) = loads.get_mut(&*job.terms.queue).filter(|_| lease.kill.is_some() || lease.ahead) {
+        for (job, _, lease) in state
+            .sessions
+            .values()
+            .flat_map(|session| state.leases_on(session))
+        {
+            if let Some(load) = loads
+                .get_mut(&*job.terms.queue)
+                .filter(|_| lease.kill.is_some() || lease.ahead)
+            {
                 load.end(&lease.shape(job.terms.shape()), lease.ahead);
             }
         }
@@ -71,7 +88,11 @@ impl<'s> RemainingLoad<'s> {
 
     /// Takes a victim off its queue's load, unless that would take the queue below its guarantee.
     pub fn remove(&mut self, victim: &Victim) -> bool {
-        let Some(load) = self.0.get_mut(&*victim.job.terms.queue).filter(|_| victim.lease.kill.is_none()) else {
+        let Some(load) = self
+            .0
+            .get_mut(&*victim.job.terms.queue)
+            .filter(|_| victim.lease.kill.is_none())
+        else {
             return true;
         };
         let (mut left, shape) = (*load, victim.shape());
@@ -85,7 +106,11 @@ impl<'s> RemainingLoad<'s> {
 
     /// Undoes [`Self::remove`].
     pub fn put_back(&mut self, victim: &Victim) {
-        if let Some(load) = self.0.get_mut(&*victim.job.terms.queue).filter(|_| victim.lease.kill.is_none()) {
+        if let Some(load) = self
+            .0
+            .get_mut(&*victim.job.terms.queue)
+            .filter(|_| victim.lease.kill.is_none())
+        {
             *load = load.with(&victim.shape(), victim.leases().count() as u32);
         }
     }
@@ -95,21 +120,48 @@ impl State {
     /// The victim that a task's current attempt would be, or be a part of; `None` if it must be spared at any time.
     pub(crate) fn victim(&self, id: u64, ordinal: u32) -> Option<Victim<'_>> {
         let job = self.jobs.get(id).filter(|job| !job.terms.at_most_once)?;
-        let queue = self.queues.get(&job.terms.queue).filter(|queue| queue.policy.preemptible)?;
+        let queue = self
+            .queues
+            .get(&job.terms.queue)
+            .filter(|queue| queue.policy.preemptible)?;
         let (ordinal, record) = match job.terms.nodes() {
             0 | 1 => (ordinal, job.records.get(&ordinal)?),
             _ if job.counts.publishing > 0 => return None,
-            _ => job.records.iter().find(|(_, record)| record.lease().is_some()).map(|(at, record)| (*at, record))?,
+            _ => job
+                .records
+                .iter()
+                .find(|(_, record)| record.lease().is_some())
+                .map(|(at, record)| (*at, record))?,
         };
-        let lease = record.lease().filter(|_| record.evictions < limits::EVICTIONS)?;
-        let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
-        let safe_until_ms = lease.granted_ms.saturating_add(queue.policy.protection_ms(record.evictions));
-        let victim = Victim { key, job, queue, lease, safe_until_ms };
+        let lease = record
+            .lease()
+            .filter(|_| record.evictions < limits::EVICTIONS)?;
+        let key = AttemptKey {
+            job_id: id,
+            ordinal,
+            attempt: record.attempt,
+        };
+        let safe_until_ms = lease
+            .granted_ms
+            .saturating_add(queue.policy.protection_ms(record.evictions));
+        let victim = Victim {
+            key,
+            job,
+            queue,
+            lease,
+            safe_until_ms,
+        };
         // An attempt that is stopping with its own grace may take days.
-        let may_hurry =
-            self.has(Feature::TighterStops) && record.eviction.as_deref().is_none_or(|stop| stop.claimant == 0);
+        let may_hurry = self.has(Feature::TighterStops)
+            && record
+                .eviction
+                .as_deref()
+                .is_none_or(|stop| stop.claimant == 0);
         // A lease that was granted ahead has no room to give.
-        victim.leases().all(|(_, lease)| (lease.kill.is_none() || may_hurry) && !lease.ahead).then_some(victim)
+        victim
+            .leases()
+            .all(|(_, lease)| (lease.kill.is_none() || may_hurry) && !lease.ahead)
+            .then_some(victim)
     }
 
     /// The tasks that submitted a job, directly or not. They may be waiting for it, so it never evicts them.
@@ -117,7 +169,13 @@ impl State {
         let parent = |spec: &[u8]| {
             let task = proto::parent::of(spec)?;
             let job = self.jobs.get(task.job_id)?;
-            Some((job, (task.job_id, proto::ranges::ordinal_of(job.ranges(), task.index)?)))
+            Some((
+                job,
+                (
+                    task.job_id,
+                    proto::ranges::ordinal_of(job.ranges(), task.index)?,
+                ),
+            ))
         };
         let chain = std::iter::successors(parent(spec), |(job, _)| parent(job.text.spec()));
         chain.take(ANCESTORS).map(|(_, task)| task).collect()
@@ -127,8 +185,10 @@ impl State {
     pub(crate) fn leaving(&self, session: &Session) -> (Shape, u64) {
         let (mut room, mut overdue_ms) = (Shape::default(), 0);
         for (job, record, lease) in self.leases_on(session) {
-            let eviction =
-                record.eviction.as_deref().filter(|one| one.claimant != 0 && one.overdue_ms() > self.time_ms);
+            let eviction = record
+                .eviction
+                .as_deref()
+                .filter(|one| one.claimant != 0 && one.overdue_ms() > self.time_ms);
             if let Some(eviction) = eviction.filter(|_| !lease.ahead) {
                 room.add(&lease.shape(job.terms.shape()));
                 overdue_ms = overdue_ms.max(eviction.overdue_ms());

@@ -25,19 +25,33 @@ pub(crate) struct GangReservation {
 
 impl State {
     pub(super) fn former_reservations(&self) -> Vec<Reservation> {
-        let of = |job_id, sessions: &[u64]| Reservation { job_id, sessions: sessions.to_vec(), ..Default::default() };
-        let gangs = self.gang_reservations.iter().map(|(pool, kept)| Reservation {
-            pool: pool.to_string(),
-            zone: kept.zone.to_string(),
-            ..of(kept.job, &kept.sessions)
-        });
-        let tasks = self.queues.values().filter_map(|queue| queue.reservation.as_ref());
-        gangs.chain(tasks.map(|kept| of(kept.job, &kept.sessions))).collect()
+        let of = |job_id, sessions: &[u64]| Reservation {
+            job_id,
+            sessions: sessions.to_vec(),
+            ..Default::default()
+        };
+        let gangs = self
+            .gang_reservations
+            .iter()
+            .map(|(pool, kept)| Reservation {
+                pool: pool.to_string(),
+                zone: kept.zone.to_string(),
+                ..of(kept.job, &kept.sessions)
+            });
+        let tasks = self
+            .queues
+            .values()
+            .filter_map(|queue| queue.reservation.as_ref());
+        gangs
+            .chain(tasks.map(|kept| of(kept.job, &kept.sessions)))
+            .collect()
     }
 
     /// Moves the reservations to their place under rules 9.
     pub(crate) fn migrate_reservations(&mut self) {
-        self.former_reservations().into_iter().for_each(|former| self.add_reservation(former));
+        self.former_reservations()
+            .into_iter()
+            .for_each(|former| self.add_reservation(former));
         self.gang_reservations.clear();
         for name in self.queues.keys().cloned().collect::<Vec<_>>() {
             self.queues[&name].reservation = None;
@@ -51,26 +65,56 @@ impl State {
             let terms = &self.jobs.get(job).expect("a plan reserves for jobs").terms;
             if terms.nodes() > 0 && !(one.pool.is_empty() && sessions.is_empty()) {
                 sessions.retain(|id| self.sessions[id].about.zone() == one.zone);
-                gangs.entry(&*one.pool).or_insert(GangReservation { job, zone: one.zone.as_str().into(), sessions });
+                gangs.entry(&*one.pool).or_insert(GangReservation {
+                    job,
+                    zone: one.zone.as_str().into(),
+                    sessions,
+                });
             } else if !sessions.is_empty() && one.grown.is_none() {
-                tasks.entry(&*terms.queue).or_insert(QueueReservation { job, sessions: sessions.into() });
+                tasks.entry(&*terms.queue).or_insert(QueueReservation {
+                    job,
+                    sessions: sessions.into(),
+                });
             }
         }
-        let changed = self.queues.iter().filter(|(name, queue)| queue.reservation.as_ref() != tasks.get(&***name));
+        let changed = self
+            .queues
+            .iter()
+            .filter(|(name, queue)| queue.reservation.as_ref() != tasks.get(&***name));
         let reservations = Vec::from_iter(changed.map(|(name, _)| {
-            let (job_id, sessions) = tasks.get(&**name).map(|one| (one.job, one.sessions.to_vec())).unwrap_or_default();
-            reserve::Reservation { queue: name.to_string(), job_id, sessions }
+            let (job_id, sessions) = tasks
+                .get(&**name)
+                .map(|one| (one.job, one.sessions.to_vec()))
+                .unwrap_or_default();
+            reserve::Reservation {
+                queue: name.to_string(),
+                job_id,
+                sessions,
+            }
         }));
-        let released = self.gang_reservations.keys().filter(|pool| !gangs.contains_key(&***pool));
-        let released = released.map(|pool| ReserveGang { pool: pool.to_string(), ..ReserveGang::default() });
-        let changed = gangs.iter().filter(|(pool, one)| self.gang_reservations.get(**pool) != Some(*one));
+        let released = self
+            .gang_reservations
+            .keys()
+            .filter(|pool| !gangs.contains_key(&***pool));
+        let released = released.map(|pool| ReserveGang {
+            pool: pool.to_string(),
+            ..ReserveGang::default()
+        });
+        let changed = gangs
+            .iter()
+            .filter(|(pool, one)| self.gang_reservations.get(**pool) != Some(*one));
         let changed = changed.map(|(pool, one)| ReserveGang {
             pool: (*pool).to_owned(),
             job_id: one.job,
             zone: one.zone.to_string(),
             sessions: one.sessions.clone(),
         });
-        let of_tasks = (!reservations.is_empty()).then_some(Command::Reserve(Reserve { reservations }));
-        released.chain(changed).map(Command::ReserveGang).chain(of_tasks).collect()
+        let of_tasks =
+            (!reservations.is_empty()).then_some(Command::Reserve(Reserve { reservations }));
+        released
+            .chain(changed)
+            .map(Command::ReserveGang)
+            .chain(of_tasks)
+            .collect()
     }
 }

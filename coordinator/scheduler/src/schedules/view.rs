@@ -25,7 +25,9 @@ const RUN_STATES: [JobState; 7] = [
 impl State {
     /// An owner's schedule of this name, with all runs that are kept.
     pub fn schedule(&self, owner: &str, name: &str) -> Option<v1::Schedule> {
-        self.find_schedule(owner, name).ok().map(|schedule| self.schedule_view(schedule, |_| true))
+        self.find_schedule(owner, name)
+            .ok()
+            .map(|schedule| self.schedule_view(schedule, |_| true))
     }
 
     /// A schedule with those runs whose numbers `shows` accepts.
@@ -40,7 +42,13 @@ impl State {
             catch_up: Some(duration(definition.catch_up_ms)),
             paused: schedule.paused.is_some(),
             pause_reason: schedule.paused.clone().unwrap_or_default(),
-            runs: schedule.runs.iter().rev().filter(|run| shows(run.number)).map(|run| self.run_view(run)).collect(),
+            runs: schedule
+                .runs
+                .iter()
+                .rev()
+                .filter(|run| shows(run.number))
+                .map(|run| self.run_view(run))
+                .collect(),
             create_time: Some(timestamp(schedule.created_ms)),
             update_time: Some(timestamp(schedule.updated_ms)),
             backfill_slots: schedule.backfill.len() as u32,
@@ -60,7 +68,11 @@ impl State {
             trigger: run.trigger,
             job_id: run.first_job,
             job_count: run.jobs,
-            state: RUN_STATES.into_iter().find(|state| states.contains(state)).unwrap_or_default().into(),
+            state: RUN_STATES
+                .into_iter()
+                .find(|state| states.contains(state))
+                .unwrap_or_default()
+                .into(),
             reason: run.reason,
             detail: run.detail.clone(),
             missed_after: run.missed_after_ms.map(timestamp),

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use proto::{
     internal::{
-        JobTerms, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks,
-        state_header, state_piece::Piece, state_requests::stored::Answer as StoredAnswer, state_sessions,
-        state_streams,
+        JobTerms, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams,
+        StateTasks, state_header, state_piece::Piece,
+        state_requests::stored::Answer as StoredAnswer, state_sessions, state_streams,
     },
     v1::QueueLimits,
 };
@@ -55,7 +55,8 @@ impl State {
                 return Err(SnapshotError("something stands behind its end"));
             }
             let length = bytes.len();
-            let piece = StatePiece::decode(bytes).map_err(|_| SnapshotError("a piece isn't a message"))?;
+            let piece =
+                StatePiece::decode(bytes).map_err(|_| SnapshotError("a piece isn't a message"))?;
             // The decoder drops fields that it doesn't know.
             if piece.encoded_len() != length {
                 return Err(SnapshotError("a field that this release doesn't know"));
@@ -96,9 +97,17 @@ impl Reader {
                     let data = Bytes::copy_from_slice(&blob.data);
                     self.state.blobs.bytes += data.len() as u64;
                     let owner: Arc<str> = self.state.indexes.owner(&blob.owner);
-                    let bytes = Holdings { blob_bytes: data.len() as u64, ..Holdings::default() };
+                    let bytes = Holdings {
+                        blob_bytes: data.len() as u64,
+                        ..Holdings::default()
+                    };
                     self.state.indexes.owners.add(&owner, bytes);
-                    let blob = crate::blobs::Blob { data, until_ms: blob.until_ms, owner, uses: 0 };
+                    let blob = crate::blobs::Blob {
+                        data,
+                        until_ms: blob.until_ms,
+                        owner,
+                        uses: 0,
+                    };
                     self.state.blobs.unused.insert((blob.until_ms, hash));
                     self.state.blobs.stored.insert(hash, blob);
                 }
@@ -117,7 +126,11 @@ impl Reader {
             Piece::End(end) => {
                 self.ended = true;
                 self.skip_gone();
-                if end.jobs + 1 == self.next_id { Ok(()) } else { Err(SnapshotError("jobs are missing")) }
+                if end.jobs + 1 == self.next_id {
+                    Ok(())
+                } else {
+                    Err(SnapshotError("jobs are missing"))
+                }
             }
         }
     }
@@ -133,17 +146,28 @@ impl Reader {
         if header.history.is_some() != (state.has(Feature::History)) {
             return Err(SnapshotError("a history doesn't go with these rules"));
         }
-        state.history = header.history.map(read_history).transpose()?.unwrap_or_default();
+        state.history = header
+            .history
+            .map(read_history)
+            .transpose()?
+            .unwrap_or_default();
         if header.voter_memory_bytes > 0 && !state.has(Feature::MemoryLimit) {
             return Err(SnapshotError("a memory limit doesn't go with these rules"));
         }
         state.voter_memory_bytes = header.voter_memory_bytes;
         if header.access.is_some() != (state.has(Feature::AccessControl)) {
-            return Err(SnapshotError("what it says of access doesn't go with these rules"));
+            return Err(SnapshotError(
+                "what it says of access doesn't go with these rules",
+            ));
         }
-        state.access = header.access.map(Access::read).transpose()?.unwrap_or_default();
+        state.access = header
+            .access
+            .map(Access::read)
+            .transpose()?
+            .unwrap_or_default();
         state.indexes.newest = header.removed_newest.into_iter().collect();
-        (state.index, state.time_ms, state.wall_ms) = (header.index, header.time_ms, header.wall_ms);
+        (state.index, state.time_ms, state.wall_ms) =
+            (header.index, header.time_ms, header.wall_ms);
         state.chain = hash_of(&header.digest)?;
         for mark in header.marks {
             state.marks.push((mark.index, hash_of(&mark.digest)?));
@@ -167,13 +191,20 @@ impl Reader {
                     guarantee: queue.guarantee.unwrap_or_default(),
                     placement: queue.placement(),
                     policy: queue.preemption.map(Into::into).unwrap_or_default(),
-                    losses: Losses { evictions: queue.evictions, cpu_ms: queue.lost_cpu_ms },
+                    losses: Losses {
+                        evictions: queue.evictions,
+                        cpu_ms: queue.lost_cpu_ms,
+                    },
                     may_evict: false,
                     usage: usage_of(&queue.usage.unwrap_or_default()),
-                    recent: Runs { ends: queue.ends, run_ms: queue.run_ms },
-                    reservation: queue
-                        .reservation
-                        .map(|kept| QueueReservation { job: kept.job_id, sessions: kept.sessions.into() }),
+                    recent: Runs {
+                        ends: queue.ends,
+                        run_ms: queue.run_ms,
+                    },
+                    reservation: queue.reservation.map(|kept| QueueReservation {
+                        job: kept.job_id,
+                        sessions: kept.sessions.into(),
+                    }),
                     patience_ms: queue.patience_ms,
                     quotas: Quotas::read(queue.quotas),
                     load: Load::default(),
@@ -183,19 +214,32 @@ impl Reader {
             })
             .collect();
         state.note_evicting_queues();
-        let by_owner = state.queues.iter().filter(|(_, queue)| !queue.quotas.is_empty());
+        let by_owner = state
+            .queues
+            .iter()
+            .filter(|(_, queue)| !queue.quotas.is_empty());
         state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
         state.pools = header.pools.into_iter().map(pools::read).collect();
         state.deleted_pools = header.deleted_pools.into_iter().map(pools::read).collect();
         state.reservations = header.reservations.into();
-        state.gang_reservations = header.gang_reservations.into_iter().map(GangReservation::decode).collect();
-        header.budgets.into_iter().for_each(|budget| state.budgets.put(budget));
+        state.gang_reservations = header
+            .gang_reservations
+            .into_iter()
+            .map(GangReservation::decode)
+            .collect();
+        header
+            .budgets
+            .into_iter()
+            .for_each(|budget| state.budgets.put(budget));
         state.meter = header.meter.unwrap_or_default();
         state.last_legacy_job = header.last_legacy_job;
         state.next_machine = header.machines.saturating_add(1);
         state.half_life_ms = header.half_life_ms;
         for license in header.licenses {
-            let read = License { total: license.total, used: 0 };
+            let read = License {
+                total: license.total,
+                used: 0,
+            };
             state.licenses.by_name.insert(license.name.into(), read);
         }
         Ok(())
@@ -206,9 +250,16 @@ impl Reader {
             self.state.session_workers.push_back(worker.into());
         }
         for session in sessions.sessions {
-            let state_sessions::Session { id, capacity, draining, .. } = &session;
+            let state_sessions::Session {
+                id,
+                capacity,
+                draining,
+                ..
+            } = &session;
             let position = usize::try_from(*id).ok().and_then(|id| id.checked_sub(1));
-            let worker = position.and_then(|position| self.state.session_workers.get(position)).cloned();
+            let worker = position
+                .and_then(|position| self.state.session_workers.get(position))
+                .cloned();
             let worker = worker.ok_or(SnapshotError("a session without a worker"))?;
             let about = WorkerDescriptor {
                 worker: worker.clone(),
@@ -240,13 +291,20 @@ impl Reader {
                         highest: row.highest_ordinal,
                     }),
                     quarantined: session.quarantined.as_deref().map(Into::into),
-                    evidence: session.evidence.as_ref().map(Evidence::decode).unwrap_or_default(),
+                    evidence: session
+                        .evidence
+                        .as_ref()
+                        .map(Evidence::decode)
+                        .unwrap_or_default(),
                 },
                 claims: session.claims.iter().map(Into::into).collect(),
                 holds: SessionHoldings::default(),
             };
             if read.health.evidence.review_ms > 0 {
-                self.state.indexes.quarantines.insert((read.health.evidence.review_ms, *id));
+                self.state
+                    .indexes
+                    .quarantines
+                    .insert((read.health.evidence.review_ms, *id));
             }
             self.state.indexes.workers.insert(worker, *id);
             self.state.sessions.insert(*id, read);
@@ -260,12 +318,19 @@ impl Reader {
             if !stored.owner.is_empty() {
                 owner.clone_from(&stored.owner);
             }
-            let answer = match stored.answer.ok_or(SnapshotError("a request without an answer"))? {
-                StoredAnswer::Jobs(jobs) => CompactOutcome::Jobs { first: jobs.first, count: jobs.count },
+            let answer = match stored
+                .answer
+                .ok_or(SnapshotError("a request without an answer"))?
+            {
+                StoredAnswer::Jobs(jobs) => CompactOutcome::Jobs {
+                    first: jobs.first,
+                    count: jobs.count,
+                },
                 StoredAnswer::Cancelled(cancelled) => CompactOutcome::Cancelled {
                     job: cancelled.job,
                     count: cancelled.count,
-                    note: Note::from_code(cancelled.note).ok_or(SnapshotError("an unknown note"))?,
+                    note: Note::from_code(cancelled.note)
+                        .ok_or(SnapshotError("an unknown note"))?,
                 },
                 StoredAnswer::Job(job) => CompactOutcome::Job(job),
                 StoredAnswer::Worker(name) => CompactOutcome::Worker(name.into()),
@@ -276,49 +341,76 @@ impl Reader {
                 StoredAnswer::Token(id) => CompactOutcome::Token(id.into()),
                 StoredAnswer::Role(binding) => CompactOutcome::Role(Box::new(binding)),
                 StoredAnswer::Budget(name) => CompactOutcome::Budget(name.into()),
-                StoredAnswer::DefinitionRevision(revision) => CompactOutcome::Definition { revision },
+                StoredAnswer::DefinitionRevision(revision) => {
+                    CompactOutcome::Definition { revision }
+                }
                 StoredAnswer::Pool(name) => CompactOutcome::Pool(name.into()),
-                StoredAnswer::Schedule(schedule) => CompactOutcome::Schedule { id: schedule.id, run: schedule.run },
+                StoredAnswer::Schedule(schedule) => CompactOutcome::Schedule {
+                    id: schedule.id,
+                    run: schedule.run,
+                },
                 StoredAnswer::Secret(grant) => CompactOutcome::Secret(Box::new(grant)),
                 StoredAnswer::Revocation(subject) => CompactOutcome::Revocation(subject.into()),
             };
-            let short =
-                |bytes: &Bytes| <[u8; 16]>::try_from(&bytes[..]).map_err(|_| SnapshotError("a key isn't 16 bytes"));
+            let short = |bytes: &Bytes| {
+                <[u8; 16]>::try_from(&bytes[..]).map_err(|_| SnapshotError("a key isn't 16 bytes"))
+            };
             let (key, payload) = (short(&stored.key)?, short(&stored.payload)?);
-            self.state.requests.put(&owner, stored.minute, key, Stored { payload, answer });
+            self.state
+                .requests
+                .put(&owner, stored.minute, key, Stored { payload, answer });
         }
         Ok(())
     }
 
     fn streams(&mut self, streams: StateStreams) -> Result<(), SnapshotError> {
         for stored in streams.streams {
-            let key = <[u8; 16]>::try_from(&stored.key[..]).map_err(|_| SnapshotError("a key isn't 16 bytes"))?;
+            let key = <[u8; 16]>::try_from(&stored.key[..])
+                .map_err(|_| SnapshotError("a key isn't 16 bytes"))?;
             let answers = stored.answers.into_iter().map(|run| {
                 let answer = match run.answer.ok_or(SnapshotError("a run without an answer"))? {
-                    state_streams::answer::Answer::FirstJob(job) => streams::StreamAnswer::Jobs(job),
+                    state_streams::answer::Answer::FirstJob(job) => {
+                        streams::StreamAnswer::Jobs(job)
+                    }
                     state_streams::answer::Answer::Refusal(refusal) => {
                         streams::StreamAnswer::Refused(Arc::new(refusal))
                     }
                 };
-                Ok(Run { first: run.first, count: run.count, answer })
+                Ok(Run {
+                    first: run.first,
+                    count: run.count,
+                    answer,
+                })
             });
             let answers = answers.collect::<Result<_, SnapshotError>>()?;
             self.state.streams.order.insert((stored.minute, key));
             let owner: Arc<str> = self.state.indexes.owner(&stored.owner);
             self.state.indexes.owners.add(&owner, ONE_STREAM);
-            let stream = Stream { last: stored.last, answers, minute: stored.minute, owner };
+            let stream = Stream {
+                last: stored.last,
+                answers,
+                minute: stored.minute,
+                owner,
+            };
             self.state.streams.known.insert(key, stream);
         }
         Ok(())
     }
 
     fn jobs(&mut self, piece: StateJobs) -> Result<(), SnapshotError> {
-        let terms: Vec<Arc<JobSettings>> =
-            piece.terms.into_iter().map(|terms| self.terms(terms)).collect::<Result<_, SnapshotError>>()?;
+        let terms: Vec<Arc<JobSettings>> = piece
+            .terms
+            .into_iter()
+            .map(|terms| self.terms(terms))
+            .collect::<Result<_, SnapshotError>>()?;
         for job in piece.jobs {
-            let terms = terms.get(job.terms as usize).ok_or(SnapshotError("a job without terms"))?.clone();
+            let terms = terms
+                .get(job.terms as usize)
+                .ok_or(SnapshotError("a job without terms"))?
+                .clone();
             self.skip_gone();
-            self.jobs.push((self.next_id, Box::new(read_job(job, terms)?)));
+            self.jobs
+                .push((self.next_id, Box::new(read_job(job, terms)?)));
             self.next_id += 1;
         }
         Ok(())
@@ -332,13 +424,22 @@ impl Reader {
         // The owner is noted at once, so that all terms of an owner share the name.
         self.state.indexes.newest.entry(owner.clone()).or_insert(0);
         let read = read_terms(&terms)?;
-        let ask = self.state.indexes.intern_ask(Requirements::clone(&read.ask));
-        Ok(self.state.indexes.intern(JobSettings { owner, queue, ask, ..read }))
+        let ask = self
+            .state
+            .indexes
+            .intern_ask(Requirements::clone(&read.ask));
+        Ok(self.state.indexes.intern(JobSettings {
+            owner,
+            queue,
+            ask,
+            ..read
+        }))
     }
 
     fn tasks(&mut self, piece: StateTasks) -> Result<(), SnapshotError> {
         let position = self.jobs.binary_search_by_key(&piece.job, |(id, _)| *id);
-        let (_, job) = &mut self.jobs[position.map_err(|_| SnapshotError("tasks without a job"))?];
+        let (_, job) =
+            &mut self.jobs[position.map_err(|_| SnapshotError("tasks without a job"))?];
         let count = job.tasks.count();
         for chunk in piece.chunks {
             add_chunk(&mut job.tasks, chunk.number, Arc::new(read_chunk(chunk)?))?;
@@ -364,11 +465,25 @@ impl Reader {
         if !self.ended {
             return Err(SnapshotError("its end is missing"));
         }
-        let State { jobs, sessions, queues, blobs, licenses, indexes, delays, .. } = &mut self.state;
+        let State {
+            jobs,
+            sessions,
+            queues,
+            blobs,
+            licenses,
+            indexes,
+            delays,
+            ..
+        } = &mut self.state;
         let mut gone = self.gone.into_iter().peekable();
         let mut pass = |jobs: &mut Jobs| {
-            while let Some((_, count, left)) = gone.next_if(|(first, ..)| *first == jobs.len() + 1) {
-                if left == NOBODY { jobs.skip(u64::from(count)) } else { jobs.push_gone(count, left) }
+            while let Some((_, count, left)) = gone.next_if(|(first, ..)| *first == jobs.len() + 1)
+            {
+                if left == NOBODY {
+                    jobs.skip(u64::from(count))
+                } else {
+                    jobs.push_gone(count, left)
+                }
             }
         };
         for (id, mut job) in self.jobs {
@@ -392,7 +507,11 @@ impl Reader {
             let (ready, open) = (job.ready(), !job.ended());
             indexes.set_ready(id, &mut job, ready);
             indexes.set_open(id, &mut job, open);
-            delays.extend(job.not_before_ms().filter(|_| open).map(|time_ms| (time_ms, id)));
+            delays.extend(
+                job.not_before_ms()
+                    .filter(|_| open)
+                    .map(|time_ms| (time_ms, id)),
+            );
             let counts = job.counts;
             indexes.set_deadlines(id, &mut job);
             job.indexed.queued = counts.queued();
@@ -403,7 +522,11 @@ impl Reader {
             jobs.push(*job);
         }
         pass(jobs);
-        let ended: Vec<u64> = jobs.iter().filter(|(_, job)| job.ended()).map(|(id, _)| id).collect();
+        let ended: Vec<u64> = jobs
+            .iter()
+            .filter(|(_, job)| job.ended())
+            .map(|(id, _)| id)
+            .collect();
         self.state.index_budgets(&[Scope::Grid]);
         self.state.count_footprints();
         for id in ended {
@@ -414,7 +537,13 @@ impl Reader {
 }
 
 fn usage_of(usage: &state_header::Usage) -> Usage {
-    Usage { at_ms: usage.at_ms, cpu: usage.cpu, memory: usage.memory, gpus: usage.gpus, scratch: usage.scratch }
+    Usage {
+        at_ms: usage.at_ms,
+        cpu: usage.cpu,
+        memory: usage.memory,
+        gpus: usage.gpus,
+        scratch: usage.scratch,
+    }
 }
 
 /// Adds a record's lease or publication to the derived accounts of its session, its queue and the licenses.
@@ -429,20 +558,27 @@ fn hold(
 ) -> Result<(), SnapshotError> {
     match &record.phase {
         Phase::Leased(lease) => {
-            let session = sessions.get_mut(&lease.session).ok_or(SnapshotError("a lease without a session"))?;
+            let session = sessions
+                .get_mut(&lease.session)
+                .ok_or(SnapshotError("a lease without a session"))?;
             let shape = lease.shape(job.terms.shape());
             licenses.take(&job.terms.ask.licenses);
             session.holds.leases.insert((id, ordinal));
             queue.count(&job.terms.owner, |load| load.lease(&shape, lease.ahead));
             if lease.ahead {
-                session.holds.ahead.insert((lease.granted_index, id, ordinal));
+                session
+                    .holds
+                    .ahead
+                    .insert((lease.granted_index, id, ordinal));
             } else {
                 session.holds.used.add(&shape);
             }
         }
         Phase::Publishing(publication) => {
             if let Some((session, _)) = publication.assigned {
-                let session = sessions.get_mut(&session).ok_or(SnapshotError("a publication without a session"))?;
+                let session = sessions
+                    .get_mut(&session)
+                    .ok_or(SnapshotError("a publication without a session"))?;
                 session.holds.publications.insert((id, ordinal));
             }
         }

@@ -30,21 +30,53 @@ mod tests {
     use crate::job::Text;
 
     fn apply(state: &mut State, commands: Vec<C>) {
-        let commands = commands.into_iter().map(|command| Command { command: Some(command) }).collect();
+        let commands = commands
+            .into_iter()
+            .map(|command| Command {
+                command: Some(command),
+            })
+            .collect();
         let index = state.applied_index() + 1;
-        let applied = state.apply(index, &Entry { proposer: 1, sequence: index, time_ms: 5, wall_ms: 6, commands });
+        let applied = state.apply(
+            index,
+            &Entry {
+                proposer: 1,
+                sequence: index,
+                time_ms: 5,
+                wall_ms: 6,
+                commands,
+            },
+        );
         assert!(applied.outcomes.iter().all(Result::is_ok), "{applied:?}");
     }
 
     fn submit(name: &str) -> C {
-        let resources = Some(Resources { cpu_milli: 100, ..Resources::default() });
-        let ranges = vec![IndexRange { first: 0, last: 0, step: 1 }];
-        let job = JobSubmission { name: name.to_owned(), resources, ranges, ..JobSubmission::default() };
-        C::SubmitJobs(SubmitJobs { jobs: vec![job], ..SubmitJobs::default() })
+        let resources = Some(Resources {
+            cpu_milli: 100,
+            ..Resources::default()
+        });
+        let ranges = vec![IndexRange {
+            first: 0,
+            last: 0,
+            step: 1,
+        }];
+        let job = JobSubmission {
+            name: name.to_owned(),
+            resources,
+            ranges,
+            ..JobSubmission::default()
+        };
+        C::SubmitJobs(SubmitJobs {
+            jobs: vec![job],
+            ..SubmitJobs::default()
+        })
     }
 
     fn blob(byte: u8) -> C {
-        C::PutBlob(PutBlob { data: vec![byte; 10].into(), ..PutBlob::default() })
+        C::PutBlob(PutBlob {
+            data: vec![byte; 10].into(),
+            ..PutBlob::default()
+        })
     }
 
     fn state_of(commands: Vec<C>) -> State {
@@ -66,12 +98,19 @@ mod tests {
         assert_eq!(digest(&one), digest(&other));
         let read_back = State::decode(one.encode().collect::<Vec<_>>()).unwrap();
         assert_eq!(digest(&one), digest(&read_back));
-        assert_ne!(digest(&one), digest(&state_of(vec![blob(1), submit("b"), blob(2), submit("a")])));
+        assert_ne!(
+            digest(&one),
+            digest(&state_of(vec![blob(1), submit("b"), blob(2), submit("a")]))
+        );
     }
 
     #[test]
     fn a_bit_of_one_record_that_nobody_told_of_is_seen() {
-        let state = state_of((0..600).map(|number| submit(&format!("job-{number}"))).collect());
+        let state = state_of(
+            (0..600)
+                .map(|number| submit(&format!("job-{number}")))
+                .collect(),
+        );
         let expected = digest(&state);
         let changes: [fn(&mut crate::job::Job); 5] = [
             |job| job.created_ms ^= 1,
@@ -87,6 +126,10 @@ mod tests {
                 assert_ne!(digest(&changed), expected, "change {number} of job {id}");
             }
         }
-        assert_eq!(digest(&state), expected, "a clone doesn't change with the others");
+        assert_eq!(
+            digest(&state),
+            expected,
+            "a clone doesn't change with the others"
+        );
     }
 }

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prost::Message;
 use proto::internal::{
-    StateBlobs, StateEnd, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks,
-    state_blobs, state_header, state_jobs, state_piece::Piece, state_requests, state_sessions, state_streams,
-    state_tasks,
+    StateBlobs, StateEnd, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions,
+    StateStreams, StateTasks, state_blobs, state_header, state_jobs, state_piece::Piece,
+    state_requests, state_sessions, state_streams, state_tasks,
 };
 
 use super::{PIECE_BYTES, fact_bytes};
@@ -28,18 +28,38 @@ impl State {
     /// The pieces of a snapshot, in order, about 1 MiB each.
     pub fn encode(&self) -> Box<dyn Iterator<Item = Bytes> + '_> {
         let before = [Piece::Header(self.header())].into_iter();
-        let before = before.chain(self.session_pieces()).chain(self.request_pieces()).chain(self.stream_pieces());
-        let before = before.chain(self.blob_pieces()).chain(self.segment_pieces()).chain(self.gone_pieces());
         let before = before
-            .chain(self.outboxes.iter().flat_map(crate::Outbox::pieces).map(Piece::Outbox))
+            .chain(self.session_pieces())
+            .chain(self.request_pieces())
+            .chain(self.stream_pieces());
+        let before = before
+            .chain(self.blob_pieces())
+            .chain(self.segment_pieces())
+            .chain(self.gone_pieces());
+        let before = before
+            .chain(
+                self.outboxes
+                    .iter()
+                    .flat_map(crate::Outbox::pieces)
+                    .map(Piece::Outbox),
+            )
             .chain(self.schedules.pieces().map(Piece::Schedules));
         let before = before.chain(self.definitions.pieces().map(Piece::Definitions));
         let jobs = self.jobs.by_shard().flat_map(|shard| {
             let pieces = job_pieces(&shard);
-            pieces.into_iter().chain(shard.into_iter().flat_map(|(id, job)| task_pieces(id, job)))
+            pieces
+                .into_iter()
+                .chain(shard.into_iter().flat_map(|(id, job)| task_pieces(id, job)))
         });
-        let end = [Piece::End(StateEnd { jobs: self.jobs.len() })];
-        Box::new(before.chain(jobs).chain(end).map(|piece| StatePiece { piece: Some(piece) }.encode_to_vec().into()))
+        let end = [Piece::End(StateEnd {
+            jobs: self.jobs.len(),
+        })];
+        Box::new(
+            before
+                .chain(jobs)
+                .chain(end)
+                .map(|piece| StatePiece { piece: Some(piece) }.encode_to_vec().into()),
+        )
     }
 
     fn header(&self) -> StateHeader {
@@ -71,7 +91,10 @@ impl State {
             reservation: queue
                 .reservation
                 .as_ref()
-                .map(|kept| state_header::Reservation { job_id: kept.job, sessions: kept.sessions.to_vec() }),
+                .map(|kept| state_header::Reservation {
+                    job_id: kept.job,
+                    sessions: kept.sessions.to_vec(),
+                }),
             quotas: queue.quotas.view(),
             max_gpus: queue.limits.max_gpus,
             preemption: (queue.policy != Default::default()).then(|| queue.policy.into()),
@@ -94,11 +117,18 @@ impl State {
             licenses: self.licenses.by_name.iter().map(license).collect(),
             history: (self.has(Feature::History)).then(|| self.history.header()),
             access: (self.has(Feature::AccessControl)).then(|| self.access.header()),
-            removed_newest: self.removed_newest().map(|(owner, job)| (owner.to_string(), *job)).collect(),
+            removed_newest: self
+                .removed_newest()
+                .map(|(owner, job)| (owner.to_string(), *job))
+                .collect(),
             pools: self.pools.iter().map(pools::write).collect(),
             deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),
             reservations: self.reservations.to_vec(),
-            gang_reservations: self.gang_reservations.iter().map(GangReservation::encode).collect(),
+            gang_reservations: self
+                .gang_reservations
+                .iter()
+                .map(GangReservation::encode)
+                .collect(),
             machines: self.next_machine - 1,
             last_legacy_job: self.last_legacy_job,
             voter_memory_bytes: self.voter_memory_bytes,
@@ -108,7 +138,11 @@ impl State {
     }
 
     fn session_pieces(&self) -> impl Iterator<Item = Piece> + '_ {
-        let workers: Vec<String> = self.session_workers.iter().map(ToString::to_string).collect();
+        let workers: Vec<String> = self
+            .session_workers
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let sessions: Vec<state_sessions::Session> = self
             .sessions
             .iter()
@@ -137,15 +171,21 @@ impl State {
                 claims: session.claims.iter().map(Into::into).collect(),
             })
             .collect();
-        let workers = pages(workers, RECORDS_PER_PIECE).map(|workers| StateSessions { workers, sessions: Vec::new() });
-        let sessions =
-            pages(sessions, RECORDS_PER_PIECE).map(|sessions| StateSessions { workers: Vec::new(), sessions });
+        let workers = pages(workers, RECORDS_PER_PIECE).map(|workers| StateSessions {
+            workers,
+            sessions: Vec::new(),
+        });
+        let sessions = pages(sessions, RECORDS_PER_PIECE).map(|sessions| StateSessions {
+            workers: Vec::new(),
+            sessions,
+        });
         workers.chain(sessions).map(Piece::Sessions)
     }
 
     fn request_pieces(&self) -> impl Iterator<Item = Piece> + '_ {
         let by_owner = self.requests.order.iter();
-        let mut order = by_owner.flat_map(|(owner, order)| order.iter().map(move |(minute, key)| (owner, minute, key)));
+        let mut order = by_owner
+            .flat_map(|(owner, order)| order.iter().map(move |(minute, key)| (owner, minute, key)));
         std::iter::from_fn(move || {
             // Within a piece, an owner's name is written only with the first of that owner's ids.
             let mut named: &str = "";
@@ -175,7 +215,11 @@ impl State {
         let mut streams = self.streams.known.iter();
         std::iter::from_fn(move || {
             // A stream has thousands of answers at most.
-            let streams: Vec<_> = streams.by_ref().take(64).map(|(key, stream)| stream_of(key, stream)).collect();
+            let streams: Vec<_> = streams
+                .by_ref()
+                .take(64)
+                .map(|(key, stream)| stream_of(key, stream))
+                .collect();
             (!streams.is_empty()).then_some(Piece::Streams(StateStreams { streams }))
         })
     }
@@ -209,9 +253,16 @@ fn pages<T>(items: Vec<T>, size: usize) -> impl Iterator<Item = Vec<T>> {
 fn answer_of(answer: &CompactOutcome) -> state_requests::stored::Answer {
     use state_requests::stored::Answer as Out;
     match answer {
-        CompactOutcome::Jobs { first, count } => Out::Jobs(state_requests::Jobs { first: *first, count: *count }),
+        CompactOutcome::Jobs { first, count } => Out::Jobs(state_requests::Jobs {
+            first: *first,
+            count: *count,
+        }),
         CompactOutcome::Cancelled { job, count, note } => {
-            Out::Cancelled(state_requests::Cancelled { job: *job, count: *count, note: *note as u32 })
+            Out::Cancelled(state_requests::Cancelled {
+                job: *job,
+                count: *count,
+                note: *note as u32,
+            })
         }
         CompactOutcome::Job(job) => Out::Job(*job),
         CompactOutcome::Worker(name) => Out::Worker(name.to_string()),
@@ -224,7 +275,9 @@ fn answer_of(answer: &CompactOutcome) -> state_requests::stored::Answer {
         CompactOutcome::Budget(name) => Out::Budget(name.to_string()),
         CompactOutcome::Definition { revision } => Out::DefinitionRevision(*revision),
         CompactOutcome::Pool(name) => Out::Pool(name.to_string()),
-        CompactOutcome::Schedule { id, run } => Out::Schedule(state_requests::ScheduleAnswer { id: *id, run: *run }),
+        CompactOutcome::Schedule { id, run } => {
+            Out::Schedule(state_requests::ScheduleAnswer { id: *id, run: *run })
+        }
         CompactOutcome::Secret(grant) => Out::Secret(grant.as_ref().clone()),
         CompactOutcome::Revocation(subject) => Out::Revocation(subject.to_string()),
     }
@@ -236,7 +289,9 @@ fn stream_of(key: &Key, stream: &Stream) -> state_streams::Stream {
         count: run.count,
         answer: Some(match &run.answer {
             streams::StreamAnswer::Jobs(job) => state_streams::answer::Answer::FirstJob(*job),
-            streams::StreamAnswer::Refused(refusal) => state_streams::answer::Answer::Refusal(refusal.as_ref().clone()),
+            streams::StreamAnswer::Refused(refusal) => {
+                state_streams::answer::Answer::Refusal(refusal.as_ref().clone())
+            }
         }),
     };
     state_streams::Stream {
@@ -309,7 +364,10 @@ pub(crate) fn job_of(job: &Job, terms: u32) -> state_jobs::Job {
 fn extra_of(extra: &RareFields) -> state_jobs::Extra {
     let groups = extra.failures.groups.iter();
     state_jobs::Extra {
-        ranges: extra.ranges.as_ref().map_or_else(Vec::new, |array| array.ranges().to_vec()),
+        ranges: extra
+            .ranges
+            .as_ref()
+            .map_or_else(Vec::new, |array| array.ranges().to_vec()),
         after: extra
             .after
             .iter()
@@ -320,7 +378,11 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
                 exit_codes: edge.exit_codes.to_vec(),
             })
             .collect(),
-        blobs: extra.blobs.iter().map(|hash| Bytes::copy_from_slice(hash)).collect(),
+        blobs: extra
+            .blobs
+            .iter()
+            .map(|hash| Bytes::copy_from_slice(hash))
+            .collect(),
         reason: extra.reason.as_deref().map(str::to_owned),
         failures: groups
             .map(|((cause, exit_code, signal), group)| state_jobs::Group {
@@ -354,11 +416,23 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
 
 /// A job's chunks, task records and outputs, in pieces of bounded size.
 fn task_pieces(id: u64, job: &Job) -> impl Iterator<Item = Piece> + '_ {
-    let mut chunks = job.tasks.chunks_from(0).map(|(number, chunk)| chunk_of(number, chunk)).peekable();
+    let mut chunks = job
+        .tasks
+        .chunks_from(0)
+        .map(|(number, chunk)| chunk_of(number, chunk))
+        .peekable();
     let mut records = job.records.iter().peekable();
-    let mut outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.iter_from(0)).peekable();
+    let mut outputs = job
+        .extra
+        .as_deref()
+        .into_iter()
+        .flat_map(|extra| extra.outputs.iter_from(0))
+        .peekable();
     std::iter::from_fn(move || {
-        let mut piece = StateTasks { job: id, ..StateTasks::default() };
+        let mut piece = StateTasks {
+            job: id,
+            ..StateTasks::default()
+        };
         let mut bytes = 0;
         while bytes < PIECE_BYTES {
             if let Some(chunk) = chunks.next() {
@@ -383,9 +457,17 @@ fn task_pieces(id: u64, job: &Job) -> impl Iterator<Item = Piece> + '_ {
 pub(crate) fn chunk_of(number: u32, chunk: &Chunk) -> state_tasks::Chunk {
     let (newest, entries) = match &chunk.facts {
         None => (Vec::new(), Bytes::new()),
-        Some(facts) => (facts.newest.to_vec(), Bytes::copy_from_slice(&facts.entries)),
+        Some(facts) => (
+            facts.newest.to_vec(),
+            Bytes::copy_from_slice(&facts.entries),
+        ),
     };
-    state_tasks::Chunk { number, planes: chunk.planes.concat(), newest, entries }
+    state_tasks::Chunk {
+        number,
+        planes: chunk.planes.concat(),
+        newest,
+        entries,
+    }
 }
 
 pub(crate) fn published_of(ordinal: u32, published: Published) -> state_tasks::Published {
@@ -411,7 +493,12 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
             granted_ms: lease.granted_ms,
             start_delay_ms: lease.start_delay_ms,
             start_ms: lease.start_ms,
-            image_digest: lease.image.as_ref().map(|digest| digest.0.to_vec()).unwrap_or_default().into(),
+            image_digest: lease
+                .image
+                .as_ref()
+                .map(|digest| digest.0.to_vec())
+                .unwrap_or_default()
+                .into(),
             revision: lease.revision,
             ahead: lease.ahead,
             pinned: lease.pinned.as_deref().map(|shape| (*shape).into()),

@@ -10,11 +10,14 @@ impl Evidence {
         (*self != Self::default()).then(|| state_sessions::Evidence {
             failed_owners: self.failed_owners.iter().map(ToString::to_string).collect(),
             staged_elsewhere: self.staged_elsewhere,
-            suspicion: self.suspicion.as_ref().map(|suspicion| state_sessions::Suspicion {
-                owner: suspicion.owner.to_string(),
-                reason: suspicion.reason.to_string(),
-                confirmations: suspicion.confirmations,
-            }),
+            suspicion: self
+                .suspicion
+                .as_ref()
+                .map(|suspicion| state_sessions::Suspicion {
+                    owner: suspicion.owner.to_string(),
+                    reason: suspicion.reason.to_string(),
+                    confirmations: suspicion.confirmations,
+                }),
             quarantines: self.quarantines,
             until_ms: self.until_ms,
             review_ms: self.review_ms,
@@ -23,7 +26,11 @@ impl Evidence {
 
     pub(super) fn decode(stored: &state_sessions::Evidence) -> Self {
         Self {
-            failed_owners: stored.failed_owners.iter().map(|owner| owner.as_str().into()).collect(),
+            failed_owners: stored
+                .failed_owners
+                .iter()
+                .map(|owner| owner.as_str().into())
+                .collect(),
             staged_elsewhere: stored.staged_elsewhere,
             suspicion: stored.suspicion.as_ref().map(|suspicion| Suspicion {
                 owner: suspicion.owner.as_str().into(),

@@ -27,8 +27,20 @@ impl Gang {
 
     pub(super) fn decode(gang: state_jobs::Gang) -> Arc<Self> {
         let stopped = if_set(gang.stopped());
-        let state_jobs::Gang { addresses, port, ready_by_ms, first_failure, .. } = gang;
-        Arc::new(Self { addresses, port, ready_by_ms, first_failure, stopped })
+        let state_jobs::Gang {
+            addresses,
+            port,
+            ready_by_ms,
+            first_failure,
+            ..
+        } = gang;
+        Arc::new(Self {
+            addresses,
+            port,
+            ready_by_ms,
+            first_failure,
+            stopped,
+        })
     }
 }
 
@@ -56,11 +68,23 @@ impl NodeEnd {
 impl GangReservation {
     pub(super) fn encode((pool, kept): (&Arc<str>, &Self)) -> state_header::GangReservation {
         let (pool, zone) = (pool.to_string(), kept.zone.to_string());
-        state_header::GangReservation { pool, job_id: kept.job, zone, sessions: kept.sessions.clone() }
+        state_header::GangReservation {
+            pool,
+            job_id: kept.job,
+            zone,
+            sessions: kept.sessions.clone(),
+        }
     }
 
     pub(super) fn decode(kept: state_header::GangReservation) -> (Arc<str>, Self) {
-        (kept.pool.into(), Self { job: kept.job_id, zone: kept.zone.into(), sessions: kept.sessions })
+        (
+            kept.pool.into(),
+            Self {
+                job: kept.job_id,
+                zone: kept.zone.into(),
+                sessions: kept.sessions,
+            },
+        )
     }
 }
 

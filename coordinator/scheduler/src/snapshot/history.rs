@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use imbl::OrdMap;
 use proto::{
-    internal::{StateGone, StateSegments, state_gone, state_header, state_piece::Piece, state_segments},
+    internal::{
+        StateGone, StateSegments, state_gone, state_header, state_piece::Piece, state_segments,
+    },
     v1::JobState,
 };
 
@@ -18,8 +20,12 @@ use crate::{
 const RECORDS_PER_PIECE: usize = 16_384;
 
 /// The marker for skipped ids, which no job ever had.
-pub(super) const NOBODY: Tombstone =
-    Tombstone { state: JobState::Unspecified, exit_code: None, first_segment: 0, segments: 0 };
+pub(super) const NOBODY: Tombstone = Tombstone {
+    state: JobState::Unspecified,
+    exit_code: None,
+    first_segment: 0,
+    segments: 0,
+};
 
 impl History {
     pub(super) fn header(&self) -> state_header::History {
@@ -33,7 +39,12 @@ impl History {
                 NextPart::Chunk(from) => (false, from),
                 NextPart::Output(from) => (true, from),
             };
-            state_header::Part { job_id: part.job, first_segment: part.first_segment, outputs, from }
+            state_header::Part {
+                job_id: part.job,
+                first_segment: part.first_segment,
+                outputs,
+                from,
+            }
         };
         state_header::History {
             keep_ms: self.keep_ms,
@@ -49,18 +60,33 @@ impl History {
 pub(super) fn read_history(header: state_header::History) -> Result<History, SnapshotError> {
     let cut = |cut: state_header::Cut| {
         let good = cut.first_segment > 0 && cut.segments > 0;
-        let read = Cut { first_segment: cut.first_segment, segments: cut.segments };
-        if good { Ok((cut.job_id, read)) } else { Err(SnapshotError("a job in no segment")) }
+        let read = Cut {
+            first_segment: cut.first_segment,
+            segments: cut.segments,
+        };
+        if good {
+            Ok((cut.job_id, read))
+        } else {
+            Err(SnapshotError("a job in no segment"))
+        }
     };
     Ok(History {
         keep_ms: header.keep_ms,
         keep_jobs: header.keep_jobs,
         settled: header.settled,
-        cuts: header.cuts.into_iter().map(cut).collect::<Result<OrdMap<_, _>, SnapshotError>>()?,
+        cuts: header
+            .cuts
+            .into_iter()
+            .map(cut)
+            .collect::<Result<OrdMap<_, _>, SnapshotError>>()?,
         part: header.part.map(|part| Part {
             job: part.job_id,
             first_segment: part.first_segment,
-            next: if part.outputs { NextPart::Output(part.from) } else { NextPart::Chunk(part.from) },
+            next: if part.outputs {
+                NextPart::Output(part.from)
+            } else {
+                NextPart::Chunk(part.from)
+            },
         }),
         ..History::default()
     })
@@ -86,10 +112,15 @@ impl State {
 
     /// The runs of jobs that have left the state, merged in order with the runs of skipped ids.
     pub(super) fn gone_pieces(&self) -> impl Iterator<Item = Piece> + '_ {
-        let (mut gone, mut unused) = (self.jobs.gone_runs().peekable(), self.jobs.unused().iter().peekable());
+        let (mut gone, mut unused) = (
+            self.jobs.gone_runs().peekable(),
+            self.jobs.unused().iter().peekable(),
+        );
         let mut runs = std::iter::from_fn(move || match (gone.peek(), unused.peek()) {
             (Some((left, ..)), Some((first, _))) if left < first => gone.next(),
-            (_, Some(_)) => unused.next().map(|(first, count)| (*first, *count as u32, NOBODY)),
+            (_, Some(_)) => unused
+                .next()
+                .map(|(first, count)| (*first, *count as u32, NOBODY)),
             (_, None) => gone.next(),
         });
         std::iter::from_fn(move || {
@@ -114,7 +145,12 @@ impl Reader {
     pub(super) fn segments(&mut self, piece: StateSegments) -> Result<(), SnapshotError> {
         for segment in piece.segments {
             let checksum = hash_of(&segment.checksum)?;
-            let read = Segment { index: segment.index, bytes: segment.bytes, checksum, jobs: segment.jobs };
+            let read = Segment {
+                index: segment.index,
+                bytes: segment.bytes,
+                checksum,
+                jobs: segment.jobs,
+            };
             self.state.history.segments.push_back(read);
         }
         Ok(())
@@ -123,13 +159,33 @@ impl Reader {
     pub(super) fn gone(&mut self, piece: StateGone) -> Result<(), SnapshotError> {
         for run in piece.runs {
             let state = JobState::try_from(run.state).unwrap_or_default();
-            let ended = [JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
-            let behind = self.gone.last().map_or(1, |(first, count, _)| first + u64::from(*count));
-            let last_segment = run.first_segment.checked_add(run.segments).filter(|end| run.segments > 0 && *end > 1);
-            let known = last_segment.is_some_and(|end| end as usize <= self.state.history.segments.len() + 1);
-            let gone =
-                Tombstone { state, exit_code: run.exit_code, first_segment: run.first_segment, segments: run.segments };
-            let placed = if run.first_segment == 0 { gone.is_removed() } else { known };
+            let ended = [
+                JobState::Succeeded,
+                JobState::Failed,
+                JobState::Cancelled,
+                JobState::Skipped,
+            ];
+            let behind = self
+                .gone
+                .last()
+                .map_or(1, |(first, count, _)| first + u64::from(*count));
+            let last_segment = run
+                .first_segment
+                .checked_add(run.segments)
+                .filter(|end| run.segments > 0 && *end > 1);
+            let known = last_segment
+                .is_some_and(|end| end as usize <= self.state.history.segments.len() + 1);
+            let gone = Tombstone {
+                state,
+                exit_code: run.exit_code,
+                first_segment: run.first_segment,
+                segments: run.segments,
+            };
+            let placed = if run.first_segment == 0 {
+                gone.is_removed()
+            } else {
+                known
+            };
             let possible = gone == NOBODY || (ended.contains(&state) && placed);
             if !possible || run.first < behind || run.count == 0 {
                 return Err(SnapshotError("jobs that can't have left"));
@@ -141,7 +197,11 @@ impl Reader {
 
     /// Advances `next_id` past jobs that have left the state, and past skipped ids.
     pub(super) fn skip_gone(&mut self) {
-        while let Some((first, count, _)) = self.gone.get(self.passed).filter(|(first, ..)| *first == self.next_id) {
+        while let Some((first, count, _)) = self
+            .gone
+            .get(self.passed)
+            .filter(|(first, ..)| *first == self.next_id)
+        {
             self.next_id = first + u64::from(*count);
             self.passed += 1;
         }

@@ -17,8 +17,9 @@ use super::{SnapshotError, fact_from};
 use crate::{
     blobs::Hash,
     job::{
-        Array, AttemptRecords, Chunk, Counts, Edge, Failures, Gang, Group, HasJobTerms, Indexed, Job, JobSettings,
-        Kill, Lease, NodeEnd, Phase, Publication, Published, RareFields, Record, Runs, TaskPhase, Tasks, Text,
+        Array, AttemptRecords, Chunk, Counts, Edge, Failures, Gang, Group, HasJobTerms, Indexed,
+        Job, JobSettings, Kill, Lease, NodeEnd, Phase, Publication, Published, RareFields, Record,
+        Runs, TaskPhase, Tasks, Text,
     },
     preemption::Losses,
     shape::Shape,
@@ -29,16 +30,34 @@ pub(crate) fn read_terms(terms: &JobTerms) -> Result<JobSettings, SnapshotError>
     if terms.resources.is_none() {
         return Err(SnapshotError("a job without resources"));
     }
-    Ok(terms.terms(terms.owner.as_str().into(), terms.queue.as_str().into(), Arc::new(terms.ask())))
+    Ok(terms.terms(
+        terms.owner.as_str().into(),
+        terms.queue.as_str().into(),
+        Arc::new(terms.ask()),
+    ))
 }
 
 /// Decodes a task's published outputs, with its ordinal.
-pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Published), SnapshotError> {
-    let manifest = output.manifest.ok_or(SnapshotError("outputs without a manifest"))?;
-    Ok((output.ordinal, Published { attempt: output.attempt, manifest, etags: output.etags }))
+pub(crate) fn read_published(
+    output: state_tasks::Published,
+) -> Result<(u32, Published), SnapshotError> {
+    let manifest = output
+        .manifest
+        .ok_or(SnapshotError("outputs without a manifest"))?;
+    Ok((
+        output.ordinal,
+        Published {
+            attempt: output.attempt,
+            manifest,
+            etags: output.etags,
+        },
+    ))
 }
 
-pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<Job, SnapshotError> {
+pub(crate) fn read_job(
+    job: state_jobs::Job,
+    terms: Arc<JobSettings>,
+) -> Result<Job, SnapshotError> {
     let counts = job.counts.unwrap_or_default();
     let counts = Counts {
         pending: counts.pending,
@@ -64,7 +83,10 @@ pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<
         ended_ms: job.ended_ms.into(),
         ended_s: job.ended_s,
         highest_attempt: job.highest_attempt,
-        runs: Runs { ends: job.ends, run_ms: job.run_ms },
+        runs: Runs {
+            ends: job.ends,
+            run_ms: job.run_ms,
+        },
         held: job.held,
         released: job.released,
         extra: job.extra.map(read_extra).transpose()?.map(Box::new),
@@ -78,11 +100,21 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
         .into_iter()
         .map(|group| {
             let kind = (group.cause, group.exit_code, group.signal);
-            (kind, Group { count: group.count, ordinals: group.ordinals, detail: group.detail.into() })
+            (
+                kind,
+                Group {
+                    count: group.count,
+                    ordinals: group.ordinals,
+                    detail: group.detail.into(),
+                },
+            )
         })
         .collect();
     // A slice would keep the whole piece in memory.
-    let copied = |former: &FormerRevision| FormerRevision { spec: Bytes::copy_from_slice(&former.spec), ..*former };
+    let copied = |former: &FormerRevision| FormerRevision {
+        spec: Bytes::copy_from_slice(&former.spec),
+        ..*former
+    };
     Ok(RareFields {
         ranges: (!extra.ranges.is_empty()).then(|| Array::new(extra.ranges)),
         after: extra
@@ -95,7 +127,11 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
                 met: edge.met,
             })
             .collect(),
-        blobs: extra.blobs.iter().map(hash_of).collect::<Result<_, SnapshotError>>()?,
+        blobs: extra
+            .blobs
+            .iter()
+            .map(hash_of)
+            .collect::<Result<_, SnapshotError>>()?,
         reason: extra.reason.map(Into::into),
         failures: Failures { groups },
         outputs: Default::default(),
@@ -113,19 +149,31 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
         reused_job_id: extra.reused_job_id,
         overwritten_outputs: extra.overwritten_outputs,
         overwriting: extra.overwriting_ordinals.try_into().ok(),
-        losses: Losses { evictions: extra.evictions, cpu_ms: extra.lost_cpu_ms },
+        losses: Losses {
+            evictions: extra.evictions,
+            cpu_ms: extra.lost_cpu_ms,
+        },
         evicted_for: extra.evicted_for,
         waiting_since_ms: extra.waiting_since_ms,
-        revisions: (!extra.revisions.is_empty()).then(|| Arc::new(extra.revisions.iter().map(copied).collect())),
+        revisions: (!extra.revisions.is_empty())
+            .then(|| Arc::new(extra.revisions.iter().map(copied).collect())),
     })
 }
 
 /// Adds a chunk to a job's tasks, unless it doesn't fit their number.
-pub(crate) fn add_chunk(tasks: &mut Tasks, number: u32, chunk: Arc<Chunk>) -> Result<(), SnapshotError> {
+pub(crate) fn add_chunk(
+    tasks: &mut Tasks,
+    number: u32,
+    chunk: Arc<Chunk>,
+) -> Result<(), SnapshotError> {
     if number >= tasks.count().div_ceil(crate::job::CHUNK) {
         return Err(SnapshotError("a chunk of no tasks"));
     }
-    if chunk.facts.as_ref().is_some_and(|facts| facts.newest.len() != tasks.length_of(number) as usize) {
+    if chunk
+        .facts
+        .as_ref()
+        .is_some_and(|facts| facts.newest.len() != tasks.length_of(number) as usize)
+    {
         return Err(SnapshotError("facts that can't be read"));
     }
     tasks.insert(number, chunk);
@@ -133,7 +181,10 @@ pub(crate) fn add_chunk(tasks: &mut Tasks, number: u32, chunk: Arc<Chunk>) -> Re
 }
 
 pub(crate) fn read_chunk(chunk: state_tasks::Chunk) -> Result<Chunk, SnapshotError> {
-    let words: [u64; 12] = chunk.planes.try_into().map_err(|_| SnapshotError("a chunk has twelve words"))?;
+    let words: [u64; 12] = chunk
+        .planes
+        .try_into()
+        .map_err(|_| SnapshotError("a chunk has twelve words"))?;
     let [a, b, c, d, e, f, g, h, i, j, k, l] = words;
     let planes = [[a, b, c, d], [e, f, g, h], [i, j, k, l]];
     // There is no code 7.
@@ -141,18 +192,28 @@ pub(crate) fn read_chunk(chunk: state_tasks::Chunk) -> Result<Chunk, SnapshotErr
         return Err(SnapshotError("an unknown place"));
     }
     if chunk.newest.is_empty() {
-        return Ok(Chunk { planes, facts: None });
+        return Ok(Chunk {
+            planes,
+            facts: None,
+        });
     }
-    let facts = AttemptRecords { newest: chunk.newest.into(), entries: chunk.entries.to_vec() };
+    let facts = AttemptRecords {
+        newest: chunk.newest.into(),
+        entries: chunk.entries.to_vec(),
+    };
     if !facts.readable() {
         return Err(SnapshotError("facts that can't be read"));
     }
-    Ok(Chunk { planes, facts: Some(facts) })
+    Ok(Chunk {
+        planes,
+        facts: Some(facts),
+    })
 }
 
 pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, SnapshotError> {
     use state_tasks::record::Phase as In;
-    let small = |count: u32| u16::try_from(count).map_err(|_| SnapshotError("a count that is too high"));
+    let small =
+        |count: u32| u16::try_from(count).map_err(|_| SnapshotError("a count that is too high"));
     let phase = match record.phase {
         None => Phase::Pending,
         Some(In::BackoffUntilMs(until_ms)) => Phase::Backoff { until_ms },
@@ -163,17 +224,27 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Snapsho
             granted_ms: lease.granted_ms,
             start_delay_ms: lease.start_delay_ms,
             revision: lease.revision,
-            kill: lease
-                .kill_index
-                .map(|index| Kill { index, cause: Cause::try_from(lease.kill_cause).unwrap_or_default() }),
+            kill: lease.kill_index.map(|index| Kill {
+                index,
+                cause: Cause::try_from(lease.kill_cause).unwrap_or_default(),
+            }),
             start_ms: lease.start_ms,
-            image: lease.image_digest[..].try_into().ok().map(proto::image::Digest).map(Box::new),
+            image: lease.image_digest[..]
+                .try_into()
+                .ok()
+                .map(proto::image::Digest)
+                .map(Box::new),
             ahead: lease.ahead,
-            pinned: lease.pinned.as_ref().map(|shape| Box::new(Shape::from(shape))),
+            pinned: lease
+                .pinned
+                .as_ref()
+                .map(|shape| Box::new(Shape::from(shape))),
         }),
         Some(In::NodeEnd(end)) => Phase::Ended(NodeEnd::decode(&end)?),
         Some(In::Publication(publication)) => Phase::Publishing(Arc::new(Publication {
-            assigned: publication.session.map(|session| (session, publication.assigned_index)),
+            assigned: publication
+                .session
+                .map(|session| (session, publication.assigned_index)),
             fact: fact_from(&publication.fact).ok_or(SnapshotError("a fact that can't be read"))?,
             manifest: Bytes::copy_from_slice(&publication.manifest),
         })),
@@ -195,5 +266,9 @@ pub(super) fn hash_of(bytes: &Bytes) -> Result<Hash, SnapshotError> {
 }
 
 fn place_of(code: u32) -> Result<TaskPhase, SnapshotError> {
-    if code <= 6 { Ok(TaskPhase::from_code(code as u8)) } else { Err(SnapshotError("an unknown place")) }
+    if code <= 6 {
+        Ok(TaskPhase::from_code(code as u8))
+    } else {
+        Err(SnapshotError("an unknown place"))
+    }
 }

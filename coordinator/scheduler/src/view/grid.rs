@@ -50,18 +50,27 @@ impl State {
     /// All queues, by name.
     pub fn queues(&self) -> Vec<v1::Queue> {
         let capacity = self.capacity();
-        self.queues.iter().map(|(name, queue)| queue_view(name, queue, self, &capacity)).collect()
+        self.queues
+            .iter()
+            .map(|(name, queue)| queue_view(name, queue, self, &capacity))
+            .collect()
     }
 
     /// An owner's limit of submits a second in a queue; zero: no limit.
     pub fn max_submits(&self, queue: &str, owner: &str) -> u32 {
         let queue = if queue.is_empty() { DEFAULT } else { queue };
-        self.queues.get(queue).map_or(0, |queue| queue.quotas.of(owner).max_submits)
+        self.queues
+            .get(queue)
+            .map_or(0, |queue| queue.quotas.of(owner).max_submits)
     }
 
     /// The load of each owner who has any in a queue, by name.
     pub fn uses_of(&self, queue: &str) -> impl Iterator<Item = v1::QueueUse> + '_ {
-        let owners = self.queues.get(queue).into_iter().flat_map(|queue| &queue.owners);
+        let owners = self
+            .queues
+            .get(queue)
+            .into_iter()
+            .flat_map(|queue| &queue.owners);
         owners.map(|(owner, load)| v1::QueueUse {
             owner: owner.to_string(),
             queued: load.queued,
@@ -91,15 +100,28 @@ impl State {
     pub fn backlog(&self) -> Backlog {
         let loads = || self.queues.values().map(|queue| queue.load);
         Backlog {
-            unended_jobs: self.indexes.open.values().map(|jobs| jobs.len() as u64).sum(),
+            unended_jobs: self
+                .indexes
+                .open
+                .values()
+                .map(|jobs| jobs.len() as u64)
+                .sum(),
             queued_tasks: loads().map(|load| load.queued).sum(),
             leased_tasks: loads().map(|load| load.running).sum(),
             unpublished_outputs: self.indexes.owners.all.unpublished,
             memory: self.memory(),
             unsent_ends: self.outboxes.each_ref().map(crate::Outbox::waiting),
             dropped_ends: self.outboxes.each_ref().map(crate::Outbox::dropped),
-            evictions: self.queues.values().map(|queue| queue.losses.evictions).sum(),
-            lost_cpu_ms: self.queues.values().map(|queue| queue.losses.cpu_ms).fold(0, u64::saturating_add),
+            evictions: self
+                .queues
+                .values()
+                .map(|queue| queue.losses.evictions)
+                .sum(),
+            lost_cpu_ms: self
+                .queues
+                .values()
+                .map(|queue| queue.losses.cpu_ms)
+                .fold(0, u64::saturating_add),
         }
     }
 
@@ -111,13 +133,25 @@ impl State {
 
     /// [`Self::oldest_waiting_ms`] for some queues.
     pub(super) fn oldest_waiting_in(&self, is_chosen: impl Fn(&str) -> bool) -> Option<i64> {
-        let is_served = |queue: &str| is_chosen(queue) && self.queues.get(queue).is_some_and(|queue| !queue.paused);
-        let ready = self.indexes.ready.iter().filter(|(bucket, _)| is_served(&bucket.queue));
-        let grown = self.indexes.grown.iter().filter(|(bucket, _)| is_served(&bucket.queue));
+        let is_served = |queue: &str| {
+            is_chosen(queue) && self.queues.get(queue).is_some_and(|queue| !queue.paused)
+        };
+        let ready = self
+            .indexes
+            .ready
+            .iter()
+            .filter(|(bucket, _)| is_served(&bucket.queue));
+        let grown = self
+            .indexes
+            .grown
+            .iter()
+            .filter(|(bucket, _)| is_served(&bucket.queue));
         // Within one priority the oldest job comes first.
         let next_priority = |(priority, _): &(i32, u64)| Some((priority.checked_add(1)?, 0_u64));
         let ready = ready.flat_map(|(_, line)| {
-            std::iter::successors(line.get_min(), move |turn| line.get_next(next_priority(turn)?))
+            std::iter::successors(line.get_min(), move |turn| {
+                line.get_next(next_priority(turn)?)
+            })
         });
         let grown = grown.flat_map(|(_, tasks)| {
             let next = move |turn: &(i32, u64)| Some(tasks.get_next(&(next_priority(turn)?, 0))?.0);
@@ -139,47 +173,93 @@ impl State {
     /// One worker.
     pub fn worker(&self, name: &str) -> Option<v1::Worker> {
         let id = *self.indexes.workers.get(name)?;
-        self.sessions.get(&id).map(|session| worker_view(id, session))
+        self.sessions
+            .get(&id)
+            .map(|session| worker_view(id, session))
     }
 
     /// At most `most` workers whose names sort after `behind`, by name.
     pub fn workers(&self, behind: &str, most: usize) -> Vec<v1::Worker> {
-        let workers = self.indexes.workers.range::<_, str>((Bound::Excluded(behind), Bound::Unbounded));
-        let session = |(_, id): (&Arc<str>, &u64)| self.sessions.get(id).map(|session| worker_view(*id, session));
+        let workers = self
+            .indexes
+            .workers
+            .range::<_, str>((Bound::Excluded(behind), Bound::Unbounded));
+        let session = |(_, id): (&Arc<str>, &u64)| {
+            self.sessions
+                .get(id)
+                .map(|session| worker_view(*id, session))
+        };
         workers.filter_map(session).take(most).collect()
     }
 
     /// All sessions that live, by number.
     pub fn sessions(&self) -> impl ExactSizeIterator<Item = SessionView> + '_ {
-        self.sessions.iter().map(|(id, session)| session_view(*id, session))
+        self.sessions
+            .iter()
+            .map(|(id, session)| session_view(*id, session))
     }
 
     /// One session, if it lives.
     pub fn session(&self, id: u64) -> Option<SessionView> {
-        self.sessions.get(&id).map(|session| session_view(id, session))
+        self.sessions
+            .get(&id)
+            .map(|session| session_view(id, session))
     }
 
     /// A session's current instructions: its leases, those among them that are to be stopped, and its publications. By
     /// job and task; the grant of an attempt stands before its kill.
     pub fn instructions_of(&self, session: u64) -> Vec<Instruction> {
-        let Some(session) = self.sessions.get(&session) else { return Vec::new() };
+        let Some(session) = self.sessions.get(&session) else {
+            return Vec::new();
+        };
         let mut instructions = Vec::with_capacity(session.holds.leases.len());
-        for (job_id, ordinal) in session.holds.leases.iter().chain(&session.holds.publications) {
-            let Some(record) = self.jobs.get(*job_id).and_then(|job| job.records.get(ordinal)) else { continue };
-            let key = AttemptKey { job_id: *job_id, ordinal: *ordinal, attempt: record.attempt };
+        for (job_id, ordinal) in session
+            .holds
+            .leases
+            .iter()
+            .chain(&session.holds.publications)
+        {
+            let Some(record) = self
+                .jobs
+                .get(*job_id)
+                .and_then(|job| job.records.get(ordinal))
+            else {
+                continue;
+            };
+            let key = AttemptKey {
+                job_id: *job_id,
+                ordinal: *ordinal,
+                attempt: record.attempt,
+            };
             match &record.phase {
                 Phase::Leased(lease) => {
                     let granted_index = lease.granted_index;
                     let resources = lease.pinned.as_deref().map(|shape| (*shape).into());
-                    instructions.push(Instruction::Grant { key, granted_index, ahead: lease.ahead, resources });
+                    instructions.push(Instruction::Grant {
+                        key,
+                        granted_index,
+                        ahead: lease.ahead,
+                        resources,
+                    });
                     if let Some(kill) = lease.kill {
-                        instructions.push(Instruction::Kill { key, cause: kill.cause, index: kill.index });
+                        instructions.push(Instruction::Kill {
+                            key,
+                            cause: kill.cause,
+                            index: kill.index,
+                        });
                     }
                 }
                 Phase::Publishing(publication) => {
-                    let Some((_, index)) = publication.assigned else { continue };
-                    let manifest = Manifest::decode(publication.manifest.clone()).expect("this state encoded it");
-                    instructions.push(Instruction::Publish { key, manifest, index });
+                    let Some((_, index)) = publication.assigned else {
+                        continue;
+                    };
+                    let manifest = Manifest::decode(publication.manifest.clone())
+                        .expect("this state encoded it");
+                    instructions.push(Instruction::Publish {
+                        key,
+                        manifest,
+                        index,
+                    });
                 }
                 Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
             }
@@ -189,30 +269,52 @@ impl State {
 
     /// The manifest of an attempt's publication, if that is assigned to this session.
     pub fn publication(&self, session: u64, key: &AttemptKey) -> Option<Manifest> {
-        let record = self.jobs.get(key.job_id)?.records.get(&key.ordinal).filter(|one| one.attempt == key.attempt)?;
+        let record = self
+            .jobs
+            .get(key.job_id)?
+            .records
+            .get(&key.ordinal)
+            .filter(|one| one.attempt == key.attempt)?;
         let publication = record.publication()?;
-        publication.assigned.filter(|(assigned, _)| *assigned == session)?;
+        publication
+            .assigned
+            .filter(|(assigned, _)| *assigned == session)?;
         Some(Manifest::decode(publication.manifest.clone()).expect("this state encoded it"))
     }
 
     /// Whether a session holds an attempt: leased, being stopped, or to be published by it.
     pub fn holds(&self, session: u64, key: &AttemptKey) -> bool {
-        let Some(record) = self.jobs.get(key.job_id).and_then(|job| job.records.get(&key.ordinal)) else {
+        let Some(record) = self
+            .jobs
+            .get(key.job_id)
+            .and_then(|job| job.records.get(&key.ordinal))
+        else {
             return false;
         };
         record.attempt == key.attempt
             && match &record.phase {
                 Phase::Leased(lease) => lease.session == session,
-                Phase::Publishing(publication) => publication.assigned.is_some_and(|(assigned, _)| assigned == session),
+                Phase::Publishing(publication) => publication
+                    .assigned
+                    .is_some_and(|(assigned, _)| assigned == session),
                 Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => false,
             }
     }
 
     /// The jobs of which a worker's session holds attempts or publications, by number.
     pub fn jobs_held_by(&self, worker: &str) -> Vec<u64> {
-        let session = self.indexes.workers.get(worker).and_then(|id| self.sessions.get(id));
-        let held =
-            session.into_iter().flat_map(|session| session.holds.leases.iter().chain(&session.holds.publications));
+        let session = self
+            .indexes
+            .workers
+            .get(worker)
+            .and_then(|id| self.sessions.get(id));
+        let held = session.into_iter().flat_map(|session| {
+            session
+                .holds
+                .leases
+                .iter()
+                .chain(&session.holds.publications)
+        });
         let mut jobs: Vec<u64> = held.map(|(job, _)| *job).collect();
         jobs.sort_unstable();
         jobs.dedup();
@@ -229,18 +331,29 @@ impl State {
     pub fn owner_leased_to(&self, worker: &str, key: &AttemptKey) -> Option<&str> {
         let session = self.indexes.workers.get(worker)?;
         let job = self.jobs.get(key.job_id)?;
-        let lease = job.records.get(&key.ordinal).filter(|record| record.attempt == key.attempt)?.lease()?;
+        let lease = job
+            .records
+            .get(&key.ordinal)
+            .filter(|record| record.attempt == key.attempt)?
+            .lease()?;
         (lease.session == *session).then_some(&*job.terms.owner)
     }
 
     /// A blob, by its BLAKE3.
     pub fn blob(&self, hash: &[u8]) -> Option<Bytes> {
-        self.blobs.stored.get(&Hash::try_from(hash).ok()?).map(|blob| blob.data.clone())
+        self.blobs
+            .stored
+            .get(&Hash::try_from(hash).ok()?)
+            .map(|blob| blob.data.clone())
     }
 }
 
 fn license_view((name, license): (&Arc<str>, &License)) -> v1::License {
-    v1::License { name: name.to_string(), total: license.total, used: license.used }
+    v1::License {
+        name: name.to_string(),
+        total: license.total,
+        used: license.used,
+    }
 }
 
 fn session_view(id: u64, session: &Session) -> SessionView {
@@ -259,7 +372,9 @@ fn session_view(id: u64, session: &Session) -> SessionView {
 }
 
 fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1::Queue {
-    let usage = queue.usage.until(state.time_ms, &queue.load.used, state.half_life_ms);
+    let usage = queue
+        .usage
+        .until(state.time_ms, &queue.load.used, state.half_life_ms);
     let memory_ms = memory_ms(state.half_life_ms).max(1);
     let used_of_late = |resource: Resource| match capacity.amount(resource) {
         0 => 0.0,
@@ -270,10 +385,18 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         all => queue.load.used.amount(resource) as f64 / all as f64,
     };
     let reservations = state.reservations();
-    let waits = |id| state.jobs.get(id).is_some_and(|job| *job.terms.queue == *name && !job.ended());
+    let waits = |id| {
+        state
+            .jobs
+            .get(id)
+            .is_some_and(|job| *job.terms.queue == *name && !job.ended())
+    };
     let kept = reservations.iter().find(|one| waits(one.job_id));
-    let workers: Vec<String> =
-        kept.iter().flat_map(|kept| &kept.sessions).map(|session| state.worker_of(*session)).collect();
+    let workers: Vec<String> = kept
+        .iter()
+        .flat_map(|kept| &kept.sessions)
+        .map(|session| state.worker_of(*session))
+        .collect();
     v1::Queue {
         name: name.to_owned(),
         weight: queue.weight,
@@ -284,7 +407,10 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         reserved_job: kept.map_or(0, |kept| kept.job_id),
         patience: Some(super::duration(queue.patience_ms())),
         reserved_on: workers.join(", "),
-        usage: Resource::ALL.into_iter().map(used_of_late).fold(0.0, f64::max),
+        usage: Resource::ALL
+            .into_iter()
+            .map(used_of_late)
+            .fold(0.0, f64::max),
         limits: Some(queue.limits),
         queued: queue.load.queued,
         running: queue.load.running,
@@ -301,7 +427,12 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
     let about = &session.about;
     let idle = session.holds.leases.is_empty() && session.holds.publications.is_empty();
     let quarantined = session.health.quarantined.as_ref();
-    let (state, reason) = match (&session.draining, quarantined, &session.cordoned, &session.full_disk) {
+    let (state, reason) = match (
+        &session.draining,
+        quarantined,
+        &session.cordoned,
+        &session.full_disk,
+    ) {
         (Some(reason), ..) if idle => (WorkerState::Drained, Some(reason)),
         (Some(reason), ..) => (WorkerState::Draining, Some(reason)),
         (None, Some(reason), ..) => (WorkerState::Quarantined, Some(reason)),
@@ -315,8 +446,16 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
     let rival = session.rival.as_ref().map(|host| {
         format!("the machine `{host}` waits for this name; give it a certificate of its own, or stop one of the two")
     });
-    let reasons: Vec<String> = reason.map(ToString::to_string).into_iter().chain(rival).collect();
-    let state = if session.silent_since_ms.is_some() { WorkerState::Silent } else { state };
+    let reasons: Vec<String> = reason
+        .map(ToString::to_string)
+        .into_iter()
+        .chain(rival)
+        .collect();
+    let state = if session.silent_since_ms.is_some() {
+        WorkerState::Silent
+    } else {
+        state
+    };
     v1::Worker {
         name: about.worker.to_string(),
         pool: about.pool.clone(),

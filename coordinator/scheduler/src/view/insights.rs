@@ -39,21 +39,39 @@ impl State {
 
     /// The newest [`INSIGHT_SCAN`] jobs in the state, newest first, and whether there are older ones.
     fn newest_jobs(&self) -> (JobsToScan<'_>, bool) {
-        (Box::new(self.jobs.iter().rev().take(INSIGHT_SCAN)), self.jobs.here() > INSIGHT_SCAN as u64)
+        (
+            Box::new(self.jobs.iter().rev().take(INSIGHT_SCAN)),
+            self.jobs.here() > INSIGHT_SCAN as u64,
+        )
     }
 
     /// Like [`Self::newest_jobs`], for a caller that needs no finished job.
     fn newest_open_jobs(&self) -> (JobsToScan<'_>, bool) {
-        if self.indexes.open.values().map(|jobs| jobs.len()).sum::<usize>() > INSIGHT_SCAN {
+        if self
+            .indexes
+            .open
+            .values()
+            .map(|jobs| jobs.len())
+            .sum::<usize>()
+            > INSIGHT_SCAN
+        {
             return self.newest_jobs();
         }
-        let mut ids: Vec<u64> = self.indexes.open.values().flat_map(|jobs| jobs.iter().map(|(_, id)| id)).collect();
+        let mut ids: Vec<u64> = self
+            .indexes
+            .open
+            .values()
+            .flat_map(|jobs| jobs.iter().map(|(_, id)| id))
+            .collect();
         ids.sort();
         ids.reverse();
         (self.jobs_with_ids(ids), false)
     }
 
     fn jobs_with_ids(&self, ids: Vec<u64>) -> JobsToScan<'_> {
-        Box::new(ids.into_iter().filter_map(|id| Some((id, self.jobs.get(id)?))))
+        Box::new(
+            ids.into_iter()
+                .filter_map(|id| Some((id, self.jobs.get(id)?))),
+        )
     }
 }

@@ -12,8 +12,12 @@ use crate::{
     limits,
 };
 
-pub(super) const ENDED_STATES: [JobState; 4] =
-    [JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
+pub(super) const ENDED_STATES: [JobState; 4] = [
+    JobState::Succeeded,
+    JobState::Failed,
+    JobState::Cancelled,
+    JobState::Skipped,
+];
 
 impl State {
     /// The labels of a job that is in the state.
@@ -29,12 +33,17 @@ impl State {
     /// A job without its spec, with its failures grouped by cause.
     pub fn job(&self, id: u64) -> Option<v1::Job> {
         let job = self.jobs.get(id)?;
-        Some(v1::Job { failures: failures_of(job), ..view_of(id, job, self.currency()) })
+        Some(v1::Job {
+            failures: failures_of(job),
+            ..view_of(id, job, self.currency())
+        })
     }
 
     /// The current spec: an encoded `JobSpec` without ranges, dependencies and hold.
     pub fn spec(&self, id: u64) -> Option<Bytes> {
-        self.jobs.get(id).map(|job| Bytes::copy_from_slice(job.text.spec()))
+        self.jobs
+            .get(id)
+            .map(|job| Bytes::copy_from_slice(job.text.spec()))
     }
 
     /// The data that the coordinator needs to rebuild a spec and to grant tasks.
@@ -66,8 +75,15 @@ impl State {
 
     /// The sessions that hold leases of a job, by number.
     pub fn sessions_of(&self, id: u64) -> BTreeSet<u64> {
-        let records = self.jobs.get(id).into_iter().flat_map(|job| job.records.values());
-        records.filter_map(|record| record.lease()).map(|lease| lease.session).collect()
+        let records = self
+            .jobs
+            .get(id)
+            .into_iter()
+            .flat_map(|job| job.records.values());
+        records
+            .filter_map(|record| record.lease())
+            .map(|lease| lease.session)
+            .collect()
     }
 
     /// The indexes of a job, for [`proto::ranges`]; a plain job has the index 0 alone.
@@ -83,7 +99,11 @@ impl State {
     /// Whether the job is on either side of a task-by-task dependency, so that each task's change is evaluated
     /// separately.
     pub fn waits_by_task(&self, job: u64) -> bool {
-        self.indexes.twins.range((job, 0)..=(job, u64::MAX)).next().is_some()
+        self.indexes
+            .twins
+            .range((job, 0)..=(job, u64::MAX))
+            .next()
+            .is_some()
             || self.jobs.get(job).is_some_and(Job::waits_by_task)
     }
 
@@ -92,9 +112,15 @@ impl State {
     pub fn skipped_dependents(&self, id: u64) -> Vec<u64> {
         let owner = self.jobs.get(id).map(|job| &job.terms.owner);
         let is_skipped = |job: &Job| job.counts.skipped > 0 && Some(&job.terms.owner) == owner;
-        let (mut found, mut next, mut looks) = (BTreeSet::new(), vec![id], limits::DEPENDENTS_LOOKED_AT);
+        let (mut found, mut next, mut looks) =
+            (BTreeSet::new(), vec![id], limits::DEPENDENTS_LOOKED_AT);
         while let Some(of) = next.pop() {
-            for (_, other) in self.indexes.dependents.range((of, 0)..=(of, u64::MAX)).take(looks) {
+            for (_, other) in self
+                .indexes
+                .dependents
+                .range((of, 0)..=(of, u64::MAX))
+                .take(looks)
+            {
                 looks -= 1;
                 if self.jobs.get(*other).is_some_and(is_skipped) && found.insert(*other) {
                     next.push(*other);
@@ -106,12 +132,19 @@ impl State {
 
     /// The unfinished jobs that depend directly on this one.
     pub fn open_dependents(&self, id: u64) -> impl Iterator<Item = u64> {
-        self.indexes.open_dependents.range((id, 0)..=(id, u64::MAX)).map(|(_, dependent)| *dependent)
+        self.indexes
+            .open_dependents
+            .range((id, 0)..=(id, u64::MAX))
+            .map(|(_, dependent)| *dependent)
     }
 
     /// Whether a job needs workers that know the grid's place for results.
     pub fn needs_results_label(&self, id: u64) -> bool {
-        let mut constraints = self.jobs.get(id).into_iter().flat_map(|job| job.terms.ask.constraints.iter());
+        let mut constraints = self
+            .jobs
+            .get(id)
+            .into_iter()
+            .flat_map(|job| job.terms.ask.constraints.iter());
         constraints.any(|one| *one.label == *proto::results::LABEL)
     }
 
@@ -127,9 +160,18 @@ impl State {
 
     /// Jobs below `before`. A page looks at [`limits::LIST_SCAN`] jobs at most, so that it may be short.
     pub fn jobs(&self, filter: &JobFilter, before: Option<u64>, limit: usize) -> Page {
-        let below = before.unwrap_or(self.jobs.len() + 1).min(self.jobs.len() + 1);
+        let below = before
+            .unwrap_or(self.jobs.len() + 1)
+            .min(self.jobs.len() + 1);
         if let Some(worker) = &filter.worker {
-            return self.page(self.jobs_held_by(worker).into_iter().rev().filter(|id| *id < below), filter, limit);
+            return self.page(
+                self.jobs_held_by(worker)
+                    .into_iter()
+                    .rev()
+                    .filter(|id| *id < below),
+                filter,
+                limit,
+            );
         }
         if wants_ended(filter) {
             return self.page(self.jobs.numbers_below(below), filter, limit);
@@ -138,7 +180,11 @@ impl State {
             None => self.page(self.jobs.numbers_below(below), filter, limit),
             Some(owner) => match self.indexes.open.get(owner.as_str()) {
                 None => Page::default(),
-                Some(jobs) => self.page(jobs.before((0, below)).rev().map(|(_, id)| id), filter, limit),
+                Some(jobs) => self.page(
+                    jobs.before((0, below)).rev().map(|(_, id)| id),
+                    filter,
+                    limit,
+                ),
             },
         }
     }
@@ -154,14 +200,25 @@ impl State {
                 if older > 0 {
                     return page;
                 }
-                if self.jobs.gone(id).is_some_and(|gone| may_match(filter, gone.state)) {
-                    return Page { next: Some(id + 1), missing: Some(id), ..page };
+                if self
+                    .jobs
+                    .gone(id)
+                    .is_some_and(|gone| may_match(filter, gone.state))
+                {
+                    return Page {
+                        next: Some(id + 1),
+                        missing: Some(id),
+                        ..page
+                    };
                 }
                 last = Some(id);
                 continue;
             };
             last = Some(id);
-            if filter.created_after_ms.is_some_and(|after| job.created_ms < after) {
+            if filter
+                .created_after_ms
+                .is_some_and(|after| job.created_ms < after)
+            {
                 // Jobs with lower ids are at least as old, unless the clock was wrong for a while.
                 older += 1;
                 if older >= limits::OLDER_JOBS {
@@ -179,7 +236,11 @@ impl State {
 }
 
 pub(super) fn wants_ended(filter: &JobFilter) -> bool {
-    filter.ended || filter.states.iter().any(|state| ENDED_STATES.contains(state))
+    filter.ended
+        || filter
+            .states
+            .iter()
+            .any(|state| ENDED_STATES.contains(state))
 }
 
 /// Whether a job that ended like this may be one that the filter shows.
@@ -192,12 +253,24 @@ pub(super) fn matches(filter: &JobFilter, job: &Job) -> bool {
     if job.ended() && !wants_ended(filter) {
         return false;
     }
-    filter.owner.as_deref().is_none_or(|owner| *owner == *terms.owner)
-        && filter.sight.as_ref().is_none_or(|sight| sight.includes(&terms.owner, &terms.queue))
+    filter
+        .owner
+        .as_deref()
+        .is_none_or(|owner| *owner == *terms.owner)
+        && filter
+            .sight
+            .as_ref()
+            .is_none_or(|sight| sight.includes(&terms.owner, &terms.queue))
         && (filter.states.is_empty() || filter.states.contains(&job.state()))
         && (filter.queue.is_empty() || *filter.queue == *terms.queue)
-        && filter.labels.iter().all(|(name, value)| terms.labels.get(name) == Some(value))
-        && filter.name_contains.as_ref().is_none_or(|text| job.text.name().to_ascii_lowercase().contains(text))
+        && filter
+            .labels
+            .iter()
+            .all(|(name, value)| terms.labels.get(name) == Some(value))
+        && filter
+            .name_contains
+            .as_ref()
+            .is_none_or(|text| job.text.name().to_ascii_lowercase().contains(text))
 }
 
 fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
@@ -223,17 +296,32 @@ fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
         end_time: job.ended_ms.get().map(timestamp),
         not_before: job.not_before_ms().map(timestamp),
         spec: None,
-        reason: job.extra.as_deref().and_then(|extra| extra.reason.as_deref()).unwrap_or_default().to_owned(),
+        reason: job
+            .extra
+            .as_deref()
+            .and_then(|extra| extra.reason.as_deref())
+            .unwrap_or_default()
+            .to_owned(),
         failures: Vec::new(),
         grid_failures: job.failures().map_or(0, Failures::by_the_grid),
         duplicate: false,
         skipped_dependents: Vec::new(),
         progress: None,
         cost_nanos: Some(job.cost_nanos()).filter(|nanos| *nanos > 0),
-        reused_tasks: job.extra.as_deref().map_or(0, |extra| extra.reused_tasks.into()),
+        reused_tasks: job
+            .extra
+            .as_deref()
+            .map_or(0, |extra| extra.reused_tasks.into()),
         reused_job_id: job.extra.as_deref().map_or(0, |extra| extra.reused_job_id),
-        overwritten_outputs: job.extra.as_deref().map_or(0, |extra| extra.overwritten_outputs),
-        overwriting_indexes: overwriting.into_iter().flatten().filter_map(|ordinal| job.index_of(ordinal)).collect(),
+        overwritten_outputs: job
+            .extra
+            .as_deref()
+            .map_or(0, |extra| extra.overwritten_outputs),
+        overwriting_indexes: overwriting
+            .into_iter()
+            .flatten()
+            .filter_map(|ordinal| job.index_of(ordinal))
+            .collect(),
         publishing: u64::from(counts.publishing),
         nodes: terms.nodes(),
         failed_node: job.failed_node(),
@@ -263,7 +351,9 @@ pub(super) fn task_counts(job: &Job) -> TaskCounts {
 }
 
 fn failures_of(job: &Job) -> Vec<v1::FailureGroup> {
-    let Some(failures) = job.failures() else { return Vec::new() };
+    let Some(failures) = job.failures() else {
+        return Vec::new();
+    };
     let group = |(kind, group): (&(i32, i32, i32), &crate::job::Group)| {
         let (cause, exit_code, signal) = *kind;
         v1::FailureGroup {
@@ -271,7 +361,11 @@ fn failures_of(job: &Job) -> Vec<v1::FailureGroup> {
             exit_code: (cause == Cause::ExitCode as i32).then_some(exit_code),
             signal,
             count: u64::from(group.count),
-            indexes: group.ordinals.iter().filter_map(|ordinal| job.index_of(*ordinal)).collect(),
+            indexes: group
+                .ordinals
+                .iter()
+                .filter_map(|ordinal| job.index_of(*ordinal))
+                .collect(),
             detail: group.detail.to_string(),
         }
     };

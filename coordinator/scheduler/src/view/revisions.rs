@@ -17,15 +17,24 @@ impl State {
         if job.revision() == 0 {
             return Some((0, job.terms.ask.time_limit_ms));
         }
-        let record = job.records.get(&key.ordinal).filter(|record| record.attempt == key.attempt);
-        let number = record.and_then(|record| record.lease()).map_or(job.revision(), |lease| lease.revision);
+        let record = job
+            .records
+            .get(&key.ordinal)
+            .filter(|record| record.attempt == key.attempt);
+        let number = record
+            .and_then(|record| record.lease())
+            .map_or(job.revision(), |lease| lease.revision);
         Some((number, time_limit_ms(job, number)))
     }
 
     /// The encoded spec of one revision, as in [`Self::spec`].
     pub fn spec_of_revision(&self, job: u64, number: u32) -> Option<&[u8]> {
         let job = self.jobs.get(job)?;
-        let replaced = job.former_revisions().get(number as usize..)?.iter().find(|former| !former.spec.is_empty());
+        let replaced = job
+            .former_revisions()
+            .get(number as usize..)?
+            .iter()
+            .find(|former| !former.spec.is_empty());
         Some(replaced.map_or(job.text.spec(), |former| &former.spec))
     }
 
@@ -36,8 +45,14 @@ impl State {
         let limit = std::time::Duration::from_millis(time_limit_ms(job, number));
         Some(Revision {
             number,
-            create_time: Some(timestamp(earlier.last().map_or(job.created_ms, |former| former.replaced_ms))),
-            resources: rest.first().map_or(Some((*job.terms.shape()).into()), |former| former.resources),
+            create_time: Some(timestamp(
+                earlier
+                    .last()
+                    .map_or(job.created_ms, |former| former.replaced_ms),
+            )),
+            resources: rest
+                .first()
+                .map_or(Some((*job.terms.shape()).into()), |former| former.resources),
             time_limit: limit.try_into().ok().filter(|_| !limit.is_zero()),
             ..Revision::default()
         })
@@ -45,5 +60,7 @@ impl State {
 }
 
 fn time_limit_ms(job: &Job, number: u32) -> u64 {
-    job.former_revisions().get(number as usize).map_or(job.terms.ask.time_limit_ms, |former| former.time_limit_ms)
+    job.former_revisions()
+        .get(number as usize)
+        .map_or(job.terms.ask.time_limit_ms, |former| former.time_limit_ms)
 }

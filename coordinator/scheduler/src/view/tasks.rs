@@ -21,10 +21,15 @@ use crate::{
 impl State {
     /// Whether a task has ended, or is in the state no more.
     pub fn task_has_ended(&self, job: u64, ordinal: u32) -> bool {
-        self.jobs.get(job).is_none_or(|job| match job.tasks.place(ordinal) {
-            TaskPhase::Pending | TaskPhase::Blocked | TaskPhase::Active => false,
-            TaskPhase::Succeeded | TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped => true,
-        })
+        self.jobs
+            .get(job)
+            .is_none_or(|job| match job.tasks.place(ordinal) {
+                TaskPhase::Pending | TaskPhase::Blocked | TaskPhase::Active => false,
+                TaskPhase::Succeeded
+                | TaskPhase::Failed
+                | TaskPhase::Cancelled
+                | TaskPhase::Skipped => true,
+            })
     }
 
     /// One task; with `attempts` also all of its attempts that are still known.
@@ -45,7 +50,9 @@ impl State {
     ) -> Option<(Vec<v1::Task>, Option<u32>)> {
         let record = self.jobs.get(job)?;
         let (ordinals, next) = self.ordinals(job, selection, states, from, limit)?;
-        let tasks = ordinals.into_iter().map(|ordinal| self.task_of(job, record, ordinal, attempts));
+        let tasks = ordinals
+            .into_iter()
+            .map(|ordinal| self.task_of(job, record, ordinal, attempts));
         Some((tasks.collect(), next))
     }
 
@@ -64,7 +71,11 @@ impl State {
         let everything = [OrdinalRange::run(0, record.tasks.count())];
         // `from` comes from a page token, which is untrusted.
         let from = from.min(record.tasks.count());
-        let selection = if selection.is_empty() { &everything } else { selection };
+        let selection = if selection.is_empty() {
+            &everything
+        } else {
+            selection
+        };
         let spans: Vec<Span> = selection.iter().map(Span::from).collect();
         let mut page = Vec::new();
         for (looked_at, ordinal) in ascending(&spans, from).enumerate() {
@@ -86,9 +97,20 @@ impl State {
 
     /// The location of an attempt's logs; attempt 0 means the latest.
     pub fn logs(&self, job: u64, ordinal: u32, attempt: u32) -> Option<LogLocation> {
-        let record = self.jobs.get(job).filter(|record| ordinal < record.tasks.count())?;
-        let attempt = if attempt == 0 { record.attempt_of(ordinal) } else { attempt };
-        let key = AttemptKey { job_id: job, ordinal, attempt };
+        let record = self
+            .jobs
+            .get(job)
+            .filter(|record| ordinal < record.tasks.count())?;
+        let attempt = if attempt == 0 {
+            record.attempt_of(ordinal)
+        } else {
+            attempt
+        };
+        let key = AttemptKey {
+            job_id: job,
+            ordinal,
+            attempt,
+        };
         let of_fact = |fact: &EndedAttempt| LogLocation {
             key,
             session: fact.session,
@@ -96,16 +118,26 @@ impl State {
             bundle: fact.log_bundle,
             stdout_bytes: fact.stdout_bytes,
             stderr_bytes: fact.stderr_bytes,
-            log_proof: fact.log_proof.map_or_else(Bytes::new, |proof| Bytes::copy_from_slice(&proof)),
+            log_proof: fact
+                .log_proof
+                .map_or_else(Bytes::new, |proof| Bytes::copy_from_slice(&proof)),
             ended: true,
             // An attempt that had been asked to stop keeps that cause when its worker is lost.
             lost: fact.stdout_bytes == 0
                 && fact.stderr_bytes == 0
                 && fact.run_ms == 0
                 && fact.start_ms.is_some()
-                && matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed | Cause::Cancelled | Cause::TimeLimit),
+                && matches!(
+                    fact.cause,
+                    Cause::WorkerLost | Cause::SpotReclaimed | Cause::Cancelled | Cause::TimeLimit
+                ),
         };
-        match record.records.get(&ordinal).filter(|held| held.attempt == attempt).map(|held| &held.phase) {
+        match record
+            .records
+            .get(&ordinal)
+            .filter(|held| held.attempt == attempt)
+            .map(|held| &held.phase)
+        {
             Some(Phase::Leased(lease)) => {
                 let (session, worker) = (lease.session, self.worker_of(lease.session));
                 let (bundle, stdout_bytes, stderr_bytes, log_proof) = (0, 0, 0, Bytes::new());
@@ -123,16 +155,24 @@ impl State {
             }
             Some(Phase::Publishing(publication)) => Some(of_fact(&publication.fact)),
             Some(Phase::Ended(end)) => Some(of_fact(&end.fact)),
-            Some(Phase::Pending | Phase::Backoff { .. }) | None => {
-                record.facts(ordinal).iter().rev().find(|fact| fact.attempt == attempt).map(of_fact)
-            }
+            Some(Phase::Pending | Phase::Backoff { .. }) | None => record
+                .facts(ordinal)
+                .iter()
+                .rev()
+                .find(|fact| fact.attempt == attempt)
+                .map(of_fact),
         }
     }
 
     /// The worker's name for a live or ended session; empty if the session is unknown.
     pub(crate) fn worker_of(&self, session: u64) -> String {
-        let position = usize::try_from(session).ok().and_then(|session| session.checked_sub(1));
-        position.and_then(|position| self.session_workers.get(position)).map(ToString::to_string).unwrap_or_default()
+        let position = usize::try_from(session)
+            .ok()
+            .and_then(|session| session.checked_sub(1));
+        position
+            .and_then(|position| self.session_workers.get(position))
+            .map(ToString::to_string)
+            .unwrap_or_default()
     }
 
     fn task_of(&self, id: u64, job: &Job, ordinal: u32, attempts: bool) -> v1::Task {
@@ -149,12 +189,20 @@ impl State {
             (_, Some(Phase::Leased(lease))) => {
                 task.worker = self.worker_of(lease.session);
                 task.start_time = lease.start_ms.map(timestamp);
-                task.image_digest = lease.image.as_ref().map(|digest| digest.to_string()).unwrap_or_default();
+                task.image_digest = lease
+                    .image
+                    .as_ref()
+                    .map(|digest| digest.to_string())
+                    .unwrap_or_default();
             }
             (_, Some(Phase::Publishing(publication))) => {
                 task.worker = self.worker_of(publication.fact.session);
                 task.start_time = publication.fact.start_ms.map(timestamp);
-                task.image_digest = publication.fact.image.map(|digest| digest.to_string()).unwrap_or_default();
+                task.image_digest = publication
+                    .fact
+                    .image
+                    .map(|digest| digest.to_string())
+                    .unwrap_or_default();
                 task.publishing = true;
             }
             (_, Some(Phase::Ended(end))) => {
@@ -162,18 +210,33 @@ impl State {
                 task.start_time = end.fact.start_ms.map(timestamp);
                 task.detail = "it has ended, and waits for the other nodes".to_owned();
             }
-            (place @ (TaskPhase::Succeeded | TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped), _) => {
+            (
+                place @ (TaskPhase::Succeeded
+                | TaskPhase::Failed
+                | TaskPhase::Cancelled
+                | TaskPhase::Skipped),
+                _,
+            ) => {
                 self.describe_end(&mut task, job, ordinal, place);
             }
             (TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked, _) => {}
         }
         if job.revision() > 0 {
-            let open = record.and_then(|record| self.open_attempt(record)).map(|attempt| attempt.revision);
-            task.revision = open.or_else(|| Some(job.newest_fact(ordinal)?.revision)).unwrap_or_default();
+            let open = record
+                .and_then(|record| self.open_attempt(record))
+                .map(|attempt| attempt.revision);
+            task.revision = open
+                .or_else(|| Some(job.newest_fact(ordinal)?.revision))
+                .unwrap_or_default();
         }
         if attempts {
-            task.attempts = job.facts(ordinal).iter().map(|fact| self.attempt_of(fact)).collect();
-            task.attempts.extend(record.and_then(|record| self.open_attempt(record)));
+            task.attempts = job
+                .facts(ordinal)
+                .iter()
+                .map(|fact| self.attempt_of(fact))
+                .collect();
+            task.attempts
+                .extend(record.and_then(|record| self.open_attempt(record)));
         }
         task
     }
@@ -187,12 +250,18 @@ impl State {
                 task.signal = attempt.signal;
                 task.cause = attempt.cause;
                 task.detail = attempt.detail;
-                let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(ordinal));
-                let outputs = outputs.as_ref().filter(|outputs| outputs.attempt == fact.attempt);
+                let outputs = job
+                    .extra
+                    .as_deref()
+                    .and_then(|extra| extra.outputs.get(ordinal));
+                let outputs = outputs
+                    .as_ref()
+                    .filter(|outputs| outputs.attempt == fact.attempt);
                 if let Some(earlier @ 1..) = outputs.map(|outputs| outputs.manifest.reused_job_id) {
                     task.detail = format!("reused the outputs of task {earlier}.{}", task.index);
-                } else if let Some(why) =
-                    outputs.map(|outputs| &outputs.manifest.not_reused).filter(|why| !why.is_empty())
+                } else if let Some(why) = outputs
+                    .map(|outputs| &outputs.manifest.not_reused)
+                    .filter(|why| !why.is_empty())
                 {
                     let more = if task.detail.is_empty() { "" } else { "; " };
                     task.detail = format!("not reused: {why}{more}{}", task.detail);
@@ -208,7 +277,10 @@ impl State {
             None => {
                 let cause = match place {
                     TaskPhase::Skipped => Cause::Dependency,
-                    TaskPhase::Failed => job.extra.as_deref().map_or(Cause::Unspecified, |extra| extra.stopped_cause),
+                    TaskPhase::Failed => job
+                        .extra
+                        .as_deref()
+                        .map_or(Cause::Unspecified, |extra| extra.stopped_cause),
                     TaskPhase::Succeeded
                     | TaskPhase::Cancelled
                     | TaskPhase::Pending
@@ -216,7 +288,11 @@ impl State {
                     | TaskPhase::Blocked => Cause::Cancelled,
                 };
                 task.cause = cause as i32;
-                task.end_time = job.extra.as_deref().and_then(|extra| extra.stopped_ms).map(timestamp);
+                task.end_time = job
+                    .extra
+                    .as_deref()
+                    .and_then(|extra| extra.stopped_ms)
+                    .map(timestamp);
             }
         }
     }
@@ -225,9 +301,11 @@ impl State {
         let state = match fact.place {
             TaskPhase::Succeeded => TaskState::Succeeded,
             TaskPhase::Cancelled => TaskState::Cancelled,
-            TaskPhase::Failed | TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked | TaskPhase::Skipped => {
-                TaskState::Failed
-            }
+            TaskPhase::Failed
+            | TaskPhase::Pending
+            | TaskPhase::Active
+            | TaskPhase::Blocked
+            | TaskPhase::Skipped => TaskState::Failed,
         };
         v1::Attempt {
             number: fact.attempt,
@@ -243,7 +321,10 @@ impl State {
             seconds: fact.run_ms as f64 / 1000.0,
             cpu_seconds: fact.cpu_ms as f64 / 1000.0,
             max_memory_mib: fact.max_memory_kib.div_ceil(1024),
-            image_digest: fact.image.map(|digest| digest.to_string()).unwrap_or_default(),
+            image_digest: fact
+                .image
+                .map(|digest| digest.to_string())
+                .unwrap_or_default(),
             stdout_bytes: fact.stdout_bytes,
             stderr_bytes: fact.stderr_bytes,
             revision: fact.revision,
@@ -254,7 +335,10 @@ impl State {
     fn open_attempt(&self, record: &Record) -> Option<v1::Attempt> {
         match &record.phase {
             Phase::Pending | Phase::Backoff { .. } => None,
-            Phase::Ended(end) => Some(v1::Attempt { state: TaskState::Running as i32, ..self.attempt_of(&end.fact) }),
+            Phase::Ended(end) => Some(v1::Attempt {
+                state: TaskState::Running as i32,
+                ..self.attempt_of(&end.fact)
+            }),
             Phase::Leased(lease) => Some(self.leased_attempt(record.attempt, lease)),
             Phase::Publishing(publication) => Some(v1::Attempt {
                 state: TaskState::Running as i32,
@@ -272,20 +356,34 @@ impl State {
             create_time: Some(timestamp(lease.granted_wall_ms)),
             revision: lease.revision,
             start_time: lease.start_ms.map(timestamp),
-            image_digest: lease.image.as_ref().map(|digest| digest.to_string()).unwrap_or_default(),
+            image_digest: lease
+                .image
+                .as_ref()
+                .map(|digest| digest.to_string())
+                .unwrap_or_default(),
             ..v1::Attempt::default()
         }
     }
 
     fn publishing_attempt(&self, publication: &Publication) -> v1::Attempt {
-        v1::Attempt { exit_code: None, cause: Cause::Unspecified as i32, ..self.attempt_of(&publication.fact) }
+        v1::Attempt {
+            exit_code: None,
+            cause: Cause::Unspecified as i32,
+            ..self.attempt_of(&publication.fact)
+        }
     }
 }
 
 /// The ordinals of all spans from `from` on, ascending even if the spans interleave.
 fn ascending(spans: &[Span], from: u32) -> impl Iterator<Item = u32> {
-    let heads = spans.iter().enumerate().map(|(at, span)| (span.next_from(from), at));
-    let mut heads: BinaryHeap<_> = heads.filter(|(next, at)| *next < spans[*at].end).map(Reverse).collect();
+    let heads = spans
+        .iter()
+        .enumerate()
+        .map(|(at, span)| (span.next_from(from), at));
+    let mut heads: BinaryHeap<_> = heads
+        .filter(|(next, at)| *next < spans[*at].end)
+        .map(Reverse)
+        .collect();
     std::iter::from_fn(move || {
         let mut head = heads.peek_mut()?;
         let Reverse((ordinal, at)) = *head;
@@ -300,7 +398,11 @@ fn ascending(spans: &[Span], from: u32) -> impl Iterator<Item = u32> {
 }
 
 fn lease_state(lease: &Lease) -> TaskState {
-    if lease.start_ms.is_some() { TaskState::Running } else { TaskState::Leased }
+    if lease.start_ms.is_some() {
+        TaskState::Running
+    } else {
+        TaskState::Leased
+    }
 }
 
 /// The state of a task.

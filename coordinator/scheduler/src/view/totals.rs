@@ -30,13 +30,20 @@ impl State {
     pub fn totals(&self, job: u64, ordinal: Option<u32>) -> Option<Totals> {
         let job = self.jobs.get(job)?;
         let mut totals = Totals::default();
-        let mut add_task = |ordinal: u32| job.facts(ordinal).iter().for_each(|attempt| totals.add(job, attempt));
+        let mut add_task = |ordinal: u32| {
+            job.facts(ordinal)
+                .iter()
+                .for_each(|attempt| totals.add(job, attempt))
+        };
         match ordinal {
             Some(ordinal) if ordinal >= job.tasks.count() => return None,
             Some(ordinal) => add_task(ordinal),
             None => {
                 for (number, chunk) in job.tasks.chunks_from(0) {
-                    let count = chunk.facts.as_ref().map_or(0, |facts| facts.newest.len() as u32);
+                    let count = chunk
+                        .facts
+                        .as_ref()
+                        .map_or(0, |facts| facts.newest.len() as u32);
                     (0..count).for_each(|position| add_task(number * CHUNK + position));
                 }
             }
@@ -47,13 +54,18 @@ impl State {
 
 impl Totals {
     fn add(&mut self, job: &Job, attempt: &EndedAttempt) {
-        let Some(start_ms) = attempt.start_ms else { return };
+        let Some(start_ms) = attempt.start_ms else {
+            return;
+        };
         let run_ms = match attempt.run_ms {
             // A lost worker reports no run time. Its attempt is charged until the loss was noticed.
             0 => u64::try_from(attempt.end_ms.saturating_sub(start_ms)).unwrap_or(0),
             reported => reported,
         };
-        let former = job.former_revisions().get(attempt.revision as usize).and_then(|former| former.resources);
+        let former = job
+            .former_revisions()
+            .get(attempt.revision as usize)
+            .and_then(|former| former.resources);
         let requested: Resources = former.unwrap_or_else(|| (*job.terms.shape()).into());
         let seconds = run_ms as f64 / 1e3;
         self.attempts += 1;
@@ -61,6 +73,8 @@ impl Totals {
         self.cpu_seconds += attempt.cpu_ms as f64 / 1e3;
         self.requested_cpu_seconds += seconds * requested.cpu_milli as f64 / 1e3;
         self.requested_gpu_seconds += seconds * f64::from(requested.gpus);
-        self.max_memory_mib = self.max_memory_mib.max(attempt.max_memory_kib.div_ceil(1_024));
+        self.max_memory_mib = self
+            .max_memory_mib
+            .max(attempt.max_memory_kib.div_ceil(1_024));
     }
 }

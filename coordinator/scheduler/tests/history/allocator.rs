@@ -21,7 +21,11 @@ pub fn allocated_bytes() -> i64 {
 }
 
 fn block_bytes(layout: Layout) -> i64 {
-    let step = if layout.size() <= 8 { 8 } else { (layout.size().next_power_of_two() / 8).max(16) };
+    let step = if layout.size() <= 8 {
+        8
+    } else {
+        (layout.size().next_power_of_two() / 8).max(16)
+    };
     layout.size().next_multiple_of(step) as i64
 }
 

@@ -37,13 +37,23 @@ pub struct Session {
 impl Grid {
     /// The cpus and the memory that a session has left.
     pub fn free(&self, session: usize) -> (u64, u64) {
-        let all = (self.sessions[session - 1].cpu, self.sessions[session - 1].memory);
-        self.jobs.iter().flat_map(|job| &job.tasks).fold(all, |free, task| match task.at {
-            TaskStage::Leased { session: by, ahead: false, cpu, memory, .. } if by == session => {
-                (free.0 - cpu, free.1 - memory)
-            }
-            _ => free,
-        })
+        let all = (
+            self.sessions[session - 1].cpu,
+            self.sessions[session - 1].memory,
+        );
+        self.jobs
+            .iter()
+            .flat_map(|job| &job.tasks)
+            .fold(all, |free, task| match task.at {
+                TaskStage::Leased {
+                    session: by,
+                    ahead: false,
+                    cpu,
+                    memory,
+                    ..
+                } if by == session => (free.0 - cpu, free.1 - memory),
+                _ => free,
+            })
     }
 
     pub fn fits(&self, session: usize, job: &Job, ordinal: usize) -> bool {
@@ -54,16 +64,30 @@ impl Grid {
     /// Whether a job's own limit, its queue and the licenses let one more of its tasks start.
     pub fn has_room(&self, id: usize) -> bool {
         let leased = |job: &Job| job.count(|at| matches!(at, TaskStage::Leased { .. }));
-        let running: usize = self.jobs.iter().filter(|job| job.asked.aside).map(leased).sum();
-        let licensed: u64 = self.jobs.iter().map(|job| leased(job) as u64 * u64::from(job.asked.license)).sum();
+        let running: usize = self
+            .jobs
+            .iter()
+            .filter(|job| job.asked.aside)
+            .map(leased)
+            .sum();
+        let licensed: u64 = self
+            .jobs
+            .iter()
+            .map(|job| leased(job) as u64 * u64::from(job.asked.license))
+            .sum();
         let job = &self.jobs[id];
         (job.max_running == 0 || job.active() < job.max_running)
-            && (!job.asked.aside || (!self.paused && (self.max_running == 0 || running < self.max_running)))
+            && (!job.asked.aside
+                || (!self.paused && (self.max_running == 0 || running < self.max_running)))
             && self.licenses.saturating_sub(licensed) >= u64::from(job.asked.license)
     }
 
     pub fn live(&self, session: usize) -> bool {
-        session >= 1 && self.sessions.get(session - 1).is_some_and(|session| session.live)
+        session >= 1
+            && self
+                .sessions
+                .get(session - 1)
+                .is_some_and(|session| session.live)
     }
 
     /// All attempts that a session holds or is to publish: (job, ordinal), from 0.
@@ -75,14 +99,23 @@ impl Grid {
         };
         let tasks = self.jobs.iter().enumerate();
         tasks
-            .flat_map(|(job, record)| record.tasks.iter().enumerate().map(move |(ordinal, task)| (job, ordinal, task)))
+            .flat_map(|(job, record)| {
+                record
+                    .tasks
+                    .iter()
+                    .enumerate()
+                    .map(move |(ordinal, task)| (job, ordinal, task))
+            })
             .filter(|(_, _, task)| mine(&task.at))
             .map(|(job, ordinal, _)| (job, ordinal))
             .collect()
     }
 
     pub fn submit(&mut self, asked: &Submit, after: Vec<(usize, On)>) {
-        let after: Vec<_> = after.into_iter().map(|(job, on)| (job, on, false)).collect();
+        let after: Vec<_> = after
+            .into_iter()
+            .map(|(job, on)| (job, on, false))
+            .collect();
         let mut job = Job {
             asked: asked.clone(),
             cpu: u64::from(asked.cpu),
@@ -99,7 +132,9 @@ impl Grid {
             after,
         };
         if job.by_task() {
-            job.tasks.iter_mut().for_each(|task| task.at = TaskStage::Blocked);
+            job.tasks
+                .iter_mut()
+                .for_each(|task| task.at = TaskStage::Blocked);
         }
         self.jobs.push(job);
         self.weigh();
@@ -118,7 +153,9 @@ impl Grid {
                 let job = &mut rest[0];
                 let mut impossible = false;
                 for (other, on, met) in &mut job.after {
-                    let Some(meets) = older[*other].meets(*on) else { continue };
+                    let Some(meets) = older[*other].meets(*on) else {
+                        continue;
+                    };
                     *met |= meets;
                     impossible |= !*met;
                 }
@@ -129,7 +166,11 @@ impl Grid {
                         }
                     });
                     changed = true;
-                } else if job.after.iter().all(|(_, on, met)| *met || *on == On::Element) {
+                } else if job
+                    .after
+                    .iter()
+                    .all(|(_, on, met)| *met || *on == On::Element)
+                {
                     (job.released, job.released_ms) = (true, self.time_ms);
                     changed = true;
                 }
@@ -147,10 +188,18 @@ impl Grid {
             if self.jobs[id].tasks[ordinal].at != TaskStage::Blocked {
                 continue;
             }
-            let twins = self.jobs[id].after.iter().filter(|(_, on, _)| *on == On::Element);
-            let states: Vec<TaskStage> = twins.map(|(job, ..)| self.jobs[*job].tasks[ordinal].at).collect();
+            let twins = self.jobs[id]
+                .after
+                .iter()
+                .filter(|(_, on, _)| *on == On::Element);
+            let states: Vec<TaskStage> = twins
+                .map(|(job, ..)| self.jobs[*job].tasks[ordinal].at)
+                .collect();
             let good = TaskStage::Ended(TaskState::Succeeded);
-            let to = if states.iter().any(|at| matches!(at, TaskStage::Ended(_)) && *at != good) {
+            let to = if states
+                .iter()
+                .any(|at| matches!(at, TaskStage::Ended(_)) && *at != good)
+            {
                 TaskStage::Ended(TaskState::Skipped)
             } else if states.iter().all(|at| *at == good) {
                 TaskStage::Pending
@@ -164,7 +213,14 @@ impl Grid {
     }
 
     /// Grants tasks, and returns their number.
-    pub fn grant(&mut self, session: usize, id: usize, first: usize, count: usize, ahead: bool) -> u32 {
+    pub fn grant(
+        &mut self,
+        session: usize,
+        id: usize,
+        first: usize,
+        count: usize,
+        ahead: bool,
+    ) -> u32 {
         if !self.live(session) || self.sessions[session - 1].draining || id >= self.jobs.len() {
             return 0;
         }
@@ -209,20 +265,40 @@ impl Grid {
     }
 
     /// Applies a report, and returns whether it was accepted; `not_before` is the back-off that the real rules chose.
-    pub fn report(&mut self, session: usize, key: (usize, usize, u32), kind: Kind, not_before: Option<u64>) -> bool {
+    pub fn report(
+        &mut self,
+        session: usize,
+        key: (usize, usize, u32),
+        kind: Kind,
+        not_before: Option<u64>,
+    ) -> bool {
         let (id, ordinal, attempt) = key;
-        let Some(task) = self.jobs.get(id).and_then(|job| job.tasks.get(ordinal)) else { return false };
+        let Some(task) = self.jobs.get(id).and_then(|job| job.tasks.get(ordinal)) else {
+            return false;
+        };
         if task.attempt != attempt {
             return false;
         }
         match (task.at, kind) {
-            (TaskStage::Leased { session: by, runs, .. }, Kind::Started) if by == session => {
+            (
+                TaskStage::Leased {
+                    session: by, runs, ..
+                },
+                Kind::Started,
+            ) if by == session => {
                 if !runs {
                     self.start(session, id, ordinal);
                 }
                 true
             }
-            (TaskStage::Leased { session: by, killed, .. }, Kind::Returned) if by == session => {
+            (
+                TaskStage::Leased {
+                    session: by,
+                    killed,
+                    ..
+                },
+                Kind::Returned,
+            ) if by == session => {
                 let task = &mut self.jobs[id].tasks[ordinal];
                 task.at = match task.at {
                     _ if killed => TaskStage::Ended(TaskState::Cancelled),
@@ -230,7 +306,14 @@ impl Grid {
                     _ => TaskStage::Pending,
                 };
                 task.started |= matches!(task.at, TaskStage::Ended(_));
-                (task.why, task.ended_attempt) = (OUT_OF_TIME, if task.started { attempt } else { task.ended_attempt });
+                (task.why, task.ended_attempt) = (
+                    OUT_OF_TIME,
+                    if task.started {
+                        attempt
+                    } else {
+                        task.ended_attempt
+                    },
+                );
                 if task.at == TaskStage::Ended(TaskState::Failed) {
                     self.count_failures(id, ordinal);
                 }
@@ -247,7 +330,9 @@ impl Grid {
                 self.jobs[id].tasks[ordinal].at = TaskStage::Ended(TaskState::Succeeded);
                 true
             }
-            (TaskStage::Publishing { session: Some(by) }, Kind::PublicationFailed) if by == session => {
+            (TaskStage::Publishing { session: Some(by) }, Kind::PublicationFailed)
+                if by == session =>
+            {
                 self.end(id, ordinal, kind, None, not_before);
                 true
             }
@@ -259,11 +344,20 @@ impl Grid {
         if let TaskStage::Leased { runs, .. } = &mut self.jobs[id].tasks[ordinal].at {
             *runs = true;
         }
-        if !matches!(self.jobs[id].tasks[ordinal].at, TaskStage::Leased { ahead: true, .. }) {
+        if !matches!(
+            self.jobs[id].tasks[ordinal].at,
+            TaskStage::Leased { ahead: true, .. }
+        ) {
             return;
         }
         self.promote(session);
-        let TaskStage::Leased { ahead: true, cpu: mine, memory: its, .. } = self.jobs[id].tasks[ordinal].at else {
+        let TaskStage::Leased {
+            ahead: true,
+            cpu: mine,
+            memory: its,
+            ..
+        } = self.jobs[id].tasks[ordinal].at
+        else {
             return;
         };
         let overtaken = self.held_by(session).into_iter().find(|(job, at)| {
@@ -282,14 +376,22 @@ impl Grid {
     /// Gives free capacity to leases held ahead, in the order of their grants.
     pub fn promote(&mut self, session: usize) {
         loop {
-            let waiting =
-                self.held_by(session).into_iter().filter_map(|(job, ordinal)| match self.jobs[job].tasks[ordinal].at {
-                    TaskStage::Leased { ahead: true, index, cpu, memory, .. } => {
-                        Some((index, job, ordinal, cpu, memory))
-                    }
+            let waiting = self
+                .held_by(session)
+                .into_iter()
+                .filter_map(|(job, ordinal)| match self.jobs[job].tasks[ordinal].at {
+                    TaskStage::Leased {
+                        ahead: true,
+                        index,
+                        cpu,
+                        memory,
+                        ..
+                    } => Some((index, job, ordinal, cpu, memory)),
                     _ => None,
                 });
-            let Some((_, job, ordinal, cpu, memory)) = waiting.min() else { return };
+            let Some((_, job, ordinal, cpu, memory)) = waiting.min() else {
+                return;
+            };
             let (free_cpu, free_memory) = self.free(session);
             if cpu > free_cpu || memory > free_memory {
                 return;
@@ -300,8 +402,22 @@ impl Grid {
         }
     }
 
-    fn end(&mut self, id: usize, ordinal: usize, kind: Kind, session: Option<usize>, not_before: Option<u64>) {
-        let Submit { retries, at_most_once: once, outputs, picky, grows, .. } = self.jobs[id].asked;
+    fn end(
+        &mut self,
+        id: usize,
+        ordinal: usize,
+        kind: Kind,
+        session: Option<usize>,
+        not_before: Option<u64>,
+    ) {
+        let Submit {
+            retries,
+            at_most_once: once,
+            outputs,
+            picky,
+            grows,
+            ..
+        } = self.jobs[id].asked;
         let memory = self.jobs[id].memory_of(ordinal);
         let task = &mut self.jobs[id].tasks[ordinal];
         task.started = true;
@@ -334,7 +450,9 @@ impl Grid {
                 }
                 next
             }
-            Kind::StagingFailed | Kind::PublicationFailed => again(&mut task.lost, INFRASTRUCTURE_ATTEMPTS),
+            Kind::StagingFailed | Kind::PublicationFailed => {
+                again(&mut task.lost, INFRASTRUCTURE_ATTEMPTS)
+            }
             _ => TaskStage::Ended(TaskState::Failed),
         };
         if overdue {
@@ -347,7 +465,10 @@ impl Grid {
         let job = &self.jobs[id];
         let failed = job.count(|at| *at == TaskStage::Ended(TaskState::Failed));
         let most = usize::from(job.asked.max_failures);
-        if job.tasks[ordinal].at == TaskStage::Ended(TaskState::Failed) && most > 0 && failed >= most {
+        if job.tasks[ordinal].at == TaskStage::Ended(TaskState::Failed)
+            && most > 0
+            && failed >= most
+        {
             self.stop(id, 0, self.jobs[id].tasks.len());
         }
     }
@@ -374,7 +495,11 @@ impl Grid {
                 TaskStage::Pending | TaskStage::Blocked | TaskStage::Backoff(_) => {
                     task.at = TaskStage::Ended(TaskState::Cancelled)
                 }
-                TaskStage::Leased { killed, overdue: false, .. } if !*killed => *killed = true,
+                TaskStage::Leased {
+                    killed,
+                    overdue: false,
+                    ..
+                } if !*killed => *killed = true,
                 _ => continue,
             }
             stopped += 1;
@@ -393,7 +518,9 @@ impl Grid {
             }
             match task.at {
                 TaskStage::Publishing { .. } => task.at = TaskStage::Publishing { session: None },
-                TaskStage::Leased { killed: true, .. } => task.at = TaskStage::Ended(TaskState::Cancelled),
+                TaskStage::Leased { killed: true, .. } => {
+                    task.at = TaskStage::Ended(TaskState::Cancelled)
+                }
                 TaskStage::Leased { overdue: true, .. } => {
                     (task.at, task.why) = (TaskStage::Ended(TaskState::Failed), OUT_OF_TIME);
                     self.count_failures(id, ordinal);
@@ -412,24 +539,41 @@ impl Grid {
     }
 
     /// Retries tasks; returns whether the retry is allowed.
-    pub fn retry(&mut self, id: usize, failed_only: bool, first: usize, count: usize, cpu: u64) -> bool {
+    pub fn retry(
+        &mut self,
+        id: usize,
+        failed_only: bool,
+        first: usize,
+        count: usize,
+        cpu: u64,
+    ) -> bool {
         let tasks = first..first + count;
         let job = &self.jobs[id];
         let selected = |task: &Task| match task.at {
             TaskStage::Ended(state) => !failed_only || state == TaskState::Failed,
             _ => false,
         };
-        let publishing = job.tasks[tasks.clone()].iter().any(|task| matches!(task.at, TaskStage::Publishing { .. }));
+        let publishing = job.tasks[tasks.clone()]
+            .iter()
+            .any(|task| matches!(task.at, TaskStage::Publishing { .. }));
         let any = job.tasks[tasks.clone()].iter().any(selected);
-        let twice =
-            job.asked.at_most_once && job.tasks[tasks.clone()].iter().any(|task| selected(task) && task.started);
-        let ended_badly = |&(other, on, met): &(usize, On, bool)| !met && self.jobs[other].meets(on) == Some(false);
+        let twice = job.asked.at_most_once
+            && job.tasks[tasks.clone()]
+                .iter()
+                .any(|task| selected(task) && task.started);
+        let ended_badly = |&(other, on, met): &(usize, On, bool)| {
+            !met && self.jobs[other].meets(on) == Some(false)
+        };
         if publishing || !any || twice || (!job.released && job.after.iter().any(ended_badly)) {
             return false;
         }
         let now_ms = self.time_ms;
         let job = &mut self.jobs[id];
-        let to = if job.by_task() { TaskStage::Blocked } else { TaskStage::Pending };
+        let to = if job.by_task() {
+            TaskStage::Blocked
+        } else {
+            TaskStage::Pending
+        };
         for task in &mut job.tasks[tasks] {
             if selected(task) {
                 (task.at, task.failures, task.lost, task.memory, task.tried) = (to, 0, 0, 0, false);
@@ -463,18 +607,22 @@ impl Grid {
         let of = |(id, job): (usize, &Job)| {
             let due = |seconds: u64| job.released_ms + 1000 * seconds;
             let open = job.released && !job.ended();
-            let queue = (open && job.queue_s > 0 && !job.queue_is_over).then(|| (due(job.queue_s), id, true));
-            let total = (open && job.total_s > 0 && !job.total_is_over).then(|| (due(job.total_s), id, false));
+            let queue = (open && job.queue_s > 0 && !job.queue_is_over)
+                .then(|| (due(job.queue_s), id, true));
+            let total = (open && job.total_s > 0 && !job.total_is_over)
+                .then(|| (due(job.total_s), id, false));
             [queue, total]
         };
         let all = self.jobs.iter().enumerate().flat_map(of).flatten();
-        all.filter(|(due, ..)| *due <= self.time_ms).min_by_key(|(due, id, of_queue)| (*due, *id, !of_queue))
+        all.filter(|(due, ..)| *due <= self.time_ms)
+            .min_by_key(|(due, id, of_queue)| (*due, *id, !of_queue))
     }
 
     fn end_limit(&mut self, id: usize, queue: bool) {
         let total = !queue;
         let job = &mut self.jobs[id];
-        (job.queue_is_over, job.total_is_over) = (job.queue_is_over || queue, job.total_is_over || total);
+        (job.queue_is_over, job.total_is_over) =
+            (job.queue_is_over || queue, job.total_is_over || total);
         for task in &mut job.tasks {
             match &mut task.at {
                 at @ (TaskStage::Pending | TaskStage::Blocked) if queue && !task.tried => {
@@ -486,7 +634,11 @@ impl Grid {
                         task.why = OUT_OF_TIME;
                     }
                 }
-                TaskStage::Leased { overdue, killed: false, .. } if total => *overdue = true,
+                TaskStage::Leased {
+                    overdue,
+                    killed: false,
+                    ..
+                } if total => *overdue = true,
                 _ => {}
             }
         }

@@ -100,7 +100,9 @@ impl Job {
             () if self.active() > 0 => JobState::Running,
             () if !self.ended()
                 && self.released
-                && self.count(|at| *at != TaskStage::Blocked && !matches!(at, TaskStage::Ended(_))) > 0 =>
+                && self.count(|at| {
+                    *at != TaskStage::Blocked && !matches!(at, TaskStage::Ended(_))
+                }) > 0 =>
             {
                 JobState::Queued
             }
@@ -148,8 +150,14 @@ impl Job {
         match self.state() {
             JobState::Succeeded => Some(0),
             JobState::Failed => {
-                let failed = self.tasks.iter().filter(|task| task.at == TaskStage::Ended(TaskState::Failed));
-                failed.map(|task| task.why).max_by_key(|(own, code, _)| (*own, *code)).and_then(|(_, _, code)| code)
+                let failed = self
+                    .tasks
+                    .iter()
+                    .filter(|task| task.at == TaskStage::Ended(TaskState::Failed));
+                failed
+                    .map(|task| task.why)
+                    .max_by_key(|(own, code, _)| (*own, *code))
+                    .and_then(|(_, _, code)| code)
             }
             _ => None,
         }

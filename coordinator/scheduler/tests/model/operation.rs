@@ -113,7 +113,12 @@ pub struct Submit {
 impl Submit {
     /// A job of one task that asks for nothing special.
     pub fn plain(after: Vec<(u8, On)>) -> Self {
-        Self { tasks: 1, cpu: 1, after, ..Self::default() }
+        Self {
+            tasks: 1,
+            cpu: 1,
+            after,
+            ..Self::default()
+        }
     }
 }
 
@@ -153,7 +158,9 @@ fn submit() -> impl Strategy<Value = Submit> {
     let sizes = (1..8u8, 1..3u8, 0..3u8, -1..2i8);
     let limits = (0..4u8, 0..3u8);
     let flags = (weighted(0.15), weighted(0.3), weighted(0.1));
-    let on = (0..5u8).prop_map(|on| [On::Success, On::Any, On::Failure, On::ExitCode, On::Element][usize::from(on)]);
+    let on = (0..5u8).prop_map(|on| {
+        [On::Success, On::Any, On::Failure, On::ExitCode, On::Element][usize::from(on)]
+    });
     let after = prop::collection::vec((0..4u8, on), 0..3);
     let needs = (weighted(0.3), 0..3u8, 0..3u8, ANY, weighted(0.3));
     let seldom = || prop_oneof![4 => Just(0u8), 1 => 1..30u8];

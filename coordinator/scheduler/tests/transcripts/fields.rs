@@ -3,7 +3,9 @@
 use std::sync::LazyLock;
 
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value,
+};
 use proto::{
     internal::{Command, Request, command},
     v1::Machine,
@@ -11,10 +13,22 @@ use proto::{
 
 use crate::line::{hash, milliseconds, positions};
 
-static PROTOS: LazyLock<DescriptorPool> = LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).unwrap());
+static PROTOS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).unwrap());
 
 /// The endings of a field's name that a word may leave out.
-const ENDINGS: [&str; 10] = ["", "_nanos", "_id", "_ms", "_limit_ms", "_milli", "_mib", "_gib", "_hash", "_only"];
+const ENDINGS: [&str; 10] = [
+    "",
+    "_nanos",
+    "_id",
+    "_ms",
+    "_limit_ms",
+    "_milli",
+    "_mib",
+    "_gib",
+    "_hash",
+    "_only",
+];
 
 /// The fields that a word stands for in a message without a field of its own name.
 fn synonyms(word: &str) -> &'static [&'static str] {
@@ -37,11 +51,21 @@ fn synonyms(word: &str) -> &'static [&'static str] {
 
 /// The command whose message has this name, if there is one.
 pub fn command(name: &str, words: &[&str], request: Option<Request>) -> Option<command::Command> {
-    let all = PROTOS.get_message_by_name("millgrid.internal.v1.Command").unwrap();
-    let variant = all.fields().find(|field| field.kind().as_message().unwrap().name() == name)?;
+    let all = PROTOS
+        .get_message_by_name("millgrid.internal.v1.Command")
+        .unwrap();
+    let variant = all
+        .fields()
+        .find(|field| field.kind().as_message().unwrap().name() == name)?;
     let mut asked = filled(variant.kind().as_message().unwrap().clone(), words);
     if let Some(request) = request {
-        asked.get_field_by_name_mut("request").unwrap().as_message_mut().unwrap().transcode_from(&request).unwrap();
+        asked
+            .get_field_by_name_mut("request")
+            .unwrap()
+            .as_message_mut()
+            .unwrap()
+            .transcode_from(&request)
+            .unwrap();
     }
     let mut whole = DynamicMessage::new(all);
     whole.set_field(&variant, Value::Message(asked));
@@ -50,15 +74,22 @@ pub fn command(name: &str, words: &[&str], request: Option<Request>) -> Option<c
 
 /// The message with this full name. A later word overrides an earlier one, and a word without a field panics.
 pub fn message<M: Message + Default>(name: &str, words: &[&str]) -> M {
-    filled(PROTOS.get_message_by_name(name).unwrap(), words).transcode_to().unwrap()
+    filled(PROTOS.get_message_by_name(name).unwrap(), words)
+        .transcode_to()
+        .unwrap()
 }
 
 fn filled(kind: MessageDescriptor, words: &[&str]) -> DynamicMessage {
     let mut message = DynamicMessage::new(kind);
     for &word in words {
         let (key, text) = word.split_once('=').unwrap_or((word, "yes"));
-        let is_set = set(&mut message, key, text) || synonyms(key).iter().any(|key| set(&mut message, key, text));
-        assert!(is_set, "{} has no field for `{word}`", message.descriptor().name());
+        let is_set = set(&mut message, key, text)
+            || synonyms(key).iter().any(|key| set(&mut message, key, text));
+        assert!(
+            is_set,
+            "{} has no field for `{word}`",
+            message.descriptor().name()
+        );
     }
     message
 }
@@ -70,14 +101,28 @@ fn set(message: &mut DynamicMessage, key: &str, text: &str) -> bool {
         message.set_field(&field, value(&field, text));
         return true;
     }
-    let has_it = |part: &FieldDescriptor| part.kind().as_message().is_some_and(|part| field_of(part, key).is_some());
-    let part = kind.fields().find(|part| part.supports_presence() && part.name() != "request" && has_it(part));
-    part.is_some_and(|part| set(message.get_field_mut(&part).as_message_mut().unwrap(), key, text))
+    let has_it = |part: &FieldDescriptor| {
+        part.kind()
+            .as_message()
+            .is_some_and(|part| field_of(part, key).is_some())
+    };
+    let part = kind
+        .fields()
+        .find(|part| part.supports_presence() && part.name() != "request" && has_it(part));
+    part.is_some_and(|part| {
+        set(
+            message.get_field_mut(&part).as_message_mut().unwrap(),
+            key,
+            text,
+        )
+    })
 }
 
 fn field_of(kind: &MessageDescriptor, key: &str) -> Option<FieldDescriptor> {
     let name = key.replace('-', "_");
-    ENDINGS.iter().find_map(|ending| kind.get_field_by_name(&format!("{name}{ending}")))
+    ENDINGS
+        .iter()
+        .find_map(|ending| kind.get_field_by_name(&format!("{name}{ending}")))
 }
 
 fn value(field: &FieldDescriptor, text: &str) -> Value {
@@ -85,7 +130,13 @@ fn value(field: &FieldDescriptor, text: &str) -> Value {
         Kind::Message(entry) if field.is_map() => {
             let (keys, values) = (entry.map_entry_key_field(), entry.map_entry_value_field());
             let pairs = text.split(',').map(|pair| pair.split_once(':').unwrap());
-            Value::Map(pairs.map(|(key, text)| (one(&keys, key).into_map_key().unwrap(), one(&values, text))).collect())
+            Value::Map(
+                pairs
+                    .map(|(key, text)| {
+                        (one(&keys, key).into_map_key().unwrap(), one(&values, text))
+                    })
+                    .collect(),
+            )
         }
         _ if field.is_list() => Value::List(text.split(',').map(|text| one(field, text)).collect()),
         _ => one(field, text),
@@ -96,7 +147,9 @@ fn one(field: &FieldDescriptor, text: &str) -> Value {
     match field.kind() {
         Kind::Bool => Value::Bool(text == "yes"),
         Kind::Uint64 if field.name().ends_with("_ms") => Value::U64(milliseconds(text)),
-        Kind::Uint64 if field.name().ends_with("cpu_milli") => Value::U64(text.parse::<u64>().unwrap() * 1000),
+        Kind::Uint64 if field.name().ends_with("cpu_milli") => {
+            Value::U64(text.parse::<u64>().unwrap() * 1000)
+        }
         Kind::Uint64 | Kind::Fixed64 => Value::U64(text.parse().unwrap()),
         Kind::Uint32 | Kind::Fixed32 => Value::U32(text.parse().unwrap()),
         Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => Value::I64(text.parse().unwrap()),
@@ -105,15 +158,25 @@ fn one(field: &FieldDescriptor, text: &str) -> Value {
         Kind::String => Value::String(text.to_owned()),
         Kind::Bytes => Value::Bytes(hash(text)),
         Kind::Enum(kind) => {
-            let name = format!("{}_{}", kind.default_value().name().rsplit_once('_').unwrap().0, text.to_uppercase());
+            let name = format!(
+                "{}_{}",
+                kind.default_value().name().rsplit_once('_').unwrap().0,
+                text.to_uppercase()
+            );
             Value::EnumNumber(kind.get_value_by_name(&name).unwrap().number())
         }
         Kind::Message(kind) => {
             let mut part = DynamicMessage::new(kind.clone());
-            let machine = || Machine { id: text.to_owned(), boot: String::new(), host: format!("host-{text}") };
+            let machine = || Machine {
+                id: text.to_owned(),
+                boot: String::new(),
+                host: format!("host-{text}"),
+            };
             match kind.name() {
                 "OrdinalRange" => part.transcode_from(&positions(text)[0]).unwrap(),
-                "Duration" => part.set_field_by_name("seconds", Value::I64(milliseconds(text) as i64 / 1_000)),
+                "Duration" => {
+                    part.set_field_by_name("seconds", Value::I64(milliseconds(text) as i64 / 1_000))
+                }
                 "Machine" => part.transcode_from(&machine()).unwrap(),
                 _ => {
                     for (field, text) in kind.fields().zip(text.split_terminator(':')) {

@@ -12,7 +12,9 @@ pub struct Line<'a> {
 
 impl<'a> Line<'a> {
     pub fn new(text: &'a str) -> Self {
-        Self { words: text.split_whitespace().collect() }
+        Self {
+            words: text.split_whitespace().collect(),
+        }
     }
 
     pub fn verb(&self) -> &'a str {
@@ -21,7 +23,11 @@ impl<'a> Line<'a> {
 
     /// All words but those with these keys.
     pub fn without(&self, keys: &[&str]) -> Vec<&'a str> {
-        self.words.iter().copied().filter(|word| !keys.contains(&word.split('=').next().unwrap())).collect()
+        self.words
+            .iter()
+            .copied()
+            .filter(|word| !keys.contains(&word.split('=').next().unwrap()))
+            .collect()
     }
 
     pub fn flag(&self, name: &str) -> bool {
@@ -29,15 +35,23 @@ impl<'a> Line<'a> {
     }
 
     pub fn get(&self, name: &str) -> Option<&'a str> {
-        self.words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+        self.words
+            .iter()
+            .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
     pub fn number(&self, name: &str) -> Option<u64> {
-        self.get(name).map(|value| value.parse().unwrap_or_else(|_| panic!("{name}={value}: not a number")))
+        self.get(name).map(|value| {
+            value
+                .parse()
+                .unwrap_or_else(|_| panic!("{name}={value}: not a number"))
+        })
     }
 
     pub fn numbers(&self, name: &str) -> Vec<u64> {
-        self.get(name).map_or_else(Vec::new, |value| value.split(',').map(|one| one.parse().unwrap()).collect())
+        self.get(name).map_or_else(Vec::new, |value| {
+            value.split(',').map(|one| one.parse().unwrap()).collect()
+        })
     }
 
     /// `task=1/0#2`: attempt 2 of the task at position 0 of job 1.
@@ -57,7 +71,11 @@ impl<'a> Line<'a> {
 pub fn positions(text: &str) -> Vec<OrdinalRange> {
     let range = |span: IndexRange| {
         let step = if span.step > 1 { span.step as u32 } else { 0 };
-        OrdinalRange { first: span.first as u32, count: span.count() as u32, step }
+        OrdinalRange {
+            first: span.first as u32,
+            count: span.count() as u32,
+            step,
+        }
     };
     spans(text).into_iter().map(range).collect()
 }
@@ -72,14 +90,20 @@ pub fn spans(text: &str) -> Vec<IndexRange> {
     let span = |part: &str| {
         let (range, step) = part.split_once(':').unwrap_or((part, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        IndexRange { first: first.parse().unwrap(), last: last.parse().unwrap(), step: step.parse().unwrap() }
+        IndexRange {
+            first: first.parse().unwrap(),
+            last: last.parse().unwrap(),
+            step: step.parse().unwrap(),
+        }
     };
     text.split(',').map(span).collect()
 }
 
 /// `250ms`, `3s`, `5m`, `2h`.
 pub fn milliseconds(text: &str) -> u64 {
-    let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or_else(|| panic!("no unit: {text}"));
+    let digits = text
+        .find(|letter: char| !letter.is_ascii_digit())
+        .unwrap_or_else(|| panic!("no unit: {text}"));
     let (amount, unit) = text.split_at(digits);
     let factor = match unit {
         "ms" => 1,

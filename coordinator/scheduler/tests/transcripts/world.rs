@@ -9,11 +9,14 @@ use bytes::Bytes;
 use proto::{
     internal::{AssignPublications, Command, Entry, GrantTasks, Preempt, WorkerReport, command},
     v1::{
-        AttemptKey, Capacity, Cause, Destination, Ended, License, Manifest, ManifestEntry, NodeReady,
-        PublicationFailed, Published, QueueUse, Report, ReportItem, Returned, Started, report_item::Item,
+        AttemptKey, Capacity, Cause, Destination, Ended, License, Manifest, ManifestEntry,
+        NodeReady, PublicationFailed, Published, QueueUse, Report, ReportItem, Returned, Started,
+        report_item::Item,
     },
 };
-use scheduler::{Archive, Cursor, Detail, Event, HighestIds, Holdings, Notice, Pool, State, UnsentEnd, plan};
+use scheduler::{
+    Archive, Cursor, Detail, Event, HighestIds, Holdings, Notice, Pool, State, UnsentEnd, plan,
+};
 
 use crate::{
     commands, definitions,
@@ -62,24 +65,35 @@ impl World {
         }
         let command = match line.verb() {
             "plan" => self.plan(&line),
-            "ready" | "start" | "end" | "return" | "published" | "publish-failed" => Some(self.report(&line)),
+            "ready" | "start" | "end" | "return" | "published" | "publish-failed" => {
+                Some(self.report(&line))
+            }
             "history" if text == "history" => None,
             "restore" => {
-                self.state.reset_for_new_grid(EPOCH_MS + time_ms as i64, HighestIds::default());
+                self.state
+                    .reset_for_new_grid(EPOCH_MS + time_ms as i64, HighestIds::default());
                 None
             }
-            _ => schedules::command(text, &self.state).or_else(|| commands::read(text, &self.state)),
+            _ => {
+                schedules::command(text, &self.state).or_else(|| commands::read(text, &self.state))
+            }
         };
         let result = match command {
             Some(command) => self.apply(command),
             None => self.read(&line),
         };
-        self.state.check().unwrap_or_else(|violation| panic!("{text}: {violation}"));
+        self.state
+            .check()
+            .unwrap_or_else(|violation| panic!("{text}: {violation}"));
         if self.swapped {
             let pieces: Vec<Bytes> = self.state.encode().collect();
             let swapped = State::decode(pieces.clone()).unwrap();
             assert_eq!(swapped.memory(), self.state.memory());
-            assert_eq!(swapped.encode().collect::<Vec<_>>(), pieces, "{text}: encoding is canonical");
+            assert_eq!(
+                swapped.encode().collect::<Vec<_>>(),
+                pieces,
+                "{text}: encoding is canonical"
+            );
             self.state = swapped;
         }
         result
@@ -87,19 +101,36 @@ impl World {
 
     fn apply(&mut self, command: command::Command) -> String {
         self.index += 1;
-        let commands = vec![Command { command: Some(command) }];
+        let commands = vec![Command {
+            command: Some(command),
+        }];
         let admitted = self.state.check_command(&commands[0]);
         let answered = self.state.answered(&commands[0]);
         let wall_ms = EPOCH_MS + self.time_ms as i64 + self.ahead_ms;
-        let entry = Entry { proposer: 1, sequence: self.index, time_ms: self.time_ms, wall_ms, commands };
+        let entry = Entry {
+            proposer: 1,
+            sequence: self.index,
+            time_ms: self.time_ms,
+            wall_ms,
+            commands,
+        };
         let applied = self.state.apply(self.index, &entry);
-        assert_eq!(admitted.err().as_ref(), applied.outcomes[0].as_ref().err(), "check_command says what apply does");
+        assert_eq!(
+            admitted.err().as_ref(),
+            applied.outcomes[0].as_ref().err(),
+            "check_command says what apply does"
+        );
         if let Some(answered) = answered {
-            assert_eq!(Ok(answered), applied.outcomes[0], "a repeat gets the first answer");
+            assert_eq!(
+                Ok(answered),
+                applied.outcomes[0],
+                "a repeat gets the first answer"
+            );
         }
         for event in &applied.events {
             if let Event::SegmentCut { number, data, .. } = event {
-                self.archives.push(Arc::new(Archive::read(*number, data).unwrap()));
+                self.archives
+                    .push(Arc::new(Archive::read(*number, data).unwrap()));
             }
         }
         render::applied(&applied)
@@ -126,7 +157,9 @@ impl World {
         }
         if !planned.publications.is_empty() {
             let assignments = planned.publications;
-            return Some(command::Command::AssignPublications(AssignPublications { assignments }));
+            return Some(command::Command::AssignPublications(AssignPublications {
+                assignments,
+            }));
         }
         let runs = planned.grants;
         (!runs.is_empty()).then_some(command::Command::GrantTasks(GrantTasks { runs }))
@@ -142,14 +175,23 @@ impl World {
         let item = match line.verb() {
             "start" => Item::Started(Started {
                 start_time_ms: now,
-                image_digest: if line.flag("image") { vec![0xab_u8; 32] } else { Vec::new() }.into(),
+                image_digest: if line.flag("image") {
+                    vec![0xab_u8; 32]
+                } else {
+                    Vec::new()
+                }
+                .into(),
             }),
             "ready" => Item::Ready(NodeReady {
-                address: line.get("address").map_or_else(|| format!("10.0.0.{session}"), str::to_owned),
+                address: line
+                    .get("address")
+                    .map_or_else(|| format!("10.0.0.{session}"), str::to_owned),
                 port: line.number("port").unwrap_or(20_000) as u32,
             }),
             "return" => Item::Returned(Returned {}),
-            "published" => Item::Published(Published { etags: vec!["etag".to_owned()] }),
+            "published" => Item::Published(Published {
+                etags: vec!["etag".to_owned()],
+            }),
             "publish-failed" => Item::PublicationFailed(PublicationFailed { detail, retryable }),
             _ => {
                 let run_ms = line.get("run").map_or(1000, milliseconds);
@@ -177,53 +219,106 @@ impl World {
             Some(tasks) => {
                 let attempt = line.number("attempt").unwrap_or(1) as u32;
                 let job_id = line.number("job").unwrap();
-                let ordinals = positions(tasks).into_iter().flat_map(|run| run.first..run.first + run.count);
-                ordinals.map(|ordinal| AttemptKey { job_id, ordinal, attempt }).collect()
+                let ordinals = positions(tasks)
+                    .into_iter()
+                    .flat_map(|run| run.first..run.first + run.count);
+                ordinals
+                    .map(|ordinal| AttemptKey {
+                        job_id,
+                        ordinal,
+                        attempt,
+                    })
+                    .collect()
             }
         };
-        self.sequences.insert(session, (sequence + keys.len() as u64 - 1).max(next - 1));
-        let items = keys.into_iter().map(|key| ReportItem { attempt: Some(key), item: Some(item.clone()) }).collect();
-        let report = Some(Report { first_sequence: sequence, items });
+        self.sequences
+            .insert(session, (sequence + keys.len() as u64 - 1).max(next - 1));
+        let items = keys
+            .into_iter()
+            .map(|key| ReportItem {
+                attempt: Some(key),
+                item: Some(item.clone()),
+            })
+            .collect();
+        let report = Some(Report {
+            first_sequence: sequence,
+            items,
+        });
         command::Command::WorkerReport(WorkerReport { session, report })
     }
 
     fn read(&self, line: &Line<'_>) -> String {
         let pools = [Pool {
             name: "local".to_owned(),
-            largest: Capacity { cpu_milli: 4000, memory_mib: 8192, gpus: 0, scratch_gib: 100 },
+            largest: Capacity {
+                cpu_milli: 4000,
+                memory_mib: 8192,
+                gpus: 0,
+                scratch_gib: 100,
+            },
         }];
         let job = line.number("job").unwrap_or_default();
         let ordinal = line.number("at").map(|ordinal| ordinal as u32);
         // Reads see the jobs in the history too, with all segments loaded.
-        let state = self.state.with_archives(&self.archives, Detail::Tasks).unwrap();
+        let state = self
+            .state
+            .with_archives(&self.archives, Detail::Tasks)
+            .unwrap();
         match line.verb() {
             "history" => {
                 let (keep_ms, keep_jobs) = state.kept_jobs();
-                let (moved, cut, settled) = (state.moved_jobs(), state.segments().len(), state.settled_segments());
-                format!("keep={keep_ms} ms jobs={keep_jobs} moved={moved} cut={cut} settled={settled}")
+                let (moved, cut, settled) = (
+                    state.moved_jobs(),
+                    state.segments().len(),
+                    state.settled_segments(),
+                );
+                format!(
+                    "keep={keep_ms} ms jobs={keep_jobs} moved={moved} cut={cut} settled={settled}"
+                )
             }
             "owners" => {
                 let one = |(name, held): (&str, Holdings)| {
-                    let Holdings { jobs, tasks, job_bytes, blob_bytes, streams, .. } = held;
-                    format!("{name} jobs={jobs} tasks={tasks} bytes={job_bytes} blobs={blob_bytes} streams={streams}")
+                    let Holdings {
+                        jobs,
+                        tasks,
+                        job_bytes,
+                        blob_bytes,
+                        streams,
+                        ..
+                    } = held;
+                    format!(
+                        "{name} jobs={jobs} tasks={tasks} bytes={job_bytes} blobs={blob_bytes} streams={streams}"
+                    )
                 };
                 let owners: Vec<String> = state.owners().map(one).collect();
-                if owners.is_empty() { "none".to_owned() } else { owners.join("; ") }
+                if owners.is_empty() {
+                    "none".to_owned()
+                } else {
+                    owners.join("; ")
+                }
             }
             "age" => {
                 let created = state.job(job).and_then(|job| job.create_time).unwrap();
-                format!("created {} s after the epoch", created.seconds - EPOCH_MS / 1_000)
+                format!(
+                    "created {} s after the epoch",
+                    created.seconds - EPOCH_MS / 1_000
+                )
             }
             "where" => format!("{:?}", state.gone(job)),
             "plan" => "nothing".to_owned(),
-            "show" => state.job(job).map_or_else(|| "not found".to_owned(), |job| render::job(&job)),
+            "show" => state
+                .job(job)
+                .map_or_else(|| "not found".to_owned(), |job| render::job(&job)),
             "task" => {
                 let task = state.task(job, ordinal.unwrap_or(0), line.flag("attempts"));
                 task.map_or_else(|| "not found".to_owned(), |task| render::task(&task))
             }
             "explain" => {
                 let explained = state.explain(job, ordinal, &pools);
-                explained.map_or_else(|| "not found".to_owned(), |explained| render::explanation(&explained))
+                explained.map_or_else(
+                    || "not found".to_owned(),
+                    |explained| render::explanation(&explained),
+                )
             }
             "feasible" => {
                 let asked = commands::resources(&line.without(&["feasible"]));
@@ -236,10 +331,23 @@ impl World {
             }
             "uses" => {
                 let one = |one: QueueUse| {
-                    let QueueUse { owner, queued, running, cpu_milli, memory_mib, .. } = one;
-                    format!("{owner} queued={queued} running={running} cpu={cpu_milli} mem={memory_mib}")
+                    let QueueUse {
+                        owner,
+                        queued,
+                        running,
+                        cpu_milli,
+                        memory_mib,
+                        ..
+                    } = one;
+                    format!(
+                        "{owner} queued={queued} running={running} cpu={cpu_milli} mem={memory_mib}"
+                    )
                 };
-                state.uses_of(line.get("name").unwrap_or("default")).map(one).collect::<Vec<_>>().join("; ")
+                state
+                    .uses_of(line.get("name").unwrap_or("default"))
+                    .map(one)
+                    .collect::<Vec<_>>()
+                    .join("; ")
             }
             "licenses" => {
                 let one = |one: License| format!("{} {} of {}", one.name, one.used, one.total);
@@ -248,14 +356,26 @@ impl World {
             "access" => {
                 let tokens = render::list(state.tokens().iter().map(render::token), ", ");
                 let roles = render::list(state.roles().iter().map(render::role), ", ");
-                let revoked = render::list(state.revoked().into_iter().map(|one| one.subject), ", ");
+                let revoked =
+                    render::list(state.revoked().into_iter().map(|one| one.subject), ", ");
                 format!("tokens: {tokens}; roles: {roles}; revoked: {revoked}")
             }
             "useful" => {
                 let heard = state.sessions().map(|session| session.id).collect();
-                let (pool, group) = (line.get("pool").unwrap_or_default(), line.get("group").unwrap_or_default());
-                let useful =
-                    state.demand(&heard, &[], pool, group, line.number("most").unwrap_or(9) as u32).machines.len();
+                let (pool, group) = (
+                    line.get("pool").unwrap_or_default(),
+                    line.get("group").unwrap_or_default(),
+                );
+                let useful = state
+                    .demand(
+                        &heard,
+                        &[],
+                        pool,
+                        group,
+                        line.number("most").unwrap_or(9) as u32,
+                    )
+                    .machines
+                    .len();
                 format!(
                     "{useful} machines, work for {} ms of one",
                     state.work_for_a_machine(pool, group, state.time_ms()).1
@@ -263,25 +383,47 @@ impl World {
             }
             "pools" => {
                 let pool = state.pool(line.get("name").unwrap_or_default());
-                let Some(proto::v1::Pool { min, max, desired, present, starting, draining, .. }) = pool else {
+                let Some(proto::v1::Pool {
+                    min,
+                    max,
+                    desired,
+                    present,
+                    starting,
+                    draining,
+                    ..
+                }) = pool
+                else {
                     return "not found".to_owned();
                 };
-                format!("{min}..{max}: {desired} desired, {present} present, {starting} starting, {draining} draining")
+                format!(
+                    "{min}..{max}: {desired} desired, {present} present, {starting} starting, {draining} draining"
+                )
             }
             "reserved" => {
                 let all: Vec<String> = state
                     .reservations()
                     .iter()
-                    .map(|kept| format!("sessions {:?} in zone `{}` for job {}", kept.sessions, kept.zone, kept.job_id))
+                    .map(|kept| {
+                        format!(
+                            "sessions {:?} in zone `{}` for job {}",
+                            kept.sessions, kept.zone, kept.job_id
+                        )
+                    })
                     .collect();
-                if all.is_empty() { "none".to_owned() } else { all.join("; ") }
+                if all.is_empty() {
+                    "none".to_owned()
+                } else {
+                    all.join("; ")
+                }
             }
             "peers" => match state.start_of_node(&line.attempt()) {
                 Some(start) => format!("{} port {}", start.addresses.join(","), start.port),
                 None => "none".to_owned(),
             },
             "secrets" => render::list(state.secrets().iter().map(render::secret), ", "),
-            "instructions" => render::instructions(&state.instructions_of(line.number("session").unwrap())),
+            "instructions" => {
+                render::instructions(&state.instructions_of(line.number("session").unwrap()))
+            }
             "logs" => {
                 let attempt = line.number("attempt").unwrap_or(0) as u32;
                 format!("{:?}", state.logs(job, ordinal.unwrap_or(0), attempt))
@@ -289,35 +431,72 @@ impl World {
             "outputs" => render::published(state.published(job, ordinal.unwrap_or(0))),
             "unsent" => {
                 let name = line.get("destination").unwrap_or("events");
-                let outbox = state.outbox(Destination::ALL.into_iter().find(|one| one.name() == name).unwrap());
+                let outbox = state.outbox(
+                    Destination::ALL
+                        .into_iter()
+                        .find(|one| one.name() == name)
+                        .unwrap(),
+                );
                 let ends = outbox.since(0).map(|(position, notice)| match notice {
-                    Notice::End(UnsentEnd { job, task: Some(task) }) => format!("{position}: task {job}/{task}"),
+                    Notice::End(UnsentEnd {
+                        job,
+                        task: Some(task),
+                    }) => format!("{position}: task {job}/{task}"),
                     Notice::End(UnsentEnd { job, task: None }) => format!("{position}: job {job}"),
-                    Notice::Slot { schedule, run } => format!("{position}: run {run} of schedule {schedule}"),
+                    Notice::Slot { schedule, run } => {
+                        format!("{position}: run {run} of schedule {schedule}")
+                    }
                 });
                 format!("[{}]", ends.collect::<Vec<_>>().join(", "))
             }
-            "webhook" => format!("{:?}", state.webhook_status(job).map(|status| (status.state(), status.detail))),
+            "webhook" => format!(
+                "{:?}",
+                state
+                    .webhook_status(job)
+                    .map(|status| (status.state(), status.detail))
+            ),
             "runs" => schedules::runs(&state, line),
             "restore" => "ok".to_owned(),
             "wake" => {
                 let heard = state.sessions().map(|session| session.id).collect();
-                format!("{:?}", plan(&state, &heard, &Cursor::default(), usize::MAX).wake_ms)
+                format!(
+                    "{:?}",
+                    plan(&state, &heard, &Cursor::default(), usize::MAX).wake_ms
+                )
             }
             "dry-run" => {
-                let plan = state.plan_job(&commands::submission(&line.without(&["dry-run"]).join(" ")), &pools);
+                let plan = state.plan_job(
+                    &commands::submission(&line.without(&["dry-run"]).join(" ")),
+                    &pools,
+                );
                 let reasons = render::list(plan.reasons.into_iter().map(|one| one.detail), "; ");
-                format!("{} start, {} victims: {reasons}", plan.tasks_startable_now, plan.victims)
+                format!(
+                    "{} start, {} victims: {reasons}",
+                    plan.tasks_startable_now, plan.victims
+                )
             }
             "losses" => {
-                let (queue, job) = (state.queue(line.get("name").unwrap()).unwrap(), state.job(job).unwrap());
-                let words = |evictions: u64, seconds: f64| format!("{evictions} evictions, {seconds} s");
+                let (queue, job) = (
+                    state.queue(line.get("name").unwrap()).unwrap(),
+                    state.job(job).unwrap(),
+                );
+                let words =
+                    |evictions: u64, seconds: f64| format!("{evictions} evictions, {seconds} s");
                 let queue = words(queue.evictions, queue.lost_cpu_seconds);
-                format!("queue: {queue}; job: {}", words(job.evictions, job.lost_cpu_seconds))
+                format!(
+                    "queue: {queue}; job: {}",
+                    words(job.evictions, job.lost_cpu_seconds)
+                )
             }
             "meter" => format!("{:?}", state.next_metering_ms()),
             "budgets" => render::list(state.budgets().iter().map(render::budget), "; "),
-            "warnings" => render::list(state.budget_warnings("ann", "").into_iter().map(|budget| budget.name), ", "),
+            "warnings" => render::list(
+                state
+                    .budget_warnings("ann", "")
+                    .into_iter()
+                    .map(|budget| budget.name),
+                ", ",
+            ),
             "definitions" => definitions::page(&state, line),
             "timer" => format!("{:?}", state.next_timer_ms()),
             verb => panic!("unknown verb: {verb}"),
@@ -343,6 +522,14 @@ fn manifest(keys: &str) -> Manifest {
         part_etags: vec!["part".to_owned()],
         ..ManifestEntry::default()
     };
-    let entries: Vec<_> = keys.split(',').filter(|key| !key.is_empty()).map(entry).collect();
-    Manifest { entry_count: entries.len() as u32, entries, ..Manifest::default() }
+    let entries: Vec<_> = keys
+        .split(',')
+        .filter(|key| !key.is_empty())
+        .map(entry)
+        .collect();
+    Manifest {
+        entry_count: entries.len() as u32,
+        entries,
+        ..Manifest::default()
+    }
 }

@@ -28,7 +28,10 @@ pub struct AccountingLoader {
 impl AccountingLoader {
     pub fn new(front: Frontend) -> Self {
         let config = &front.member().config;
-        let database = config.accounting.as_ref().map(|settings| Mutex::new(Database::new(config, settings)));
+        let database = config
+            .accounting
+            .as_ref()
+            .map(|settings| Mutex::new(Database::new(config, settings)));
         Self { front, database }
     }
 
@@ -40,23 +43,46 @@ impl AccountingLoader {
     ) -> Result<LoadAccountingResponse, Status> {
         self.front.check_admin(extensions, "LoadAccounting").await?;
         // A linearizable read fails on a coordinator that is cut off, whose state would lack jobs.
-        self.front.unary(extensions, call_request::Request::GetHistory(GetHistoryRequest {})).await?;
+        self.front
+            .unary(
+                extensions,
+                call_request::Request::GetHistory(GetHistoryRequest {}),
+            )
+            .await?;
         let loaded = self.write_page(page).await;
         if page == LoadAccountingRequest::default() {
-            self.front.audit(extensions, "LoadAccounting", "", loaded.as_ref().err());
+            self.front
+                .audit(extensions, "LoadAccounting", "", loaded.as_ref().err());
         }
         loaded
     }
 
-    async fn write_page(&self, page: LoadAccountingRequest) -> Result<LoadAccountingResponse, Status> {
+    async fn write_page(
+        &self,
+        page: LoadAccountingRequest,
+    ) -> Result<LoadAccountingResponse, Status> {
         let running = self.front.member().running()?;
-        let mut database = self.database.as_ref().ok_or_else(|| self.not_configured())?.lock().await;
+        let mut database = self
+            .database
+            .as_ref()
+            .ok_or_else(|| self.not_configured())?
+            .lock()
+            .await;
         let read = outbox::ended_page(running.core.inbox(), page, database.has_tasks()).await;
         let (ends, next) = read.map_err(|error| failed(Code::Unavailable, &error.to_string()))?;
         let written = timeout(WRITE_TIMEOUT, database.write(running.cluster_id(), &ends)).await;
-        let written = written.unwrap_or(Err(DatabaseError::Timeout(WRITE_TIMEOUT))).map_err(|error| {
-            failed(if error.is_transient() { Code::Unavailable } else { Code::FailedPrecondition }, &error.to_string())
-        })?;
+        let written = written
+            .unwrap_or(Err(DatabaseError::Timeout(WRITE_TIMEOUT)))
+            .map_err(|error| {
+                failed(
+                    if error.is_transient() {
+                        Code::Unavailable
+                    } else {
+                        Code::FailedPrecondition
+                    },
+                    &error.to_string(),
+                )
+            })?;
         Ok(LoadAccountingResponse {
             jobs: written.jobs,
             tasks: written.tasks,
@@ -67,9 +93,18 @@ impl AccountingLoader {
     }
 
     fn not_configured(&self) -> Status {
-        let message = format!("coordinator {} has no accounting database", self.front.member().config.name);
+        let message = format!(
+            "coordinator {} has no accounting database",
+            self.front.member().config.name
+        );
         let hint = "set `accounting` in the configuration of all coordinators, and restart them";
-        status::refused(Code::FailedPrecondition, ErrorReason::NoAccounting, &message, hint, "")
+        status::refused(
+            Code::FailedPrecondition,
+            ErrorReason::NoAccounting,
+            &message,
+            hint,
+            "",
+        )
     }
 }
 

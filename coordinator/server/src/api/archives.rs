@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use proto::{
     ErrorReason,
-    internal::{FindArchiveRequest, FindArchiveResponse, PinArchiveRequest, call_request, call_response},
+    internal::{
+        FindArchiveRequest, FindArchiveResponse, PinArchiveRequest, call_request, call_response,
+    },
     v1::{UploadArchiveRequest, UploadArchiveResponse, upload_archive_response::Part},
 };
 use tonic::{Code, Extensions, Request, Response, Status};
@@ -35,16 +37,26 @@ impl Frontend {
     ) -> Result<Response<UploadArchiveResponse>, Status> {
         let (_, extensions, asked) = request.into_parts();
         if asked.upload_id.len() > MAX_UPLOAD_ID_BYTES {
-            return Err(status::invalid("upload_id", "it is too long", "pass the id from the previous answer"));
+            return Err(status::invalid(
+                "upload_id",
+                "it is too long",
+                "pass the id from the previous answer",
+            ));
         }
-        let find =
-            call_request::Request::FindArchive(FindArchiveRequest { hash: asked.hash.clone(), size: asked.size });
-        let call_response::Response::FindArchive(found) = self.unary(&extensions, find).await? else {
+        let find = call_request::Request::FindArchive(FindArchiveRequest {
+            hash: asked.hash.clone(),
+            size: asked.size,
+        });
+        let call_response::Response::FindArchive(found) = self.unary(&extensions, find).await?
+        else {
             return Err(status::internal("an answer of another kind"));
         };
         let answer = match asked.upload_id.is_empty() || asked.dry_run {
             true => self.begin_upload(&extensions, &asked, &found).await?,
-            false => self.continue_upload(&extensions, &asked, &found.key).await?,
+            false => {
+                self.continue_upload(&extensions, &asked, &found.key)
+                    .await?
+            }
         };
         Ok(Response::new(answer))
     }
@@ -68,10 +80,13 @@ impl Frontend {
             }
         }
         if asked.dry_run {
-            return quota::check(bucket, key, quota_gib).await.map(|_| UploadArchiveResponse::default());
+            return quota::check(bucket, key, quota_gib)
+                .await
+                .map(|_| UploadArchiveResponse::default());
         }
         let upload_id = quota::begin_upload(bucket, key, quota_gib).await?;
-        self.next_parts(key, upload_id, layout(asked.size).collect()).await
+        self.next_parts(key, upload_id, layout(asked.size).collect())
+            .await
     }
 
     async fn continue_upload(
@@ -83,8 +98,14 @@ impl Frontend {
         let (bucket, upload_id) = (&self.member.bucket, &asked.upload_id);
         let completed = match bucket.parts(key, upload_id).await {
             Ok(mut parts) => {
-                let has = |number, size| parts.iter().any(|part| (part.number, part.size) == (number, size));
-                let missing: Vec<_> = layout(asked.size).filter(|(number, part)| !has(*number, part.size)).collect();
+                let has = |number, size| {
+                    parts
+                        .iter()
+                        .any(|part| (part.number, part.size) == (number, size))
+                };
+                let missing: Vec<_> = layout(asked.size)
+                    .filter(|(number, part)| !has(*number, part.size))
+                    .collect();
                 if !missing.is_empty() {
                     return self.next_parts(key, upload_id.clone(), missing).await;
                 }
@@ -116,15 +137,35 @@ impl Frontend {
     ) -> Result<UploadArchiveResponse, Status> {
         let mut parts = Vec::new();
         for (number, part) in missing.into_iter().take(URLS) {
-            let url = self.member.bucket.presign_part((key, &upload_id), number, part.size, URL_LIFETIME).await;
-            parts.push(Part { url: url.map_err(store_error)?, ..part });
+            let url = self
+                .member
+                .bucket
+                .presign_part((key, &upload_id), number, part.size, URL_LIFETIME)
+                .await;
+            parts.push(Part {
+                url: url.map_err(store_error)?,
+                ..part
+            });
         }
-        Ok(UploadArchiveResponse { stored: false, upload_id, parts })
+        Ok(UploadArchiveResponse {
+            stored: false,
+            upload_id,
+            parts,
+        })
     }
 
-    async fn pin(&self, extensions: &Extensions, asked: &UploadArchiveRequest) -> Result<(), Status> {
-        let pin = PinArchiveRequest { hash: asked.hash.clone(), size: asked.size };
-        self.unary(extensions, call_request::Request::PinArchive(pin)).await.map(drop)
+    async fn pin(
+        &self,
+        extensions: &Extensions,
+        asked: &UploadArchiveRequest,
+    ) -> Result<(), Status> {
+        let pin = PinArchiveRequest {
+            hash: asked.hash.clone(),
+            size: asked.size,
+        };
+        self.unary(extensions, call_request::Request::PinArchive(pin))
+            .await
+            .map(drop)
     }
 }
 
@@ -132,24 +173,42 @@ impl Frontend {
 fn layout(size: u64) -> impl Iterator<Item = (i32, Part)> {
     let part_bytes = PART_BYTES.max(size.div_ceil(MAX_PARTS));
     let offsets = (0..size.div_ceil(part_bytes)).map(move |index| index * part_bytes);
-    (1..).zip(offsets.map(move |offset| Part { offset, size: part_bytes.min(size - offset), url: String::new() }))
+    (1..).zip(offsets.map(move |offset| Part {
+        offset,
+        size: part_bytes.min(size - offset),
+        url: String::new(),
+    }))
 }
 
 fn stored() -> UploadArchiveResponse {
-    UploadArchiveResponse { stored: true, ..UploadArchiveResponse::default() }
+    UploadArchiveResponse {
+        stored: true,
+        ..UploadArchiveResponse::default()
+    }
 }
 
 fn upload_not_found() -> Status {
-    let message =
-        "the upload was aborted: it took more than two days, or a newer upload needed its share of your quota";
-    status::refused(Code::NotFound, ErrorReason::UploadNotFound, message, "submit the job again", "")
+    let message = "the upload was aborted: it took more than two days, or a newer upload needed its share of your quota";
+    status::refused(
+        Code::NotFound,
+        ErrorReason::UploadNotFound,
+        message,
+        "submit the job again",
+        "",
+    )
 }
 
 /// The SDK has retried already, so clients must not. The error itself is only logged: it may name the grid's role.
 fn store_error(trouble: BucketError) -> Status {
     tracing::warn!(%trouble, "can't store an archive");
     let hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
-    status::refused(Code::Internal, ErrorReason::ArchiveStore, "the coordinator can't store archives on S3", hint, "")
+    status::refused(
+        Code::Internal,
+        ErrorReason::ArchiveStore,
+        "the coordinator can't store archives on S3",
+        hint,
+        "",
+    )
 }
 
 #[cfg(test)]
@@ -158,10 +217,17 @@ mod tests {
 
     #[test]
     fn parts_cover_an_archive_of_any_size() {
-        for (size, count) in [(1, 1), (PART_BYTES, 1), (PART_BYTES + 1, 2), (proto::limits::ARCHIVE_BYTES, 1_000)] {
+        for (size, count) in [
+            (1, 1),
+            (PART_BYTES, 1),
+            (PART_BYTES + 1, 2),
+            (proto::limits::ARCHIVE_BYTES, 1_000),
+        ] {
             let parts: Vec<(i32, Part)> = layout(size).collect();
             assert_eq!((parts.len(), parts[count - 1].0), (count, count as i32));
-            let end = parts.iter().try_fold(0, |end, (_, part)| (part.offset == end).then_some(end + part.size));
+            let end = parts.iter().try_fold(0, |end, (_, part)| {
+                (part.offset == end).then_some(end + part.size)
+            });
             assert_eq!(end, Some(size));
         }
     }

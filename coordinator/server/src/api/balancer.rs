@@ -11,11 +11,17 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Takes the header of the PROXY protocol off a new connection from one of `balancers`, and returns the caller that it
 /// names. Without a header the caller is `peer`. From elsewhere nothing is read, so that a forged header fails as garbage
 /// in the protocol that follows.
-pub async fn caller(stream: &mut TcpStream, peer: SocketAddr, balancers: &[Subnet]) -> io::Result<SocketAddr> {
+pub async fn caller(
+    stream: &mut TcpStream,
+    peer: SocketAddr,
+    balancers: &[Subnet],
+) -> io::Result<SocketAddr> {
     if !balancers.iter().any(|subnet| subnet.contains(peer.ip())) {
         return Ok(peer);
     }
-    Ok(timeout(HEADER_TIMEOUT, read_header(stream)).await??.unwrap_or(peer))
+    Ok(timeout(HEADER_TIMEOUT, read_header(stream))
+        .await??
+        .unwrap_or(peer))
 }
 
 async fn read_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {

@@ -50,7 +50,11 @@ pub enum Sink {
     /// The caller is connected here.
     Caller(AnswerSender),
     /// The caller is connected to another coordinator, which knows the call by this number.
-    Relay { call: u64, calls: Arc<RelayedCalls>, down: ReplyChannel },
+    Relay {
+        call: u64,
+        calls: Arc<RelayedCalls>,
+        down: ReplyChannel,
+    },
 }
 
 /// The sending end for a caller that is connected to this process.
@@ -90,13 +94,18 @@ impl Sink {
                 }
                 let frame = match delivery {
                     Delivery::Message(response) => {
-                        relay_down::Frame::Response(proto::internal::CallResponse { response: Some(*response) })
+                        relay_down::Frame::Response(proto::internal::CallResponse {
+                            response: Some(*response),
+                        })
                     }
-                    Delivery::End(refusal) => {
-                        relay_down::Frame::Finish(Finish { refusal: refusal.map(|boxed| *boxed) })
-                    }
+                    Delivery::End(refusal) => relay_down::Frame::Finish(Finish {
+                        refusal: refusal.map(|boxed| *boxed),
+                    }),
                 };
-                down.send(RelayDown { call: *call, frame: Some(frame) })
+                down.send(RelayDown {
+                    call: *call,
+                    frame: Some(frame),
+                })
             }
         }
     }
@@ -105,7 +114,8 @@ impl Sink {
 impl AnswerBacklog {
     fn add(&self, bytes: usize, most: usize) -> bool {
         let before = self.bytes.load(Ordering::Relaxed);
-        let room = bytes == 0 || ((before == 0 || before + bytes <= most) && self.account.take(bytes));
+        let room =
+            bytes == 0 || ((before == 0 || before + bytes <= most) && self.account.take(bytes));
         if room {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
@@ -126,7 +136,9 @@ impl Drop for AnswerBacklog {
 
 /// The bytes that a message is charged, and the limit for its kind. Unary answers don't queue up and count as 0.
 fn weigh(delivery: &Delivery) -> (usize, usize) {
-    let Delivery::Message(response) = delivery else { return (0, WAITING_BYTES) };
+    let Delivery::Message(response) = delivery else {
+        return (0, WAITING_BYTES);
+    };
     match &**response {
         Response::WatchJobs(message) => (message.encoded_len(), WAITING_BYTES),
         Response::ReadLogs(message) => (message.data.len(), WAITING_BYTES),
@@ -147,7 +159,11 @@ pub struct CoreHandle {
 impl CoreHandle {
     /// A handle on the core thread that drains `inbox` and shares `duty`.
     pub fn new(inbox: Arc<Inbox>, duty: Arc<CoreActivity>) -> Self {
-        Self { inbox, duty, next: Arc::new(AtomicU64::new(1)) }
+        Self {
+            inbox,
+            duty,
+            next: Arc::new(AtomicU64::new(1)),
+        }
     }
 
     /// The inbox itself.
@@ -166,14 +182,27 @@ impl CoreHandle {
     }
 
     /// Opens a call whose answers go to `sink`; refused when too many wait, or when it held a coordinator up before.
-    pub fn open(&self, caller: Caller, request: call_request::Request, sink: Sink) -> Result<(CallId, Lane), Refusal> {
+    pub fn open(
+        &self,
+        caller: Caller,
+        request: call_request::Request,
+        sink: Sink,
+    ) -> Result<(CallId, Lane), Refusal> {
         let asked = RequestRecord::new(&caller, &request);
         self.duty.culprits.check(&asked)?;
         let call = CallId(self.next.fetch_add(1, Ordering::Relaxed));
         let lane = Lane::of(&request);
         let bytes = asked.size + 256;
         self.duty.calls.insert(call, sink, asked);
-        let opened = self.inbox.offer(lane, Message::Input(Input::Open { call, caller, request }), bytes);
+        let opened = self.inbox.offer(
+            lane,
+            Message::Input(Input::Open {
+                call,
+                caller,
+                request,
+            }),
+            bytes,
+        );
         opened.map(|()| (call, lane)).map_err(|_| {
             self.duty.calls.remove(call);
             overloaded()
@@ -181,9 +210,17 @@ impl CoreHandle {
     }
 
     /// Forwards the next message of a stream of submits; returns the message if the queue is full.
-    pub fn stream(&self, call: CallId, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
+    pub fn stream(
+        &self,
+        call: CallId,
+        message: StreamJobsRequest,
+    ) -> Result<(), Box<StreamJobsRequest>> {
         let bytes = message.encoded_len() + 64;
-        match self.inbox.offer_or_return(Lane::Clients, Message::Input(Input::Stream { call, message }), bytes) {
+        match self.inbox.offer_or_return(
+            Lane::Clients,
+            Message::Input(Input::Stream { call, message }),
+            bytes,
+        ) {
             Ok(()) => Ok(()),
             Err(Message::Input(Input::Stream { message, .. })) => Err(Box::new(message)),
             Err(_) => unreachable!("what is given back is what was offered"),
@@ -193,7 +230,11 @@ impl CoreHandle {
     /// A worker's next message.
     pub fn worker(&self, call: CallId, message: WorkerMessage) -> Result<(), LaneFullError> {
         let bytes = message.encoded_len() + 64;
-        self.inbox.offer(Lane::Workers, Message::Input(Input::Worker { call, message }), bytes)
+        self.inbox.offer(
+            Lane::Workers,
+            Message::Input(Input::Worker { call, message }),
+            bytes,
+        )
     }
 }
 
@@ -271,7 +312,11 @@ const _: () = assert!(ACK_BATCH_MESSAGES < coordinator_core::limits::MAX_UNREAD_
 #[derive(Clone)]
 pub enum LeaderRoute {
     /// This process leads.
-    Own { core: CoreHandle, call: CallId, lane: Lane },
+    Own {
+        core: CoreHandle,
+        call: CallId,
+        lane: Lane,
+    },
     /// Another coordinator leads, and the call is relayed to it.
     Relayed { link: Arc<Link>, call: u64 },
 }
@@ -281,13 +326,29 @@ impl Call {
     pub fn channel(account: &Arc<Account>) -> (AnswerSender, AnswerReceiver) {
         let (sender, receiver) = mpsc::channel(WAITING_ANSWERS);
         let account = Arc::clone(account);
-        let waiting = Arc::new(AnswerBacklog { account, bytes: AtomicUsize::new(0), cut: AtomicBool::new(false) });
-        (AnswerSender { sender, waiting: Arc::clone(&waiting) }, AnswerReceiver { receiver, waiting })
+        let waiting = Arc::new(AnswerBacklog {
+            account,
+            bytes: AtomicUsize::new(0),
+            cut: AtomicBool::new(false),
+        });
+        (
+            AnswerSender {
+                sender,
+                waiting: Arc::clone(&waiting),
+            },
+            AnswerReceiver { receiver, waiting },
+        )
     }
 
     /// The caller's end of a call that was opened.
     pub fn new(answers: AnswerReceiver, way: LeaderRoute) -> Self {
-        Self { answers, way, ended: false, taken: 0, _open: None }
+        Self {
+            answers,
+            way,
+            ended: false,
+            taken: 0,
+            _open: None,
+        }
     }
 
     /// The next message; `None` once the call is over and went well.
@@ -309,7 +370,11 @@ impl Call {
             None => {
                 self.ended = true;
                 let cut = self.answers.waiting.cut.load(Ordering::Relaxed);
-                Some(Err(if cut { refusal::not_read() } else { leader_changed() }))
+                Some(Err(if cut {
+                    refusal::not_read()
+                } else {
+                    leader_changed()
+                }))
             }
         }
     }
@@ -322,7 +387,9 @@ impl Call {
         }
         let count = std::mem::take(&mut self.taken);
         match &self.way {
-            LeaderRoute::Own { core, call, lane } => core.inbox().follow(*lane, Input::Taken { call: *call, count }),
+            LeaderRoute::Own { core, call, lane } => core
+                .inbox()
+                .follow(*lane, Input::Taken { call: *call, count }),
             LeaderRoute::Relayed { link, call } => link.taken(*call, count),
         }
     }
@@ -355,7 +422,9 @@ impl LeaderRoute {
     /// The caller has gone.
     pub fn hang_up(&self) {
         match self {
-            LeaderRoute::Own { core, call, lane } => core.inbox().follow(*lane, Input::Hangup { call: *call }),
+            LeaderRoute::Own { core, call, lane } => {
+                core.inbox().follow(*lane, Input::Hangup { call: *call })
+            }
             LeaderRoute::Relayed { link, call } => link.hang_up(*call),
         }
     }

@@ -64,7 +64,9 @@ impl ClusterService for Cluster {
         // Without a leader, all members are compared at this member's newest digest.
         let index = mark.unwrap_or(own.digest_index);
         let members = running.members();
-        let members = members.iter().map(|member| member_status(&running, member, index, &own));
+        let members = members
+            .iter()
+            .map(|member| member_status(&running, member, index, &own));
         let mut members = join_all(members).await;
         let leadership = *running.leadership().borrow();
         for member in &mut members {
@@ -75,7 +77,9 @@ impl ClusterService for Cluster {
         }
         Ok(Response::new(ClusterStatus {
             cluster_id: running.cluster_id().to_owned(),
-            leader: leadership.leader.map_or_else(String::new, |leader| running.name_of(leader)),
+            leader: leadership
+                .leader
+                .map_or_else(String::new, |leader| running.name_of(leader)),
             term: leadership.term,
             members,
             answered_by: self.member.config.address.clone(),
@@ -87,31 +91,51 @@ impl ClusterService for Cluster {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
-        self.front.check_admin(&extensions, "TransferLeader").await?;
+        self.front
+            .check_admin(&extensions, "TransferLeader")
+            .await?;
         let target = request.member.clone();
         let moved = self.transfer(&extensions, request).await;
-        self.front.audit(&extensions, "TransferLeader", &target, moved.as_ref().err());
+        self.front
+            .audit(&extensions, "TransferLeader", &target, moved.as_ref().err());
         moved
     }
 
-    async fn get_member(&self, request: Request<GetMemberRequest>) -> Result<Response<Member>, Status> {
+    async fn get_member(
+        &self,
+        request: Request<GetMemberRequest>,
+    ) -> Result<Response<Member>, Status> {
         self.front.check_caller(request.extensions()).await?;
         Ok(Response::new(self.member.describe()))
     }
 
-    async fn bootstrap(&self, request: Request<BootstrapRequest>) -> Result<Response<Member>, Status> {
-        self.front.check_admin(request.extensions(), "Bootstrap").await?;
-        self.member.bootstrap(request.get_ref()).await.map(Response::new)
+    async fn bootstrap(
+        &self,
+        request: Request<BootstrapRequest>,
+    ) -> Result<Response<Member>, Status> {
+        self.front
+            .check_admin(request.extensions(), "Bootstrap")
+            .await?;
+        self.member
+            .bootstrap(request.get_ref())
+            .await
+            .map(Response::new)
     }
 
-    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Backup>, Status> {
-        self.front.check_admin(request.extensions(), "CreateBackup").await?;
+    async fn create_backup(
+        &self,
+        request: Request<CreateBackupRequest>,
+    ) -> Result<Response<Backup>, Status> {
+        self.front
+            .check_admin(request.extensions(), "CreateBackup")
+            .await?;
         let (running, member) = (self.member.running()?, Arc::clone(&self.member));
         if let Err(refused) = reach(&member.bucket).await {
             if member.bucket.is_set() {
                 running.backup_health.failed();
             }
-            self.front.audit(request.extensions(), "CreateBackup", "", Some(&refused));
+            self.front
+                .audit(request.extensions(), "CreateBackup", "", Some(&refused));
             return Err(refused);
         }
         let turn = member.backups().try_lock_owned().map_err(|_| {
@@ -134,9 +158,16 @@ impl ClusterService for Cluster {
             drop(turn);
             made.map(|backup| described(&member, &backup))
         });
-        let made = making.await.map_err(|_| status::internal("the backup ended"))?;
+        let made = making
+            .await
+            .map_err(|_| status::internal("the backup ended"))?;
         let made = made.map_err(|trouble| no_backup(&trouble));
-        self.front.audit(request.extensions(), "CreateBackup", "", made.as_ref().err());
+        self.front.audit(
+            request.extensions(),
+            "CreateBackup",
+            "",
+            made.as_ref().err(),
+        );
         made.map(Response::new)
     }
 
@@ -144,10 +175,17 @@ impl ClusterService for Cluster {
         &self,
         request: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
-        self.front.check_admin(request.extensions(), "ListBackups").await?;
+        self.front
+            .check_admin(request.extensions(), "ListBackups")
+            .await?;
         reach(&self.member.bucket).await?;
-        let all = backup::list(&self.member.bucket).await.map_err(|trouble| no_backup(&trouble.into()))?;
-        let backups = all.iter().map(|backup| described(&self.member, backup)).collect();
+        let all = backup::list(&self.member.bucket)
+            .await
+            .map_err(|trouble| no_backup(&trouble.into()))?;
+        let backups = all
+            .iter()
+            .map(|backup| described(&self.member, backup))
+            .collect();
         Ok(Response::new(ListBackupsResponse { backups }))
     }
 
@@ -155,13 +193,16 @@ impl ClusterService for Cluster {
         &self,
         request: Request<ConfirmActiveRequest>,
     ) -> Result<Response<ConfirmActiveResponse>, Status> {
-        self.front.check_admin(request.extensions(), "ConfirmActive").await?;
+        self.front
+            .check_admin(request.extensions(), "ConfirmActive")
+            .await?;
         let running = self.member.running()?;
         // Without a leader to extend it, the lease would run out again.
         led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
         // The leader learns of it by its next probe.
         running.lease.confirm(clock::boot_ms());
-        self.front.audit(request.extensions(), "ConfirmActive", "", None);
+        self.front
+            .audit(request.extensions(), "ConfirmActive", "", None);
         Ok(Response::new(ConfirmActiveResponse {}))
     }
 
@@ -169,20 +210,31 @@ impl ClusterService for Cluster {
         &self,
         request: Request<LoadAccountingRequest>,
     ) -> Result<Response<LoadAccountingResponse>, Status> {
-        self.accounting.load(request.extensions(), *request.get_ref()).await.map(Response::new)
+        self.accounting
+            .load(request.extensions(), *request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     type ReadAuditStream = Answers<ReadAuditResponse>;
 
-    async fn read_audit(&self, request: Request<ReadAuditRequest>) -> Result<Response<Self::ReadAuditStream>, Status> {
-        self.front.check_admin(request.extensions(), "ReadAudit").await?;
+    async fn read_audit(
+        &self,
+        request: Request<ReadAuditRequest>,
+    ) -> Result<Response<Self::ReadAuditStream>, Status> {
+        self.front
+            .check_admin(request.extensions(), "ReadAudit")
+            .await?;
         let files = audit::Files::of(&self.member.config.data_dir);
         let ReadAuditRequest { since, owner } = request.into_inner();
         // RFC 3339 in UTC sorts as times do.
-        let since =
-            since.and_then(|time| u64::try_from(time.seconds.min(clock::LAST_SECOND)).ok()).map(Duration::from_secs);
+        let since = since
+            .and_then(|time| u64::try_from(time.seconds.min(clock::LAST_SECOND)).ok())
+            .map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
-        let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
+        let since = since
+            .map(|since| humantime::format_rfc3339_millis(since).to_string())
+            .unwrap_or_default();
         // The small channel keeps the read from running ahead of the caller.
         let (sender, receiver) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
@@ -193,14 +245,19 @@ impl ClusterService for Cluster {
                 }
                 lines.push(text.trim_end().to_owned());
                 let send = lines.len() >= AUDIT_LINES;
-                !send || sender.blocking_send(Ok(ReadAuditResponse { lines: std::mem::take(&mut lines) })).is_ok()
+                !send
+                    || sender
+                        .blocking_send(Ok(ReadAuditResponse {
+                            lines: std::mem::take(&mut lines),
+                        }))
+                        .is_ok()
             });
             // The send fails only if the caller has gone.
             let _ = match read {
                 Ok(()) => sender.blocking_send(Ok(ReadAuditResponse { lines })),
-                Err(error) => {
-                    sender.blocking_send(Err(status::internal(&format!("can't read the audit log: {error}"))))
-                }
+                Err(error) => sender.blocking_send(Err(status::internal(&format!(
+                    "can't read the audit log: {error}"
+                )))),
             };
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -210,7 +267,9 @@ impl ClusterService for Cluster {
         &self,
         request: Request<ChangeMembersRequest>,
     ) -> Result<Response<ChangeMembersResponse>, Status> {
-        self.front.check_admin(request.extensions(), "ChangeMembers").await?;
+        self.front
+            .check_admin(request.extensions(), "ChangeMembers")
+            .await?;
         let running = self.member.running()?;
         let leader = led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
         let (_, extensions, request) = request.into_parts();
@@ -218,17 +277,31 @@ impl ClusterService for Cluster {
         let changed = if leader == running.id() {
             running.change_members(request).await.map(Response::new)
         } else {
-            let channel = running.channels.relay(leader).ok_or_else(status::no_leader)?;
-            RelayServiceClient::new(channel).change_members(request).await
+            let channel = running
+                .channels
+                .relay(leader)
+                .ok_or_else(status::no_leader)?;
+            RelayServiceClient::new(channel)
+                .change_members(request)
+                .await
         };
-        self.front.audit(&extensions, "ChangeMembers", &target, changed.as_ref().err());
+        self.front.audit(
+            &extensions,
+            "ChangeMembers",
+            &target,
+            changed.as_ref().err(),
+        );
         changed
     }
 }
 
 impl Cluster {
     pub fn new(front: Frontend) -> Self {
-        Self { member: Arc::clone(front.member()), accounting: AccountingLoader::new(front.clone()), front }
+        Self {
+            member: Arc::clone(front.member()),
+            accounting: AccountingLoader::new(front.clone()),
+            front,
+        }
     }
 
     async fn transfer(
@@ -240,20 +313,36 @@ impl Cluster {
         let running = self.member.running()?;
         let wanted = match request.member.as_str() {
             "" => None,
-            name => Some(running.member_named(name).map_err(|refused| status::from_refusal(&refused))?),
+            name => Some(
+                running
+                    .member_named(name)
+                    .map_err(|refused| status::from_refusal(&refused))?,
+            ),
         };
         let mut leadership = running.leadership();
         let old = led(&mut leadership, Instant::now() + TRANSFER_WAIT).await?;
         if wanted == Some(old) {
             let name = running.name_of(old);
-            return Ok(Response::new(TransferLeaderResponse { old_leader: name.clone(), new_leader: name }));
+            return Ok(Response::new(TransferLeaderResponse {
+                old_leader: name.clone(),
+                new_leader: name,
+            }));
         }
         if leadership.borrow().leading {
-            running.begin_transfer(&request.member).map_err(|refused| status::from_refusal(&refused))?;
+            running
+                .begin_transfer(&request.member)
+                .map_err(|refused| status::from_refusal(&refused))?;
         } else {
             let ask = call_request::Request::TransferLeader(request);
-            let mut call =
-                route(&running, &identity, &Arc::default(), ask, false, Instant::now() + TRANSFER_WAIT).await?;
+            let mut call = route(
+                &running,
+                &identity,
+                &Arc::default(),
+                ask,
+                false,
+                Instant::now() + TRANSFER_WAIT,
+            )
+            .await?;
             // The leader answers only to refuse: when it resigns, the relay breaks.
             tokio::select! {
                 answer = call.next() => if let Some(Err(refused)) = answer
@@ -276,7 +365,10 @@ impl Cluster {
             _ => Err(status::refused(
                 Code::FailedPrecondition,
                 ErrorReason::TransferFailed,
-                &format!("`{}` is still the leader: no other member caught up in time", running.name_of(old)),
+                &format!(
+                    "`{}` is still the leader: no other member caught up in time",
+                    running.name_of(old)
+                ),
                 "see `millgrid cluster status`, then retry",
                 "",
             )),
@@ -308,9 +400,12 @@ fn no_backup(trouble: &BackupError) -> Status {
             "the coordinator can't use its backups on S3",
             "check that the bucket of `grid_prefix` exists, and the coordinators' credentials and network path to S3",
         ),
-        BackupError::Disk(_) | BackupError::TooLate => {
-            (Code::Unavailable, ErrorReason::BackupFailed, "the backup failed", "retry, and see the coordinator's log")
-        }
+        BackupError::Disk(_) | BackupError::TooLate => (
+            Code::Unavailable,
+            ErrorReason::BackupFailed,
+            "the backup failed",
+            "retry, and see the coordinator's log",
+        ),
     };
     status::refused(code, reason, &format!("{what}: {trouble}"), hint, "")
 }
@@ -319,14 +414,20 @@ fn described(member: &Coordinator, backup: &Manifest) -> Backup {
     Backup {
         url: member.bucket.url(&backup.key()),
         cluster_id: backup.cluster_id.clone(),
-        create_time: Some(Timestamp { seconds: backup.time_s, nanos: 0 }),
+        create_time: Some(Timestamp {
+            seconds: backup.time_s,
+            nanos: 0,
+        }),
         index: backup.index,
         size_bytes: backup.size_bytes(),
     }
 }
 
 /// Waits until a leader is known.
-async fn led(leadership: &mut tokio::sync::watch::Receiver<Leadership>, deadline: Instant) -> Result<u64, Status> {
+async fn led(
+    leadership: &mut tokio::sync::watch::Receiver<Leadership>,
+    deadline: Instant,
+) -> Result<u64, Status> {
     let known = leadership.wait_for(|now| now.leader.is_some());
     match tokio::time::timeout_at(deadline, known).await {
         Ok(Ok(now)) => now.leader.ok_or_else(status::no_leader),
@@ -337,7 +438,10 @@ async fn led(leadership: &mut tokio::sync::watch::Receiver<Leadership>, deadline
 /// A member's state: voter, joining or removed. `members` are those from before a mark was committed: that entry has
 /// put them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
 fn state(members: &Configuration, id: u64) -> &'static str {
-    let (votes, voted) = (members.voters.contains(&id), members.voters_outgoing.contains(&id));
+    let (votes, voted) = (
+        members.voters.contains(&id),
+        members.voters_outgoing.contains(&id),
+    );
     if votes && (voted || members.voters_outgoing.is_empty()) {
         "voter"
     } else if voted || members.removed.contains(&id) {
@@ -348,7 +452,12 @@ fn state(members: &Configuration, id: u64) -> &'static str {
     }
 }
 
-async fn member_status(running: &Running, member: &Member, index: u64, own: &MemberStatus) -> MemberStatus {
+async fn member_status(
+    running: &Running,
+    member: &Member,
+    index: u64,
+    own: &MemberStatus,
+) -> MemberStatus {
     let known = MemberStatus {
         id: member.id,
         name: member.name.clone(),
@@ -358,19 +467,27 @@ async fn member_status(running: &Running, member: &Member, index: u64, own: &Mem
         zone: member.zone.clone(),
         ..MemberStatus::default()
     };
-    let with =
-        |status: MemberStatus| MemberStatus { name: known.name.clone(), address: known.address.clone(), ..status };
+    let with = |status: MemberStatus| MemberStatus {
+        name: known.name.clone(),
+        address: known.address.clone(),
+        ..status
+    };
     if member.id == running.id() {
         return with(own.clone());
     }
-    let Some(channel) = running.channels.relay(member.id) else { return known };
+    let Some(channel) = running.channels.relay(member.id) else {
+        return known;
+    };
     let mut client = RelayServiceClient::new(channel);
-    let ask = client.get_member_status(GetMemberStatusRequest { digest_index: index });
+    let ask = client.get_member_status(GetMemberStatusRequest {
+        digest_index: index,
+    });
     match timeout(MEMBER_TIMEOUT + Duration::from_millis(200), ask).await {
         // Another disk may answer at the address of a lost one.
-        Ok(Ok(answer)) if answer.get_ref().id == member.id => {
-            with(MemberStatus { reachable: true, ..answer.into_inner() })
-        }
+        Ok(Ok(answer)) if answer.get_ref().id == member.id => with(MemberStatus {
+            reachable: true,
+            ..answer.into_inner()
+        }),
         _ => known,
     }
 }

@@ -62,14 +62,24 @@ pub struct Identities {
 impl Identities {
     pub fn service(front: Frontend) -> Boxed {
         let (member, of_core) = (Arc::clone(front.member()), front.methods(REQUEST_BYTES));
-        let identities = Self { front, member, knocks: Permits::new(MAX_CERTIFICATE_CALLS) };
+        let identities = Self {
+            front,
+            member,
+            knocks: Permits::new(MAX_CERTIFICATE_CALLS),
+        };
         Boxed::new(service_fn(move |request: http::Request<Body>| {
             let (identities, of_core) = (identities.clone(), of_core.clone());
             async move {
                 macro_rules! own {
                     ($function:ident) => {{
-                        let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(REQUEST_BYTES);
-                        Ok(grpc.unary(service_fn(|asked| identities.clone().$function(asked)), request).await)
+                        let mut grpc = Grpc::new(WireCodec::default())
+                            .max_decoding_message_size(REQUEST_BYTES);
+                        Ok(grpc
+                            .unary(
+                                service_fn(|asked| identities.clone().$function(asked)),
+                                request,
+                            )
+                            .await)
                     }};
                 }
                 match request.uri().path() {
@@ -88,26 +98,51 @@ impl Identities {
         let address = address.ok_or_else(|| status::internal("a call from nowhere"))?;
         self.knocks.take(&network(address)).ok_or_else(|| {
             let message = format!("too many calls for certificates are under way from {address}");
-            status::refused(Code::Unavailable, ErrorReason::TooManyCalls, &message, "call again in a second", "")
+            status::refused(
+                Code::Unavailable,
+                ErrorReason::TooManyCalls,
+                &message,
+                "call again in a second",
+                "",
+            )
         })
     }
 
-    async fn get_caller(self, request: Request<GetCallerRequest>) -> Result<Response<CallerInfo>, Status> {
+    async fn get_caller(
+        self,
+        request: Request<GetCallerRequest>,
+    ) -> Result<Response<CallerInfo>, Status> {
         let (_, extensions, message) = request.into_parts();
-        match self.front.unary(&extensions, call_request::Request::GetCaller(message)).await? {
+        match self
+            .front
+            .unary(&extensions, call_request::Request::GetCaller(message))
+            .await?
+        {
             call_response::Response::Caller(caller) => {
                 let expires_s = identity(&extensions)?.expires_s;
-                let certificate_expire_time = Some(Timestamp { seconds: expires_s, nanos: 0 });
-                Ok(Response::new(CallerInfo { certificate_expire_time, ..caller }))
+                let certificate_expire_time = Some(Timestamp {
+                    seconds: expires_s,
+                    nanos: 0,
+                });
+                Ok(Response::new(CallerInfo {
+                    certificate_expire_time,
+                    ..caller
+                }))
             }
             _ => Err(status::internal("an answer of another kind")),
         }
     }
 
-    async fn get_folders(self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
+    async fn get_folders(
+        self,
+        request: Request<GetFoldersRequest>,
+    ) -> Result<Response<Folders>, Status> {
         let (_, extensions, message) = request.into_parts();
         let broker = self.front.broker.clone().filter(|_| message.credentials);
-        let answer = self.front.unary(&extensions, call_request::Request::GetFolders(message)).await?;
+        let answer = self
+            .front
+            .unary(&extensions, call_request::Request::GetFolders(message))
+            .await?;
         let call_response::Response::Folders(mut folders) = answer else {
             return Err(status::internal("an answer of another kind"));
         };
@@ -126,13 +161,19 @@ impl Identities {
         // Issuing runs in its own task, so that a guesser who hangs up doesn't get the permit back sooner.
         let issuing = tokio::spawn(async move {
             let issued = self.issue(&extensions, message).await;
-            if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+            if issued
+                .as_ref()
+                .is_err_and(|status| status.code() == Code::PermissionDenied)
+            {
                 sleep(WRONG_PROOF).await;
             }
             drop(permit);
             issued
         });
-        issuing.await.map_err(|_| status::internal("the call was stopped"))?.map(Response::new)
+        issuing
+            .await
+            .map_err(|_| status::internal("the call was stopped"))?
+            .map(Response::new)
     }
 
     async fn issue(
@@ -142,19 +183,45 @@ impl Identities {
     ) -> Result<IssuedCertificate, Status> {
         let running = self.member.running()?;
         let Some(proof) = proof else {
-            let Member { config, providers, sts, .. } = &*self.member;
-            let (oidc_issuer, oidc_client_id) = providers.as_ref().map(|all| all.default_login()).unwrap_or_default();
+            let Member {
+                config,
+                providers,
+                sts,
+                ..
+            } = &*self.member;
+            let (oidc_issuer, oidc_client_id) = providers
+                .as_ref()
+                .map(|all| all.default_login())
+                .unwrap_or_default();
             let door = Door {
                 cluster_id: running.cluster_id().to_owned(),
-                aws_region: config.aws.as_ref().map(|aws| aws.region.clone()).unwrap_or_default(),
-                aws_sts_host: if let Some(sts) = sts { sts.variant_host().await } else { String::new() },
+                aws_region: config
+                    .aws
+                    .as_ref()
+                    .map(|aws| aws.region.clone())
+                    .unwrap_or_default(),
+                aws_sts_host: if let Some(sts) = sts {
+                    sts.variant_host().await
+                } else {
+                    String::new()
+                },
                 oidc_issuer,
                 oidc_client_id,
-                oidc_providers: providers.as_ref().map(|all| all.for_people()).unwrap_or_default(),
+                oidc_providers: providers
+                    .as_ref()
+                    .map(|all| all.for_people())
+                    .unwrap_or_default(),
             };
-            return Ok(IssuedCertificate { door: Some(door), ..IssuedCertificate::default() });
+            return Ok(IssuedCertificate {
+                door: Some(door),
+                ..IssuedCertificate::default()
+            });
         };
-        let issuer = self.member.issuer().map_err(|invalid| unreadable_issuer(&invalid))?.ok_or_else(no_issuer)?;
+        let issuer = self
+            .member
+            .issuer()
+            .map_err(|invalid| unreadable_issuer(&invalid))?
+            .ok_or_else(no_issuer)?;
         let shown = identity(extensions)?;
         let public_key = match &proof {
             asked::Proof::Renewal(_) if public_key.is_empty() => shown.public_key.clone().into(),
@@ -164,21 +231,35 @@ impl Identities {
         issuing::check_key(&public_key).map_err(|not_issued| not_signed(&not_issued))?;
         let caller = match proof {
             asked::Proof::Renewal(_) => self.renew(&shown).await?,
-            asked::Proof::Token(token) => self.use_token(&address_of(extensions), &token, &public_key).await?,
+            asked::Proof::Token(token) => {
+                self.use_token(&address_of(extensions), &token, &public_key)
+                    .await?
+            }
             asked::Proof::Aws(proof) => {
                 let sts = self.member.sts.as_ref().ok_or_else(unsupported_proof)?;
-                let proven =
-                    sts.verify(&proof, &binding(running.cluster_id(), &public_key)).await.map_err(not_proven)?;
+                let proven = sts
+                    .verify(&proof, &binding(running.cluster_id(), &public_key))
+                    .await
+                    .map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
             }
             asked::Proof::Oidc(proof) => {
-                let providers = self.member.providers.as_ref().ok_or_else(unsupported_proof)?;
+                let providers = self
+                    .member
+                    .providers
+                    .as_ref()
+                    .ok_or_else(unsupported_proof)?;
                 let nonce = binding(running.cluster_id(), &public_key);
-                let proven = providers.verify(&proof.id_token, &nonce).await.map_err(not_proven)?;
+                let proven = providers
+                    .verify(&proof.id_token, &nonce)
+                    .await
+                    .map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
             }
         };
-        let issued = issuer.issue(&caller, &public_key).map_err(|not_issued| not_signed(&not_issued))?;
+        let issued = issuer
+            .issue(&caller, &public_key)
+            .map_err(|not_issued| not_signed(&not_issued))?;
         tracing::info!(name = issued.name, "a certificate was issued");
         Ok(issued)
     }
@@ -187,25 +268,54 @@ impl Identities {
     async fn renew(&self, shown: &Identity) -> Result<Caller, Status> {
         if shown.grant.is_none() {
             let message = "only a certificate that this call issued can be renewed";
-            let hint = "log in with a token, or issue another certificate: `millgrid cluster issue-cert`";
-            return Err(status::refused(Code::FailedPrecondition, ErrorReason::NotRenewable, message, hint, "proof"));
+            let hint =
+                "log in with a token, or issue another certificate: `millgrid cluster issue-cert`";
+            return Err(status::refused(
+                Code::FailedPrecondition,
+                ErrorReason::NotRenewable,
+                message,
+                hint,
+                "proof",
+            ));
         }
         let caller = shown.caller();
         // The grant of an IAM role has no end, and no token by which it could be revoked.
-        let of_role = caller.grant.as_ref().filter(|grant| caller.role() == Role::Worker && grant.source.is_empty());
+        let of_role = caller
+            .grant
+            .as_ref()
+            .filter(|grant| caller.role() == Role::Worker && grant.source.is_empty());
         if of_role.is_some_and(|grant| !self.member.has_role_for(grant)) {
             let message = "no `aws_role` gives this certificate's pool and labels any more";
-            let hint = "replace the machine, or wait: it authenticates again when its certificate expires";
-            return Err(status::refused(Code::FailedPrecondition, ErrorReason::NotRenewable, message, hint, "proof"));
+            let hint =
+                "replace the machine, or wait: it authenticates again when its certificate expires";
+            return Err(status::refused(
+                Code::FailedPrecondition,
+                ErrorReason::NotRenewable,
+                message,
+                hint,
+                "proof",
+            ));
         }
-        self.admit(&caller.address, Proof::Renewal(caller.clone()), &[]).await?;
+        self.admit(&caller.address, Proof::Renewal(caller.clone()), &[])
+            .await?;
         Ok(caller)
     }
 
     /// Admits a token's holder. A client is named after the token, a worker after its key, so names can't be stolen.
-    async fn use_token(&self, address: &str, proof: &TokenProof, public_key: &Bytes) -> Result<Caller, Status> {
+    async fn use_token(
+        &self,
+        address: &str,
+        proof: &TokenProof,
+        public_key: &Bytes,
+    ) -> Result<Caller, Status> {
         let (key_hash, wished) = (blake3::hash(public_key), requested_name(&proof.name)?);
-        let admitted = self.admit(address, Proof::Token(hashed(&proof.secret)), key_hash.as_bytes()).await?;
+        let admitted = self
+            .admit(
+                address,
+                Proof::Token(hashed(&proof.secret)),
+                key_hash.as_bytes(),
+            )
+            .await?;
         let call_response::Response::Token(token) = admitted else {
             return Err(status::internal("an answer of another kind"));
         };
@@ -223,7 +333,10 @@ impl Identities {
         let source = format!("{}{}", scheduler::TOKEN, token.id);
         if !token.pool.is_empty() {
             // A binding without a role names the only queue that the worker serves.
-            let bound = (!token.queue.is_empty()).then(|| RoleBinding { queue: token.queue, ..RoleBinding::default() });
+            let bound = (!token.queue.is_empty()).then(|| RoleBinding {
+                queue: token.queue,
+                ..RoleBinding::default()
+            });
             let grant = Grant {
                 source,
                 pool: token.pool,
@@ -232,34 +345,94 @@ impl Identities {
                 ..Grant::default()
             };
             let name = format!("{wished}-{}", &key_hash.to_hex()[..KEY_DIGITS]);
-            return Ok(Caller { role: Role::Worker.into(), name, grant: Some(grant), ..Caller::default() });
+            return Ok(Caller {
+                role: Role::Worker.into(),
+                name,
+                grant: Some(grant),
+                ..Caller::default()
+            });
         }
         let name = scheduler::token_identity(&token);
-        let roles = vec![RoleBinding { subject: String::new(), role: token.role, queue: token.queue }];
+        let roles = vec![RoleBinding {
+            subject: String::new(),
+            role: token.role,
+            queue: token.queue,
+        }];
         let until_s = clock::wall_ms() / 1_000 + CLIENT_RENEWAL_WINDOW_S;
-        let grant = Grant { source, roles, until_s, ..Grant::default() };
-        Ok(Caller { role: Role::Client.into(), name, grant: Some(grant), ..Caller::default() })
+        let grant = Grant {
+            source,
+            roles,
+            until_s,
+            ..Grant::default()
+        };
+        Ok(Caller {
+            role: Role::Client.into(),
+            name,
+            grant: Some(grant),
+            ..Caller::default()
+        })
     }
 
     /// Admits a caller whom AWS or the OIDC provider has identified, if the leader agrees.
     async fn welcome(&self, address: &str, proven: Proven) -> Result<Caller, Status> {
-        let Proven { role, name, groups, pool, labels } = proven;
-        let until_s = if role == Role::Worker { 0 } else { clock::wall_ms() / 1_000 + CLIENT_RENEWAL_WINDOW_S };
-        let grant = Grant { groups, pool, labels, until_s, ..Grant::default() };
-        let caller =
-            Caller { role: role.into(), name, grant: Some(grant), address: address.to_owned(), serials: Vec::new() };
-        self.admit(address, Proof::Proven(caller.clone()), &[]).await?;
+        let Proven {
+            role,
+            name,
+            groups,
+            pool,
+            labels,
+        } = proven;
+        let until_s = if role == Role::Worker {
+            0
+        } else {
+            clock::wall_ms() / 1_000 + CLIENT_RENEWAL_WINDOW_S
+        };
+        let grant = Grant {
+            groups,
+            pool,
+            labels,
+            until_s,
+            ..Grant::default()
+        };
+        let caller = Caller {
+            role: role.into(),
+            name,
+            grant: Some(grant),
+            address: address.to_owned(),
+            serials: Vec::new(),
+        };
+        self.admit(address, Proof::Proven(caller.clone()), &[])
+            .await?;
         Ok(caller)
     }
 
     /// Asks the leader, in this coordinator's name, whether the caller at `address` may have a certificate.
-    async fn admit(&self, address: &str, proof: Proof, key_hash: &[u8]) -> Result<call_response::Response, Status> {
+    async fn admit(
+        &self,
+        address: &str,
+        proof: Proof,
+        key_hash: &[u8],
+    ) -> Result<call_response::Response, Status> {
         let running = self.member.running()?;
         let own = Identity::of_coordinator(running.name_of(running.id()));
-        let own = Identity { address: address.to_owned(), ..own };
-        let request = AdmitRequest { proof: Some(proof), key_hash: Bytes::copy_from_slice(key_hash) };
+        let own = Identity {
+            address: address.to_owned(),
+            ..own
+        };
+        let request = AdmitRequest {
+            proof: Some(proof),
+            key_hash: Bytes::copy_from_slice(key_hash),
+        };
         let request = call_request::Request::Admit(request);
-        let mut call = route(&running, &own, &Arc::default(), request, false, Instant::now() + CALL_WAIT).await?;
+        let mut call = route(
+            &running,
+            &own,
+            &Arc::default(),
+            request,
+            false,
+            Instant::now() + CALL_WAIT,
+        )
+        .await?;
         match call.next().await {
             Some(answer) => answer.map_err(|refused| status::from_refusal(&refused)),
             None => Err(status::internal("the call ended without an answer")),
@@ -273,7 +446,10 @@ fn binding(cluster_id: &str, public_key: &[u8]) -> String {
 }
 
 fn address_of(extensions: &Extensions) -> String {
-    extensions.get::<Peer>().map(|peer| peer.address.ip().to_string()).unwrap_or_default()
+    extensions
+        .get::<Peer>()
+        .map(|peer| peer.address.ip().to_string())
+        .unwrap_or_default()
 }
 
 fn hashed(secret: &[u8]) -> Bytes {
@@ -309,17 +485,39 @@ fn no_issuer() -> Status {
 fn unreadable_issuer(invalid: &InvalidConfigError) -> Status {
     tracing::warn!(%invalid, "no certificate is issued");
     let message = "this coordinator can't read its issuing authority at present";
-    status::refused(Code::Unavailable, ErrorReason::NoIssuer, message, "call again, or see its log", "")
+    status::refused(
+        Code::Unavailable,
+        ErrorReason::NoIssuer,
+        message,
+        "call again, or see its log",
+        "",
+    )
 }
 
-fn not_proven(ProofError { message, hint, passing }: ProofError) -> Status {
-    let code = if passing { Code::Unavailable } else { Code::PermissionDenied };
+fn not_proven(
+    ProofError {
+        message,
+        hint,
+        passing,
+    }: ProofError,
+) -> Status {
+    let code = if passing {
+        Code::Unavailable
+    } else {
+        Code::PermissionDenied
+    };
     status::refused(code, ErrorReason::NotProven, &message, &hint, "proof")
 }
 
 fn unsupported_proof() -> Status {
     let message = "nobody comes into this grid by such a proof";
-    status::refused(Code::FailedPrecondition, ErrorReason::NoSuchProof, message, "log in with a token", "proof")
+    status::refused(
+        Code::FailedPrecondition,
+        ErrorReason::NoSuchProof,
+        message,
+        "log in with a token",
+        "proof",
+    )
 }
 
 fn not_signed(why: &IssueError) -> Status {
@@ -328,5 +526,11 @@ fn not_signed(why: &IssueError) -> Status {
         IssueError::Over(_) => (Code::FailedPrecondition, ""),
         IssueError::Certificate(_) => (Code::Internal, "report it with the coordinator's log"),
     };
-    status::refused(code, ErrorReason::NotIssued, &why.to_string(), hint, "public_key")
+    status::refused(
+        code,
+        ErrorReason::NotIssued,
+        &why.to_string(),
+        hint,
+        "public_key",
+    )
 }

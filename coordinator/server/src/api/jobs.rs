@@ -13,7 +13,12 @@ impl Frontend {
         request: Request<Streaming<StreamJobsRequest>>,
     ) -> Result<Response<Answers<StreamJobsResponse>>, Status> {
         let (_, extensions, messages) = request.into_parts();
-        let call = self.open(&extensions, call_request::Request::StreamConnect(StreamConnect {})).await?;
+        let call = self
+            .open(
+                &extensions,
+                call_request::Request::StreamConnect(StreamConnect {}),
+            )
+            .await?;
         Ok(Response::new(streams::serve(messages, call)))
     }
 
@@ -22,7 +27,9 @@ impl Frontend {
         request: Request<WatchJobsRequest>,
     ) -> Result<Response<Answers<WatchJobsResponse>>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let call = self.open(&extensions, call_request::Request::WatchJobs(message)).await?;
+        let call = self
+            .open(&extensions, call_request::Request::WatchJobs(message))
+            .await?;
         let mut response = Response::new(answers(call, |response| match response {
             call_response::Response::WatchJobs(message) => Some(message),
             _ => None,
@@ -37,7 +44,9 @@ impl Frontend {
         request: Request<ReadLogsRequest>,
     ) -> Result<Response<Answers<ReadLogsResponse>>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let call = self.open(&extensions, call_request::Request::ReadLogs(message)).await?;
+        let call = self
+            .open(&extensions, call_request::Request::ReadLogs(message))
+            .await?;
         let stored = self.stored.clone();
         let pieces = answers::<Answers<ReadLogsResponse>>(call, move |response| match response {
             call_response::Response::ReadLogs(piece) => Some(stream::iter([Ok(piece)]).boxed()),

@@ -70,7 +70,10 @@ impl FirstBytesDeadline {
     fn heard(&mut self, bytes: usize, cx: &mut Context<'_>) -> io::Result<()> {
         self.left = self.left.saturating_sub(bytes);
         if self.left > 0 && self.over.as_mut().poll(cx).is_ready() {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing was said on this connection"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "nothing was said on this connection",
+            ));
         }
         Ok(())
     }
@@ -113,7 +116,12 @@ pub fn accept(tcp: TcpListener, tls: Arc<Tls>, terms: Terms) -> mpsc::Receiver<C
     receiver
 }
 
-async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc::Sender<Connection>) {
+async fn accept_loop(
+    tcp: TcpListener,
+    tls: Arc<Tls>,
+    terms: Terms,
+    sender: mpsc::Sender<Connection>,
+) {
     let (handshakes, places) = (Permits::new(terms.most), Permits::new(terms.most));
     let strangers = Permits::new(terms.most.div_ceil(ANONYMOUS_POOL_DIVISOR));
     loop {
@@ -121,9 +129,12 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
             accepted = next_connection(&tcp, |error| warn!(%error, "can't accept a connection")) => accepted,
             () = sender.closed() => return,
         };
-        let Some(arriving) = begin_handshake(&handshakes, address) else { continue };
+        let Some(arriving) = begin_handshake(&handshakes, address) else {
+            continue;
+        };
         let (tls, terms, sender) = (tls.clone(), terms.clone(), sender.clone());
-        let (handshakes, places, strangers) = (handshakes.clone(), places.clone(), strangers.clone());
+        let (handshakes, places, strangers) =
+            (handshakes.clone(), places.clone(), strangers.clone());
         tokio::spawn(async move {
             let address = match balancer::caller(&mut stream, address, &terms.balancers).await {
                 Ok(caller) => caller,
@@ -131,15 +142,25 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
             };
             // From here on the handshake counts against the caller, not against a balancer that all share.
             drop(arriving);
-            let Some(shaking) = begin_handshake(&handshakes, address) else { return };
-            match timeout(HANDSHAKE_TIMEOUT, handshake(stream, &tls.acceptor(terms.port))).await {
+            let Some(shaking) = begin_handshake(&handshakes, address) else {
+                return;
+            };
+            match timeout(
+                HANDSHAKE_TIMEOUT,
+                handshake(stream, &tls.acceptor(terms.port)),
+            )
+            .await
+            {
                 Ok(Ok(stream)) => {
                     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                     let identity = tls.identify(chain).and_then(|identity| {
                         if identity.is_revoked(&terms.revoked.borrow()) {
                             return Err(IdentityError::Revoked);
                         }
-                        Ok(Arc::new(Identity { address: address.ip().to_string(), ..identity }))
+                        Ok(Arc::new(Identity {
+                            address: address.ip().to_string(),
+                            ..identity
+                        }))
                     });
                     drop(shaking);
                     // Unidentified callers are keyed by network. The newline prevents a clash with a certificate's
@@ -158,17 +179,41 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                         }
                         return;
                     };
-                    let carries = identity.as_ref().is_ok_and(|identity| identity.role == Role::Coordinator);
+                    let carries = identity
+                        .as_ref()
+                        .is_ok_and(|identity| identity.role == Role::Coordinator);
                     let account = (!carries).then(|| terms.accounts.of(&name));
-                    let silence =
-                        FirstBytesDeadline { left: terms.first_bytes, over: Box::pin(sleep(SILENCE_TIMEOUT)) };
-                    let is_worker = identity.as_ref().is_ok_and(|identity| identity.role == Role::Worker);
-                    let account_of_tasks = is_worker.then(|| terms.accounts.of(&format!("{name}\ntasks")));
+                    let silence = FirstBytesDeadline {
+                        left: terms.first_bytes,
+                        over: Box::pin(sleep(SILENCE_TIMEOUT)),
+                    };
+                    let is_worker = identity
+                        .as_ref()
+                        .is_ok_and(|identity| identity.role == Role::Worker);
+                    let account_of_tasks =
+                        is_worker.then(|| terms.accounts.of(&format!("{name}\ntasks")));
                     let (end, over) = oneshot::channel();
-                    tokio::spawn(guard(identity.as_ref().ok().cloned(), terms.revoked.clone(), end));
-                    let peer = Peer { identity, address, account, account_of_tasks };
+                    tokio::spawn(guard(
+                        identity.as_ref().ok().cloned(),
+                        terms.revoked.clone(),
+                        end,
+                    ));
+                    let peer = Peer {
+                        identity,
+                        address,
+                        account,
+                        account_of_tasks,
+                    };
                     // The send fails only when the process is ending.
-                    let _ = sender.send(Connection { stream, peer, silence: Some(silence), over, _place: place }).await;
+                    let _ = sender
+                        .send(Connection {
+                            stream,
+                            peer,
+                            silence: Some(silence),
+                            over,
+                            _place: place,
+                        })
+                        .await;
                 }
                 Ok(Err(error)) => debug!(%address, %error, "handshake failed"),
                 Err(_) => debug!(%address, "handshake timed out"),
@@ -212,11 +257,21 @@ async fn guard(
     mut revoked: watch::Receiver<Revocations>,
     mut end: oneshot::Sender<Infallible>,
 ) {
-    let left_s = |identity: &Arc<Identity>| identity.expires_s.saturating_sub(clock::wall_ms() / 1_000).max(0) as u64;
-    let left = identity.as_ref().map_or(ANONYMOUS_LIFETIME, |identity| Duration::from_secs(left_s(identity)));
+    let left_s = |identity: &Arc<Identity>| {
+        identity
+            .expires_s
+            .saturating_sub(clock::wall_ms() / 1_000)
+            .max(0) as u64
+    };
+    let left = identity.as_ref().map_or(ANONYMOUS_LIFETIME, |identity| {
+        Duration::from_secs(left_s(identity))
+    });
     let mut expires = pin!(sleep(left));
     loop {
-        if identity.as_ref().is_some_and(|identity| identity.is_revoked(&revoked.borrow_and_update())) {
+        if identity
+            .as_ref()
+            .is_some_and(|identity| identity.is_revoked(&revoked.borrow_and_update()))
+        {
             return;
         }
         tokio::select! {
@@ -251,11 +306,18 @@ impl Connected for Connection {
 }
 
 impl AsyncRead for Connection {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // The receiver panics when it is polled after its end.
         if this.over.is_terminated() || Pin::new(&mut this.over).poll(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the certificate has expired")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "the certificate has expired",
+            )));
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer);
@@ -268,7 +330,11 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(cx, bytes)
     }
 

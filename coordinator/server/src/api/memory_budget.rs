@@ -44,7 +44,11 @@ pub struct Account {
 
 impl Default for Account {
     fn default() -> Self {
-        Self { bytes: AtomicUsize::new(0), all: Arc::default(), most_bytes: ALL_BYTES }
+        Self {
+            bytes: AtomicUsize::new(0),
+            all: Arc::default(),
+            most_bytes: ALL_BYTES,
+        }
     }
 }
 
@@ -52,7 +56,11 @@ impl Accounts {
     /// Accounts that share an eighth of the process's memory.
     pub fn within(memory_bytes: u64) -> Self {
         let most_bytes = (memory_bytes as usize / 8).clamp(MIN_BYTES, ALL_BYTES);
-        Self { known: Arc::default(), all: Arc::default(), most_bytes }
+        Self {
+            known: Arc::default(),
+            all: Arc::default(),
+            most_bytes,
+        }
     }
 
     /// The account of a caller, the same for all of its connections.
@@ -68,8 +76,11 @@ impl Accounts {
             let open = known.len();
             known.reserve(open);
         }
-        let account =
-            Arc::new(Account { bytes: AtomicUsize::new(0), all: Arc::clone(&self.all), most_bytes: self.most_bytes });
+        let account = Arc::new(Account {
+            bytes: AtomicUsize::new(0),
+            all: Arc::clone(&self.all),
+            most_bytes: self.most_bytes,
+        });
         known.insert(name.to_owned(), Arc::downgrade(&account));
         account
     }
@@ -78,7 +89,10 @@ impl Accounts {
 impl Account {
     /// Counts bytes that are kept from now on; false when there is no room for them.
     pub fn take(&self, bytes: usize) -> bool {
-        let (mine, all) = (self.bytes.load(Ordering::Relaxed), self.all.load(Ordering::Relaxed));
+        let (mine, all) = (
+            self.bytes.load(Ordering::Relaxed),
+            self.all.load(Ordering::Relaxed),
+        );
         if mine + bytes > share(self.most_bytes, all.saturating_sub(mine)) {
             return false;
         }
@@ -107,7 +121,10 @@ impl BudgetGuard {
         if !account.take(bytes) {
             return Err(full());
         }
-        Ok(Self { account: Arc::clone(account), bytes })
+        Ok(Self {
+            account: Arc::clone(account),
+            bytes,
+        })
     }
 
     fn set(&mut self, bytes: usize) -> Result<(), Status> {
@@ -167,7 +184,9 @@ impl Framing {
             if self.left == 0 {
                 let count = data.len().min(Self::PREFIX - self.prefix.len());
                 self.prefix.extend_from_slice(&data.split_to(count));
-                let Ok([_, length @ ..]) = <[u8; Self::PREFIX]>::try_from(&self.prefix[..]) else { break };
+                let Ok([_, length @ ..]) = <[u8; Self::PREFIX]>::try_from(&self.prefix[..]) else {
+                    break;
+                };
                 self.prefix.clear();
                 (self.left, self.here) = (u32::from_be_bytes(length) as usize, 0);
             }
@@ -183,7 +202,11 @@ impl Framing {
 impl CountedRequest {
     /// Counts a request of this account, which may be a stream of messages.
     pub fn new(inner: body::Body, account: &Arc<Account>, is_stream: bool) -> Result<Self, Status> {
-        Ok(Self { inner, held: BudgetGuard::new(account, REQUEST_BYTES)?, framing: is_stream.then(Framing::default) })
+        Ok(Self {
+            inner,
+            held: BudgetGuard::new(account, REQUEST_BYTES)?,
+            framing: is_stream.then(Framing::default),
+        })
     }
 }
 
@@ -191,10 +214,16 @@ impl Body for CountedRequest {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
-        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+        if let Some(data) = frame
+            .as_ref()
+            .and_then(|frame| frame.as_ref().ok()?.data_ref())
+        {
             let bytes = match &mut this.framing {
                 None => this.held.bytes + data.len(),
                 Some(framing) => REQUEST_BYTES + framing.take(data),
@@ -232,7 +261,10 @@ impl Body for CountedResponse {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Pin::new(&mut self.get_mut().inner).poll_frame(cx)
     }
 
@@ -255,7 +287,9 @@ mod tests {
         (0..10_000).for_each(|number| drop(accounts.of(&format!("gone-{number}"))));
         assert!(accounts.known.lock().expect("nothing panicked").len() < 100);
         let start = std::time::Instant::now();
-        let open: Vec<_> = (0..200_000).map(|number| accounts.of(&number.to_string())).collect();
+        let open: Vec<_> = (0..200_000)
+            .map(|number| accounts.of(&number.to_string()))
+            .collect();
         // Quadratic work takes minutes.
         assert!(start.elapsed().as_secs() < 20 && Arc::ptr_eq(&open[7], &accounts.of("7")));
     }

@@ -35,7 +35,10 @@ impl Frontend {
     /// The service for all streams, and all unary calls that the core answers alone. It reads requests of at most
     /// `most_bytes`, except those with the jobs of a submit.
     pub fn methods(&self, most_bytes: usize) -> Boxed {
-        Boxed::new(Methods { front: self.clone(), most_bytes })
+        Boxed::new(Methods {
+            front: self.clone(),
+            most_bytes,
+        })
     }
 }
 
@@ -69,12 +72,16 @@ impl Service<http::Request<Body>> for Methods {
                         Poll::Ready(Ok(()))
                     }
 
-                    fn call(&mut self, asked: Request<$asked>) -> BoxFuture<Response<$answer>, Status> {
+                    fn call(
+                        &mut self,
+                        asked: Request<$asked>,
+                    ) -> BoxFuture<Response<$answer>, Status> {
                         let own = self.0.clone();
                         Box::pin(async move { own.$function(asked).await })
                     }
                 }
-                let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(most_bytes);
+                let mut grpc =
+                    Grpc::new(WireCodec::default()).max_decoding_message_size(most_bytes);
                 Box::pin(async move { Ok(grpc.$shape(Handler(front), request).await) })
             }};
         }
@@ -105,8 +112,14 @@ impl Service<http::Request<Body>> for Methods {
                 own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
             }
             _ => Box::pin(async move {
-                let Some(method) = method else { return Ok(Status::unimplemented("").into_http::<Body>()) };
-                let most_bytes = if has_many_jobs(method) { MAX_SUBMIT_BYTES } else { most_bytes };
+                let Some(method) = method else {
+                    return Ok(Status::unimplemented("").into_http::<Body>());
+                };
+                let most_bytes = if has_many_jobs(method) {
+                    MAX_SUBMIT_BYTES
+                } else {
+                    most_bytes
+                };
                 let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(most_bytes);
                 Ok(grpc.unary(ToCore(front, method), request).await)
             }),
@@ -127,7 +140,9 @@ impl UnaryService<call_request::Request> for ToCore {
             let (_, extensions, request) = request.into_parts();
             large_submits::check_relay(&front, &extensions, &request).await?;
             let answer = front.unary(&extensions, request).await?;
-            let bytes = method.answer_bytes(&answer).ok_or_else(|| status::internal("an answer of another kind"))?;
+            let bytes = method
+                .answer_bytes(&answer)
+                .ok_or_else(|| status::internal("an answer of another kind"))?;
             weighed(&extensions, answer, bytes)
         })
     }
@@ -156,7 +171,11 @@ impl Encoder for CallCodec {
     type Item = call_response::Response;
     type Error = Status;
 
-    fn encode(&mut self, answer: call_response::Response, bytes: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(
+        &mut self,
+        answer: call_response::Response,
+        bytes: &mut EncodeBuf<'_>,
+    ) -> Result<(), Status> {
         bytes.put_slice(&encode_answer(&answer));
         Ok(())
     }
@@ -166,7 +185,10 @@ impl Decoder for CallCodec {
     type Item = call_request::Request;
     type Error = Status;
 
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<call_request::Request>, Status> {
+    fn decode(
+        &mut self,
+        bytes: &mut DecodeBuf<'_>,
+    ) -> Result<Option<call_request::Request>, Status> {
         let bytes = bytes.copy_to_bytes(bytes.remaining());
         large_submits::check_count(self.0, &bytes)?;
         self.0.decode(bytes).map(Some).map_err(undecodable)

@@ -38,7 +38,11 @@ impl OpenCalls {
     /// Delivers an answer; false if the caller is gone or too far behind.
     pub fn deliver(&self, call: CallId, delivery: Delivery) -> bool {
         let last = matches!(delivery, Delivery::End(_));
-        let open = if last { self.lock().remove(&call) } else { self.lock().get(&call).cloned() };
+        let open = if last {
+            self.lock().remove(&call)
+        } else {
+            self.lock().get(&call).cloned()
+        };
         let delivered = open.is_some_and(|open| open.sink.deliver(delivery));
         if !delivered && !last {
             self.remove(call);
@@ -54,7 +58,9 @@ impl OpenCalls {
 
     /// Ends a call on the core's behalf, and passes its request to `tell`. Returns false if the call is already over.
     pub fn end(&self, call: CallId, refusal: Refusal, tell: impl FnOnce(&RequestRecord)) -> bool {
-        let Some(open) = self.lock().remove(&call) else { return false };
+        let Some(open) = self.lock().remove(&call) else {
+            return false;
+        };
         tell(&open.asked);
         // Delivery may fail if the caller has gone.
         open.sink.deliver(Delivery::End(Some(Box::new(refusal))));
@@ -63,9 +69,13 @@ impl OpenCalls {
 
     /// Ends all calls on the core's behalf, except the call that the core is working on.
     pub fn end_others(&self, work: Work, refusal: &Refusal) {
-        let others: Vec<_> = self.lock().extract_if(|call, _| work != Work::Call(*call)).collect();
+        let others: Vec<_> = self
+            .lock()
+            .extract_if(|call, _| work != Work::Call(*call))
+            .collect();
         for (_, open) in others {
-            open.sink.deliver(Delivery::End(Some(Box::new(refusal.clone()))));
+            open.sink
+                .deliver(Delivery::End(Some(Box::new(refusal.clone()))));
         }
     }
 

@@ -47,7 +47,13 @@ impl<K> Permits<K> {
 impl<K: Eq + Hash + Clone> Permits<K> {
     /// Creates `most` free permits.
     pub fn new(most: usize) -> Self {
-        Self(Arc::new(Shared { most, taken: Mutex::new(PermitCounts { all: 0, by_name: HashMap::new() }) }))
+        Self(Arc::new(Shared {
+            most,
+            taken: Mutex::new(PermitCounts {
+                all: 0,
+                by_name: HashMap::new(),
+            }),
+        }))
     }
 
     /// Takes a permit, unless `name` has its share. A name that holds none may take the last free permit.
@@ -61,7 +67,10 @@ impl<K: Eq + Hash + Clone> Permits<K> {
         taken.all += 1;
         taken.by_name.insert(name.clone(), mine + 1);
         drop(taken);
-        Some(Permit { permits: self.clone(), name: name.clone() })
+        Some(Permit {
+            permits: self.clone(),
+            name: name.clone(),
+        })
     }
 }
 
@@ -91,7 +100,10 @@ mod tests {
             held.extend(std::iter::from_fn(|| permits.take(&name)));
             held.len() - before
         };
-        assert_eq!(["eve", "bob", "cem", "ann", "eve"].map(&mut count), [8, 4, 2, 1, 0]);
+        assert_eq!(
+            ["eve", "bob", "cem", "ann", "eve"].map(&mut count),
+            [8, 4, 2, 1, 0]
+        );
         drop(held);
         assert!(permits.lock().all == 0 && permits.lock().by_name.is_empty());
         assert!(Permits::new(1).take(&"ann").is_some());

@@ -15,8 +15,8 @@ use std::{
 use futures::StreamExt;
 use proto::{
     internal::{
-        CallRequest, Caller, RelayDown, RelayUp, call_request, relay_down, relay_service_client::RelayServiceClient,
-        relay_up,
+        CallRequest, Caller, RelayDown, RelayUp, call_request, relay_down,
+        relay_service_client::RelayServiceClient, relay_up,
     },
     v1::{StreamJobsRequest, WorkerMessage},
 };
@@ -86,10 +86,21 @@ impl Link {
             }
             open.sinks.insert(call, sender);
         }
-        let request = Some(CallRequest { request: Some(request) });
-        let frame = relay_up::Frame::Open(relay_up::Open { caller: Some(caller), request });
+        let request = Some(CallRequest {
+            request: Some(request),
+        });
+        let frame = relay_up::Frame::Open(relay_up::Open {
+            caller: Some(caller),
+            request,
+        });
         self.send(call, frame);
-        Ok(Call::new(answers, LeaderRoute::Relayed { link: Arc::clone(self), call }))
+        Ok(Call::new(
+            answers,
+            LeaderRoute::Relayed {
+                link: Arc::clone(self),
+                call,
+            },
+        ))
     }
 
     /// Forwards a worker's next message; false if the queue is full.
@@ -101,7 +112,11 @@ impl Link {
     }
 
     /// Forwards the next message of a stream of submits; returns the message if the queue is full.
-    pub fn stream(&self, call: u64, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
+    pub fn stream(
+        &self,
+        call: u64,
+        message: StreamJobsRequest,
+    ) -> Result<(), Box<StreamJobsRequest>> {
         if !lock(&self.waiting).takes_message(call) {
             return Err(Box::new(message));
         }
@@ -122,7 +137,10 @@ impl Link {
     }
 
     fn send(&self, call: u64, frame: relay_up::Frame) -> bool {
-        let frame = RelayUp { call, frame: Some(frame) };
+        let frame = RelayUp {
+            call,
+            frame: Some(frame),
+        };
         let bytes = frame.encoded_len();
         lock(&self.waiting).add(&frame, bytes);
         self.up.send((frame, bytes)).is_ok()
@@ -134,11 +152,16 @@ impl Link {
                 Some(response) => (Delivery::Message(Box::new(response)), false),
                 None => return,
             },
-            Some(relay_down::Frame::Finish(finish)) => (Delivery::End(finish.refusal.map(Box::new)), true),
+            Some(relay_down::Frame::Finish(finish)) => {
+                (Delivery::End(finish.refusal.map(Box::new)), true)
+            }
             None => return,
         };
         let mut open = lock(&self.calls);
-        let delivered = open.sinks.get(&down.call).is_none_or(|sink| sink.deliver(delivery));
+        let delivered = open
+            .sinks
+            .get(&down.call)
+            .is_none_or(|sink| sink.deliver(delivery));
         if last || !delivered {
             open.sinks.remove(&down.call);
         }
@@ -193,7 +216,11 @@ pub async fn keep_link(
     }
 }
 
-async fn open(channels: &Channels, leader: u64, term: u64) -> Option<(Arc<Link>, tonic::Streaming<RelayDown>)> {
+async fn open(
+    channels: &Channels,
+    leader: u64,
+    term: u64,
+) -> Option<(Arc<Link>, tonic::Streaming<RelayDown>)> {
     let (up, frames) = mpsc::unbounded_channel();
     let waiting = Arc::<Mutex<QueuedFrames>>::default();
     let counter = Arc::clone(&waiting);
@@ -206,7 +233,13 @@ async fn open(channels: &Channels, leader: u64, term: u64) -> Option<(Arc<Link>,
         .max_encoding_message_size(crate::cluster::channels::MESSAGE_BYTES);
     match timeout(OPEN_TIMEOUT, client.relay(frames)).await {
         Ok(Ok(response)) => {
-            let link = Link { term, up, waiting, next: AtomicU64::new(1), calls: Mutex::default() };
+            let link = Link {
+                term,
+                up,
+                waiting,
+                next: AtomicU64::new(1),
+                calls: Mutex::default(),
+            };
             Some((Arc::new(link), response.into_inner()))
         }
         Ok(Err(status)) => {

@@ -10,8 +10,13 @@ use std::time::{Duration, Instant};
 use proto::{
     ErrorReason,
     folders::Use,
-    internal::{AllowDeleteResultsRequest, FindResultsRequest, ResultPlace, call_request, call_response},
-    v1::{DeleteResultsRequest, DeleteResultsResponse, Folders, ListResultsRequest, ListResultsResponse, ResultFile},
+    internal::{
+        AllowDeleteResultsRequest, FindResultsRequest, ResultPlace, call_request, call_response,
+    },
+    v1::{
+        DeleteResultsRequest, DeleteResultsResponse, Folders, ListResultsRequest,
+        ListResultsResponse, ResultFile,
+    },
 };
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -34,14 +39,23 @@ impl Frontend {
         request: Request<ListResultsRequest>,
     ) -> Result<Response<ListResultsResponse>, Status> {
         let (_, extensions, asked) = request.into_parts();
-        let find = FindResultsRequest { job_id: asked.job_id, ranges: asked.ranges.clone() };
-        let place = self.place(&extensions, call_request::Request::FindResults(find)).await?;
+        let find = FindResultsRequest {
+            job_id: asked.job_id,
+            ranges: asked.ranges.clone(),
+        };
+        let place = self
+            .place(&extensions, call_request::Request::FindResults(find))
+            .await?;
         let own = &self.member.bucket;
         let mut page = match asked.failed {
             true => pages::failed(own, &place.failed, &asked).await?,
             false => pages::published(self, &extensions, &place, &asked).await?,
         };
-        if let Some(folder) = if asked.failed { Some(&*place.failed) } else { below_grid(&place) } {
+        if let Some(folder) = if asked.failed {
+            Some(&*place.failed)
+        } else {
+            below_grid(&place)
+        } {
             sign(own, folder, &mut page.files).await?;
         } else if !place.published.is_empty() && !page.files.is_empty() {
             match self.owners_place(&place).await {
@@ -75,7 +89,11 @@ impl Frontend {
         Ok(Response::new(deleted))
     }
 
-    async fn place(&self, extensions: &Extensions, request: call_request::Request) -> Result<ResultPlace, Status> {
+    async fn place(
+        &self,
+        extensions: &Extensions,
+        request: call_request::Request,
+    ) -> Result<ResultPlace, Status> {
         match self.unary(extensions, request).await? {
             call_response::Response::ResultPlace(place) => Ok(place),
             _ => Err(status::internal("an answer of another kind")),
@@ -84,31 +102,55 @@ impl Frontend {
 
     /// Opens a job's place in a `data_write` prefix. One session of `data_role` serves all jobs of the owner there.
     async fn owners_place(&self, place: &ResultPlace) -> Result<Bucket, Status> {
-        let of_all_jobs = place.published.trim_end_matches('/').trim_end_matches(|letter| letter != '/');
-        let folders = Folders { owner: place.owner.clone(), ..only(of_all_jobs.to_owned()) };
+        let of_all_jobs = place
+            .published
+            .trim_end_matches('/')
+            .trim_end_matches(|letter| letter != '/');
+        let folders = Folders {
+            owner: place.owner.clone(),
+            ..only(of_all_jobs.to_owned())
+        };
         let credentials = match self.broker.clone() {
             Some(broker) => Some(broker.credentials(&folders).await?),
             None => None,
         };
-        self.member.bucket.open_other(&place.published, credentials).await.map_err(store_error)
+        self.member
+            .bucket
+            .open_other(&place.published, credentials)
+            .await
+            .map_err(store_error)
     }
 }
 
 /// The folder of a job's results, if it is below the grid's own prefix.
 fn below_grid(place: &ResultPlace) -> Option<&str> {
-    place.published.strip_prefix(&place.grid_prefix).filter(|_| !place.grid_prefix.is_empty())
+    place
+        .published
+        .strip_prefix(&place.grid_prefix)
+        .filter(|_| !place.grid_prefix.is_empty())
 }
 
 fn only(url: String) -> Folders {
-    Folders { limited: true, write: vec![url], ..Folders::default() }
+    Folders {
+        limited: true,
+        write: vec![url],
+        ..Folders::default()
+    }
 }
 
 /// Adds a download URL to each file that is inside the folder.
 async fn sign(bucket: &Bucket, folder: &str, files: &mut [ResultFile]) -> Result<(), Status> {
     let (place, root) = (only(bucket.url(folder)), bucket.url(""));
     for file in files {
-        if let Some(key) = file.url.strip_prefix(&root).filter(|_| place.allow(Use::Read, &file.url)) {
-            file.download_url = bucket.presign_download(key, URL_LIFETIME).await.map_err(store_error)?;
+        if let Some(key) = file
+            .url
+            .strip_prefix(&root)
+            .filter(|_| place.allow(Use::Read, &file.url))
+        {
+            file.download_url = bucket
+                .presign_download(key, URL_LIFETIME)
+                .await
+                .map_err(store_error)?;
             // Signing never waits, and a whole page of it would hold up this thread's other calls.
             tokio::task::yield_now().await;
         }
@@ -116,14 +158,24 @@ async fn sign(bucket: &Bucket, folder: &str, files: &mut [ResultFile]) -> Result
     Ok(())
 }
 
-async fn delete_some(bucket: &Bucket, folder: &str, deleted: &mut DeleteResultsResponse) -> Result<(), Status> {
+async fn delete_some(
+    bucket: &Bucket,
+    folder: &str,
+    deleted: &mut DeleteResultsResponse,
+) -> Result<(), Status> {
     let start = Instant::now();
-    let (mut objects, next) = bucket.short_page_below(folder, None, MAX_DELETES).await.map_err(store_error)?;
+    let (mut objects, next) = bucket
+        .short_page_below(folder, None, MAX_DELETES)
+        .await
+        .map_err(store_error)?;
     loop {
         let batch = objects.split_off(objects.len().saturating_sub(DELETE_BATCH));
         deleted.files += batch.len() as u64;
         deleted.bytes += batch.iter().map(|object| object.size).sum::<u64>();
-        bucket.delete_below(folder, batch).await.map_err(store_error)?;
+        bucket
+            .delete_below(folder, batch)
+            .await
+            .map_err(store_error)?;
         if objects.is_empty() || start.elapsed() > DELETE_TIME {
             deleted.more |= next.is_some() || !objects.is_empty();
             return Ok(());
@@ -135,5 +187,11 @@ async fn delete_some(bucket: &Bucket, folder: &str, deleted: &mut DeleteResultsR
 fn store_error(trouble: BucketError) -> Status {
     tracing::warn!(%trouble, "can't reach a job's results");
     let hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
-    status::refused(Code::Internal, ErrorReason::ResultStore, "the coordinator can't reach the results on S3", hint, "")
+    status::refused(
+        Code::Internal,
+        ErrorReason::ResultStore,
+        "the coordinator can't reach the results on S3",
+        hint,
+        "",
+    )
 }

@@ -43,7 +43,11 @@ impl Routes {
     /// The service of a method; an error if the method is served on another port.
     fn find(&self, path: &str) -> Result<Boxed, Status> {
         let name = path.split('/').nth(1).unwrap_or_default();
-        let service = self.services.iter().find(|(known, _)| *known == name).map(|(_, service)| service.clone());
+        let service = self
+            .services
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, service)| service.clone());
         service.ok_or_else(|| Status::unimplemented(format!("{path} is not served on this port")))
     }
 }
@@ -58,8 +62,12 @@ impl Service<http::Request<Body>> for Routes {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        match permissions::admit(request).and_then(|request| Ok((self.find(request.uri().path())?, request))) {
-            Ok((service, request)) => Box::pin(service.oneshot(request).map_ok(permissions::finish)),
+        match permissions::admit(request)
+            .and_then(|request| Ok((self.find(request.uri().path())?, request)))
+        {
+            Ok((service, request)) => {
+                Box::pin(service.oneshot(request).map_ok(permissions::finish))
+            }
             Err(refused) => Box::pin(ready(Ok(refused.into_http::<Body>()))),
         }
     }

@@ -2,7 +2,9 @@
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use proto::internal::{peer_service_server::PeerServiceServer, relay_service_server::RelayServiceServer};
+use proto::internal::{
+    peer_service_server::PeerServiceServer, relay_service_server::RelayServiceServer,
+};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::transport::Server;
@@ -67,7 +69,9 @@ impl Listeners {
                 // The default port is optional: a second coordinator on this machine runs without it.
                 None => bind("health_listen", HEALTH)
                     .await
-                    .inspect_err(|error| warn!(%error, "can't serve health checks for load balancers"))
+                    .inspect_err(
+                        |error| warn!(%error, "can't serve health checks for load balancers"),
+                    )
                     .ok(),
             },
         })
@@ -75,15 +79,36 @@ impl Listeners {
 
     /// The addresses as bound: port 0 has become a free one.
     pub fn addresses(&self) -> io::Result<Addresses> {
-        let health = self.health.as_ref().map(TcpListener::local_addr).transpose()?;
-        let (grpc, peer, http) = (self.grpc.local_addr()?, self.peer.local_addr()?, self.http.local_addr()?);
-        Ok(Addresses { grpc, peer, http, health })
+        let health = self
+            .health
+            .as_ref()
+            .map(TcpListener::local_addr)
+            .transpose()?;
+        let (grpc, peer, http) = (
+            self.grpc.local_addr()?,
+            self.peer.local_addr()?,
+            self.http.local_addr()?,
+        );
+        Ok(Addresses {
+            grpc,
+            peer,
+            http,
+            health,
+        })
     }
 
     /// Serves `public` to clients and workers, and the peer port. The HTTP ports are served by the returned value.
-    pub fn serve(self, member: Arc<Member>, public: Routes, ending: &Ending) -> io::Result<HttpPorts> {
+    pub fn serve(
+        self,
+        member: Arc<Member>,
+        public: Routes,
+        ending: &Ending,
+    ) -> io::Result<HttpPorts> {
         let tls = &member.tls;
-        let (most, accounts) = (member.config.max_connections, Accounts::within(member.config.memory_bytes));
+        let (most, accounts) = (
+            member.config.max_connections,
+            Accounts::within(member.config.memory_bytes),
+        );
         let terms = |port, first_bytes| Terms {
             most,
             first_bytes,
@@ -96,7 +121,11 @@ impl Listeners {
             },
             revoked: member.revoked.subscribe(),
         };
-        let grpc = listener::accept(self.grpc, Arc::clone(tls), terms(Port::Public, HTTP2_PREFACE));
+        let grpc = listener::accept(
+            self.grpc,
+            Arc::clone(tls),
+            terms(Port::Public, HTTP2_PREFACE),
+        );
         // After the first byte, the HTTP server's own header timeout applies.
         let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
         run(server(1 << 20, 4 << 20), public, grpc, ending.clone());
@@ -105,9 +134,18 @@ impl Listeners {
             // A socket is watched by the runtime in which it was registered.
             let socket = TcpListener::from_std(self.peer.into_std()?)?;
             let peer = listener::accept(socket, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
-            run(server(8 << 20, 16 << 20), internal(&member), peer, ending.clone());
+            run(
+                server(8 << 20, 16 << 20),
+                internal(&member),
+                peer,
+                ending.clone(),
+            );
         }
-        Ok(HttpPorts { member, web, health: self.health })
+        Ok(HttpPorts {
+            member,
+            web,
+            health: self.health,
+        })
     }
 }
 
@@ -131,7 +169,9 @@ impl HttpPorts {
 
 /// The services for the other members.
 fn internal(member: &Arc<Member>) -> Routes {
-    let relays = RelayServiceServer::new(Relays { member: Arc::clone(member) });
+    let relays = RelayServiceServer::new(Relays {
+        member: Arc::clone(member),
+    });
     let peers = PeerServiceServer::new(PeerListener::new(Arc::clone(member)));
     Routes::default()
         .with(relays.max_decoding_message_size(channels::MESSAGE_BYTES))

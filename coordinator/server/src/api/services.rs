@@ -11,7 +11,8 @@ use tonic_health::{
 
 use crate::{
     api::{
-        Frontend, cluster::Cluster, identities::Identities, routes::Routes, serve::Listeners, status::MESSAGE_BYTES,
+        Frontend, cluster::Cluster, identities::Identities, routes::Routes, serve::Listeners,
+        status::MESSAGE_BYTES,
     },
     cluster::member::Member,
     exit::Ending,
@@ -45,8 +46,14 @@ fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Erro
         .named("millgrid.v1.DefinitionService", methods())
         .named("millgrid.v1.WorkerService", methods())
         .named("millgrid.v1.WorkerSessionService", methods())
-        .with(ClusterServiceServer::new(Cluster::new(front.clone())).max_decoding_message_size(MESSAGE_BYTES))
-        .named("millgrid.v1.IdentityService", Identities::service(front.clone()))
+        .with(
+            ClusterServiceServer::new(Cluster::new(front.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES),
+        )
+        .named(
+            "millgrid.v1.IdentityService",
+            Identities::service(front.clone()),
+        )
         .with(health)
         .with(reflection().build_v1()?)
         .with(reflection().build_v1alpha()?))
@@ -54,12 +61,21 @@ fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Erro
 
 /// Reports the health status as serving while a leader is known, until this coordinator is about to stop.
 async fn report_health(member: Arc<Member>, reporter: HealthReporter) {
-    reporter.set_service_status("", ServingStatus::NotServing).await;
-    let Some(running) = member.wait_until_running().await else { return };
+    reporter
+        .set_service_status("", ServingStatus::NotServing)
+        .await;
+    let Some(running) = member.wait_until_running().await else {
+        return;
+    };
     let (mut leadership, mut leaves) = (running.leadership(), member.leaves());
     loop {
-        let serves = leadership.borrow_and_update().leader.is_some() && !*leaves.borrow_and_update();
-        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let serves =
+            leadership.borrow_and_update().leader.is_some() && !*leaves.borrow_and_update();
+        let status = if serves {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
+        };
         reporter.set_service_status("", status).await;
         let changed = tokio::select! {
             changed = leadership.changed() => changed,

@@ -20,8 +20,12 @@ impl Frontend {
         request: Request<Streaming<WorkerMessage>>,
     ) -> Result<Response<Answers<CoordinatorMessage>>, Status> {
         let (_, extensions, messages) = request.into_parts();
-        let connect = WorkerConnect { certificate_expire_s: identity(&extensions)?.expires_s };
-        let mut call = self.open(&extensions, call_request::Request::WorkerConnect(connect)).await?;
+        let connect = WorkerConnect {
+            certificate_expire_s: identity(&extensions)?.expires_s,
+        };
+        let mut call = self
+            .open(&extensions, call_request::Request::WorkerConnect(connect))
+            .await?;
         let (way, closed) = call.way();
         tokio::spawn(forward(messages, way, closed));
         let mut response = Response::new(answers(call, |response| match response {
@@ -37,7 +41,11 @@ impl Frontend {
 }
 
 /// Carries the worker's messages up, until it or the leader's end closes.
-async fn forward(mut messages: Streaming<WorkerMessage>, way: LeaderRoute, mut closed: oneshot::Receiver<()>) {
+async fn forward(
+    mut messages: Streaming<WorkerMessage>,
+    way: LeaderRoute,
+    mut closed: oneshot::Receiver<()>,
+) {
     loop {
         tokio::select! {
             _ = &mut closed => return,

@@ -18,13 +18,21 @@ const RATE_LIMIT_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The refusal as a status, with `ErrorInfo{reason, domain, metadata{hint, field}}` in its details.
 pub fn from_refusal(refusal: &Refusal) -> Status {
     // These not-found messages already name the missing thing, and need no field prefix.
-    let missing = refusal.code == Code::NotFound as i32 && matches!(refusal.field.as_str(), "job_id" | "name");
-    let message = if missing || refusal.field.is_empty() || refusal.message.contains(&refusal.field) {
+    let missing = refusal.code == Code::NotFound as i32
+        && matches!(refusal.field.as_str(), "job_id" | "name");
+    let message = if missing || refusal.field.is_empty() || refusal.message.contains(&refusal.field)
+    {
         refusal.message.clone()
     } else {
         format!("{}: {}", refusal.field, refusal.message)
     };
-    with_details(Code::from_i32(refusal.code), &refusal.reason, &message, &refusal.hint, &refusal.field)
+    with_details(
+        Code::from_i32(refusal.code),
+        &refusal.reason,
+        &message,
+        &refusal.hint,
+        &refusal.field,
+    )
 }
 
 /// A status with the same details.
@@ -54,27 +62,55 @@ pub fn reason(status: &Status) -> Option<String> {
 
 /// The request is larger than this server reads.
 pub fn too_large() -> Status {
-    let (any, submit) = (MESSAGE_BYTES >> 20, coordinator_core::limits::MAX_SUBMIT_BYTES >> 20);
-    let message =
-        format!("the request is too large: the limit is {any} MiB, or {submit} MiB for the jobs of one submit");
-    refused(Code::InvalidArgument, ErrorReason::MessageTooLarge, &message, "send less in one call", "")
+    let (any, submit) = (
+        MESSAGE_BYTES >> 20,
+        coordinator_core::limits::MAX_SUBMIT_BYTES >> 20,
+    );
+    let message = format!(
+        "the request is too large: the limit is {any} MiB, or {submit} MiB for the jobs of one submit"
+    );
+    refused(
+        Code::InvalidArgument,
+        ErrorReason::MessageTooLarge,
+        &message,
+        "send less in one call",
+        "",
+    )
 }
 
 /// A field of the request can't be used.
 pub fn invalid(field: &str, message: &str, hint: &str) -> Status {
-    refused(Code::InvalidArgument, ErrorReason::InvalidArgument, message, hint, field)
+    refused(
+        Code::InvalidArgument,
+        ErrorReason::InvalidArgument,
+        message,
+        hint,
+        field,
+    )
 }
 
 /// A coordinator's request is meant for another cluster or member, or is made in another's name.
 pub fn wrong_peer(message: &str) -> Status {
-    refused(Code::PermissionDenied, ErrorReason::WrongPeer, message, "", "")
+    refused(
+        Code::PermissionDenied,
+        ErrorReason::WrongPeer,
+        message,
+        "",
+        "",
+    )
 }
 
 /// The status for a call that finds no leader.
 pub fn no_leader() -> Status {
     let hint = "retry, and start the coordinators that are down; if most disks are lost for good, run \
                 `millgrid-coordinator recover` on a coordinator that still has its disk";
-    refused(Code::Unavailable, ErrorReason::NoLeader, "no coordinator leads that this one can reach", hint, "")
+    refused(
+        Code::Unavailable,
+        ErrorReason::NoLeader,
+        "no coordinator leads that this one can reach",
+        hint,
+        "",
+    )
 }
 
 /// This coordinator is not a member of any cluster yet.
@@ -91,5 +127,11 @@ pub fn not_bootstrapped() -> Status {
 
 /// An internal error of the coordinator.
 pub fn internal(message: &str) -> Status {
-    refused(Code::Internal, ErrorReason::Internal, message, "report it with the coordinator's log", "")
+    refused(
+        Code::Internal,
+        ErrorReason::Internal,
+        message,
+        "report it with the coordinator's log",
+        "",
+    )
 }

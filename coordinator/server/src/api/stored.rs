@@ -85,7 +85,9 @@ impl Stored {
     /// Reads below `config.grid_prefix`. Connects on first use, and counts its errors with those of `own`.
     pub fn new(config: &Config, own: &Bucket) -> Self {
         // Timeouts are short, so that a reader soon learns that S3 doesn't answer, and retries.
-        Self { bucket: Bucket::new(config, TimeoutProfile::Caller).counted_with(own) }
+        Self {
+            bucket: Bucket::new(config, TimeoutProfile::Caller).counted_with(own),
+        }
     }
 
     /// The pieces of a log that its caller asked for; what is not to be found counts as lost.
@@ -112,29 +114,47 @@ impl Stored {
                 self.send_copy(log, stream, offset, sender).await?;
                 continue;
             }
-            let from = if offset < 0 { length.saturating_sub(offset.unsigned_abs()) } else { offset as u64 };
-            let piece = Piece { stream, attempt: attempt.attempt, length, from: from.min(length) };
+            let from = if offset < 0 {
+                length.saturating_sub(offset.unsigned_abs())
+            } else {
+                offset as u64
+            };
+            let piece = Piece {
+                stream,
+                attempt: attempt.attempt,
+                length,
+                from: from.min(length),
+            };
             let at = match self.send_stream(log, &piece, sender).await {
                 Ok(at) => at,
                 Err(StoredLogError::Gone) => return Err(StoredLogError::Gone),
                 Err(StoredLogError::Absent) => piece.from,
                 Err(missing) => {
                     let (code, hint) = match missing {
-                        StoredLogError::NoStore => {
-                            (Code::FailedPrecondition, "set `grid_prefix` in the configuration of the coordinators")
-                        }
-                        StoredLogError::Altered(_) => {
-                            (Code::DataLoss, "it was overwritten or is corrupt; `millgrid retry` runs the task again")
-                        }
+                        StoredLogError::NoStore => (
+                            Code::FailedPrecondition,
+                            "set `grid_prefix` in the configuration of the coordinators",
+                        ),
+                        StoredLogError::Altered(_) => (
+                            Code::DataLoss,
+                            "it was overwritten or is corrupt; `millgrid retry` runs the task again",
+                        ),
                         _ => (
                             Code::Unavailable,
                             "call again; the coordinators read it with the credentials of their environment",
                         ),
                     };
                     warn!(%missing, below = self.bucket.url(""), "can't read a stored log");
-                    let reason = if code == Code::DataLoss { ErrorReason::LogAltered } else { ErrorReason::LogStore };
+                    let reason = if code == Code::DataLoss {
+                        ErrorReason::LogAltered
+                    } else {
+                        ErrorReason::LogStore
+                    };
                     let refused = status::refused(code, reason, &missing.to_string(), hint, "");
-                    sender.send(Err(refused)).await.map_err(|_| StoredLogError::Gone)?;
+                    sender
+                        .send(Err(refused))
+                        .await
+                        .map_err(|_| StoredLogError::Gone)?;
                     return Ok(());
                 }
             };
@@ -146,19 +166,29 @@ impl Stored {
                 end: true,
                 ..ReadLogsResponse::default()
             };
-            sender.send(Ok(last)).await.map_err(|_| StoredLogError::Gone)?;
+            sender
+                .send(Ok(last))
+                .await
+                .map_err(|_| StoredLogError::Gone)?;
         }
         Ok(())
     }
 
     /// Sends the stored bytes of one stream, and returns the offset reached.
-    async fn send_stream(&self, log: &StoredLog, piece: &Piece, sender: &Sender) -> Result<u64, StoredLogError> {
+    async fn send_stream(
+        &self,
+        log: &StoredLog,
+        piece: &Piece,
+        sender: &Sender,
+    ) -> Result<u64, StoredLogError> {
         if piece.from >= piece.length {
             return Ok(piece.from);
         }
         let place = self.locate(log, piece).await?;
         let end = piece.length.min(place.length);
-        let mut at = piece.from.max(times::offset_at(&place.times, log.since_ms).min(end));
+        let mut at = piece
+            .from
+            .max(times::offset_at(&place.times, log.since_ms).min(end));
         let marks = if log.times { &place.times[..] } else { &[] };
         while at < end {
             // Chunks are read whole, as each is proven whole.
@@ -169,7 +199,11 @@ impl Stored {
                 Err(StoredLogError::Absent) => break,
                 read => read?,
             };
-            if place.hashes.as_ref().is_some_and(|hashes| !is_chunk(hashes, chunk, &bytes)) {
+            if place
+                .hashes
+                .as_ref()
+                .is_some_and(|hashes| !is_chunk(hashes, chunk, &bytes))
+            {
                 return Err(StoredLogError::Altered(place.key));
             }
             let bytes = bytes.slice(bytes.len().min((at - chunk * CHUNK) as usize)..);
@@ -186,7 +220,10 @@ impl Stored {
                     end: false,
                     times: times::covering(marks, at, data.len()),
                 };
-                sender.send(Ok(response)).await.map_err(|_| StoredLogError::Gone)?;
+                sender
+                    .send(Ok(response))
+                    .await
+                    .map_err(|_| StoredLogError::Gone)?;
                 at += data.len() as u64;
             }
         }
@@ -202,34 +239,66 @@ impl Stored {
                 false => {
                     let length = hashes_len(log.stdout_bytes) + hashes_len(log.stderr_bytes);
                     let hashes = hashes_key(log.session, &attempt);
-                    Some(self.get_when_there(&hashes, &range(0, length.min(INDEX))).await?.0)
+                    Some(
+                        self.get_when_there(&hashes, &range(0, length.min(INDEX)))
+                            .await?
+                            .0,
+                    )
                 }
             };
-            let hashes = hashes.map(|hashes| proven(log, piece.stream, hashes, &key)).transpose()?;
+            let hashes = hashes
+                .map(|hashes| proven(log, piece.stream, hashes, &key))
+                .transpose()?;
             let times = self.times(log, piece.stream).await?;
-            return Ok(LogLocation { key, begin: 0, length: u64::MAX, hashes, times });
+            return Ok(LogLocation {
+                key,
+                begin: 0,
+                length: u64::MAX,
+                hashes,
+                times,
+            });
         }
         let key = bundle_key(log.session, log.bundle);
-        let (tail, size) = self.get_when_there(&key, &format!("bytes=-{}", bundle::TAIL)).await?;
+        let (tail, size) = self
+            .get_when_there(&key, &format!("bytes=-{}", bundle::TAIL))
+            .await?;
         let index = match bundle::index(&tail, size) {
             Some(bundle::Index::Here(index)) => index,
-            Some(bundle::Index::At { length, .. }) if length > INDEX => return Err(StoredLogError::Altered(key)),
+            Some(bundle::Index::At { length, .. }) if length > INDEX => {
+                return Err(StoredLogError::Altered(key));
+            }
             Some(bundle::Index::At { offset, length }) => {
                 let (bytes, _) = self.get(&key, &range(offset, length)).await?;
                 bundle::parse(&bytes).ok_or(StoredLogError::Absent)?
             }
             None => return Err(StoredLogError::Absent),
         };
-        let (begin, length) = bundle::find(&index, &attempt, piece.stream).ok_or(StoredLogError::Absent)?;
+        let (begin, length) =
+            bundle::find(&index, &attempt, piece.stream).ok_or(StoredLogError::Absent)?;
         let hashes = match log.log_proof.is_empty() {
             true => None,
-            false => Some(proven(log, piece.stream, bundle::hashes(&index, &attempt), &key)?),
+            false => Some(proven(
+                log,
+                piece.stream,
+                bundle::hashes(&index, &attempt),
+                &key,
+            )?),
         };
-        Ok(LogLocation { key, begin, length, hashes, times: bundle::times(&index, &attempt, piece.stream) })
+        Ok(LogLocation {
+            key,
+            begin,
+            length,
+            hashes,
+            times: bundle::times(&index, &attempt, piece.stream),
+        })
     }
 
     /// The time index of one stream of a long log.
-    async fn times(&self, log: &StoredLog, stream: LogStream) -> Result<Vec<times::Mark>, StoredLogError> {
+    async fn times(
+        &self,
+        log: &StoredLog,
+        stream: LogStream,
+    ) -> Result<Vec<times::Mark>, StoredLogError> {
         if log.since_ms == 0 && !log.times {
             return Ok(Vec::new());
         }
@@ -268,14 +337,24 @@ impl Stored {
 }
 
 /// Verifies the chunk hashes of both streams against the attempt's proof, and returns those of `stream`.
-fn proven(log: &StoredLog, stream: LogStream, hashes: Bytes, key: &str) -> Result<Bytes, StoredLogError> {
+fn proven(
+    log: &StoredLog,
+    stream: LogStream,
+    hashes: Bytes,
+    key: &str,
+) -> Result<Bytes, StoredLogError> {
     let (stdout, stderr) = (log.stdout_bytes, log.stderr_bytes);
     let whole = hashes_len(stdout) + hashes_len(stderr) == hashes.len() as u64;
-    if !whole || proof(&log.attempt.unwrap_or_default(), stdout, stderr, &hashes) != *log.log_proof {
+    if !whole || proof(&log.attempt.unwrap_or_default(), stdout, stderr, &hashes) != *log.log_proof
+    {
         return Err(StoredLogError::Altered(key.to_owned()));
     }
     let border = hashes_len(stdout) as usize;
-    Ok(if stream == LogStream::Stdout { hashes.slice(..border) } else { hashes.slice(border..) })
+    Ok(if stream == LogStream::Stdout {
+        hashes.slice(..border)
+    } else {
+        hashes.slice(border..)
+    })
 }
 
 fn is_chunk(hashes: &[u8], number: u64, bytes: &[u8]) -> bool {
@@ -285,5 +364,8 @@ fn is_chunk(hashes: &[u8], number: u64, bytes: &[u8]) -> bool {
 type Sender = mpsc::Sender<Result<ReadLogsResponse, Status>>;
 
 fn range(offset: u64, length: u64) -> String {
-    format!("bytes={offset}-{}", offset.saturating_add(length.max(1) - 1))
+    format!(
+        "bytes={offset}-{}",
+        offset.saturating_add(length.max(1) - 1)
+    )
 }

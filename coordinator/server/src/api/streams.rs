@@ -16,7 +16,10 @@ use crate::api::calls::{Call, LeaderRoute};
 const NO_ROOM: Duration = Duration::from_millis(2);
 
 /// Carries both directions of a stream.
-pub fn serve(messages: Streaming<StreamJobsRequest>, mut call: Call) -> Answers<StreamJobsResponse> {
+pub fn serve(
+    messages: Streaming<StreamJobsRequest>,
+    mut call: Call,
+) -> Answers<StreamJobsResponse> {
     let (way, closed) = call.way();
     tokio::spawn(forward(messages, way, closed));
     answers(call, |response| match response {
@@ -27,7 +30,11 @@ pub fn serve(messages: Streaming<StreamJobsRequest>, mut call: Call) -> Answers<
 
 /// Carries the client's messages up, until it breaks off or the leader's end closes. A client that has half-closed
 /// still gets its answers.
-async fn forward(mut messages: Streaming<StreamJobsRequest>, way: LeaderRoute, mut closed: oneshot::Receiver<()>) {
+async fn forward(
+    mut messages: Streaming<StreamJobsRequest>,
+    way: LeaderRoute,
+    mut closed: oneshot::Receiver<()>,
+) {
     loop {
         let message = tokio::select! {
             _ = &mut closed => return,

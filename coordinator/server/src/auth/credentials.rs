@@ -54,29 +54,58 @@ impl Broker {
             endpoint: config.aws.as_ref().and_then(|aws| aws.endpoint.clone()),
             ..Access::default()
         };
-        Some(Self { arn: config.data_role.clone()?, access, role: OnceCell::new(), sessions: Mutex::default() })
+        Some(Self {
+            arn: config.data_role.clone()?,
+            access,
+            role: OnceCell::new(),
+            sessions: Mutex::default(),
+        })
     }
 
     /// Credentials that reach these folders and no others.
     pub async fn credentials(self: Arc<Self>, folders: &Folders) -> Result<Credentials, Status> {
-        let (owner, policy) = (folders.owner.clone(), policy(self.arn.split(':').nth(1).unwrap_or("aws"), folders));
+        let (owner, policy) = (
+            folders.owner.clone(),
+            policy(self.arn.split(':').nth(1).unwrap_or("aws"), folders),
+        );
         if policy.len() > POLICY_BYTES {
-            let message =
-                format!("the prefixes make a policy of {} bytes, but AWS allows {POLICY_BYTES}", policy.len());
+            let message = format!(
+                "the prefixes make a policy of {} bytes, but AWS allows {POLICY_BYTES}",
+                policy.len()
+            );
             let hint = "list fewer prefixes in `data_read` and `data_write`";
-            return Err(status::refused(Code::FailedPrecondition, ErrorReason::NoCredentials, &message, hint, ""));
+            return Err(status::refused(
+                Code::FailedPrecondition,
+                ErrorReason::NoCredentials,
+                &message,
+                hint,
+                "",
+            ));
         }
         let mut session = self.session(&owner, &policy).lock_owned().await;
-        if let Some((_, answer)) = session.as_ref().filter(|(until, _)| Instant::now() < *until) {
+        if let Some((_, answer)) = session
+            .as_ref()
+            .filter(|(until, _)| Instant::now() < *until)
+        {
             return answer.clone();
         }
         // A caller who hangs up must not be able to have AWS asked again and again.
         let asking = tokio::spawn(async move {
             let answer = self.assume(&owner, &policy).await;
-            *session = Some((Instant::now() + if answer.is_ok() { REUSE } else { FAILURE_CACHE_TTL }, answer.clone()));
+            *session = Some((
+                Instant::now()
+                    + if answer.is_ok() {
+                        REUSE
+                    } else {
+                        FAILURE_CACHE_TTL
+                    },
+                answer.clone(),
+            ));
             answer
         });
-        asking.await.map_err(|_| status::internal("the request to AWS was stopped"))?
+        asking
+            .await
+            .map_err(|_| status::internal("the request to AWS was stopped"))?
     }
 
     fn session(&self, owner: &str, policy: &str) -> Arc<Session> {
@@ -84,13 +113,22 @@ impl Broker {
         if sessions.len() > MAX_SESSIONS {
             sessions.clear();
         }
-        Arc::clone(sessions.entry((owner.to_owned(), policy.to_owned())).or_default())
+        Arc::clone(
+            sessions
+                .entry((owner.to_owned(), policy.to_owned()))
+                .or_default(),
+        )
     }
 
     async fn assume(&self, owner: &str, policy: &str) -> Result<Credentials, Status> {
         let assumed = async {
-            let role = self.role.get_or_init(|| Role::new(self.arn.clone(), self.access.clone())).await;
-            role.assume(&session_name(owner), policy).await.map_err(|error| not_assumed(&error))
+            let role = self
+                .role
+                .get_or_init(|| Role::new(self.arn.clone(), self.access.clone()))
+                .await;
+            role.assume(&session_name(owner), policy)
+                .await
+                .map_err(|error| not_assumed(&error))
         };
         let assumed = timeout(REQUEST_TIMEOUT, assumed)
             .await
@@ -99,35 +137,70 @@ impl Broker {
             access_key_id: assumed.access_key_id,
             secret_access_key: assumed.secret_access_key,
             session_token: assumed.session_token,
-            expire_time: SystemTime::try_from(assumed.expiration).ok().map(Into::into),
+            expire_time: SystemTime::try_from(assumed.expiration)
+                .ok()
+                .map(Into::into),
         })
     }
 }
 
 /// Callers wait while STS is unavailable. Waiting can't cure a denial, so that fails at once.
 fn not_assumed(error: &CallError) -> Status {
-    no_credentials(if error.is_transient { Code::Unavailable } else { Code::FailedPrecondition }, &error.to_string())
+    no_credentials(
+        if error.is_transient {
+            Code::Unavailable
+        } else {
+            Code::FailedPrecondition
+        },
+        &error.to_string(),
+    )
 }
 
 fn no_credentials(code: Code, why: &str) -> Status {
     let message = format!("AWS STS gives no credentials for `data_role`: {why}");
     tracing::warn!(target: "coordinator::credentials", "{message}");
-    status::refused(code, ErrorReason::NoCredentials, &message, "the coordinators need sts:AssumeRole for it", "")
+    status::refused(
+        code,
+        ErrorReason::NoCredentials,
+        &message,
+        "the coordinators need sts:AssumeRole for it",
+        "",
+    )
 }
 
 /// The owner as CloudTrail shows it.
 fn session_name(owner: &str) -> String {
-    let allowed = |letter: char| if letter.is_ascii_alphanumeric() || "_.@".contains(letter) { letter } else { '-' };
-    "millgrid-".chars().chain(owner.chars().map(allowed)).take(64).collect()
+    let allowed = |letter: char| {
+        if letter.is_ascii_alphanumeric() || "_.@".contains(letter) {
+            letter
+        } else {
+            '-'
+        }
+    };
+    "millgrid-"
+        .chars()
+        .chain(owner.chars().map(allowed))
+        .take(64)
+        .collect()
 }
 
 fn policy(partition: &str, folders: &Folders) -> String {
     let arn = |path: &str| format!("arn:{partition}:s3:::{path}");
-    let paths = |wanted| folders.open_to(wanted).filter_map(|folder| folder.strip_prefix("s3://"));
+    let paths = |wanted| {
+        folders
+            .open_to(wanted)
+            .filter_map(|folder| folder.strip_prefix("s3://"))
+    };
     // The role's own policy names the keys, and lets only S3 use them.
-    let mut statements =
-        vec![json!({"Effect": "Allow", "Action": ["kms:Decrypt", "kms:GenerateDataKey"], "Resource": "*"})];
-    let writes = ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject", "s3:GetObjectVersion"];
+    let mut statements = vec![
+        json!({"Effect": "Allow", "Action": ["kms:Decrypt", "kms:GenerateDataKey"], "Resource": "*"}),
+    ];
+    let writes = [
+        "s3:PutObject",
+        "s3:AbortMultipartUpload",
+        "s3:DeleteObject",
+        "s3:GetObjectVersion",
+    ];
     for (wanted, actions) in [(Use::Read, &["s3:GetObject"][..]), (Use::Write, &writes)] {
         let objects: Vec<String> = paths(wanted).map(|path| arn(path) + "*").collect();
         if !objects.is_empty() {
@@ -136,7 +209,10 @@ fn policy(partition: &str, folders: &Folders) -> String {
     }
     let mut buckets: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (bucket, prefix) in paths(Use::Read).filter_map(|path| path.split_once('/')) {
-        buckets.entry(bucket).or_default().push(format!("{prefix}*"));
+        buckets
+            .entry(bucket)
+            .or_default()
+            .push(format!("{prefix}*"));
     }
     for (bucket, prefixes) in buckets {
         let condition = json!({"StringLike": {"s3:prefix": prefixes}});

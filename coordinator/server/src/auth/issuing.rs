@@ -12,8 +12,8 @@ use proto::{
     v1::{IssuedCertificate, Role},
 };
 use rcgen::{
-    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, SanType,
-    SerialNumber, SubjectPublicKeyInfo, date_time_ymd,
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair,
+    KeyUsagePurpose, SanType, SerialNumber, SubjectPublicKeyInfo, date_time_ymd,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -39,7 +39,9 @@ pub struct Issuer {
 
 /// Refuses a public key (DER) that can't be signed.
 pub fn check_key(public_key: &[u8]) -> Result<(), IssueError> {
-    SubjectPublicKeyInfo::from_der(public_key).map(|_| ()).map_err(IssueError::Key)
+    SubjectPublicKeyInfo::from_der(public_key)
+        .map(|_| ())
+        .map_err(IssueError::Key)
 }
 
 /// The failure to issue a certificate.
@@ -59,26 +61,42 @@ pub enum IssueError {
 impl Issuer {
     /// Reads the files that `config` names; nothing where it names none.
     pub fn load(config: &Config) -> Result<Option<Self>, InvalidConfigError> {
-        let (Some(cert), Some(key)) = (&config.issuer_cert, &*config.issuer_key) else { return Ok(None) };
+        let (Some(cert), Some(key)) = (&config.issuer_cert, &*config.issuer_key) else {
+            return Ok(None);
+        };
         let pem = read("issuer_cert", cert)?;
-        let der =
-            CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable("issuer_cert", cert, &error))?;
-        let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| unusable("issuer_cert", cert, &error))?;
+        let der = CertificateDer::from_pem_slice(pem.as_bytes())
+            .map_err(|error| unusable("issuer_cert", cert, &error))?;
+        let (_, parsed) = X509Certificate::from_der(&der)
+            .map_err(|error| unusable("issuer_cert", cert, &error))?;
         if !parsed.is_ca() {
             return Err(unusable("issuer_cert", cert, &"it is not a CA certificate"));
         }
         if crate::identity::renewed_by(&parsed).is_some() {
-            return Err(unusable("issuer_cert", cert, &"it is a renewer, which belongs in `cert`"));
+            return Err(unusable(
+                "issuer_cert",
+                cert,
+                &"it is a renewer, which belongs in `cert`",
+            ));
         }
         let expires_s = parsed.validity().not_after.timestamp();
-        let signs =
-            KeyPair::from_pem(&read("issuer_key", key)?).map_err(|error| unusable("issuer_key", key, &error))?;
+        let signs = KeyPair::from_pem(&read("issuer_key", key)?)
+            .map_err(|error| unusable("issuer_key", key, &error))?;
         if parsed.public_key().subject_public_key.data != rcgen::PublicKeyData::der_bytes(&signs) {
-            return Err(unusable("issuer_key", key, &"it isn't the key of `issuer_cert`"));
+            return Err(unusable(
+                "issuer_key",
+                key,
+                &"it isn't the key of `issuer_cert`",
+            ));
         }
-        let authority =
-            rcgen::Issuer::from_ca_cert_der(&der, signs).map_err(|error| unusable("issuer_cert", cert, &error))?;
-        Ok(Some(Self { authority, pem, life: config.certificate_life, expires_s }))
+        let authority = rcgen::Issuer::from_ca_cert_der(&der, signs)
+            .map_err(|error| unusable("issuer_cert", cert, &error))?;
+        Ok(Some(Self {
+            authority,
+            pem,
+            life: config.certificate_life,
+            expires_s,
+        }))
     }
 
     /// The authority's expiry, in seconds since the Unix epoch.
@@ -87,11 +105,19 @@ impl Issuer {
     }
 
     /// Signs a certificate that says who `caller` is, for this public key (DER).
-    pub fn issue(&self, caller: &Caller, public_key: &[u8]) -> Result<IssuedCertificate, IssueError> {
+    pub fn issue(
+        &self,
+        caller: &Caller,
+        public_key: &[u8],
+    ) -> Result<IssuedCertificate, IssueError> {
         let key = SubjectPublicKeyInfo::from_der(public_key).map_err(IssueError::Key)?;
         let now_s = clock::wall_ms() / 1_000;
         let until_s = caller.grant.as_ref().map_or(0, |grant| grant.until_s);
-        let ends = [now_s + self.life.as_secs() as i64, self.expires_s, if until_s > 0 { until_s } else { i64::MAX }];
+        let ends = [
+            now_s + self.life.as_secs() as i64,
+            self.expires_s,
+            if until_s > 0 { until_s } else { i64::MAX },
+        ];
         let end_s = ends.into_iter().min().unwrap_or_default();
         if end_s <= now_s {
             return Err(IssueError::Over(if until_s > 0 && until_s <= now_s {
@@ -101,9 +127,14 @@ impl Issuer {
             }));
         }
         let mut params = CertificateParams::default();
-        let unit = if caller.role() == Role::Worker { "worker" } else { "client" };
+        let unit = if caller.role() == Role::Worker {
+            "worker"
+        } else {
+            "client"
+        };
         params.distinguished_name = subject(unit, &caller.name);
-        params.subject_alt_names = vec![grant_name(caller.grant.as_ref()).map_err(IssueError::Certificate)?];
+        params.subject_alt_names =
+            vec![grant_name(caller.grant.as_ref()).map_err(IssueError::Certificate)?];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
@@ -112,18 +143,25 @@ impl Issuer {
         let backdated_s = BACKDATED_S.min(self.life.as_secs() as i64 / 10);
         params.not_before = epoch + Duration::from_secs((now_s - backdated_s).max(0) as u64);
         params.not_after = epoch + Duration::from_secs(end_s as u64);
-        let certificate = params.signed_by(&key, &self.authority).map_err(IssueError::Certificate)?;
+        let certificate = params
+            .signed_by(&key, &self.authority)
+            .map_err(IssueError::Certificate)?;
         Ok(IssuedCertificate {
             chain: certificate.pem() + &self.pem,
             name: caller.name.clone(),
-            expire_time: Some(Timestamp { seconds: end_s, nanos: 0 }),
+            expire_time: Some(Timestamp {
+                seconds: end_s,
+                nanos: 0,
+            }),
             door: None,
         })
     }
 }
 
 fn grant_name(held: Option<&Grant>) -> Result<SanType, rcgen::Error> {
-    Ok(SanType::URI(grant::to_uri(held.unwrap_or(&Grant::default())).try_into()?))
+    Ok(SanType::URI(
+        grant::to_uri(held.unwrap_or(&Grant::default())).try_into()?,
+    ))
 }
 
 pub(crate) fn subject(unit: &str, name: &str) -> DistinguishedName {

@@ -40,7 +40,10 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/millgrid.v1.WorkerSessionService/Session", WORKERS),
     ("/millgrid.v1.ClusterService/GetClusterStatus", CLIENTS),
     // A starting coordinator calls this to discover the members.
-    ("/millgrid.v1.ClusterService/GetMember", CLIENTS_AND_COORDINATORS),
+    (
+        "/millgrid.v1.ClusterService/GetMember",
+        CLIENTS_AND_COORDINATORS,
+    ),
     ("/millgrid.v1.ClusterService/Bootstrap", CLIENTS),
     ("/millgrid.v1.ClusterService/ChangeMembers", CLIENTS),
     ("/millgrid.v1.ClusterService/CreateBackup", CLIENTS),
@@ -49,20 +52,44 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/millgrid.v1.ClusterService/ConfirmActive", CLIENTS),
     ("/millgrid.v1.ClusterService/LoadAccounting", CLIENTS),
     ("/millgrid.internal.v1.RelayService/Relay", COORDINATORS),
-    ("/millgrid.internal.v1.RelayService/GetMemberStatus", COORDINATORS),
+    (
+        "/millgrid.internal.v1.RelayService/GetMemberStatus",
+        COORDINATORS,
+    ),
     ("/millgrid.internal.v1.RelayService/Report", COORDINATORS),
-    ("/millgrid.internal.v1.RelayService/ChangeMembers", COORDINATORS),
+    (
+        "/millgrid.internal.v1.RelayService/ChangeMembers",
+        COORDINATORS,
+    ),
     ("/millgrid.internal.v1.PeerService/Push", COORDINATORS),
-    ("/millgrid.internal.v1.PeerService/SendSnapshot", COORDINATORS),
-    ("/millgrid.internal.v1.PeerService/FetchSegment", COORDINATORS),
+    (
+        "/millgrid.internal.v1.PeerService/SendSnapshot",
+        COORDINATORS,
+    ),
+    (
+        "/millgrid.internal.v1.PeerService/FetchSegment",
+        COORDINATORS,
+    ),
     ("/millgrid.internal.v1.PeerService/Join", COORDINATORS),
-    ("/millgrid.internal.v1.PeerService/FetchSnapshot", COORDINATORS),
+    (
+        "/millgrid.internal.v1.PeerService/FetchSnapshot",
+        COORDINATORS,
+    ),
     ("/millgrid.internal.v1.PeerService/Probe", COORDINATORS),
-    ("/millgrid.internal.v1.PeerService/FetchSamples", COORDINATORS),
+    (
+        "/millgrid.internal.v1.PeerService/FetchSamples",
+        COORDINATORS,
+    ),
     ("/grpc.health.v1.Health/Check", ALL),
     ("/grpc.health.v1.Health/Watch", ALL),
-    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", ALL),
-    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", ALL),
+    (
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        ALL,
+    ),
+    (
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        ALL,
+    ),
 ];
 
 /// The client-streaming methods.
@@ -75,8 +102,15 @@ const STREAMS: &[&str] = &[
 
 /// The roles that may call the method at this path; none for an unknown one.
 pub fn roles(path: &str) -> &'static [Role] {
-    let method = METHODS.iter().find(|(method, _)| *method == path).map(|(_, roles)| *roles);
-    let call = || path.strip_prefix("/millgrid.v1.")?.split_once("Service/").map(|(_, call)| roles_of(call));
+    let method = METHODS
+        .iter()
+        .find(|(method, _)| *method == path)
+        .map(|(_, roles)| *roles);
+    let call = || {
+        path.strip_prefix("/millgrid.v1.")?
+            .split_once("Service/")
+            .map(|(_, call)| roles_of(call))
+    };
     method.or_else(call).unwrap_or_default()
 }
 
@@ -95,17 +129,24 @@ const NOT_FOR_TASKS: [&str; 9] = [
 ];
 
 /// Asks the table, and puts the caller's identity and account into the request.
-pub(crate) fn admit(mut request: http::Request<Body>) -> Result<http::Request<Body>, tonic::Status> {
+pub(crate) fn admit(
+    mut request: http::Request<Body>,
+) -> Result<http::Request<Body>, tonic::Status> {
     let (identity, attempt) = authorize(&request)?;
-    let account = request.extensions().get::<Peer>().and_then(|peer| match attempt {
-        Some(_) => peer.account_of_tasks.clone(),
-        None => peer.account.clone(),
-    });
+    let account = request
+        .extensions()
+        .get::<Peer>()
+        .and_then(|peer| match attempt {
+            Some(_) => peer.account_of_tasks.clone(),
+            None => peer.account.clone(),
+        });
     request.extensions_mut().insert(identity);
     if let Some(attempt) = attempt {
         request.extensions_mut().insert(attempt);
     }
-    let Some(account) = account else { return Ok(request) };
+    let Some(account) = account else {
+        return Ok(request);
+    };
     request.extensions_mut().insert(Arc::clone(&account));
     let (parts, body) = request.into_parts();
     let arriving = CountedRequest::new(body, &account, STREAMS.contains(&parts.uri.path()))?;
@@ -115,7 +156,11 @@ pub(crate) fn admit(mut request: http::Request<Body>) -> Result<http::Request<Bo
 /// Readies the answer to an admitted request. A large one stays charged to its caller until it is sent or dropped.
 pub(crate) fn finish(mut response: http::Response<Body>) -> http::Response<Body> {
     // The decoder's `OUT_OF_RANGE` for an oversized request doesn't name the limit.
-    if response.headers().get("grpc-status").is_some_and(|code| code == "11") {
+    if response
+        .headers()
+        .get("grpc-status")
+        .is_some_and(|code| code == "11")
+    {
         return status::too_large().into_http();
     }
     match response.extensions_mut().remove::<Arc<BudgetGuard>>() {
@@ -125,7 +170,9 @@ pub(crate) fn finish(mut response: http::Response<Body>) -> http::Response<Body>
 }
 
 /// Returns the caller and, for a task's call, the attempt. The core checks that the worker holds that attempt.
-fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<AttemptKey>), tonic::Status> {
+fn authorize(
+    request: &http::Request<Body>,
+) -> Result<(Arc<Identity>, Option<AttemptKey>), tonic::Status> {
     let unauthenticated = |why: &str| {
         status::refused(
             Code::Unauthenticated,
@@ -135,16 +182,29 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
             "",
         )
     };
-    let peer = request.extensions().get::<Peer>().ok_or_else(|| unauthenticated("unknown connection"))?;
+    let peer = request
+        .extensions()
+        .get::<Peer>()
+        .ok_or_else(|| unauthenticated("unknown connection"))?;
     let path = request.uri().path();
     if peer.identity == Err(IdentityError::None) && path == ISSUE_CERTIFICATE {
         return Ok((Arc::new(Identity::of_nobody()), None));
     }
-    let identity = peer.identity.clone().map_err(|why| unauthenticated(&why.to_string()))?;
-    let named = request.headers().get(inside::ATTEMPT_HEADER).filter(|_| identity.role == Role::Worker);
+    let identity = peer
+        .identity
+        .clone()
+        .map_err(|why| unauthenticated(&why.to_string()))?;
+    let named = request
+        .headers()
+        .get(inside::ATTEMPT_HEADER)
+        .filter(|_| identity.role == Role::Worker);
     let attempt = named.and_then(|text| inside::read_attempt(text.to_str().ok()?));
     let allowed = match named {
-        Some(_) => attempt.is_some() && roles(path).contains(&Role::Client) && !NOT_FOR_TASKS.contains(&path),
+        Some(_) => {
+            attempt.is_some()
+                && roles(path).contains(&Role::Client)
+                && !NOT_FOR_TASKS.contains(&path)
+        }
         None => roles(path).contains(&identity.role),
     };
     if allowed {
@@ -154,9 +214,19 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
     if named.is_some() {
         let message = format!("a task may not call {path} through its worker");
         let hint = "call it from outside, with a certificate of your own";
-        return Err(status::refused(Code::PermissionDenied, ErrorReason::PermissionDenied, &message, hint, ""));
+        return Err(status::refused(
+            Code::PermissionDenied,
+            ErrorReason::PermissionDenied,
+            &message,
+            hint,
+            "",
+        ));
     }
-    let role = identity.role.as_str_name().trim_start_matches("ROLE_").to_lowercase();
+    let role = identity
+        .role
+        .as_str_name()
+        .trim_start_matches("ROLE_")
+        .to_lowercase();
     Err(status::refused(
         Code::PermissionDenied,
         ErrorReason::PermissionDenied,

@@ -93,7 +93,10 @@ impl Tls {
     /// The identity of the peer that presented this chain in a handshake.
     pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, IdentityError> {
         identify_chain(chain, |authorities| {
-            self.loaded().roots.verify_client_cert(&chain[0], authorities, UnixTime::now()).is_ok()
+            self.loaded()
+                .roots
+                .verify_client_cert(&chain[0], authorities, UnixTime::now())
+                .is_ok()
         })
     }
 
@@ -147,7 +150,8 @@ impl Tls {
             if warned.is_none_or(|warned| warned.elapsed() >= DAY) {
                 warned = Some(Instant::now());
                 warn_of_end(&config.cert, self.expires_s());
-                if let (Some(cert), Ok(Some(issuer))) = (&config.issuer_cert, Issuer::load(&config)) {
+                if let (Some(cert), Ok(Some(issuer))) = (&config.issuer_cert, Issuer::load(&config))
+                {
                     warn_of_end(cert, issuer.expires_s());
                 }
             }
@@ -155,12 +159,17 @@ impl Tls {
             self.renew_if_due(&config);
             let before = self.loaded();
             let changed = Pems::read(&config).and_then(|pems| {
-                (pems != before.pems).then(|| Loaded::new(&config, pems, before.edition + 1)).transpose()
+                (pems != before.pems)
+                    .then(|| Loaded::new(&config, pems, before.edition + 1))
+                    .transpose()
             });
             match changed {
                 Ok(Some(now)) => {
                     *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(now);
-                    info!(expires = self.expires_s(), "certificate and CA were reloaded");
+                    info!(
+                        expires = self.expires_s(),
+                        "certificate and CA were reloaded"
+                    );
                 }
                 Ok(None) => refused.clear(),
                 // The files may be half written. Each new error is logged once.
@@ -176,12 +185,20 @@ impl Tls {
 
 /// Reads the files that `config` names and makes sure that they are this member's.
 pub fn load(config: &Config) -> Result<Tls, InvalidConfigError> {
-    Ok(Tls(Arc::new(RwLock::new(Arc::new(Loaded::new(config, Pems::read(config)?, 0)?)))))
+    Ok(Tls(Arc::new(RwLock::new(Arc::new(Loaded::new(
+        config,
+        Pems::read(config)?,
+        0,
+    )?)))))
 }
 
 impl Pems {
     fn read(config: &Config) -> Result<Self, InvalidConfigError> {
-        Ok(Self { ca: read("ca", &config.ca)?, cert: read("cert", &config.cert)?, key: read("key", &config.key)? })
+        Ok(Self {
+            ca: read("ca", &config.ca)?,
+            cert: read("cert", &config.cert)?,
+            key: read("key", &config.key)?,
+        })
     }
 }
 
@@ -189,24 +206,38 @@ impl Loaded {
     fn new(config: &Config, pems: Pems, edition: u64) -> Result<Self, InvalidConfigError> {
         let (mut roots, mut root_expires_s) = (RootCertStore::empty(), i64::MAX);
         for authority in certificates("ca", &config.ca, &pems.ca)? {
-            let (_, parsed) = parse_x509_certificate(&authority).map_err(|error| unusable("ca", &config.ca, &error))?;
+            let (_, parsed) = parse_x509_certificate(&authority)
+                .map_err(|error| unusable("ca", &config.ca, &error))?;
             root_expires_s = root_expires_s.min(parsed.validity().not_after.timestamp());
-            roots.add(authority.clone()).map_err(|error| unusable("ca", &config.ca, &error))?;
+            roots
+                .add(authority.clone())
+                .map_err(|error| unusable("ca", &config.ca, &error))?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let (roots, provider) = (
+            Arc::new(roots),
+            Arc::new(rustls::crypto::ring::default_provider()),
+        );
         let verifier = |with: fn(ClientCertVerifierBuilder) -> ClientCertVerifierBuilder| {
-            let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-            with(builder).build().map_err(|error| unusable("ca", &config.ca, &error))
+            let builder = WebPkiClientVerifier::builder_with_provider(
+                Arc::clone(&roots),
+                Arc::clone(&provider),
+            );
+            with(builder)
+                .build()
+                .map_err(|error| unusable("ca", &config.ca, &error))
         };
         let shown = renewal::shown(config, &pems)?;
         let chain = certificates("cert", &config.cert, &shown.cert)?;
         check_own(config, &chain)?;
-        let key = PrivateKeyDer::from_pem_slice(&shown.key).map_err(|error| unusable("key", &config.key, &error))?;
+        let key = PrivateKeyDer::from_pem_slice(&shown.key)
+            .map_err(|error| unusable("key", &config.key, &error))?;
         let server = |verifier: Arc<dyn ClientCertVerifier>, protocol: &[u8]| {
             let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_safe_default_protocol_versions()
                 .and_then(|builder| {
-                    builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key.clone_key())
+                    builder
+                        .with_client_cert_verifier(verifier)
+                        .with_single_cert(chain.clone(), key.clone_key())
                 })
                 .map_err(|error| unusable("key", &config.key, &error))?;
             server.alpn_protocols = vec![protocol.to_vec()];
@@ -214,7 +245,10 @@ impl Loaded {
         };
         let demanding = verifier(|builder| builder)?;
         Ok(Self {
-            public: server(verifier(ClientCertVerifierBuilder::allow_unauthenticated)?, b"h2")?,
+            public: server(
+                verifier(ClientCertVerifierBuilder::allow_unauthenticated)?,
+                b"h2",
+            )?,
             peers: server(demanding.clone(), b"h2")?,
             http: server(demanding.clone(), b"http/1.1")?,
             roots: demanding,
@@ -233,18 +267,24 @@ impl Loaded {
 /// Warns of a near expiry: a certificate that the root signed is replaced by hand, which is easily forgotten.
 fn warn_of_end(cert: &Path, expires_s: i64) {
     let left_s = expires_s.saturating_sub(clock::wall_ms() / 1000);
-    let (cert, hint) = (cert.display(), "issue one with `millgrid cluster issue-cert`, and put it in its place");
+    let (cert, hint) = (
+        cert.display(),
+        "issue one with `millgrid cluster issue-cert`, and put it in its place",
+    );
     if left_s <= 0 {
         error!("the certificate {cert} has expired: nobody accepts it any more; {hint}");
     } else if left_s < EXPIRY_WARNING_S {
-        warn!("the certificate {cert} ends in {} days; {hint}", left_s / 86_400);
+        warn!(
+            "the certificate {cert} ends in {} days; {hint}",
+            left_s / 86_400
+        );
     }
 }
 
 /// Makes sure that the certificate is this member's.
 fn check_own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<(), InvalidConfigError> {
-    let identity =
-        identify(chain.first().map(AsRef::as_ref)).map_err(|error| unusable("cert", &config.cert, &error))?;
+    let identity = identify(chain.first().map(AsRef::as_ref))
+        .map_err(|error| unusable("cert", &config.cert, &error))?;
     if identity.role == Role::Coordinator && identity.name == config.name {
         return Ok(());
     }
@@ -268,7 +308,11 @@ fn certificates(
 ) -> Result<Vec<CertificateDer<'static>>, InvalidConfigError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates = read.map_err(|error| unusable(field, path, &error))?;
-    if certificates.is_empty() { Err(unusable(field, path, &"no certificate in it")) } else { Ok(certificates) }
+    if certificates.is_empty() {
+        Err(unusable(field, path, &"no certificate in it"))
+    } else {
+        Ok(certificates)
+    }
 }
 
 fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, InvalidConfigError> {

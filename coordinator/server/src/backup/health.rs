@@ -29,7 +29,8 @@ impl BackupHealth {
 
     /// Whether changes have been waiting for much longer than `interval`.
     pub fn is_overdue(&self, interval: Duration) -> bool {
-        self.age().is_some_and(|age| age > interval * OVERDUE_INTERVALS)
+        self.age()
+            .is_some_and(|age| age > interval * OVERDUE_INTERVALS)
     }
 
     /// The creation time of the newest known backup, in seconds since the Unix epoch; 0 if none is known.
@@ -49,12 +50,18 @@ impl BackupHealth {
 
     /// Records that the state has changes that no backup has.
     pub(super) fn changed(&self) {
-        let _ = self.waiting_since_ms.compare_exchange(0, clock::boot_ms(), Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.waiting_since_ms.compare_exchange(
+            0,
+            clock::boot_ms(),
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
     }
 
     /// Records a new backup.
     pub fn saved(&self, backup: &Manifest) {
-        self.newest_time_s.store(backup.time_s.max(0) as u64, Ordering::Relaxed);
+        self.newest_time_s
+            .store(backup.time_s.max(0) as u64, Ordering::Relaxed);
         self.waiting_since_ms.store(0, Ordering::Relaxed);
     }
 }

@@ -102,20 +102,36 @@ pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, Rest
         let key = manifest.piece_key(hash);
         let piece = bucket.get(&key).await.map_err(trouble(&key))?.bytes;
         if *hash != blake3::hash(&piece).to_string() {
-            return Err(RestoreError::Refused(format!("{} is corrupt; restore another backup", bucket.url(&key))));
+            return Err(RestoreError::Refused(format!(
+                "{} is corrupt; restore another backup",
+                bucket.url(&key)
+            )));
         }
         content.extend_from_slice(&piece);
     }
-    let unreadable = |why| RestoreError::Refused(format!("the state of the backup can't be read: {why}"));
+    let unreadable =
+        |why| RestoreError::Refused(format!("the state of the backup can't be read: {why}"));
     let state = snapshots::decode(&content.into()).map_err(unreadable)?;
     let files = Files::open(&config.data_dir.join(HISTORY), None)?;
     let lost = fetch_history(&bucket, &manifest, &state, &files).await?;
-    let source = format!("{}, made by cluster {}", bucket.url(&manifest.key()), manifest.cluster_id);
+    let source = format!(
+        "{}, made by cluster {}",
+        bucket.url(&manifest.key()),
+        manifest.cluster_id
+    );
     let members: Vec<Member> = manifest.members.iter().cloned().map(Member::from).collect();
     // The claim's list is passed on, so that `latest` never hides what an earlier recovery left behind.
-    let position = Position { cluster_id: &manifest.cluster_id, index: manifest.index, term: manifest.term };
-    let mut skipped = newer_backups(&bucket, &position).await.map_err(trouble("backups/"))?;
-    add_skipped_before(&bucket, &mut skipped).await.map_err(trouble("cluster"))?;
+    let position = Position {
+        cluster_id: &manifest.cluster_id,
+        index: manifest.index,
+        term: manifest.term,
+    };
+    let mut skipped = newer_backups(&bucket, &position)
+        .await
+        .map_err(trouble("backups/"))?;
+    add_skipped_before(&bucket, &mut skipped)
+        .await
+        .map_err(trouble("cluster"))?;
     skipped.retain(|url| *url != bucket.url(&manifest.key()));
     let founding = founding(config, &members, manifest.index, manifest.term);
     begin(
@@ -124,7 +140,12 @@ pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, Rest
         directory,
         state,
         founding,
-        RestoreSummary { source, lost, skipped, ..RestoreSummary::default() },
+        RestoreSummary {
+            source,
+            lost,
+            skipped,
+            ..RestoreSummary::default()
+        },
     )
     .await
 }
@@ -132,7 +153,10 @@ pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, Rest
 /// Begins a grid with what one of its disks holds: the last snapshot, and all of the log behind it.
 ///
 /// Refuses if a backup has writes that the disk lacks, or if that can't be ruled out, unless `ignore_newer_backup` is set.
-pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<RestoreSummary, RestoreError> {
+pub async fn recover(
+    config: &Config,
+    ignore_newer_backup: bool,
+) -> Result<RestoreSummary, RestoreError> {
     let tls = tls::load(config)?.client();
     let directory = DataDirectory::open(&config.data_dir, &config.name, draw_id())?;
     let path = config.data_dir.display().to_string();
@@ -146,20 +170,34 @@ pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Resto
     drop(log);
     let me = directory.identity().member_id;
     let (members, voters) = recovered.newest_members();
-    let voters: Vec<Member> = members.iter().filter(|member| voters.contains(&member.id)).cloned().collect();
+    let voters: Vec<Member> = members
+        .iter()
+        .filter(|member| voters.contains(&member.id))
+        .cloned()
+        .collect();
     refuse_living(&record.cluster_id, Some(me), &voters, &tls).await?;
     let index = recovered.last_index();
-    let position = Position { cluster_id: &record.cluster_id, index, term: recovered.term(index).unwrap_or_default() };
+    let position = Position {
+        cluster_id: &record.cluster_id,
+        index,
+        term: recovered.term(index).unwrap_or_default(),
+    };
     let skipped = compare_with_backups(config, &position, ignore_newer_backup).await?;
-    let unreadable = |why: String| RestoreError::Refused(format!("what {path} holds can't be read: {why}"));
+    let unreadable =
+        |why: String| RestoreError::Refused(format!("what {path} holds can't be read: {why}"));
     let files = std::sync::Mutex::new(files);
     let mut state = match &recovered.snapshot {
-        Some(metadata) => snapshots::load(&files, metadata).map_err(|why| unreadable(why.to_string()))?,
+        Some(metadata) => {
+            snapshots::load(&files, metadata).map_err(|why| unreadable(why.to_string()))?
+        }
         None => State::new(),
     };
     drop(files);
     let history = Files::open(&config.data_dir.join(HISTORY), None)?;
-    let behind = recovered.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+    let behind = recovered
+        .snapshot
+        .as_ref()
+        .map_or(0, |snapshot| snapshot.index);
     // Entries that this disk doesn't know to be committed may have been acknowledged all the same.
     for (index, data) in recovered.data_behind(behind) {
         for (number, segment) in replay(&mut state, index, data).map_err(&unreadable)? {
@@ -172,24 +210,45 @@ pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Resto
             "the grid uses rules version {rules}; run the release that it used, or a newer one"
         )));
     }
-    let is_lost = |(number, segment): &(u32, &Segment)| !history.has(*number, &Expected::from(*segment));
-    let lost = (1..).zip(state.segments()).filter(is_lost).map(|(number, _)| number).collect();
-    let source =
-        format!("the data of cluster {} in {path}; the old files are in its subdirectory `former`", record.cluster_id);
-    let founding = founding(config, &members, recovered.last_index().max(1), recovered.hard_state.term);
+    let is_lost =
+        |(number, segment): &(u32, &Segment)| !history.has(*number, &Expected::from(*segment));
+    let lost = (1..)
+        .zip(state.segments())
+        .filter(is_lost)
+        .map(|(number, _)| number)
+        .collect();
+    let source = format!(
+        "the data of cluster {} in {path}; the old files are in its subdirectory `former`",
+        record.cluster_id
+    );
+    let founding = founding(
+        config,
+        &members,
+        recovered.last_index().max(1),
+        recovered.hard_state.term,
+    );
     begin(
         config,
         &tls,
         directory,
         state,
         founding,
-        RestoreSummary { source, lost, skipped, ..RestoreSummary::default() },
+        RestoreSummary {
+            source,
+            lost,
+            skipped,
+            ..RestoreSummary::default()
+        },
     )
     .await
 }
 
 /// Refuses a disk that is behind a backup, unless told to ignore that. Returns the backups that the new cluster lacks.
-async fn compare_with_backups(config: &Config, disk: &Position<'_>, ignore: bool) -> Result<Vec<String>, RestoreError> {
+async fn compare_with_backups(
+    config: &Config,
+    disk: &Position<'_>,
+    ignore: bool,
+) -> Result<Vec<String>, RestoreError> {
     let bucket = Bucket::new(config, TimeoutProfile::Caller);
     let mut skipped = match newer_backups(&bucket, disk).await {
         Ok(newer) => newer,
@@ -210,15 +269,24 @@ async fn compare_with_backups(config: &Config, disk: &Position<'_>, ignore: bool
         )));
     }
     if bucket.is_set() {
-        let failed = |trouble| RestoreError::Bucket { place: bucket.url("cluster"), trouble };
-        add_skipped_before(&bucket, &mut skipped).await.map_err(failed)?;
+        let failed = |trouble| RestoreError::Bucket {
+            place: bucket.url("cluster"),
+            trouble,
+        };
+        add_skipped_before(&bucket, &mut skipped)
+            .await
+            .map_err(failed)?;
     }
     Ok(skipped)
 }
 
 /// Adds the backups that earlier recoveries skipped.
 async fn add_skipped_before(bucket: &Bucket, skipped: &mut Vec<String>) -> Result<(), BucketError> {
-    for url in Claim::read(bucket).await?.into_iter().flat_map(|claim| claim.skipped_backups) {
+    for url in Claim::read(bucket)
+        .await?
+        .into_iter()
+        .flat_map(|claim| claim.skipped_backups)
+    {
         if !skipped.contains(&url) && skipped.len() < MAX_SKIPPED_BACKUPS {
             skipped.push(url);
         }
@@ -230,10 +298,14 @@ async fn add_skipped_before(bucket: &Bucket, skipped: &mut Vec<String>) -> Resul
 async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), RestoreError> {
     let (prefix, name) = match from.rsplit_once("/backups/") {
         Some((prefix, name)) if prefix.starts_with("s3://") => (format!("{prefix}/"), name),
-        None if !from.contains('/') && !config.grid_prefix.is_empty() => (config.grid_prefix.clone(), from),
+        None if !from.contains('/') && !config.grid_prefix.is_empty() => {
+            (config.grid_prefix.clone(), from)
+        }
         _ => {
             let hint = "write `latest`, with `grid_prefix` in the configuration, or s3://BUCKET/PREFIX/backups/ID";
-            return Err(RestoreError::Refused(format!("--from: `{from}` is not a backup; {hint}")));
+            return Err(RestoreError::Refused(format!(
+                "--from: `{from}` is not a backup; {hint}"
+            )));
         }
     };
     let bucket = Bucket::at(&prefix, config, TimeoutProfile::Background);
@@ -241,16 +313,37 @@ async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), Restore
         return Ok((bucket, name.to_owned()));
     }
     let place = bucket.url("backups/");
-    let failed = |trouble| RestoreError::Bucket { place: place.clone(), trouble };
+    let failed = |trouble| RestoreError::Bucket {
+        place: place.clone(),
+        trouble,
+    };
     let all = backup::list(&bucket).await.map_err(failed)?;
     // The claiming cluster's backups come first: a survivor of a replaced cluster may have made a later one.
-    let living = Claim::read(&bucket).await.map_err(failed)?.map(|claim| claim.cluster_id);
-    let one = all.iter().find(|one| living.as_ref().is_some_and(|living| *living == one.cluster_id)).or(all.first());
+    let living = Claim::read(&bucket)
+        .await
+        .map_err(failed)?
+        .map(|claim| claim.cluster_id);
+    let one = all
+        .iter()
+        .find(|one| {
+            living
+                .as_ref()
+                .is_some_and(|living| *living == one.cluster_id)
+        })
+        .or(all.first());
     // The log index decides which backup is the newest, since clocks may differ.
-    let of_it = all.iter().filter(|other| one.is_some_and(|one| one.cluster_id == other.cluster_id));
+    let of_it = all
+        .iter()
+        .filter(|other| one.is_some_and(|one| one.cluster_id == other.cluster_id));
     let newest = of_it.max_by_key(|backup| backup.index);
-    let newest = newest.ok_or_else(|| RestoreError::Refused(format!("there is no backup below {place}")))?;
-    let name = newest.key().rsplit('/').next().unwrap_or_default().to_owned();
+    let newest =
+        newest.ok_or_else(|| RestoreError::Refused(format!("there is no backup below {place}")))?;
+    let name = newest
+        .key()
+        .rsplit('/')
+        .next()
+        .unwrap_or_default()
+        .to_owned();
     Ok((bucket, name))
 }
 
@@ -268,11 +361,22 @@ async fn fetch_history(
         let key = manifest.segment_key(number);
         let file = match bucket.get(&key).await {
             Err(BucketError::Absent) => return Ok(Some(number)),
-            file => file.map_err(|trouble| RestoreError::Bucket { place: bucket.url(&key), trouble })?.bytes,
+            file => {
+                file.map_err(|trouble| RestoreError::Bucket {
+                    place: bucket.url(&key),
+                    trouble,
+                })?
+                .bytes
+            }
         };
-        Ok(files.store_copy(number, &file, &expected)?.is_err().then_some(number))
+        Ok(files
+            .store_copy(number, &file, &expected)?
+            .is_err()
+            .then_some(number))
     };
-    let wanted: Vec<(u32, Expected)> = (1..).zip(state.segments().iter().map(Expected::from)).collect();
+    let wanted: Vec<(u32, Expected)> = (1..)
+        .zip(state.segments().iter().map(Expected::from))
+        .collect();
     stream::iter(wanted)
         .map(fetch)
         .buffered(MAX_CONCURRENT_FETCHES)
@@ -293,9 +397,23 @@ fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> NewCl
     };
     let others = members.iter().filter(|member| member.name != config.name);
     // During a replacement two disks share a name, and the newcomer is listed last.
-    let by_name: BTreeMap<&str, &Member> = others.map(|member| (member.name.as_str(), member)).collect();
-    let awaited = by_name.into_values().map(|member| Member { id: draw_id(), ..member.clone() }).collect();
-    NewCluster { cluster_id: draw_cluster_id(), first, awaited, index, term }
+    let by_name: BTreeMap<&str, &Member> = others
+        .map(|member| (member.name.as_str(), member))
+        .collect();
+    let awaited = by_name
+        .into_values()
+        .map(|member| Member {
+            id: draw_id(),
+            ..member.clone()
+        })
+        .collect();
+    NewCluster {
+        cluster_id: draw_cluster_id(),
+        first,
+        awaited,
+        index,
+        term,
+    }
 }
 
 /// Founds the new cluster on this disk and takes over the claim on S3. All checks come before the takeover.
@@ -308,17 +426,27 @@ async fn begin(
     begun: RestoreSummary,
 ) -> Result<RestoreSummary, RestoreError> {
     let bucket = Bucket::new(config, TimeoutProfile::Background);
-    let failed = |trouble| RestoreError::Bucket { place: bucket.url("cluster"), trouble };
-    let present = if bucket.is_set() { Claim::read(&bucket).await.map_err(failed)? } else { None };
+    let failed = |trouble| RestoreError::Bucket {
+        place: bucket.url("cluster"),
+        trouble,
+    };
+    let present = if bucket.is_set() {
+        Claim::read(&bucket).await.map_err(failed)?
+    } else {
+        None
+    };
     let predecessor = match &present {
-        Some(present) => Some(Predecessor::watch(&bucket, tls, present, prefix_lock::silence(config)).await?),
+        Some(present) => {
+            Some(Predecessor::watch(&bucket, tls, present, prefix_lock::silence(config)).await?)
+        }
         None => None,
     };
     let files = Files::open(&config.data_dir.join(HISTORY), None)?;
     for number in &begun.lost {
         files.store(*number, &state.lose_segment(*number))?;
     }
-    let (jobs, sessions) = present.map_or((0, 0), |present| (present.first_job, present.first_session));
+    let (jobs, sessions) =
+        present.map_or((0, 0), |present| (present.first_job, present.first_session));
     let last_ms = state.wall_ms();
     let interrupted = state.reset_for_new_grid(clock::wall_ms(), HighestIds { jobs, sessions });
     directory.prepare(&founding, snapshots::encode(&state))?;
@@ -343,7 +471,11 @@ async fn begin(
         jobs: state.backlog().unended_jobs,
         interrupted,
         segments: state.segments().len(),
-        awaited: founding.awaited.into_iter().map(|member| member.name).collect(),
+        awaited: founding
+            .awaited
+            .into_iter()
+            .map(|member| member.name)
+            .collect(),
         first: founding.first.name,
         ..begun
     })

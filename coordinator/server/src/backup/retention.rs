@@ -28,9 +28,22 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Makes a backup in each interval in which something changed, for as long as this coordinator runs.
 pub async fn keep(member: Arc<Member>) {
-    let Some(interval) = member.config.backup_interval.filter(|_| member.bucket.is_set()) else { return };
-    let Some(running) = member.wait_until_running().await else { return };
-    let mut keeper = Keeper { interval, since: Instant::now(), tidied: None, done: 0 };
+    let Some(interval) = member
+        .config
+        .backup_interval
+        .filter(|_| member.bucket.is_set())
+    else {
+        return;
+    };
+    let Some(running) = member.wait_until_running().await else {
+        return;
+    };
+    let mut keeper = Keeper {
+        interval,
+        since: Instant::now(),
+        tidied: None,
+        done: 0,
+    };
     let mut troubled = false;
     loop {
         sleep((interval / 10).min(MAX_CHECK_INTERVAL)).await;
@@ -64,8 +77,14 @@ struct Keeper {
 
 impl Keeper {
     /// Makes a backup if one is due and it is this coordinator's turn.
-    async fn back_up_if_due(&mut self, running: &Running, bucket: &Bucket) -> Result<(), BackupError> {
-        let Some(turn) = turn(running).filter(|_| running.applied_index() > self.done) else { return Ok(()) };
+    async fn back_up_if_due(
+        &mut self,
+        running: &Running,
+        bucket: &Bucket,
+    ) -> Result<(), BackupError> {
+        let Some(turn) = turn(running).filter(|_| running.applied_index() > self.done) else {
+            return Ok(());
+        };
         // Each coordinator waits longer than the one before it, and so steps in only if that one fails.
         let due = self.interval + self.interval / 4 * turn;
         if let Some(newest) = newest_of(bucket, running.cluster_id()).await?
@@ -94,14 +113,19 @@ fn turn(running: &Running) -> Option<u32> {
     let leader = running.leadership().borrow().leader?;
     let mut voters = running.roster().configuration().voters;
     voters.sort_by_key(|id| (*id == leader, *id));
-    voters.iter().position(|id| *id == running.id()).map(|position| position as u32)
+    voters
+        .iter()
+        .position(|id| *id == running.id())
+        .map(|position| position as u32)
 }
 
 /// Removes old backups of a cluster, and the pieces that no other backup uses.
 async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), BucketError> {
     let names = in_order(bucket.list(FOLDER).await?, cluster_id);
     // Ages count by S3's clock, from the backup that was just made: a wrong clock here must not delete anything.
-    let Some(&(_, now)) = names.last() else { return Ok(()) };
+    let Some(&(_, now)) = names.last() else {
+        return Ok(());
+    };
     for name in outdated(&names, now) {
         bucket.delete(&format!("{FOLDER}{name}")).await?;
     }
@@ -110,7 +134,11 @@ async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), BucketError> {
 
 /// The backups that need not be kept. `backups` is sorted oldest first.
 fn outdated(backups: &[(String, SystemTime)], now: SystemTime) -> Vec<&str> {
-    let seconds = |time: &SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = |time: &SystemTime| {
+        time.duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+    };
     let (now, mut days) = (seconds(&now), BTreeSet::new());
     let mut outdated = Vec::new();
     for (position, (name, written)) in backups.iter().rev().enumerate() {
@@ -131,19 +159,43 @@ mod tests {
     #[test]
     fn a_day_is_kept_whole_and_of_the_days_before_the_newest() {
         let hours = |count: u64| UNIX_EPOCH + Duration::from_secs(count * 60 * 60);
-        let backups: Vec<_> = (0..24 * 60).step_by(6).map(|hour| (hour.to_string(), hours(hour))).collect();
+        let backups: Vec<_> = (0..24 * 60)
+            .step_by(6)
+            .map(|hour| (hour.to_string(), hours(hour)))
+            .collect();
         let gone = outdated(&backups, hours(24 * 60));
-        let kept: Vec<_> = backups.iter().map(|(name, _)| &**name).filter(|name| !gone.contains(name)).collect();
+        let kept: Vec<_> = backups
+            .iter()
+            .map(|(name, _)| &**name)
+            .filter(|name| !gone.contains(name))
+            .collect();
         let expected: Vec<_> = (30..59).map(|day| (day * 24 + 18).to_string()).collect();
         let last_day = ["1416", "1422", "1428", "1434"];
-        assert_eq!(kept, expected.iter().map(|name| &**name).chain(last_day).collect::<Vec<_>>());
+        assert_eq!(
+            kept,
+            expected
+                .iter()
+                .map(|name| &**name)
+                .chain(last_day)
+                .collect::<Vec<_>>()
+        );
     }
 
     #[test]
     fn a_backup_that_a_wrong_clock_has_dated_is_not_the_newest() {
-        let names =
-            ["20260101T000000Z-9-ab", "20260101T020000Z-100-ab", "20260101T030000Z-500-cd", "20261028T010000Z-20-ab"];
+        let names = [
+            "20260101T000000Z-9-ab",
+            "20260101T020000Z-100-ab",
+            "20260101T030000Z-500-cd",
+            "20261028T010000Z-20-ab",
+        ];
         let ordered = in_order(names.map(|name| (name.to_owned(), UNIX_EPOCH)).into(), "ab");
-        assert_eq!(ordered.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), [names[0], names[3], names[1]]);
+        assert_eq!(
+            ordered
+                .iter()
+                .map(|(name, _)| name.as_str())
+                .collect::<Vec<_>>(),
+            [names[0], names[3], names[1]]
+        );
     }
 }

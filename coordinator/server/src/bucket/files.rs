@@ -37,9 +37,20 @@ pub struct ListedObject {
 impl Bucket {
     /// Another prefix of the same service, in whichever region it is, and with these credentials or else the
     /// coordinator's. Fails unless they may list it.
-    pub async fn open_other(&self, url: &str, keys: Option<folders::Credentials>) -> Result<Self, BucketError> {
-        let (name, prefix) = url.strip_prefix("s3://").and_then(|rest| rest.split_once('/')).unwrap_or_default();
-        let mut client = self.client.get_or_init(|| connect(self.access.clone())).await.clone();
+    pub async fn open_other(
+        &self,
+        url: &str,
+        keys: Option<folders::Credentials>,
+    ) -> Result<Self, BucketError> {
+        let (name, prefix) = url
+            .strip_prefix("s3://")
+            .and_then(|rest| rest.split_once('/'))
+            .unwrap_or_default();
+        let mut client = self
+            .client
+            .get_or_init(|| connect(self.access.clone()))
+            .await
+            .clone();
         if let Some(keys) = keys {
             let keys = Credentials::new(
                 keys.access_key_id,
@@ -49,18 +60,38 @@ impl Bucket {
                 "data_role",
             );
             // The shared cache would keep an entry for each of these clients.
-            let config = client.config().to_builder().identity_cache(IdentityCache::no_cache());
+            let config = client
+                .config()
+                .to_builder()
+                .identity_cache(IdentityCache::no_cache());
             client = Client::from_conf(config.credentials_provider(keys).build());
         }
         let probe = |client: Client| async move {
-            client.list_objects_v2().bucket(name).prefix(prefix).max_keys(1).send().await.map(|_| client)
+            client
+                .list_objects_v2()
+                .bucket(name)
+                .prefix(prefix)
+                .max_keys(1)
+                .send()
+                .await
+                .map(|_| client)
         };
         let (access, errors) = (self.access.clone(), Arc::default());
-        let other =
-            Self { name: name.to_owned(), prefix: prefix.to_owned(), access, client: Default::default(), errors };
-        let routed =
-            Buckets::new(client, BTreeSet::new()).send(name, probe).await.map_err(|error| other.trouble(&error))?;
-        Ok(Self { client: routed.into(), ..other })
+        let other = Self {
+            name: name.to_owned(),
+            prefix: prefix.to_owned(),
+            access,
+            client: Default::default(),
+            errors,
+        };
+        let routed = Buckets::new(client, BTreeSet::new())
+            .send(name, probe)
+            .await
+            .map_err(|error| other.trouble(&error))?;
+        Ok(Self {
+            client: routed.into(),
+            ..other
+        })
     }
 
     /// One page of all objects below a folder, at any depth, and the token of the next page.
@@ -80,8 +111,18 @@ impl Bucket {
         most: usize,
     ) -> Result<(Vec<ListedObject>, Option<String>), BucketError> {
         let folder = self.key(folder);
-        let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder).max_keys(most as i32);
-        let page = request.set_continuation_token(token).send().await.map_err(|error| self.trouble(&error))?;
+        let request = self
+            .client()
+            .await?
+            .list_objects_v2()
+            .bucket(&self.name)
+            .prefix(&folder)
+            .max_keys(most as i32);
+        let page = request
+            .set_continuation_token(token)
+            .send()
+            .await
+            .map_err(|error| self.trouble(&error))?;
         let objects = page.contents().iter().filter_map(|object| {
             Some(ListedObject {
                 name: object.key()?.strip_prefix(&folder)?.to_owned(),
@@ -94,16 +135,42 @@ impl Bucket {
     }
 
     /// Removes objects that [`Self::page_below`] has listed.
-    pub async fn delete_below(&self, folder: &str, objects: Vec<ListedObject>) -> Result<(), BucketError> {
-        let delete = |object: ListedObject| async move { self.delete(&format!("{folder}{}", object.name)).await };
-        stream::iter(objects).map(delete).buffer_unordered(MAX_CONCURRENT_DELETES).try_collect().await
+    pub async fn delete_below(
+        &self,
+        folder: &str,
+        objects: Vec<ListedObject>,
+    ) -> Result<(), BucketError> {
+        let delete = |object: ListedObject| async move {
+            self.delete(&format!("{folder}{}", object.name)).await
+        };
+        stream::iter(objects)
+            .map(delete)
+            .buffer_unordered(MAX_CONCURRENT_DELETES)
+            .try_collect()
+            .await
     }
 
     /// A URL with which anybody can read an object. A browser saves the object instead of showing it.
-    pub async fn presign_download(&self, key: &str, lifetime: Duration) -> Result<String, BucketError> {
-        let config = PresigningConfig::expires_in(lifetime).map_err(|error| self.failed(error.to_string()))?;
-        let request = self.client().await?.get_object().bucket(&self.name).key(self.key(key));
-        let signed = request.response_content_disposition("attachment").presigned(config).await;
-        Ok(signed.map_err(|error| self.trouble(&error))?.uri().to_owned())
+    pub async fn presign_download(
+        &self,
+        key: &str,
+        lifetime: Duration,
+    ) -> Result<String, BucketError> {
+        let config = PresigningConfig::expires_in(lifetime)
+            .map_err(|error| self.failed(error.to_string()))?;
+        let request = self
+            .client()
+            .await?
+            .get_object()
+            .bucket(&self.name)
+            .key(self.key(key));
+        let signed = request
+            .response_content_disposition("attachment")
+            .presigned(config)
+            .await;
+        Ok(signed
+            .map_err(|error| self.trouble(&error))?
+            .uri()
+            .to_owned())
     }
 }

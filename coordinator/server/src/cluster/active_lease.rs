@@ -52,12 +52,18 @@ impl ActiveLease {
         }
         // The remaining fifth covers the time that a leader needs to notice that it has lost its quorum.
         let life_ms = prefix_lock::silence(config).as_millis() as u64 * 4 / 5;
-        Self { life_ms, until_ms: AtomicU64::new(0) }
+        Self {
+            life_ms,
+            until_ms: AtomicU64::new(0),
+        }
     }
 
     /// The lease of a grid without S3.
     pub fn unlimited() -> Self {
-        Self { life_ms: 0, until_ms: AtomicU64::new(u64::MAX) }
+        Self {
+            life_ms: 0,
+            until_ms: AtomicU64::new(u64::MAX),
+        }
     }
 
     /// The end of the lease.
@@ -78,12 +84,16 @@ impl ActiveLease {
     /// The time since the cluster was last known to be active, for the answer to a probe.
     pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
         let until_ms = self.until_ms();
-        (until_ms != 0 && until_ms != u64::MAX).then(|| (now_ms + self.life_ms).saturating_sub(until_ms))
+        (until_ms != 0 && until_ms != u64::MAX)
+            .then(|| (now_ms + self.life_ms).saturating_sub(until_ms))
     }
 
     /// Adopts the answer to a probe that was sent at `asked_ms`. A late answer can only understate the lease.
     fn learn(&self, asked_ms: u64, age_ms: u64) {
-        self.until_ms.fetch_max((asked_ms + self.life_ms).saturating_sub(age_ms), Ordering::Relaxed);
+        self.until_ms.fetch_max(
+            (asked_ms + self.life_ms).saturating_sub(age_ms),
+            Ordering::Relaxed,
+        );
     }
 
     /// Extends the lease unless it has run out.
@@ -107,9 +117,16 @@ pub async fn keep(running: Arc<Running>, pause: Duration) {
     };
     let probing = async {
         loop {
-            let probes = running.channels.others().into_iter().map(|peer| probe(&running, peer));
+            let probes = running
+                .channels
+                .others()
+                .into_iter()
+                .map(|peer| probe(&running, peer));
             let reachable: BTreeSet<u64> = join_all(probes).await.into_iter().flatten().collect();
-            *running.reachable.lock().unwrap_or_else(PoisonError::into_inner) = reachable;
+            *running
+                .reachable
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = reachable;
             // A new leader asks at once, in case it has only just started.
             if let Ok(Err(_)) = timeout(pause, leadership.changed()).await {
                 return;
@@ -125,7 +142,10 @@ pub async fn keep(running: Arc<Running>, pause: Duration) {
 /// Learns a member's lease. Returns the member's id if it answered.
 async fn probe(running: &Running, peer: u64) -> Option<u64> {
     let mut client = PeerServiceClient::new(running.channels.relay(peer)?);
-    let request = ProbeRequest { cluster_id: running.cluster_id().to_owned(), to: peer };
+    let request = ProbeRequest {
+        cluster_id: running.cluster_id().to_owned(),
+        to: peer,
+    };
     let asked_ms = clock::boot_ms();
     match timeout(PROBE_TIMEOUT, client.probe(request)).await.ok()? {
         Ok(answer) => {
@@ -135,9 +155,9 @@ async fn probe(running: &Running, peer: u64) -> Option<u64> {
             Some(peer)
         }
         // A release without probes refuses the method, as it does any unknown one.
-        Err(refused) if refused.code() == Code::PermissionDenied => {
-            (status::reason(&refused).is_some_and(|reason| reason == ErrorReason::PermissionDenied)).then_some(peer)
-        }
+        Err(refused) if refused.code() == Code::PermissionDenied => (status::reason(&refused)
+            .is_some_and(|reason| reason == ErrorReason::PermissionDenied))
+        .then_some(peer),
         Err(_) => None,
     }
 }
@@ -147,7 +167,10 @@ mod tests {
     use super::*;
 
     fn lease() -> ActiveLease {
-        ActiveLease { life_ms: 20_000, until_ms: AtomicU64::new(0) }
+        ActiveLease {
+            life_ms: 20_000,
+            until_ms: AtomicU64::new(0),
+        }
     }
 
     #[test]
@@ -167,8 +190,14 @@ mod tests {
         let (one, other) = (lease(), lease());
         one.confirm(1_000);
         for now_ms in (2_000..60_000).step_by(1_000) {
-            other.learn(now_ms, one.age_ms(now_ms + 5).expect("the lease was confirmed"));
-            one.learn(now_ms, other.age_ms(now_ms + 5).expect("the lease was confirmed"));
+            other.learn(
+                now_ms,
+                one.age_ms(now_ms + 5).expect("the lease was confirmed"),
+            );
+            one.learn(
+                now_ms,
+                other.age_ms(now_ms + 5).expect("the lease was confirmed"),
+            );
         }
         assert_eq!((one.until_ms(), other.until_ms()), (21_000, 20_995));
     }

@@ -35,15 +35,24 @@ struct KnownAddresses {
 
 impl KnownAddresses {
     fn newest(&self) -> &Configuration {
-        self.configurations.last_key_value().expect("there is one from the start").1
+        self.configurations
+            .last_key_value()
+            .expect("there is one from the start")
+            .1
     }
 }
 
 impl Roster {
     /// The members as of `index`.
     pub fn new(index: u64, configuration: Configuration) -> Self {
-        let known = KnownAddresses { configurations: [(index, configuration)].into(), ..KnownAddresses::default() };
-        Self { known: RwLock::new(known), changed: watch::Sender::new(()) }
+        let known = KnownAddresses {
+            configurations: [(index, configuration)].into(),
+            ..KnownAddresses::default()
+        };
+        Self {
+            known: RwLock::new(known),
+            changed: watch::Sender::new(()),
+        }
     }
 
     /// From `index` on these are the members.
@@ -65,7 +74,11 @@ impl Roster {
     /// The members as of an index.
     pub fn configuration_at(&self, index: u64) -> Configuration {
         let known = self.read();
-        let then = known.configurations.range(..=index).next_back().map(|(_, configuration)| configuration);
+        let then = known
+            .configurations
+            .range(..=index)
+            .next_back()
+            .map(|(_, configuration)| configuration);
         then.unwrap_or(known.newest()).clone()
     }
 
@@ -80,9 +93,16 @@ impl Roster {
         known.said.insert(member.id, (epoch, member));
         let strangers = |known: &KnownAddresses| {
             let members = &known.newest().members;
-            let mut said = known.said.iter().filter(|(id, _)| members.iter().all(|member| member.id != **id));
-            let (oldest, count) =
-                (said.clone().min_by_key(|(_, (epoch, _))| *epoch).map(|(id, _)| *id), said.by_ref().count());
+            let mut said = known
+                .said
+                .iter()
+                .filter(|(id, _)| members.iter().all(|member| member.id != **id));
+            let (oldest, count) = (
+                said.clone()
+                    .min_by_key(|(_, (epoch, _))| *epoch)
+                    .map(|(id, _)| *id),
+                said.by_ref().count(),
+            );
             oldest.filter(|_| count > MAX_NON_MEMBERS)
         };
         if let Some(oldest) = strangers(&known) {
@@ -100,7 +120,9 @@ impl Roster {
     /// address for the newer one would never reach that member.
     pub fn note_answer(&self, epoch: u64, mut answer: Member) {
         let members = self.configuration().members;
-        let others = std::mem::take(&mut answer.members).into_iter().map(|other| (REPORTED, other));
+        let others = std::mem::take(&mut answer.members)
+            .into_iter()
+            .map(|other| (REPORTED, other));
         for (epoch, record) in others.chain([(epoch, answer)]) {
             if members.iter().any(|member| member.id == record.id) {
                 self.note(epoch, record);
@@ -111,7 +133,13 @@ impl Roster {
     /// All members, each as it is reached now.
     pub fn members(&self) -> Vec<Member> {
         let known = self.read();
-        let now = |member: &Member| known.said.get(&member.id).map_or(member, |(_, said)| said).clone();
+        let now = |member: &Member| {
+            known
+                .said
+                .get(&member.id)
+                .map_or(member, |(_, said)| said)
+                .clone()
+        };
         known.newest().members.iter().map(now).collect()
     }
 
@@ -119,7 +147,8 @@ impl Roster {
     pub fn find(&self, id: u64) -> Option<Member> {
         let known = self.read();
         let said = known.said.get(&id).map(|(_, said)| said);
-        said.or_else(|| known.newest().members.iter().find(|member| member.id == id)).cloned()
+        said.or_else(|| known.newest().members.iter().find(|member| member.id == id))
+            .cloned()
     }
 
     /// Whether a coordinator's release is known to follow changes of members: it has said who it is, or it is a learner. A
@@ -148,19 +177,34 @@ mod tests {
     use super::*;
 
     fn member(id: u64, peer_address: &str) -> Member {
-        Member { id, name: format!("c{id}"), peer_address: peer_address.to_owned(), ..Member::default() }
+        Member {
+            id,
+            name: format!("c{id}"),
+            peer_address: peer_address.to_owned(),
+            ..Member::default()
+        }
     }
 
     fn configuration(ids: &[u64]) -> Configuration {
         let members = ids.iter().map(|id| member(*id, "old:1")).collect();
-        Configuration { voters: ids.to_vec(), members, ..Configuration::default() }
+        Configuration {
+            voters: ids.to_vec(),
+            members,
+            ..Configuration::default()
+        }
     }
 
     #[test]
     fn a_snapshot_has_the_members_of_its_own_index() {
         let roster = Roster::new(5, configuration(&[1, 2, 3]));
         roster.change(9, configuration(&[1, 2, 4]));
-        for (index, expected) in [(3, [1, 2, 4]), (5, [1, 2, 3]), (8, [1, 2, 3]), (9, [1, 2, 4]), (20, [1, 2, 4])] {
+        for (index, expected) in [
+            (3, [1, 2, 4]),
+            (5, [1, 2, 3]),
+            (8, [1, 2, 3]),
+            (9, [1, 2, 4]),
+            (20, [1, 2, 4]),
+        ] {
             assert_eq!(roster.configuration_at(index).voters, expected, "{index}");
         }
     }
@@ -170,7 +214,11 @@ mod tests {
         let roster = Roster::new(0, configuration(&[1, 2]));
         roster.note(7, member(2, "new:1"));
         roster.note(6, member(2, "older:1"));
-        let addresses: Vec<String> = roster.members().into_iter().map(|member| member.peer_address).collect();
+        let addresses: Vec<String> = roster
+            .members()
+            .into_iter()
+            .map(|member| member.peer_address)
+            .collect();
         assert_eq!(addresses, ["old:1", "new:1"]);
         assert!(roster.knows_changes(2) && !roster.knows_changes(1));
     }
@@ -178,9 +226,28 @@ mod tests {
     #[test]
     fn a_report_about_a_member_never_replaces_its_own_word() {
         let roster = Roster::new(0, configuration(&[1, 2, 3]));
-        let addresses = || roster.members().into_iter().map(|member| member.peer_address).collect::<Vec<_>>();
-        let answer = |id, members| Member { members, ..member(id, "own:1") };
-        roster.note_answer(7, answer(2, vec![member(1, "reported:1"), member(2, "old:1"), member(9, "stranger:1")]));
+        let addresses = || {
+            roster
+                .members()
+                .into_iter()
+                .map(|member| member.peer_address)
+                .collect::<Vec<_>>()
+        };
+        let answer = |id, members| Member {
+            members,
+            ..member(id, "own:1")
+        };
+        roster.note_answer(
+            7,
+            answer(
+                2,
+                vec![
+                    member(1, "reported:1"),
+                    member(2, "old:1"),
+                    member(9, "stranger:1"),
+                ],
+            ),
+        );
         roster.note_answer(8, answer(3, vec![member(2, "old:1")]));
         assert_eq!(addresses(), ["reported:1", "own:1", "own:1"]);
         assert_eq!(roster.find(9), None);
@@ -192,7 +259,14 @@ mod tests {
     #[test]
     fn a_learner_that_has_not_spoken_yet_is_not_taken_for_an_old_release() {
         let roster = Roster::new(0, configuration(&[1, 2]));
-        roster.change(1, Configuration { voters: vec![1, 2], learners: vec![3], ..configuration(&[1, 2, 3]) });
+        roster.change(
+            1,
+            Configuration {
+                voters: vec![1, 2],
+                learners: vec![3],
+                ..configuration(&[1, 2, 3])
+            },
+        );
         assert!(roster.knows_changes(3) && !roster.knows_changes(2));
     }
 
@@ -202,7 +276,11 @@ mod tests {
         roster.note(1, member(1, "here:1"));
         (10..200).for_each(|id| roster.note(id, member(id, "there:1")));
         assert_eq!(
-            (roster.read().said.len(), roster.knows_changes(1), roster.knows_changes(199)),
+            (
+                roster.read().said.len(),
+                roster.knows_changes(1),
+                roster.knows_changes(199)
+            ),
             (MAX_NON_MEMBERS + 1, true, true)
         );
     }

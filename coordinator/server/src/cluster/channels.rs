@@ -39,12 +39,22 @@ struct Lines {
 impl Channels {
     /// Channels to all other coordinators in `roster`, including those added later.
     pub fn new(roster: Arc<Roster>, me: u64, dials: Dials) -> Self {
-        Self { me, roster, dials, lines: Mutex::default() }
+        Self {
+            me,
+            roster,
+            dials,
+            lines: Mutex::default(),
+        }
     }
 
     /// The connection for relayed calls, shared by all who ask.
     pub fn relay(&self, member: u64) -> Option<Channel> {
-        self.line(member, |lines| lines.relay.get_or_init(|| lines.endpoint.connect_lazy()).clone())
+        self.line(member, |lines| {
+            lines
+                .relay
+                .get_or_init(|| lines.endpoint.connect_lazy())
+                .clone()
+        })
     }
 
     /// A new connection that is not shared.
@@ -54,7 +64,12 @@ impl Channels {
 
     /// The ids of the other members.
     pub fn others(&self) -> Vec<u64> {
-        self.roster.members().iter().map(|member| member.id).filter(|id| *id != self.me).collect()
+        self.roster
+            .members()
+            .iter()
+            .map(|member| member.id)
+            .filter(|id| *id != self.me)
+            .collect()
     }
 
     /// The roster of members.
@@ -63,10 +78,17 @@ impl Channels {
     }
 
     fn line(&self, member: u64, take: impl FnOnce(&Lines) -> Channel) -> Option<Channel> {
-        let Member { peer_address: address, name, .. } = self.roster.find(member).filter(|_| member != self.me)?;
+        let Member {
+            peer_address: address,
+            name,
+            ..
+        } = self.roster.find(member).filter(|_| member != self.me)?;
         let (edition, tls) = (self.dials)();
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lines) = lines.get(&member).filter(|lines| lines.address == address && lines.edition == edition) {
+        if let Some(lines) = lines
+            .get(&member)
+            .filter(|lines| lines.address == address && lines.edition == edition)
+        {
             return Some(take(lines));
         }
         let endpoint = match endpoint(&address, &tls) {
@@ -76,7 +98,12 @@ impl Channels {
                 return None;
             }
         };
-        let new = Lines { address, edition, relay: OnceLock::new(), endpoint };
+        let new = Lines {
+            address,
+            edition,
+            relay: OnceLock::new(),
+            endpoint,
+        };
         let channel = take(&new);
         // Connections to coordinators that left the roster are dropped whenever a new one is added.
         lines.retain(|id, _| self.roster.find(*id).is_some());

@@ -83,13 +83,21 @@ impl Member {
     ///
     /// `peer_runtime` carries Raft's messages and serves the peer port. It must serve no clients or workers: thousands of
     /// them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the next failover.
-    pub async fn open(config: Config, tls: Tls, ending: Ending, peer_runtime: Handle) -> Result<Arc<Self>, StartError> {
+    pub async fn open(
+        config: Config,
+        tls: Tls,
+        ending: Ending,
+        peer_runtime: Handle,
+    ) -> Result<Arc<Self>, StartError> {
         let directory = start::open_directory(&config)?;
         let bucket = Bucket::new(&config, TimeoutProfile::Background);
         let declared_pools = DeclaredPools::open(&config);
         let member = Arc::new(Self {
             providers: Providers::new(&config.oidc),
-            sts: config.aws.clone().map(|aws| Sts::new(aws).following(declared_pools.clone())),
+            sts: config
+                .aws
+                .clone()
+                .map(|aws| Sts::new(aws).following(declared_pools.clone())),
             declared_pools,
             lease: Arc::new(ActiveLease::new(&config)),
             backed_up_cluster: watch::Sender::new(None),
@@ -117,12 +125,18 @@ impl Member {
     /// Whether a configured or declared IAM role gives workers this grant's pool and labels.
     pub fn has_role_for(&self, grant: &Grant) -> bool {
         self.config.aws.as_ref().is_some_and(|aws| aws.gives(grant))
-            || self.declared_pools.as_ref().is_some_and(|declared| declared.gives(grant))
+            || self
+                .declared_pools
+                .as_ref()
+                .is_some_and(|declared| declared.gives(grant))
     }
 
     /// The running member, or a `NOT_BOOTSTRAPPED` refusal until the members are known.
     pub fn running(&self) -> Result<Arc<Running>, Status> {
-        self.running.get().cloned().ok_or_else(|| self.not_bootstrapped())
+        self.running
+            .get()
+            .cloned()
+            .ok_or_else(|| self.not_bootstrapped())
     }
 
     /// The refusal of a coordinator with an empty disk. It advises a bootstrap only without a sign of an earlier cluster.
@@ -130,13 +144,21 @@ impl Member {
         let (message, hint) = match (self.lost.cluster(), &*self.backed_up_cluster.borrow()) {
             (Some(cluster), _) => (cluster.problem(), lost_disk::HINT),
             (None, Some(cluster)) => (
-                format!("this coordinator has an empty disk, but its `grid_prefix` has backups of cluster {cluster}"),
+                format!(
+                    "this coordinator has an empty disk, but its `grid_prefix` has backups of cluster {cluster}"
+                ),
                 "start the coordinators that still have their disks; if they are too few for a quorum, run \
                  `millgrid-coordinator recover` on one; if none is left, run `millgrid-coordinator restore --from latest`",
             ),
             (None, None) => return status::not_bootstrapped(),
         };
-        status::refused(Code::Unavailable, ErrorReason::NotBootstrapped, &message, hint, "")
+        status::refused(
+            Code::Unavailable,
+            ErrorReason::NotBootstrapped,
+            &message,
+            hint,
+            "",
+        )
     }
 
     /// The id of this disk.
@@ -188,18 +210,32 @@ impl Member {
     /// This member's answer to `GetMember`.
     pub fn describe(&self) -> v1::Member {
         let commit = env!("BUILD_COMMIT").to_owned();
-        let member = v1::Member { time: Some(SystemTime::now().into()), commit, ..self.record() };
+        let member = v1::Member {
+            time: Some(SystemTime::now().into()),
+            commit,
+            ..self.record()
+        };
         match (self.running.get(), self.lost.cluster()) {
             (Some(running), _) => {
                 let members = running.members();
-                v1::Member { cluster_id: running.cluster_id().to_owned(), members, ..member }
+                v1::Member {
+                    cluster_id: running.cluster_id().to_owned(),
+                    members,
+                    ..member
+                }
             }
-            (None, Some(cluster)) => {
-                v1::Member { lost_cluster_id: cluster.id, lost_cluster_member: cluster.member, ..member }
-            }
+            (None, Some(cluster)) => v1::Member {
+                lost_cluster_id: cluster.id,
+                lost_cluster_member: cluster.member,
+                ..member
+            },
             (None, None) => {
-                let backed_up_cluster_id = self.backed_up_cluster.borrow().clone().unwrap_or_default();
-                v1::Member { backed_up_cluster_id, ..member }
+                let backed_up_cluster_id =
+                    self.backed_up_cluster.borrow().clone().unwrap_or_default();
+                v1::Member {
+                    backed_up_cluster_id,
+                    ..member
+                }
             }
         }
     }
@@ -228,9 +264,14 @@ impl Member {
     }
 
     /// Learns who the first members are, and starts.
-    async fn set_first_members(&self, request: &v1::BootstrapRequest) -> Result<v1::Member, Status> {
+    async fn set_first_members(
+        &self,
+        request: &v1::BootstrapRequest,
+    ) -> Result<v1::Member, Status> {
         let mut directory = self.directory.lock().await;
-        directory.bootstrap(request).map_err(|failure| self.refuse_bootstrap(&failure))?;
+        directory
+            .bootstrap(request)
+            .map_err(|failure| self.refuse_bootstrap(&failure))?;
         self.run(&directory).map_err(|error| {
             error!(%error, "this coordinator can't start");
             self.ending.end(error.exit());
@@ -241,8 +282,17 @@ impl Member {
 
     /// Starts a bootstrapped member unless it runs. The caller holds the directory, so this is done once.
     fn run(&self, directory: &DataDirectory) -> Result<(), StartError> {
-        let Some(record) = directory.bootstrap_record().filter(|_| self.running.get().is_none()) else { return Ok(()) };
-        info!(cluster_id = record.cluster_id, members = record.members.len(), "starting as a member");
+        let Some(record) = directory
+            .bootstrap_record()
+            .filter(|_| self.running.get().is_none())
+        else {
+            return Ok(());
+        };
+        info!(
+            cluster_id = record.cluster_id,
+            members = record.members.len(),
+            "starting as a member"
+        );
         // The cell is empty, as checked above under the directory's lock.
         let _ = self.running.set(start::start(self, directory, record)?);
         self.started.send_replace(true);
@@ -256,7 +306,11 @@ impl Member {
                 .peer_address
                 .rsplit_once(':')
                 .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
-                || tonic::transport::Endpoint::from_shared(format!("https://{}", member.peer_address)).is_err()
+                || tonic::transport::Endpoint::from_shared(format!(
+                    "https://{}",
+                    member.peer_address
+                ))
+                .is_err()
         });
         wrong.map_or(Ok(()), |member| {
             Err(status::invalid(
@@ -280,9 +334,11 @@ impl Member {
                 "ask it with `millgrid cluster status`; another grid needs other data directories",
                 "",
             ),
-            ReplicaError::BootstrapInvalid { field, .. } => {
-                status::invalid(field, &failure.to_string(), "let `millgrid cluster bootstrap` ask each coordinator")
-            }
+            ReplicaError::BootstrapInvalid { field, .. } => status::invalid(
+                field,
+                &failure.to_string(),
+                "let `millgrid cluster bootstrap` ask each coordinator",
+            ),
             _ => {
                 self.ending.fail(failure);
                 status::internal("this coordinator can't write its disk; see its log")

@@ -55,17 +55,27 @@ struct Queue {
 impl Peers {
     /// Sends to all coordinators that `snapshots.channels` knows, including those added later.
     pub fn new(snapshots: snapshot::Sender, ending: Ending, runtime: Handle) -> Self {
-        Self { queues: BTreeMap::new(), snapshots, ending, runtime }
+        Self {
+            queues: BTreeMap::new(),
+            snapshots,
+            ending,
+            runtime,
+        }
     }
 
     /// Puts a message on its way; false when it was dropped.
     pub fn send(&mut self, message: PeerMessage) -> bool {
         // A peer's queue is closed if its stream ended for lack of an address.
-        let is_fed = self.queues.get(&message.to).is_some_and(|queue| !queue.sender.is_closed());
+        let is_fed = self
+            .queues
+            .get(&message.to)
+            .is_some_and(|queue| !queue.sender.is_closed());
         if !is_fed && !self.begin(message.to) {
             return false;
         }
-        let Some(queue) = self.queues.get(&message.to) else { return false };
+        let Some(queue) = self.queues.get(&message.to) else {
+            return false;
+        };
         let size = size(&message);
         if queue.bytes.load(Ordering::Relaxed) + size > WAITING_BYTES {
             return false;
@@ -80,14 +90,27 @@ impl Peers {
 
     /// Starts the stream to a peer. Returns false if the peer's address is unknown.
     fn begin(&mut self, peer: u64) -> bool {
-        let snapshot::Sender { membership, channels, replica, .. } = self.snapshots.clone();
+        let snapshot::Sender {
+            membership,
+            channels,
+            replica,
+            ..
+        } = self.snapshots.clone();
         if channels.roster().find(peer).is_none() {
             return false;
         }
         let (sender, messages) = mpsc::channel(WAITING_MESSAGES);
         let bytes = Arc::new(AtomicUsize::new(0));
         let (counted, ending) = (Arc::clone(&bytes), self.ending.clone());
-        let stream = push::Stream { membership, peer, channels, messages, bytes: counted, replica, ending };
+        let stream = push::Stream {
+            membership,
+            peer,
+            channels,
+            messages,
+            bytes: counted,
+            replica,
+            ending,
+        };
         self.runtime.spawn(stream.run());
         self.queues.insert(peer, Queue { sender, bytes });
         true
@@ -107,5 +130,10 @@ impl Peers {
 
 /// A message's approximate size on the wire, in bytes.
 fn size(message: &PeerMessage) -> usize {
-    message.entries.iter().map(|entry| entry.data.len() + 32).sum::<usize>() + 64
+    message
+        .entries
+        .iter()
+        .map(|entry| entry.data.len() + 32)
+        .sum::<usize>()
+        + 64
 }

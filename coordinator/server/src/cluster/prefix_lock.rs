@@ -56,15 +56,37 @@ pub struct MemberAddress {
 
 impl From<&Member> for MemberAddress {
     fn from(member: &Member) -> Self {
-        let Member { id, name, address, peer_address, .. } = member.clone();
-        Self { id, name, address, peer_address }
+        let Member {
+            id,
+            name,
+            address,
+            peer_address,
+            ..
+        } = member.clone();
+        Self {
+            id,
+            name,
+            address,
+            peer_address,
+        }
     }
 }
 
 impl From<MemberAddress> for Member {
     fn from(place: MemberAddress) -> Self {
-        let MemberAddress { id, name, address, peer_address } = place;
-        Self { id, name, address, peer_address, ..Self::default() }
+        let MemberAddress {
+            id,
+            name,
+            address,
+            peer_address,
+        } = place;
+        Self {
+            id,
+            name,
+            address,
+            peer_address,
+            ..Self::default()
+        }
     }
 }
 
@@ -72,13 +94,23 @@ impl Claim {
     /// A claim for a cluster with these members.
     pub fn new(cluster_id: &str, members: &[Member]) -> Self {
         let members = members.iter().map(MemberAddress::from).collect();
-        Self { cluster_id: cluster_id.to_owned(), members, first_job: 0, first_session: 0, skipped_backups: Vec::new() }
+        Self {
+            cluster_id: cluster_id.to_owned(),
+            members,
+            first_job: 0,
+            first_session: 0,
+            skipped_backups: Vec::new(),
+        }
     }
 
     /// The bootstrap request for the claim's members.
     pub fn bootstrap(self) -> BootstrapRequest {
         let members: Vec<Member> = self.members.into_iter().map(Member::from).collect();
-        BootstrapRequest { cluster_id: self.cluster_id, single: members.len() == 1, members }
+        BootstrapRequest {
+            cluster_id: self.cluster_id,
+            single: members.len() == 1,
+            members,
+        }
     }
 
     /// Reads the current claim, if there is one.
@@ -88,7 +120,10 @@ impl Claim {
 
     /// Writes this claim unless one exists; the first writer wins.
     pub async fn begin(&self, bucket: &Bucket) -> Result<(), BucketError> {
-        match bucket.put(CLUSTER, encoded(self), Precondition::IfAbsent).await {
+        match bucket
+            .put(CLUSTER, encoded(self), Precondition::IfAbsent)
+            .await
+        {
             Err(BucketError::Changed) => Ok(()),
             written => written,
         }
@@ -99,8 +134,16 @@ impl Claim {
         for _ in 0..MAX_TRIES {
             let written = match read::<Self>(bucket, CLUSTER).await? {
                 Some((present, _)) if present.cluster_id == self.cluster_id => return Ok(()),
-                Some((_, tag)) => bucket.put(CLUSTER, encoded(self), Precondition::IfTagged(&tag)).await,
-                None => bucket.put(CLUSTER, encoded(self), Precondition::IfAbsent).await,
+                Some((_, tag)) => {
+                    bucket
+                        .put(CLUSTER, encoded(self), Precondition::IfTagged(&tag))
+                        .await
+                }
+                None => {
+                    bucket
+                        .put(CLUSTER, encoded(self), Precondition::IfAbsent)
+                        .await
+                }
             };
             match written {
                 Err(BucketError::Changed) => {}
@@ -131,7 +174,13 @@ pub fn silence(config: &Config) -> Duration {
 
 /// Writes the leader's heartbeat to S3.
 pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), BucketError> {
-    bucket.put(LEADS, format!("{cluster_id} {:016x}\n", random()).into(), Precondition::Always).await
+    bucket
+        .put(
+            LEADS,
+            format!("{cluster_id} {:016x}\n", random()).into(),
+            Precondition::Always,
+        )
+        .await
 }
 
 /// The heartbeat object's content. Contents are compared instead of times, so clock skew doesn't matter.
@@ -156,24 +205,36 @@ impl MemberAddress {
     pub async fn read_all(bucket: &Bucket) -> Result<Vec<Self>, BucketError> {
         let mut places = Vec::new();
         for (name, _) in bucket.list(MEMBERS).await? {
-            places.extend(read(bucket, &format!("{MEMBERS}{name}")).await?.map(|(place, _)| place));
+            places.extend(
+                read(bucket, &format!("{MEMBERS}{name}"))
+                    .await?
+                    .map(|(place, _)| place),
+            );
         }
         Ok(places)
     }
 }
 
 /// An object and its tag, if it is there.
-async fn read<T: DeserializeOwned>(bucket: &Bucket, key: &str) -> Result<Option<(T, String)>, BucketError> {
+async fn read<T: DeserializeOwned>(
+    bucket: &Bucket,
+    key: &str,
+) -> Result<Option<(T, String)>, BucketError> {
     let object = match bucket.get(key).await {
         Err(BucketError::Absent) => return Ok(None),
         object => object?,
     };
     match serde_json::from_slice(&object.bytes) {
         Ok(read) => Ok(Some((read, object.tag))),
-        Err(error) => Err(BucketError::Foreign(format!("{} is not what the grid writes: {error}", bucket.url(key)))),
+        Err(error) => Err(BucketError::Foreign(format!(
+            "{} is not what the grid writes: {error}",
+            bucket.url(key)
+        ))),
     }
 }
 
 fn encoded(object: &impl Serialize) -> Bytes {
-    serde_json::to_vec_pretty(object).expect("texts and numbers can be written").into()
+    serde_json::to_vec_pretty(object)
+        .expect("texts and numbers can be written")
+        .into()
 }

@@ -12,7 +12,11 @@ use crate::{cluster::channels::Channels, threads::activity::CoreActivity};
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// Sends each report, with the current culprits, to every other member, until the sender of `reports` is dropped.
-pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport>, duty: Arc<CoreActivity>) {
+pub async fn tell(
+    channels: Arc<Channels>,
+    reports: watch::Receiver<MemberReport>,
+    duty: Arc<CoreActivity>,
+) {
     let mut changes = channels.roster().changes();
     let mut told: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
     loop {
@@ -26,7 +30,12 @@ pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport
         });
         for peer in others {
             told.entry(peer).or_insert_with(|| {
-                tokio::spawn(tell_one(peer, Arc::clone(&channels), reports.clone(), Arc::clone(&duty)))
+                tokio::spawn(tell_one(
+                    peer,
+                    Arc::clone(&channels),
+                    reports.clone(),
+                    Arc::clone(&duty),
+                ))
             });
         }
         let mut words = reports.clone();
@@ -51,9 +60,14 @@ async fn tell_one(
             changed = reports.changed() => if changed.is_err() { return },
             Ok(()) = news.changed() => {}
         }
-        let Some(channel) = channels.relay(peer) else { continue };
+        let Some(channel) = channels.relay(peer) else {
+            continue;
+        };
         let mut client = RelayServiceClient::new(channel);
-        let report = MemberReport { culprits: duty.culprits.told(), ..reports.borrow_and_update().clone() };
+        let report = MemberReport {
+            culprits: duty.culprits.told(),
+            ..reports.borrow_and_update().clone()
+        };
         match timeout(ANSWER, client.report(report)).await {
             Ok(Ok(_)) => {}
             Ok(Err(status)) => debug!(peer, %status, "a member refused a status report"),

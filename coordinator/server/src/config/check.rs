@@ -21,10 +21,13 @@ const MAX_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The shortest certificate lifetime that leaves time for a renewal.
 const MIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10);
 /// The longest certificate lifetime. Revocations are remembered for a day longer.
-const MAX_CERTIFICATE_LIFETIME: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
+const MAX_CERTIFICATE_LIFETIME: Duration =
+    Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
 
 /// Reads the task and the configuration as [`crate::config::keys::read`] does, and checks every value.
-pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), InvalidConfigError> {
+pub fn load(
+    line: impl IntoIterator<Item = impl Into<OsString>>,
+) -> Result<(Task, Config), InvalidConfigError> {
     let (task, sources) = super::keys::read(line.into_iter().map(Into::into).collect())?;
     let config = check(sources.extract()?).map_err(|invalid| locate(invalid, &sources))?;
     Ok((task, config))
@@ -37,7 +40,9 @@ fn locate(invalid: InvalidConfigError, sources: &Sources) -> InvalidConfigError 
             sources.origin(field.split_once('.').map_or(*field, |(table, _)| table))
         }
         InvalidConfigError::Authentication { key, .. } => sources.origin(key),
-        InvalidConfigError::Source(_) | InvalidConfigError::Unreadable(_) | InvalidConfigError::At(..) => None,
+        InvalidConfigError::Source(_)
+        | InvalidConfigError::Unreadable(_)
+        | InvalidConfigError::At(..) => None,
     };
     match origin {
         Some(origin) => InvalidConfigError::At(origin, Box::new(invalid)),
@@ -53,22 +58,40 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         other => return Err(word("election", other, "write `default` or `fast`")),
     };
     let oidc = super::providers::check(&keys)?;
-    let (accounting, webhook_client) = (super::accounting::check(&keys)?, super::webhooks::check(&keys)?);
+    let (accounting, webhook_client) = (
+        super::accounting::check(&keys)?,
+        super::webhooks::check(&keys)?,
+    );
     let name = name("name", given("name", keys.name)?)?;
     let grid_prefix = grid_prefix(keys.grid_prefix.unwrap_or_default())?;
     let folders = Patterns {
         has_role: keys.data_role.as_ref().is_some_and(|arn| !arn.is_empty()),
-        read: folders("data_read", &keys.data_read.unwrap_or_default(), &grid_prefix)?,
-        write: folders("data_write", &keys.data_write.unwrap_or_default(), &grid_prefix)?,
+        read: folders(
+            "data_read",
+            &keys.data_read.unwrap_or_default(),
+            &grid_prefix,
+        )?,
+        write: folders(
+            "data_write",
+            &keys.data_write.unwrap_or_default(),
+            &grid_prefix,
+        )?,
     };
     if let Some((one, other)) = folders.overlap() {
         return Err(InvalidConfigError::Value {
-            field: if folders.write.iter().any(|pattern| pattern == other) { "data_write" } else { "data_read" },
+            field: if folders.write.iter().any(|pattern| pattern == other) {
+                "data_write"
+            } else {
+                "data_read"
+            },
             problem: format!("`{other}` can overlap `{one}`"),
             hint: "give each a separate prefix, as in home/{owner}/ and teams/{queue}/",
         });
     }
-    let has_region = keys.aws_region.as_ref().is_some_and(|region| !region.is_empty());
+    let has_region = keys
+        .aws_region
+        .as_ref()
+        .is_some_and(|region| !region.is_empty());
     Ok(Config {
         bootstrap: bootstrap(&keys.bootstrap.unwrap_or_default(), &name, &grid_prefix)?,
         name,
@@ -76,12 +99,16 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         address: url("address", given("address", keys.address)?, "https://")?,
         peer_address: host_and_port("peer_address", given("peer_address", keys.peer_address)?)?,
         join: match keys.join.filter(|text| !text.is_empty()) {
-            Some(text) => {
-                text.split(',').map(|one| url("join", one.trim().to_owned(), "https://")).collect::<Result<_, _>>()?
-            }
+            Some(text) => text
+                .split(',')
+                .map(|one| url("join", one.trim().to_owned(), "https://"))
+                .collect::<Result<_, _>>()?,
             None => Vec::new(),
         },
-        replace_after: keys.replace_after.map(|text| pause("replace_after", &text)).transpose()?,
+        replace_after: keys
+            .replace_after
+            .map(|text| pause("replace_after", &text))
+            .transpose()?,
         zone: keys.zone.unwrap_or_default(),
         ca: given("ca", keys.ca)?,
         cert: given("cert", keys.cert)?,
@@ -93,17 +120,37 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         },
         issuer_cert: keys.issuer_cert,
         oidc,
-        aws: aws(keys.aws_region, keys.aws_sts_endpoint, keys.aws_accounts, keys.aws_role)?,
-        data_role: keys.data_role.filter(|arn| !arn.is_empty()).map(|arn| data_role(arn, &folders)).transpose()?,
+        aws: aws(
+            keys.aws_region,
+            keys.aws_sts_endpoint,
+            keys.aws_accounts,
+            keys.aws_role,
+        )?,
+        data_role: keys
+            .data_role
+            .filter(|arn| !arn.is_empty())
+            .map(|arn| data_role(arn, &folders))
+            .transpose()?,
         folders,
         certificate_life: match humantime::parse_duration(&keys.certificate_life) {
-            Ok(life) if (MIN_CERTIFICATE_LIFETIME..=MAX_CERTIFICATE_LIFETIME).contains(&life) => life,
-            _ => return Err(word("certificate_life", &keys.certificate_life, "write a time from `10s` to `7d`")),
+            Ok(life) if (MIN_CERTIFICATE_LIFETIME..=MAX_CERTIFICATE_LIFETIME).contains(&life) => {
+                life
+            }
+            _ => {
+                return Err(word(
+                    "certificate_life",
+                    &keys.certificate_life,
+                    "write a time from `10s` to `7d`",
+                ));
+            }
         },
         listen: socket("listen", &keys.listen)?,
         peer_listen: socket("peer_listen", &keys.peer_listen)?,
         http_listen: socket("http_listen", &keys.http_listen)?,
-        health_listen: keys.health_listen.map(|text| socket("health_listen", &text)).transpose()?,
+        health_listen: keys
+            .health_listen
+            .map(|text| socket("health_listen", &text))
+            .transpose()?,
         proxy_subnets: subnets(&keys.proxy_subnets.unwrap_or_default())?,
         stop_pause: match keys.stop_pause {
             Some(text) => pause("stop_pause", &text)?,
@@ -118,7 +165,9 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         backup_interval: match keys.backup_interval.as_str() {
             "none" => None,
             text => match pause("backup_interval", text)? {
-                Duration::ZERO => return Err(word("backup_interval", text, "write a time, or `none`")),
+                Duration::ZERO => {
+                    return Err(word("backup_interval", text, "write a time, or `none`"));
+                }
                 interval => Some(interval),
             },
         },
@@ -127,9 +176,13 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
             _ => None,
         },
         pools: pools(keys.pool)?,
-        fleet_command: keys.fleet_command.filter(|command| !command.trim().is_empty()),
+        fleet_command: keys
+            .fleet_command
+            .filter(|command| !command.trim().is_empty()),
         fleet_batch: match keys.fleet_batch {
-            Some(size @ (0 | 101..)) => return Err(word("fleet_batch", &size.to_string(), "write 1 to 100")),
+            Some(size @ (0 | 101..)) => {
+                return Err(word("fleet_batch", &size.to_string(), "write 1 to 100"));
+            }
             size => size,
         },
         declared_pools: keys
@@ -152,11 +205,20 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         memory_bytes: match keys.memory_mib {
             None => crate::memory::available_bytes(),
             Some(size @ 16..=16_777_216) => size << 20,
-            Some(size) => return Err(word("memory_mib", &size.to_string(), "write 16 to 16777216")),
+            Some(size) => {
+                return Err(word(
+                    "memory_mib",
+                    &size.to_string(),
+                    "write 16 to 16777216",
+                ));
+            }
         },
         log_entries_kept: keys.log_entries_kept,
         history_pause: pause("history_pause", &keys.history_pause)?,
-        event_bus: event_bus(keys.event_bus, service("event_endpoint", keys.event_endpoint)?)?,
+        event_bus: event_bus(
+            keys.event_bus,
+            service("event_endpoint", keys.event_endpoint)?,
+        )?,
         trace_endpoint: service("trace_endpoint", keys.trace_endpoint)?,
         accounting,
         webhook_client,
@@ -165,7 +227,13 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
         log: match EnvFilter::try_new(&keys.log) {
             Ok(_) => keys.log,
-            Err(_) => return Err(word("log", &keys.log, "write a level, or target=level with commas between")),
+            Err(_) => {
+                return Err(word(
+                    "log",
+                    &keys.log,
+                    "write a level, or target=level with commas between",
+                ));
+            }
         },
         log_format: match keys.log_format.as_str() {
             "text" => LogFormat::Text,
@@ -182,7 +250,9 @@ fn listed(text: &str) -> impl Iterator<Item = &str> {
 
 fn subnets(text: &str) -> Result<Vec<Subnet>, InvalidConfigError> {
     let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
-    listed(text).map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
+    listed(text)
+        .map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint)))
+        .collect()
 }
 
 fn aws(
@@ -196,23 +266,38 @@ fn aws(
             return Ok(None);
         }
         return Err(InvalidConfigError::Unreadable(
-            "`aws_region` is missing: AWS authentication needs the region of its STS endpoint".to_owned(),
+            "`aws_region` is missing: AWS authentication needs the region of its STS endpoint"
+                .to_owned(),
         ));
     };
     for role in &roles {
-        let invalid =
-            |problem| InvalidConfigError::Value { field: "aws_role.labels", problem, hint: "change or remove them" };
+        let invalid = |problem| InvalidConfigError::Value {
+            field: "aws_role.labels",
+            problem,
+            hint: "change or remove them",
+        };
         proto::labels::check_certified(&role.labels).map_err(invalid)?;
     }
-    let accounts = listed(&accounts.unwrap_or_default()).map(str::to_owned).collect();
-    let settings = aws::Settings { region, endpoint, roles, accounts };
+    let accounts = listed(&accounts.unwrap_or_default())
+        .map(str::to_owned)
+        .collect();
+    let settings = aws::Settings {
+        region,
+        endpoint,
+        roles,
+        accounts,
+    };
     settings.check().map_err(|unusable| {
         InvalidConfigError::Unreadable(format!("invalid AWS authentication settings: {unusable}"))
     })?;
     Ok(Some(settings))
 }
 
-fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<String>, InvalidConfigError> {
+fn folders(
+    field: &'static str,
+    text: &str,
+    grid_prefix: &str,
+) -> Result<Vec<String>, InvalidConfigError> {
     let check = |one: &str| match Patterns::check(one, grid_prefix) {
         Ok(()) => Ok(one.to_owned()),
         Err(hint) => Err(word(field, one, hint)),
@@ -221,10 +306,23 @@ fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<Str
 }
 
 fn data_role(arn: String, folders: &Patterns) -> Result<String, InvalidConfigError> {
-    if !matches!(arn.split(':').collect::<Vec<_>>()[..], ["arn", _, "iam", "", _, role] if role.starts_with("role/")) {
-        return Err(word("data_role", &arn, "write it as arn:aws:iam::ACCOUNT:role/NAME"));
+    if !matches!(arn.split(':').collect::<Vec<_>>()[..], ["arn", _, "iam", "", _, role] if role.starts_with("role/"))
+    {
+        return Err(word(
+            "data_role",
+            &arn,
+            "write it as arn:aws:iam::ACCOUNT:role/NAME",
+        ));
     }
-    if folders.limit() { Ok(arn) } else { Err(word("data_role", &arn, "set `data_read` or `data_write`, too")) }
+    if folders.limit() {
+        Ok(arn)
+    } else {
+        Err(word(
+            "data_role",
+            &arn,
+            "set `data_read` or `data_write`, too",
+        ))
+    }
 }
 
 fn given<T>(key: &str, value: Option<T>) -> Result<T, InvalidConfigError> {
@@ -232,13 +330,27 @@ fn given<T>(key: &str, value: Option<T>) -> Result<T, InvalidConfigError> {
 }
 
 fn word(field: &'static str, text: &str, hint: &'static str) -> InvalidConfigError {
-    InvalidConfigError::Value { field, problem: format!("`{text}` can't be used"), hint }
+    InvalidConfigError::Value {
+        field,
+        problem: format!("`{text}` can't be used"),
+        hint,
+    }
 }
 
 fn name(field: &'static str, text: String) -> Result<String, InvalidConfigError> {
     let good = (1..=63).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
-    if good { Ok(text) } else { Err(word(field, &text, "write 1 to 63 letters, digits, `-`, `_` or `.`")) }
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
+    if good {
+        Ok(text)
+    } else {
+        Err(word(
+            field,
+            &text,
+            "write 1 to 63 letters, digits, `-`, `_` or `.`",
+        ))
+    }
 }
 
 fn socket(field: &'static str, text: &str) -> Result<SocketAddr, InvalidConfigError> {
@@ -250,15 +362,26 @@ fn socket(field: &'static str, text: &str) -> Result<SocketAddr, InvalidConfigEr
 }
 
 fn url(field: &'static str, text: String, scheme: &str) -> Result<String, InvalidConfigError> {
-    let good = text.starts_with(scheme) && text.split_once("://").is_some_and(|(_, rest)| !rest.is_empty());
-    if good { Ok(text) } else { Err(word(field, &text, "write it as https://HOST:PORT")) }
+    let good = text.starts_with(scheme)
+        && text
+            .split_once("://")
+            .is_some_and(|(_, rest)| !rest.is_empty());
+    if good {
+        Ok(text)
+    } else {
+        Err(word(field, &text, "write it as https://HOST:PORT"))
+    }
 }
 
 fn host_and_port(field: &'static str, text: String) -> Result<String, InvalidConfigError> {
-    let good = text
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok());
-    if good { Ok(text) } else { Err(word(field, &text, "write it as HOST:PORT")) }
+    let good = text.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
+    });
+    if good {
+        Ok(text)
+    } else {
+        Err(word(field, &text, "write it as HOST:PORT"))
+    }
 }
 
 /// The names of the members that bootstrap a grid, which must include this member.
@@ -266,9 +389,16 @@ fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, In
     if text.is_empty() {
         return Ok(Vec::new());
     }
-    let names = text.split(',').map(|one| name("bootstrap", one.trim().to_owned())).collect::<Result<Vec<_>, _>>()?;
+    let names = text
+        .split(',')
+        .map(|one| name("bootstrap", one.trim().to_owned()))
+        .collect::<Result<Vec<_>, _>>()?;
     if names.iter().collect::<BTreeSet<_>>().len() < names.len() || names.len() > 7 {
-        return Err(word("bootstrap", text, "name each of 1 to 7 coordinators once"));
+        return Err(word(
+            "bootstrap",
+            text,
+            "name each of 1 to 7 coordinators once",
+        ));
     }
     if !names.iter().any(|name| name == own) {
         return Err(word("bootstrap", text, "name this coordinator, too"));
@@ -287,9 +417,15 @@ fn grid_prefix(mut text: String) -> Result<String, InvalidConfigError> {
     if text.is_empty() {
         return Ok(text);
     }
-    let good = text.strip_prefix("s3://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+    let good = text
+        .strip_prefix("s3://")
+        .is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
     if !good {
-        return Err(word("grid_prefix", &text, "write it as s3://BUCKET/PREFIX/"));
+        return Err(word(
+            "grid_prefix",
+            &text,
+            "write it as s3://BUCKET/PREFIX/",
+        ));
     }
     if !text.ends_with('/') {
         text.push('/');
@@ -300,27 +436,50 @@ fn grid_prefix(mut text: String) -> Result<String, InvalidConfigError> {
 fn pause(field: &'static str, text: &str) -> Result<Duration, InvalidConfigError> {
     match humantime::parse_duration(text) {
         Ok(pause) if pause <= MAX_PAUSE => Ok(pause),
-        _ => Err(word(field, text, "write a time of at most one day, e.g. `60s`")),
+        _ => Err(word(
+            field,
+            text,
+            "write a time of at most one day, e.g. `60s`",
+        )),
     }
 }
 
-fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<EventBus>, InvalidConfigError> {
+fn event_bus(
+    arn: Option<String>,
+    endpoint: Option<String>,
+) -> Result<Option<EventBus>, InvalidConfigError> {
     let Some(arn) = arn.filter(|arn| !arn.is_empty()) else {
-        return endpoint.map_or(Ok(None), |url| Err(word("event_endpoint", &url, "set `event_bus`, too")));
+        return endpoint.map_or(Ok(None), |url| {
+            Err(word("event_endpoint", &url, "set `event_bus`, too"))
+        });
     };
     if let ["arn", _, "events", region, _, bus] = arn.split(':').collect::<Vec<_>>()[..]
-        && bus.strip_prefix("event-bus/").is_some_and(|name| (1..=256).contains(&name.len()))
+        && bus
+            .strip_prefix("event-bus/")
+            .is_some_and(|name| (1..=256).contains(&name.len()))
         && millgrid_aws::caller::is_region(region)
     {
-        return Ok(Some(EventBus { region: region.to_owned(), endpoint, arn }));
+        return Ok(Some(EventBus {
+            region: region.to_owned(),
+            endpoint,
+            arn,
+        }));
     }
-    Err(word("event_bus", &arn, "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME"))
+    Err(word(
+        "event_bus",
+        &arn,
+        "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME",
+    ))
 }
 
 fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, InvalidConfigError> {
     match name.filter(|name| !name.is_empty()) {
         Some(name) if name.len() > 255 || !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            Err(word("cloudwatch_grid", &name, "write at most 255 ASCII characters, without blanks"))
+            Err(word(
+                "cloudwatch_grid",
+                &name,
+                "write at most 255 ASCII characters, without blanks",
+            ))
         }
         name => Ok(name),
     }
@@ -328,7 +487,9 @@ fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, InvalidConfig
 
 /// The URL of a service that [`millgrid_http::Service`] will agree to ask.
 fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, InvalidConfigError> {
-    let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
+    let Some(url) = url.filter(|url| !url.is_empty()) else {
+        return Ok(None);
+    };
     match millgrid_http::Service::at(&url) {
         Ok(_) => Ok(Some(url)),
         Err(failure) => Err(InvalidConfigError::Value {
@@ -345,7 +506,9 @@ fn newest_rules(field: &'static str, version: u32) -> Result<u32, InvalidConfigE
         1..=NEWEST_RULES => Ok(version),
         newer => Err(InvalidConfigError::Value {
             field,
-            problem: format!("this release doesn't support rules version {newer}, only up to {NEWEST_RULES}"),
+            problem: format!(
+                "this release doesn't support rules version {newer}, only up to {NEWEST_RULES}"
+            ),
             hint: "leave it out to follow the newest",
         }),
     }
@@ -356,14 +519,21 @@ fn declared_pools(source: &str, has_region: bool) -> Result<String, InvalidConfi
         return Ok(source.to_owned());
     }
     let is_part = |part: &str| {
-        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
     };
     match source
         .strip_prefix("ssm:/")
         .map(|path| path.trim_end_matches('/'))
         .filter(|path| path.split('/').all(is_part))
     {
-        None => Err(word("declared_pools", source, "write a path such as ssm:/lab/pools or file:/etc/pools")),
+        None => Err(word(
+            "declared_pools",
+            source,
+            "write a path such as ssm:/lab/pools or file:/etc/pools",
+        )),
         Some(_) if !has_region => Err(word("declared_pools", source, "set `aws_region` too")),
         Some(path) => Ok(format!("/{path}")),
     }
@@ -378,7 +548,11 @@ fn pools(all: Vec<LargestWorker>) -> Result<Vec<Pool>, InvalidConfigError> {
                 return Err(word("pool.name", &name, "write each pool once"));
             }
             if pool.cpu_milli == 0 {
-                return Err(word("pool.cpu_milli", "0", "write the thousandths of a cpu that its largest worker has"));
+                return Err(word(
+                    "pool.cpu_milli",
+                    "0",
+                    "write the thousandths of a cpu that its largest worker has",
+                ));
             }
             let largest = Capacity {
                 cpu_milli: pool.cpu_milli,

@@ -28,7 +28,9 @@ impl fmt::Debug for SecretUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(url) = self;
         match (url.find("://"), url.rfind('@')) {
-            (Some(scheme), Some(at)) if at > scheme => write!(f, "\"{}://(redacted){}\"", &url[..scheme], &url[at..]),
+            (Some(scheme), Some(at)) if at > scheme => {
+                write!(f, "\"{}://(redacted){}\"", &url[..scheme], &url[at..])
+            }
             _ => write!(f, "{url:?}"),
         }
     }

@@ -70,16 +70,23 @@ pub fn check(keys: &Keys) -> Result<Vec<Trusted>, InvalidConfigError> {
             key: "oidc_provider".to_owned(),
             problem: format!("`{}`: {problem}", written.alias),
         };
-        if all.iter().any(|one| one.settings.alias == written.alias || one.settings.issuer == written.issuer) {
-            return Err(invalid("another provider has the same alias or issuer; configure each issuer once"));
+        if all
+            .iter()
+            .any(|one| one.settings.alias == written.alias || one.settings.issuer == written.issuer)
+        {
+            return Err(invalid(
+                "another provider has the same alias or issuer; configure each issuer once",
+            ));
         }
         if all.len() == MAX_PROVIDERS {
-            return Err(invalid(&format!("a grid can have at most {MAX_PROVIDERS} providers")));
+            return Err(invalid(&format!(
+                "a grid can have at most {MAX_PROVIDERS} providers"
+            )));
         }
         let trusted = written.clone().check(true);
-        all.push(
-            trusted.map_err(|SettingsError { field, problem }| invalid(&format!("invalid `{field}`: {problem}")))?,
-        );
+        all.push(trusted.map_err(|SettingsError { field, problem }| {
+            invalid(&format!("invalid `{field}`: {problem}"))
+        })?);
     }
     Ok(all)
 }
@@ -91,17 +98,34 @@ impl OidcProvider {
             issuer: self.issuer,
             client_id: self.client_id.unwrap_or_default(),
             audience: self.audience,
-            groups_claim: self.groups_claim.unwrap_or_else(|| Settings::GROUPS_CLAIM.to_owned()),
-            algorithms: self.algorithms.map_or(Ok(Settings::ALGORITHMS.to_vec()), |text| algorithms(&text))?,
+            groups_claim: self
+                .groups_claim
+                .unwrap_or_else(|| Settings::GROUPS_CLAIM.to_owned()),
+            algorithms: self
+                .algorithms
+                .map_or(Ok(Settings::ALGORITHMS.to_vec()), |text| algorithms(&text))?,
         };
         Provider::new(settings.clone())?;
         let client_secret = Secret(self.client_secret.unwrap_or_default());
         let redirect_ports = redirect_ports(&self.redirect_ports.unwrap_or_default())?;
-        if settings.client_id.is_empty() && !(client_secret.is_empty() && redirect_ports.is_empty()) {
-            let field = if redirect_ports.is_empty() { "client_secret" } else { "redirect_ports" };
-            return Err(SettingsError { field, problem: "it belongs to a client; set the client id, too".to_owned() });
+        if settings.client_id.is_empty() && !(client_secret.is_empty() && redirect_ports.is_empty())
+        {
+            let field = if redirect_ports.is_empty() {
+                "client_secret"
+            } else {
+                "redirect_ports"
+            };
+            return Err(SettingsError {
+                field,
+                problem: "it belongs to a client; set the client id, too".to_owned(),
+            });
         }
-        Ok(Trusted { settings, client_secret, redirect_ports, prefixes_groups })
+        Ok(Trusted {
+            settings,
+            client_secret,
+            redirect_ports,
+            prefixes_groups,
+        })
     }
 }
 
@@ -110,14 +134,25 @@ fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, SettingsError> {
         field: "algorithms",
         problem: format!("`{name}` can't be used; write e.g. `RS256,ES256`"),
     };
-    text.split(',').map(|name| oidc::algorithm(name.trim()).ok_or_else(|| unknown(name))).collect()
+    text.split(',')
+        .map(|name| oidc::algorithm(name.trim()).ok_or_else(|| unknown(name)))
+        .collect()
 }
 
 fn redirect_ports(text: &str) -> Result<Vec<u16>, SettingsError> {
-    let listed = text.split(',').map(str::trim).filter(|port| !port.is_empty());
-    let ports: Option<Vec<u16>> = listed.map(|port| port.parse().ok().filter(|port| *port >= 1_024)).collect();
-    ports.filter(|ports| ports.len() <= MAX_REDIRECT_PORTS).ok_or_else(|| SettingsError {
-        field: "redirect_ports",
-        problem: format!("`{text}` can't be used; write up to {MAX_REDIRECT_PORTS} ports from 1024 to 65535"),
-    })
+    let listed = text
+        .split(',')
+        .map(str::trim)
+        .filter(|port| !port.is_empty());
+    let ports: Option<Vec<u16>> = listed
+        .map(|port| port.parse().ok().filter(|port| *port >= 1_024))
+        .collect();
+    ports
+        .filter(|ports| ports.len() <= MAX_REDIRECT_PORTS)
+        .ok_or_else(|| SettingsError {
+            field: "redirect_ports",
+            problem: format!(
+                "`{text}` can't be used; write up to {MAX_REDIRECT_PORTS} ports from 1024 to 65535"
+            ),
+        })
 }

@@ -20,8 +20,20 @@ pub fn check(keys: &Keys) -> Result<Downloader, InvalidConfigError> {
             hint: "write `http://[USER:PASSWORD@]HOST:PORT`",
         })
     };
-    let servers = keys.webhook_servers.iter().flatten().filter(|text| !text.is_empty());
-    let servers = servers.enumerate().map(server).collect::<Result<Vec<_>, _>>()?;
-    let proxy = keys.webhook_proxy.as_deref().filter(|text| !text.is_empty()).map(proxy).transpose()?;
+    let servers = keys
+        .webhook_servers
+        .iter()
+        .flatten()
+        .filter(|text| !text.is_empty());
+    let servers = servers
+        .enumerate()
+        .map(server)
+        .collect::<Result<Vec<_>, _>>()?;
+    let proxy = keys
+        .webhook_proxy
+        .as_deref()
+        .filter(|text| !text.is_empty())
+        .map(proxy)
+        .transpose()?;
     Ok(Downloader::new(servers, proxy))
 }

@@ -19,14 +19,24 @@ fn read_files(directory: &Path, max_files: usize) -> io::Result<BTreeMap<String,
     let mut texts = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        let pool = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".json"));
-        let Some(pool) = pool.filter(|pool| !pool.starts_with('.') && path.is_file()) else { continue };
+        let pool = path
+            .file_name()
+            .and_then(|name| name.to_str()?.strip_suffix(".json"));
+        let Some(pool) = pool.filter(|pool| !pool.starts_with('.') && path.is_file()) else {
+            continue;
+        };
         let mut bytes = Vec::new();
-        let read = File::open(&path).and_then(|file| file.take(MAX_DECLARATION_BYTES).read_to_end(&mut bytes));
+        let read = File::open(&path)
+            .and_then(|file| file.take(MAX_DECLARATION_BYTES).read_to_end(&mut bytes));
         read.map_err(|error| io::Error::other(format!("{pool}.json: {error}")))?;
-        texts.insert(pool.to_owned(), String::from_utf8_lossy(&bytes).into_owned());
+        texts.insert(
+            pool.to_owned(),
+            String::from_utf8_lossy(&bytes).into_owned(),
+        );
         if texts.len() > max_files {
-            return Err(io::Error::other(format!("it has more than {max_files} declarations")));
+            return Err(io::Error::other(format!(
+                "it has more than {max_files} declarations"
+            )));
         }
     }
     Ok(texts)
@@ -45,7 +55,10 @@ mod tests {
             fs::write(path.join(name), "{}")?;
         }
         std::os::unix::fs::symlink("..data/cpu.json", path.join("cpu.json"))?;
-        assert_eq!(read_files(path, 1)?, BTreeMap::from([("cpu".to_owned(), "{}".to_owned())]));
+        assert_eq!(
+            read_files(path, 1)?,
+            BTreeMap::from([("cpu".to_owned(), "{}".to_owned())])
+        );
         assert!(read_files(path, 0).is_err() && read_files(&path.join("absent"), 1).is_err());
         Ok(())
     }

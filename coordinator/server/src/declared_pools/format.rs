@@ -52,7 +52,9 @@ struct Machine {
 pub enum DeclarationError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("`groups` is empty; name the pool's Auto Scaling group, or its group on ECS or Kubernetes")]
+    #[error(
+        "`groups` is empty; name the pool's Auto Scaling group, or its group on ECS or Kubernetes"
+    )]
     NoGroup,
     #[error("the price of `{0}` isn't between 0 and {MAX_PRICE}")]
     Price(String),
@@ -73,21 +75,43 @@ pub fn parse(
     if json.groups.is_empty() {
         return Err(DeclarationError::NoGroup);
     }
-    let prices = json.prices.unwrap_or_default().into_iter().map(price).collect::<Result<_, _>>()?;
+    let prices = json
+        .prices
+        .unwrap_or_default()
+        .into_iter()
+        .map(price)
+        .collect::<Result<_, _>>()?;
     let certified = json.labels.unwrap_or_default();
     proto::labels::check_certified(&certified).map_err(DeclarationError::Labels)?;
     if let Some(arn) = json.role {
-        let role = AwsRole { arn, pool: pool.to_owned(), labels: certified.clone() };
-        let all = Settings { region: region.to_owned(), roles: [&roles[..], &[role]].concat(), ..Settings::default() };
+        let role = AwsRole {
+            arn,
+            pool: pool.to_owned(),
+            labels: certified.clone(),
+        };
+        let all = Settings {
+            region: region.to_owned(),
+            roles: [&roles[..], &[role]].concat(),
+            ..Settings::default()
+        };
         all.check()?;
         *roles = all.roles;
     }
     // As for a pool that was made by hand, a job that needs one of these features must be able to start the first machine.
     let mut labels = BTreeMap::from(
-        [proto::image::LABEL, proto::archives::LABEL, proto::results::LABEL]
-            .map(|name| (name.to_owned(), "on".to_owned())),
+        [
+            proto::image::LABEL,
+            proto::archives::LABEL,
+            proto::results::LABEL,
+        ]
+        .map(|name| (name.to_owned(), "on".to_owned())),
     );
-    labels.extend(json.expected_labels.into_iter().flatten().filter_map(|(name, value)| Some((name, value?))));
+    labels.extend(
+        json.expected_labels
+            .into_iter()
+            .flatten()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     labels.extend(certified);
     let milliseconds = |seconds: u32| u64::from(seconds) * 1_000;
     Ok(PoolDeclaration {
@@ -100,7 +124,12 @@ pub fn parse(
         metrics: json.metrics.unwrap_or_default(),
         prices,
         auto_prices: json.auto_prices.unwrap_or_default(),
-        shared_limit: json.shared_limit.map(|Limit { name, max_cpus }| SharedLimit { name, max_cpus: Some(max_cpus) }),
+        shared_limit: json
+            .shared_limit
+            .map(|Limit { name, max_cpus }| SharedLimit {
+                name,
+                max_cpus: Some(max_cpus),
+            }),
         // An unknown size counts as unlimited, so that no job is refused before a worker has reported the real one.
         machine: json.machine.map(|machine| Capacity {
             cpu_milli: (machine.cpus * 1_000.0).round() as u64,
@@ -130,14 +159,36 @@ mod tests {
     fn a_declaration_describes_the_pool_and_its_workers_role() {
         let mut roles = Vec::new();
         let pool = parse("gpu", FULL_EXAMPLE, "eu-central-1", &mut roles).unwrap();
-        assert_eq!((pool.min, pool.max, pool.idle_ms, pool.boot_ms), (0, 5, Some(300_000), None));
-        let machine = Capacity { cpu_milli: 4_000, memory_mib: 16_384, gpus: 1, scratch_gib: limits::SCRATCH_GIB };
-        assert_eq!((pool.machine, pool.prices[0].micros_an_hour), (Some(machine), 1_006_000));
-        assert_eq!(pool.labels.keys().collect::<Vec<_>>(), ["archives", "gpu_model", "images", "results", "team"]);
+        assert_eq!(
+            (pool.min, pool.max, pool.idle_ms, pool.boot_ms),
+            (0, 5, Some(300_000), None)
+        );
+        let machine = Capacity {
+            cpu_milli: 4_000,
+            memory_mib: 16_384,
+            gpus: 1,
+            scratch_gib: limits::SCRATCH_GIB,
+        };
+        assert_eq!(
+            (pool.machine, pool.prices[0].micros_an_hour),
+            (Some(machine), 1_006_000)
+        );
+        assert_eq!(
+            pool.labels.keys().collect::<Vec<_>>(),
+            ["archives", "gpu_model", "images", "results", "team"]
+        );
         assert_eq!((roles[0].pool.as_str(), roles[0].labels.len()), ("gpu", 1));
-        assert_eq!((pool.auto_prices, pool.shared_limit.unwrap().max_cpus), (true, Some(64)));
-        let again = parse("other", FULL_EXAMPLE, "eu-central-1", &mut roles).unwrap_err().to_string();
-        assert!(again.contains("another pool") && roles.len() == 1, "{again}");
+        assert_eq!(
+            (pool.auto_prices, pool.shared_limit.unwrap().max_cpus),
+            (true, Some(64))
+        );
+        let again = parse("other", FULL_EXAMPLE, "eu-central-1", &mut roles)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            again.contains("another pool") && roles.len() == 1,
+            "{again}"
+        );
     }
 
     #[test]
@@ -150,8 +201,14 @@ mod tests {
             ("role/gpu", "user/gpu", "`role`"),
         ] {
             let mut roles = Vec::new();
-            let error =
-                parse("gpu", &FULL_EXAMPLE.replace(from, to), "eu-central-1", &mut roles).unwrap_err().to_string();
+            let error = parse(
+                "gpu",
+                &FULL_EXAMPLE.replace(from, to),
+                "eu-central-1",
+                &mut roles,
+            )
+            .unwrap_err()
+            .to_string();
             assert!(error.contains(named) && roles.is_empty(), "{error}");
         }
     }

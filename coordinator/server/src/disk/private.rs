@@ -47,7 +47,11 @@ pub fn keep_private(data_dir: &Path) -> io::Result<()> {
 
 fn tighten(path: &Path, mode: u32) -> io::Result<()> {
     let found = fs::symlink_metadata(path)?.permissions().mode() & 0o7777;
-    if found & !mode == 0 { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(found & mode)) }
+    if found & !mode == 0 {
+        Ok(())
+    } else {
+        fs::set_permissions(path, Permissions::from_mode(found & mode))
+    }
 }
 
 #[cfg(test)]
@@ -61,13 +65,18 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let data = root.path().join("data");
         fs::create_dir_all(data.join("history")).unwrap();
-        for (name, mode) in [("log", 0o644), ("history/segment", 0o664), ("sealed", 0o400)] {
+        for (name, mode) in [
+            ("log", 0o644),
+            ("history/segment", 0o664),
+            ("sealed", 0o400),
+        ] {
             fs::write(data.join(name), "").unwrap();
             fs::set_permissions(data.join(name), Permissions::from_mode(mode)).unwrap();
         }
         keep_private(&data).unwrap();
         fs::write(data.join("new"), "").unwrap();
-        let mode = |name: &str| fs::metadata(data.join(name)).unwrap().permissions().mode() & 0o7777;
+        let mode =
+            |name: &str| fs::metadata(data.join(name)).unwrap().permissions().mode() & 0o7777;
         for (name, expected) in [
             ("", 0o700),
             ("history", 0o700),

@@ -39,12 +39,21 @@ pub struct Fetcher {
 impl Fetcher {
     /// The fetcher uses separate connections, so that neither heartbeats nor calls wait behind a segment.
     pub fn new(channels: Arc<Channels>, cluster_id: String, runtime: Handle) -> Self {
-        Self { runtime, cluster_id, channels, first: Arc::default() }
+        Self {
+            runtime,
+            cluster_id,
+            channels,
+            first: Arc::default(),
+        }
     }
 
     /// Fetches each of `wanted` and hands the outcomes to `then`, in the same order: the bytes, verified, or `None`
     /// when nobody gives them now. After the runtime's end, `then` isn't called any more.
-    pub fn fetch(&self, wanted: Vec<(u32, Expected)>, then: impl FnOnce(Vec<Option<Bytes>>) + Send + 'static) {
+    pub fn fetch(
+        &self,
+        wanted: Vec<(u32, Expected)>,
+        then: impl FnOnce(Vec<Option<Bytes>>) + Send + 'static,
+    ) {
         let fetcher = self.clone();
         self.runtime.spawn(async move {
             let mut fetched = Vec::with_capacity(wanted.len());
@@ -75,16 +84,24 @@ impl Fetcher {
     async fn ask(&self, peer: u64, number: u32, expected: &Expected) -> Option<Bytes> {
         let client = PeerServiceClient::new(self.channels.own(peer)?);
         let mut client = client.max_decoding_message_size(channels::MESSAGE_BYTES);
-        let request = FetchSegmentRequest { cluster_id: self.cluster_id.clone(), number };
+        let request = FetchSegmentRequest {
+            cluster_id: self.cluster_id.clone(),
+            number,
+        };
         match timeout(ANSWER, client.fetch_segment(request)).await {
             Ok(Ok(response)) => {
                 let data = response.into_inner().data;
                 if Expected::of(&data) == *expected {
                     return Some(data);
                 }
-                warn!(peer, number, "a member gave another segment than the one that the state knows");
+                warn!(
+                    peer,
+                    number, "a member gave another segment than the one that the state knows"
+                );
             }
-            Ok(Err(status)) if status.code() == Code::NotFound => debug!(peer, number, "a member hasn't the segment"),
+            Ok(Err(status)) if status.code() == Code::NotFound => {
+                debug!(peer, number, "a member hasn't the segment")
+            }
             Ok(Err(status)) => debug!(peer, number, %status, "a member doesn't give a segment"),
             Err(_) => debug!(peer, number, "a member doesn't answer"),
         }

@@ -66,7 +66,10 @@ impl Files {
     pub fn open(path: &Path, spare: Option<Reserve>) -> Result<Files, ReplicaError> {
         match fs::create_dir(path) {
             Ok(()) => {
-                let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+                let parent = path
+                    .parent()
+                    .filter(|parent| !parent.as_os_str().is_empty())
+                    .unwrap_or(Path::new("."));
                 let opened = File::open(parent).map_err(failed("open", parent))?;
                 opened.sync_all().map_err(sync_failed(parent))?;
             }
@@ -81,7 +84,11 @@ impl Files {
             }
         }
         directory.sync_all().map_err(sync_failed(path))?;
-        Ok(Files { path: path.to_owned(), directory, spare })
+        Ok(Files {
+            path: path.to_owned(),
+            directory,
+            spare,
+        })
     }
 
     /// Makes a segment durable under its number, replacing any file of that number.
@@ -104,7 +111,9 @@ impl Files {
 
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), ReplicaError> {
         if let Some(spare) = &self.spare {
-            let free = spare.free_bytes().map_err(failed("look at the disk of", path))?;
+            let free = spare
+                .free_bytes()
+                .map_err(failed("look at the disk of", path))?;
             if free < spare.bytes().saturating_add(bytes.len() as u64) {
                 return Err(failed("write", path)(io::ErrorKind::StorageFull.into()));
             }
@@ -133,19 +142,29 @@ impl Files {
     }
 
     /// A segment's bytes, verified; without `expected`, by its file's header alone.
-    pub fn read(&self, number: u32, expected: Option<&Expected>) -> Result<Bytes, SegmentReadError> {
+    pub fn read(
+        &self,
+        number: u32,
+        expected: Option<&Expected>,
+    ) -> Result<Bytes, SegmentReadError> {
         let path = self.file(number);
         let file = match fs::read(&path) {
             Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(SegmentReadError::Missing { path }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(SegmentReadError::Missing { path });
+            }
             Err(source) => return Err(SegmentReadError::Io { path, source }),
         };
         match format::decode(&file) {
-            Ok((header, _)) if header.number != number => {
-                Err(SegmentReadError::Damaged { path, reason: "it is another segment" })
-            }
+            Ok((header, _)) if header.number != number => Err(SegmentReadError::Damaged {
+                path,
+                reason: "it is another segment",
+            }),
             Ok((header, _)) if expected.is_some_and(|expected| *expected != header.is) => {
-                Err(SegmentReadError::Damaged { path, reason: "it is not the segment that the state knows" })
+                Err(SegmentReadError::Damaged {
+                    path,
+                    reason: "it is not the segment that the state knows",
+                })
             }
             Ok((_, data)) => Ok(data),
             Err(reason) => Err(SegmentReadError::Damaged { path, reason }),
@@ -156,7 +175,9 @@ impl Files {
     pub fn copy(&self, number: u32) -> Result<Bytes, SegmentReadError> {
         self.read(number, None)?;
         let path = self.file(number);
-        fs::read(&path).map(Bytes::from).map_err(|source| SegmentReadError::Io { path, source })
+        fs::read(&path)
+            .map(Bytes::from)
+            .map_err(|source| SegmentReadError::Io { path, source })
     }
 
     /// Stores the file of a segment that comes from elsewhere, if it is the expected one.
@@ -189,7 +210,11 @@ fn name(number: u32) -> String {
 
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReplicaError + use<> {
     let path = path.to_owned();
-    move |source| ReplicaError::Io { doing, path, source }
+    move |source| ReplicaError::Io {
+        doing,
+        path,
+        source,
+    }
 }
 
 fn sync_failed(path: &Path) -> impl FnOnce(io::Error) -> ReplicaError + use<> {

@@ -26,7 +26,10 @@ pub struct Expected {
 
 impl From<&Segment> for Expected {
     fn from(segment: &Segment) -> Self {
-        Self { bytes: segment.bytes, checksum: segment.checksum }
+        Self {
+            bytes: segment.bytes,
+            checksum: segment.checksum,
+        }
     }
 }
 
@@ -34,7 +37,10 @@ impl Expected {
     /// The size and checksum of `data`.
     pub fn of(data: &[u8]) -> Self {
         // A length beyond `u32` saturates, and then matches no segment.
-        Self { bytes: u32::try_from(data.len()).unwrap_or(u32::MAX), checksum: *blake3::hash(data).as_bytes() }
+        Self {
+            bytes: u32::try_from(data.len()).unwrap_or(u32::MAX),
+            checksum: *blake3::hash(data).as_bytes(),
+        }
     }
 }
 
@@ -63,14 +69,24 @@ impl Header {
 
     /// The header at the beginning of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Header, &'static str> {
-        let header = bytes.get(..Self::BYTES).ok_or("it is too short for a segment")?;
+        let header = bytes
+            .get(..Self::BYTES)
+            .ok_or("it is too short for a segment")?;
         let number = |at: usize| {
-            let bytes = header[at..at + 4].try_into().expect("four bytes were taken");
+            let bytes = header[at..at + 4]
+                .try_into()
+                .expect("four bytes were taken");
             u32::from_le_bytes(bytes)
         };
         let checksum = header[20..CHECKED].try_into().expect("32 bytes were taken");
-        let decoded =
-            Header { number: number(8), is: Expected { bytes: number(12), checksum }, compressed: number(16) };
+        let decoded = Header {
+            number: number(8),
+            is: Expected {
+                bytes: number(12),
+                checksum,
+            },
+            compressed: number(16),
+        };
         // The checksum covers all earlier fields, including the magic.
         if header != decoded.encode() {
             return Err("its header is damaged");
@@ -82,7 +98,11 @@ impl Header {
 /// The file of a segment.
 pub(super) fn encode(number: u32, data: &[u8]) -> Vec<u8> {
     let compressed = lz4_flex::block::compress(data);
-    let header = Header { number, is: Expected::of(data), compressed: compressed.len() as u32 };
+    let header = Header {
+        number,
+        is: Expected::of(data),
+        compressed: compressed.len() as u32,
+    };
     let mut file = header.encode();
     file.extend_from_slice(&compressed);
     file
@@ -109,5 +129,10 @@ pub(super) fn decode(file: &[u8]) -> Result<(Header, Bytes), &'static str> {
 /// Encodes only a header, for tests that forge one.
 #[cfg(test)]
 pub(super) fn encode_header(number: u32, is: Expected, compressed: u32) -> Vec<u8> {
-    Header { number, is, compressed }.encode()
+    Header {
+        number,
+        is,
+        compressed,
+    }
+    .encode()
 }

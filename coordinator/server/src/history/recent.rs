@@ -34,7 +34,13 @@ impl<T> Default for Recent<T> {
 
 impl<T> Recent<T> {
     fn of(most_bytes: usize) -> Self {
-        Self { kept: BTreeMap::new(), bytes: 0, most_bytes, now: 0, pinned_after: u64::MAX }
+        Self {
+            kept: BTreeMap::new(),
+            bytes: 0,
+            most_bytes,
+            now: 0,
+            pinned_after: u64::MAX,
+        }
     }
 
     /// Keeps these archives, and those that are added, until the next call. Each page of a job that is larger than the
@@ -64,7 +70,14 @@ impl<T> Recent<T> {
             return;
         }
         self.now += 1;
-        if let Some(before) = self.kept.insert(number, CachedSegment { archive, bytes, used: self.now }) {
+        if let Some(before) = self.kept.insert(
+            number,
+            CachedSegment {
+                archive,
+                bytes,
+                used: self.now,
+            },
+        ) {
             self.bytes -= before.bytes;
         }
         self.bytes += bytes;
@@ -73,9 +86,16 @@ impl<T> Recent<T> {
 
     fn evict(&mut self) {
         while self.bytes > self.most_bytes {
-            let unpinned = self.kept.iter().filter(|(_, kept)| kept.used <= self.pinned_after);
-            let oldest = unpinned.min_by_key(|(_, kept)| kept.used).map(|(number, _)| *number);
-            let Some(kept) = oldest.and_then(|oldest| self.kept.remove(&oldest)) else { return };
+            let unpinned = self
+                .kept
+                .iter()
+                .filter(|(_, kept)| kept.used <= self.pinned_after);
+            let oldest = unpinned
+                .min_by_key(|(_, kept)| kept.used)
+                .map(|(number, _)| *number);
+            let Some(kept) = oldest.and_then(|oldest| self.kept.remove(&oldest)) else {
+                return;
+            };
             self.bytes -= kept.bytes;
         }
     }

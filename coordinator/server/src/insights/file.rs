@@ -33,7 +33,14 @@ impl SampleFile {
             samples.insert(&sample);
         }
         // The first write replaces the file, which may end in a torn record.
-        (Self { path, room: 0, has_failed: false }, samples)
+        (
+            Self {
+                path,
+                room: 0,
+                has_failed: false,
+            },
+            samples,
+        )
     }
 
     /// Stores the samples that were just added to `all`.
@@ -48,18 +55,29 @@ impl SampleFile {
         if let (Err(error), false) = (&stored, self.has_failed) {
             warn!(path = %self.path.display(), %error, "the time series can't be stored, and stay in memory");
         }
-        (self.room, self.has_failed) = if stored.is_ok() { (room, false) } else { (0, true) };
+        (self.room, self.has_failed) = if stored.is_ok() {
+            (room, false)
+        } else {
+            (0, true)
+        };
     }
 
     fn append(&self, samples: &[&Sample]) -> io::Result<()> {
         let mut records = Vec::new();
-        samples.iter().for_each(|sample| write_record(&mut records, &sample.encode_to_vec()));
-        OpenOptions::new().append(true).open(&self.path)?.write_all(&records)
+        samples
+            .iter()
+            .for_each(|sample| write_record(&mut records, &sample.encode_to_vec()));
+        OpenOptions::new()
+            .append(true)
+            .open(&self.path)?
+            .write_all(&records)
     }
 
     fn rewrite(&self, all: &Samples) -> io::Result<()> {
         let mut records = Vec::new();
-        let samples = [COARSE_STEP_S, FINE_STEP_S].into_iter().flat_map(|step_s| all.after(step_s, -1));
+        let samples = [COARSE_STEP_S, FINE_STEP_S]
+            .into_iter()
+            .flat_map(|step_s| all.after(step_s, -1));
         samples.for_each(|(_, encoded)| write_record(&mut records, encoded));
         let new = self.path.with_extension("new");
         let written = fs::write(&new, records).and_then(|()| fs::rename(&new, &self.path));
@@ -75,7 +93,10 @@ fn write_record(records: &mut Vec<u8>, encoded: &[u8]) {
 }
 
 fn read_record(rest: &mut Bytes) -> Option<Sample> {
-    let (length, checksum) = (rest.try_get_u32_le().ok()? as usize, rest.try_get_u32_le().ok()?);
+    let (length, checksum) = (
+        rest.try_get_u32_le().ok()? as usize,
+        rest.try_get_u32_le().ok()?,
+    );
     let encoded = (length <= rest.len()).then(|| rest.split_to(length))?;
     (crc32c::crc32c(&encoded) == checksum).then(|| Sample::decode(encoded).ok())?
 }
@@ -88,11 +109,22 @@ mod tests {
     use crate::insights::Series;
 
     fn add(series: &Series, times_s: impl IntoIterator<Item = i64>) {
-        times_s.into_iter().for_each(|time_s| series.add(&[Sample { time_s, step_s: FINE_STEP_S, rows: Vec::new() }]));
+        times_s.into_iter().for_each(|time_s| {
+            series.add(&[Sample {
+                time_s,
+                step_s: FINE_STEP_S,
+                rows: Vec::new(),
+            }])
+        });
     }
 
     fn times(series: &Series, step_s: u32) -> Vec<i64> {
-        series.read().0.after(step_s, -1).map(|(time_s, _)| time_s).collect()
+        series
+            .read()
+            .0
+            .after(step_s, -1)
+            .map(|(time_s, _)| time_s)
+            .collect()
     }
 
     #[test]
@@ -103,7 +135,10 @@ mod tests {
         let whole = fs::read(&path).unwrap();
         fs::write(&path, &whole[..whole.len() - 1]).unwrap();
         add(&Series::open(directory.path()), [40, 50]);
-        assert_eq!(times(&Series::open(directory.path()), FINE_STEP_S), [10, 20, 40, 50]);
+        assert_eq!(
+            times(&Series::open(directory.path()), FINE_STEP_S),
+            [10, 20, 40, 50]
+        );
     }
 
     #[test]

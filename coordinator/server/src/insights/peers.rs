@@ -4,7 +4,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use coordinator_core::series::{COARSE_STEP_S, FINE_STEP_S};
-use proto::internal::{FetchSamplesRequest, FetchSamplesResponse, Sample, peer_service_client::PeerServiceClient};
+use proto::internal::{
+    FetchSamplesRequest, FetchSamplesResponse, Sample, peer_service_client::PeerServiceClient,
+};
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
@@ -26,7 +28,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(FINE_STEP_S as u64 / 2);
 
 /// A page of this member's samples.
-pub async fn page(running: &Running, request: FetchSamplesRequest) -> Result<FetchSamplesResponse, Status> {
+pub async fn page(
+    running: &Running,
+    request: FetchSamplesRequest,
+) -> Result<FetchSamplesResponse, Status> {
     if request.cluster_id != running.cluster_id() {
         return Err(status::wrong_peer("samples of another cluster"));
     }
@@ -44,7 +49,9 @@ pub async fn page(running: &Running, request: FetchSamplesRequest) -> Result<Fet
         }
         FetchSamplesResponse { samples }
     };
-    spawn_blocking(read).await.map_err(|_| Status::internal("the reader ended"))
+    spawn_blocking(read)
+        .await
+        .map_err(|_| Status::internal("the reader ended"))
 }
 
 /// Copies samples for as long as the process runs.
@@ -57,9 +64,14 @@ pub async fn copy(channels: Arc<Channels>, cluster_id: String, series: Series) {
         for peer in others {
             // Each member folds new samples by itself, so the older ones are copied only once.
             let is_known = positions.contains_key(&(peer, FINE_STEP_S));
-            for step_s in [COARSE_STEP_S, FINE_STEP_S].into_iter().skip(usize::from(is_known)) {
+            for step_s in [COARSE_STEP_S, FINE_STEP_S]
+                .into_iter()
+                .skip(usize::from(is_known))
+            {
                 let after_s = positions.entry((peer, step_s)).or_insert(-1);
-                if let Err(status) = copy_from(&channels, peer, &cluster_id, step_s, after_s, &series).await {
+                if let Err(status) =
+                    copy_from(&channels, peer, &cluster_id, step_s, after_s, &series).await
+                {
                     debug!(peer, %status, "a member doesn't give its samples");
                     break;
                 }
@@ -78,16 +90,33 @@ async fn copy_from(
     after_s: &mut i64,
     series: &Series,
 ) -> Result<(), Status> {
-    let mut client = PeerServiceClient::new(channels.relay(peer).ok_or_else(|| Status::unavailable("no address"))?);
+    let mut client = PeerServiceClient::new(
+        channels
+            .relay(peer)
+            .ok_or_else(|| Status::unavailable("no address"))?,
+    );
     loop {
-        let request = FetchSamplesRequest { cluster_id: cluster_id.to_owned(), step_s, after_s: *after_s };
+        let request = FetchSamplesRequest {
+            cluster_id: cluster_id.to_owned(),
+            step_s,
+            after_s: *after_s,
+        };
         let answer = timeout(ANSWER_TIMEOUT, client.fetch_samples(request)).await;
-        let samples = answer.map_err(|_| Status::deadline_exceeded("no answer"))??.into_inner().samples;
-        let Some(newest_s) = samples.last().map(|sample| sample.time_s).filter(|time_s| *time_s > *after_s) else {
+        let samples = answer
+            .map_err(|_| Status::deadline_exceeded("no answer"))??
+            .into_inner()
+            .samples;
+        let Some(newest_s) = samples
+            .last()
+            .map(|sample| sample.time_s)
+            .filter(|time_s| *time_s > *after_s)
+        else {
             return Ok(());
         };
         let series = series.clone();
-        spawn_blocking(move || series.add(&samples)).await.map_err(|_| Status::internal("the writer ended"))?;
+        spawn_blocking(move || series.add(&samples))
+            .await
+            .map_err(|_| Status::internal("the writer ended"))?;
         *after_s = newest_s;
     }
 }

@@ -29,7 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Writes the outbox to the database whenever this coordinator leads, if accounting is on.
 pub async fn send(member: Arc<Member>) {
-    let Some(settings) = &member.config.accounting else { return };
+    let Some(settings) = &member.config.accounting else {
+        return;
+    };
     let open = || Database::new(&member.config, settings);
     // This creates the tables, and shows a mistake in the settings before any job has finished.
     let check = async {
@@ -68,7 +70,10 @@ impl Sink for Database {
     async fn send(&mut self, round: &Round) -> Result<(), DatabaseError> {
         let refusals = self.write(&round.grid, &round.ends).await?.refusals;
         if let Some(first) = refusals.first() {
-            warn!(rows = refusals.len(), first, "the accounting database refused rows");
+            warn!(
+                rows = refusals.len(),
+                first, "the accounting database refused rows"
+            );
             round.abandon(refusals.len() as u64, first);
         }
         Ok(())
@@ -77,7 +82,11 @@ impl Sink for Database {
 
 impl Database {
     pub fn new(config: &Config, settings: &Accounting) -> Self {
-        Self { settings: settings.clone(), secrets: Secrets::new(config), connection: None }
+        Self {
+            settings: settings.clone(),
+            secrets: Secrets::new(config),
+            connection: None,
+        }
     }
 
     /// Whether tasks get rows.
@@ -86,7 +95,11 @@ impl Database {
     }
 
     /// Inserts or updates a row for each end. Without ends, it still checks the tables and the right to write them.
-    pub async fn write(&mut self, cluster_id: &str, ends: &[End]) -> Result<Written, DatabaseError> {
+    pub async fn write(
+        &mut self,
+        cluster_id: &str,
+        ends: &[End],
+    ) -> Result<Written, DatabaseError> {
         // The connection is put back only after a success, so a failed or cancelled write closes it.
         let connection = match self.connection.take().filter(Connection::is_usable) {
             Some(connection) => connection,
@@ -94,12 +107,15 @@ impl Database {
         };
         let rows_of = |tasks: bool| -> Vec<Value> {
             let ends = ends.iter().filter(|end| end.task.is_some() == tasks);
-            ends.map(|end| rows::row(&self.settings.grid, cluster_id, end)).collect()
+            ends.map(|end| rows::row(&self.settings.grid, cluster_id, end))
+                .collect()
         };
-        let (mut jobs, mut tasks, mut written) = (rows_of(false), rows_of(true), Written::default());
+        let (mut jobs, mut tasks, mut written) =
+            (rows_of(false), rows_of(true), Written::default());
         // Tasks come first, so that a reader who finds a job also finds its tasks.
         if self.settings.tasks || !tasks.is_empty() {
-            written.tasks = write_rows(&connection, &TASKS, &mut tasks, &mut written.refusals).await?;
+            written.tasks =
+                write_rows(&connection, &TASKS, &mut tasks, &mut written.refusals).await?;
         }
         written.jobs = write_rows(&connection, &JOBS, &mut jobs, &mut written.refusals).await?;
         self.connection = Some(connection);
@@ -120,15 +136,23 @@ async fn write_rows(
             accepted += batch.len() as u64;
             continue;
         };
-        let Some(refusal) = error.row_refusal(table).filter(|_| !batch.is_empty()) else { return Err(error) };
+        let Some(refusal) = error.row_refusal(table).filter(|_| !batch.is_empty()) else {
+            return Err(error);
+        };
         if batch.len() > 1 {
             let (first, second) = batch.split_at_mut(batch.len() / 2);
             batches.extend([second, first]);
-        } else if *refusal.code() == SqlState::UNTRANSLATABLE_CHARACTER && !batch[0].to_string().is_ascii() {
+        } else if *refusal.code() == SqlState::UNTRANSLATABLE_CHARACTER
+            && !batch[0].to_string().is_ascii()
+        {
             rows::escape(&mut batch[0], |character| !character.is_ascii());
             batches.push(batch);
         } else {
-            refusals.push(format!("job {}: {:.300}", batch[0]["job"], refusal.message()));
+            refusals.push(format!(
+                "job {}: {:.300}",
+                batch[0]["job"],
+                refusal.message()
+            ));
         }
     }
     Ok(accepted)

@@ -53,7 +53,8 @@ pub struct Line {
 
 impl From<Audited> for Line {
     fn from(audited: Audited) -> Self {
-        let time = UNIX_EPOCH + Duration::from_millis(audited.wall_ms.clamp(0, LAST_SECOND * 1_000) as u64);
+        let time = UNIX_EPOCH
+            + Duration::from_millis(audited.wall_ms.clamp(0, LAST_SECOND * 1_000) as u64);
         let text = |mut text: String| {
             text.truncate(text.floor_char_boundary(TEXT_BYTES));
             (!text.is_empty()).then_some(text)
@@ -66,7 +67,12 @@ impl From<Audited> for Line {
             request_id: text(audited.request_id),
             action: audited.action,
             target: text(audited.target),
-            outcome: if audited.refused.is_empty() { "accepted" } else { "refused" }.to_owned(),
+            outcome: if audited.refused.is_empty() {
+                "accepted"
+            } else {
+                "refused"
+            }
+            .to_owned(),
             reason: text(audited.refused),
         }
     }
@@ -86,7 +92,9 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let mut files = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        let mut files = entries
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<Vec<_>>>()?;
         files.sort();
         Ok(files)
     }
@@ -95,14 +103,19 @@ impl Files {
     /// short is skipped.
     pub fn read(&self, behind: u64, take: &mut dyn FnMut(&str, &Line) -> bool) -> io::Result<()> {
         let files = self.list()?;
-        let first = files.iter().rposition(|path| index_of(path).is_some_and(|first| first <= behind + 1)).unwrap_or(0);
+        let first = files
+            .iter()
+            .rposition(|path| index_of(path).is_some_and(|first| first <= behind + 1))
+            .unwrap_or(0);
         for path in &files[first..] {
             let mut file = BufReader::new(File::open(path)?);
             let mut bytes = Vec::new();
             while io::Read::take(&mut file, LINE_BYTES as u64).read_until(b'\n', &mut bytes)? > 0 {
                 // A line may be cut in the middle of a character.
                 let text = std::str::from_utf8(&bytes).unwrap_or_default();
-                let line = serde_json::from_str::<Line>(text.trim_end()).ok().filter(|line| line.index > behind);
+                let line = serde_json::from_str::<Line>(text.trim_end())
+                    .ok()
+                    .filter(|line| line.index > behind);
                 if let Some(line) = line
                     && !take(text, &line)
                 {
@@ -122,7 +135,9 @@ fn index_of(path: &Path) -> Option<u64> {
 /// Starts the thread that writes the audit files. It ends when its sender is gone.
 pub fn start(files: Files) -> io::Result<(SyncSender<Vec<Audited>>, JoinHandle<()>)> {
     let (sender, inbox) = sync_channel(MAX_QUEUED_ENTRIES);
-    let handle = std::thread::Builder::new().name("audit".to_owned()).spawn(move || keep(&files, &inbox))?;
+    let handle = std::thread::Builder::new()
+        .name("audit".to_owned())
+        .spawn(move || keep(&files, &inbox))?;
     Ok((sender, handle))
 }
 
@@ -131,7 +146,11 @@ fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
     let mut open: Option<(File, u64)> = None;
     // A restart replays the log from the last snapshot; entries that are already on file are skipped.
     let mut written = 0;
-    let newest = files.list().ok().and_then(|all| index_of(all.last()?)).unwrap_or(1);
+    let newest = files
+        .list()
+        .ok()
+        .and_then(|all| index_of(all.last()?))
+        .unwrap_or(1);
     let known = files.read(newest.saturating_sub(1), &mut |_, line| {
         written = written.max(line.index);
         true
@@ -140,8 +159,13 @@ fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
         warn!(%error, "can't read the audit log");
     }
     for audited in inbox {
-        let new: Vec<Audited> = audited.into_iter().filter(|one| one.index > written).collect();
-        let Some(last) = new.last().map(|one| one.index) else { continue };
+        let new: Vec<Audited> = audited
+            .into_iter()
+            .filter(|one| one.index > written)
+            .collect();
+        let Some(last) = new.last().map(|one| one.index) else {
+            continue;
+        };
         match write(files, &mut open, new) {
             Ok(()) => (written, troubled) = (last, false),
             Err(error) => {
@@ -209,7 +233,14 @@ mod tests {
 
     #[test]
     fn an_entry_of_any_date_has_a_line() {
-        assert_eq!(Line::from(Audited { wall_ms: i64::MAX, ..audited(1, "ann") }).time, "9999-12-31T23:59:59.000Z");
+        assert_eq!(
+            Line::from(Audited {
+                wall_ms: i64::MAX,
+                ..audited(1, "ann")
+            })
+            .time,
+            "9999-12-31T23:59:59.000Z"
+        );
     }
 
     #[test]
@@ -218,7 +249,9 @@ mod tests {
         for _ in 0..2 {
             let (sender, thread) = start(Files::of(folder.path())).unwrap();
             for index in [3, 5, 9] {
-                sender.send(vec![audited(index, "ann"), audited(index, "bob")]).unwrap();
+                sender
+                    .send(vec![audited(index, "ann"), audited(index, "bob")])
+                    .unwrap();
             }
             drop(sender);
             thread.join().unwrap();
@@ -229,7 +262,9 @@ mod tests {
         let path = files.list().unwrap().remove(0);
         let text = fs::read_to_string(&path).unwrap();
         assert!(
-            text.starts_with(r#"{"time":"2026-11-18T11:06:40.000Z","index":3,"owner":"ann","from":"10.0.0.1""#),
+            text.starts_with(
+                r#"{"time":"2026-11-18T11:06:40.000Z","index":3,"owner":"ann","from":"10.0.0.1""#
+            ),
             "{text}"
         );
         // The machine lost its power in the middle of a line.
@@ -250,7 +285,11 @@ mod tests {
         let mut open = None;
         write(&files, &mut open, vec![long(1, "€"), long(2, "\u{1}")]).unwrap();
         // The machine lost its power in the middle of a character.
-        open.take().unwrap().0.write_all(b"{\"owner\":\"\xe2").unwrap();
+        open.take()
+            .unwrap()
+            .0
+            .write_all(b"{\"owner\":\"\xe2")
+            .unwrap();
         write(&files, &mut open, vec![audited(4, "ann")]).unwrap();
         assert_eq!(indexes(&files, 0), [1, 2, 4]);
     }

@@ -33,16 +33,31 @@ type Datum = (&'static str, StandardUnit, u64);
 
 /// Publishes for as long as the coordinator runs. Returns at once without `cloudwatch_grid`.
 pub async fn publish(member: Arc<Member>) {
-    let Some(grid) = &member.config.cloudwatch_grid else { return };
-    let Some(running) = member.wait_until_running().await else { return };
-    let access = Access { attempts: 2, attempt_timeout: Some(ATTEMPT_TIMEOUT), ..Access::default() };
+    let Some(grid) = &member.config.cloudwatch_grid else {
+        return;
+    };
+    let Some(running) = member.wait_until_running().await else {
+        return;
+    };
+    let access = Access {
+        attempts: 2,
+        attempt_timeout: Some(ATTEMPT_TIMEOUT),
+        ..Access::default()
+    };
     let client = Client::new(&millgrid_aws::load(access).await);
     let (mut leadership, mut troubled) = (running.leadership(), false);
     let mut sent_failures = 0;
     loop {
-        let (leading, failures) = (leadership.borrow().leading, running.backup_health.failures());
+        let (leading, failures) = (
+            leadership.borrow().leading,
+            running.backup_health.failures(),
+        );
         let mut data = measure(&member, &running, leading).await;
-        data.push(("BackupFailures", StandardUnit::Count, failures - sent_failures));
+        data.push((
+            "BackupFailures",
+            StandardUnit::Count,
+            failures - sent_failures,
+        ));
         let sent = put(&client, grid, data).await;
         if sent.is_ok() {
             sent_failures = failures;
@@ -55,7 +70,12 @@ pub async fn publish(member: Arc<Member>) {
             _ => {}
         }
         troubled = sent.is_err();
-        if let Ok(Err(_)) = timeout(PUBLISH_INTERVAL, leadership.wait_for(|now| now.leading != leading)).await {
+        if let Ok(Err(_)) = timeout(
+            PUBLISH_INTERVAL,
+            leadership.wait_for(|now| now.leading != leading),
+        )
+        .await
+        {
             return;
         }
     }
@@ -63,12 +83,23 @@ pub async fn publish(member: Arc<Member>) {
 
 async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum> {
     let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64;
-    let expires_s = expiries(member).map(|(_, expires_s)| expires_s).min().unwrap_or_default();
+    let expires_s = expiries(member)
+        .map(|(_, expires_s)| expires_s)
+        .min()
+        .unwrap_or_default();
     let mut data = vec![
         ("Leader", StandardUnit::Count, u64::from(leading)),
         ("DiskFree", StandardUnit::Bytes, running.disk.free_bytes()),
-        ("CertificateLeft", StandardUnit::Seconds, (expires_s - now_s).max(0) as u64),
-        ("BackupAge", StandardUnit::Seconds, running.backup_health.age().unwrap_or_default().as_secs()),
+        (
+            "CertificateLeft",
+            StandardUnit::Seconds,
+            (expires_s - now_s).max(0) as u64,
+        ),
+        (
+            "BackupAge",
+            StandardUnit::Seconds,
+            running.backup_health.age().unwrap_or_default().as_secs(),
+        ),
     ];
     if leading
         && let Ok(state) = running.core.inbox().ask_state().await
@@ -81,10 +112,26 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
                 StandardUnit::Seconds,
                 oldest_ms.map_or(0, |at_ms| (now_s - at_ms / 1_000).max(0) as u64),
             ),
-            ("PoolStuck", StandardUnit::Seconds, figures.pool_stuck_ms / 1_000),
-            ("StateMemory", StandardUnit::Percent, figures.backlog.memory.percent()),
-            ("TasksQueued", StandardUnit::Count, figures.backlog.queued_tasks),
-            ("TasksRunning", StandardUnit::Count, figures.backlog.leased_tasks),
+            (
+                "PoolStuck",
+                StandardUnit::Seconds,
+                figures.pool_stuck_ms / 1_000,
+            ),
+            (
+                "StateMemory",
+                StandardUnit::Percent,
+                figures.backlog.memory.percent(),
+            ),
+            (
+                "TasksQueued",
+                StandardUnit::Count,
+                figures.backlog.queued_tasks,
+            ),
+            (
+                "TasksRunning",
+                StandardUnit::Count,
+                figures.backlog.leased_tasks,
+            ),
         ]);
     }
     data
@@ -93,8 +140,18 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
 async fn put(client: &Client, grid: &str, data: Vec<Datum>) -> Result<(), CallError> {
     let dimension = Dimension::builder().name("Grid").value(grid).build();
     let data = data.into_iter().map(|(name, unit, value)| {
-        MetricDatum::builder().metric_name(name).unit(unit).value(value as f64).dimensions(dimension.clone()).build()
+        MetricDatum::builder()
+            .metric_name(name)
+            .unit(unit)
+            .value(value as f64)
+            .dimensions(dimension.clone())
+            .build()
     });
-    client.put_metric_data().namespace(NAMESPACE).set_metric_data(Some(data.collect())).send().await?;
+    client
+        .put_metric_data()
+        .namespace(NAMESPACE)
+        .set_metric_data(Some(data.collect()))
+        .send()
+        .await?;
     Ok(())
 }

@@ -53,7 +53,9 @@ impl Sink for Events {
         if self.unsent.is_empty() {
             self.begin(round).await;
         }
-        let Some(bridge) = &self.bridge else { return Ok(()) };
+        let Some(bridge) = &self.bridge else {
+            return Ok(());
+        };
         loop {
             let before = self.unsent.len();
             match bridge.put(&mut self.unsent, round).await {
@@ -67,11 +69,16 @@ impl Sink for Events {
 
 impl Events {
     async fn begin(&mut self, round: &Round) {
-        let Round { grid, ends, slots, .. } = round;
+        let Round {
+            grid, ends, slots, ..
+        } = round;
         if let Some(bridge) = &self.bridge {
             self.unsent = ends.iter().map(|end| bridge.entry(grid, end)).collect();
-            self.unsent
-                .extend(slots.iter().map(|slot| bridge.entry_of("Millgrid Slot Skipped", &slot_detail(grid, slot))));
+            self.unsent.extend(
+                slots
+                    .iter()
+                    .map(|slot| bridge.entry_of("Millgrid Slot Skipped", &slot_detail(grid, slot))),
+            );
         }
         if let Some(collector) = &mut self.collector {
             collector.send(grid, ends).await;

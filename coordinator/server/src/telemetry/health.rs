@@ -24,17 +24,28 @@ const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 pub async fn serve(member: Arc<Member>, listener: TcpListener) {
     let permits = Permits::new(CONNECTIONS);
     loop {
-        let (mut stream, address) =
-            next_connection(&listener, |error| warn!(%error, "can't accept a health check connection")).await;
-        let Some(permit) = permits.take(&address.ip()) else { continue };
+        let (mut stream, address) = next_connection(
+            &listener,
+            |error| warn!(%error, "can't accept a health check connection"),
+        )
+        .await;
+        let Some(permit) = permits.take(&address.ip()) else {
+            continue;
+        };
         let member = Arc::clone(&member);
         tokio::spawn(async move {
             // A load balancer that sends the header sends it with its health checks, too.
-            if balancer::caller(&mut stream, address, &member.config.proxy_subnets).await.is_err() {
+            if balancer::caller(&mut stream, address, &member.config.proxy_subnets)
+                .await
+                .is_err()
+            {
                 return;
             }
-            let _ =
-                timeout(MAX_CONNECTION_AGE, converse(member, Box::new(stream), HEADER_TIMEOUT, 8 << 10, answer)).await;
+            let _ = timeout(
+                MAX_CONNECTION_AGE,
+                converse(member, Box::new(stream), HEADER_TIMEOUT, 8 << 10, answer),
+            )
+            .await;
             drop(permit);
         });
     }
@@ -46,8 +57,12 @@ fn answer(
 ) -> hyper::Response<http_body_util::Full<bytes::Bytes>> {
     match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/livez") => text(StatusCode::OK, "ok\n"),
-        (&Method::GET | &Method::HEAD, "/readyz") if readiness(member).is_ok() => text(StatusCode::OK, "ok\n"),
-        (&Method::GET | &Method::HEAD, "/readyz") => text(StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
+        (&Method::GET | &Method::HEAD, "/readyz") if readiness(member).is_ok() => {
+            text(StatusCode::OK, "ok\n")
+        }
+        (&Method::GET | &Method::HEAD, "/readyz") => {
+            text(StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
+        }
         _ => text(StatusCode::NOT_FOUND, ""),
     }
 }

@@ -39,8 +39,18 @@ type Handler = fn(&Member, &Request<Incoming>) -> Response<Full<Bytes>>;
 /// Serves `connections` until they end.
 pub async fn serve(member: Arc<Member>, mut connections: mpsc::Receiver<Connection>) {
     while let Some(connection) = connections.recv().await {
-        let handler: Handler = if connection.peer().identity.is_ok() { answer } else { refuse };
-        tokio::spawn(converse(Arc::clone(&member), Box::new(connection), HEADER_TIMEOUT, 16 << 10, handler));
+        let handler: Handler = if connection.peer().identity.is_ok() {
+            answer
+        } else {
+            refuse
+        };
+        tokio::spawn(converse(
+            Arc::clone(&member),
+            Box::new(connection),
+            HEADER_TIMEOUT,
+            16 << 10,
+            handler,
+        ));
     }
 }
 
@@ -52,10 +62,17 @@ pub async fn converse(
     buffer_bytes: usize,
     handler: Handler,
 ) -> hyper::Result<()> {
-    let service = service_fn(move |request: Request<Incoming>| ready(Ok::<_, Infallible>(handler(&member, &request))));
+    let service = service_fn(move |request: Request<Incoming>| {
+        ready(Ok::<_, Infallible>(handler(&member, &request)))
+    });
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(buffer_bytes);
-    builder.serve_connection(TokioIo::new(socket), service).await
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(header_timeout)
+        .max_buf_size(buffer_bytes);
+    builder
+        .serve_connection(TokioIo::new(socket), service)
+        .await
 }
 
 fn refuse(_: &Member, _: &Request<Incoming>) -> Response<Full<Bytes>> {
@@ -65,7 +82,9 @@ fn refuse(_: &Member, _: &Request<Incoming>) -> Response<Full<Bytes>> {
 fn answer(member: &Member, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "GET only\n");
-        refused.headers_mut().insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
+        refused
+            .headers_mut()
+            .insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
         return refused;
     }
     match request.uri().path() {
@@ -75,16 +94,24 @@ fn answer(member: &Member, request: &Request<Incoming>) -> Response<Full<Bytes>>
             Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
         },
         "/leaderz" => match member.running() {
-            Ok(running) if running.leadership().borrow().leading => text(StatusCode::OK, "leading\n"),
+            Ok(running) if running.leadership().borrow().leading => {
+                text(StatusCode::OK, "leading\n")
+            }
             _ => text(StatusCode::SERVICE_UNAVAILABLE, "not leading\n"),
         },
         "/metrics" => {
             let body = member.metrics.render(member);
             let mut response = Response::new(Full::new(Bytes::from(body)));
-            response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(OPENMETRICS));
+            response.headers_mut().insert(
+                CONTENT_TYPE,
+                hyper::header::HeaderValue::from_static(OPENMETRICS),
+            );
             response
         }
-        _ => text(StatusCode::NOT_FOUND, "there are /livez, /readyz, /leaderz and /metrics\n"),
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "there are /livez, /readyz, /leaderz and /metrics\n",
+        ),
     }
 }
 
@@ -94,7 +121,11 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
         return Err("about to stop\n".into());
     }
     let running = member.running().map_err(|_| match member.lost.cluster() {
-        Some(cluster) => format!("{}; it takes the place of the lost disk by itself\n", cluster.problem()).into(),
+        Some(cluster) => format!(
+            "{}; it takes the place of the lost disk by itself\n",
+            cluster.problem()
+        )
+        .into(),
         None => Cow::from(NO_MEMBERS),
     })?;
     let status = running.replica_status();
@@ -105,14 +136,22 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
         return Err("catching up\n".into());
     }
     // A member with a low disk stays ready, since it can still relay calls.
-    let low = "ready, but the disk is almost full: new jobs are refused while this coordinator leads\n";
-    Ok(if running.disk.is_low() { low } else { "ready\n" })
+    let low =
+        "ready, but the disk is almost full: new jobs are refused while this coordinator leads\n";
+    Ok(if running.disk.is_low() {
+        low
+    } else {
+        "ready\n"
+    })
 }
 
 /// An answer of one line.
 pub fn text(status: StatusCode, body: impl Into<Cow<'static, str>>) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(body.into().into_owned())));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static("text/plain; charset=utf-8"));
+    response.headers_mut().insert(
+        CONTENT_TYPE,
+        hyper::header::HeaderValue::from_static("text/plain; charset=utf-8"),
+    );
     response
 }

@@ -44,7 +44,8 @@ struct Total {
 
 impl Total {
     fn follow(&self, sum: u64) {
-        self.counter.inc_by(sum.saturating_sub(self.last_sum.swap(sum, Ordering::Relaxed)));
+        self.counter
+            .inc_by(sum.saturating_sub(self.last_sum.swap(sum, Ordering::Relaxed)));
     }
 }
 
@@ -58,116 +59,281 @@ enum Scraped {
 
 /// Each gauge's name, help text and value.
 const GAUGES: &[(&str, &str, Value)] = &[
-    ("raft_leading", "1 while this coordinator leads", |member| u64::from(member.leadership().borrow().leading)),
-    ("raft_term", "The present term", |member| member.replica_status().term),
-    ("raft_commit_index", "The highest committed index", |member| member.replica_status().commit_index),
-    ("raft_applied_index", "The highest applied index", Running::applied_index),
-    ("raft_last_index", "The last entry of the log", |member| member.replica_status().last_index),
-    ("raft_persisted_index", "The last entry on this disk", |member| member.replica_status().persisted_index),
-    ("raft_snapshot_index", "The newest stored snapshot", |member| member.replica_status().snapshot_index),
-    ("raft_log_bytes", "Bytes of all entries in memory", |member| member.replica_status().log_bytes),
-    ("raft_uncommitted_bytes", "Bytes proposed and not yet committed", |member| {
-        member.replica_status().uncommitted_bytes
+    ("raft_leading", "1 while this coordinator leads", |member| {
+        u64::from(member.leadership().borrow().leading)
     }),
-    ("disk_free_bytes", "Bytes free on the disk of the log, its reserve not counted", |member| {
-        member.disk.free_bytes()
+    ("raft_term", "The present term", |member| {
+        member.replica_status().term
     }),
-    ("replicas_differ", "1 while replicas differ and none has a majority: no new jobs", |member| {
-        member.figures().split
+    (
+        "raft_commit_index",
+        "The highest committed index",
+        |member| member.replica_status().commit_index,
+    ),
+    (
+        "raft_applied_index",
+        "The highest applied index",
+        Running::applied_index,
+    ),
+    ("raft_last_index", "The last entry of the log", |member| {
+        member.replica_status().last_index
     }),
-    ("disk_low", "1 while new jobs are refused because the disk is almost full", |member| {
-        u64::from(member.disk.is_low())
+    (
+        "raft_persisted_index",
+        "The last entry on this disk",
+        |member| member.replica_status().persisted_index,
+    ),
+    (
+        "raft_snapshot_index",
+        "The newest stored snapshot",
+        |member| member.replica_status().snapshot_index,
+    ),
+    (
+        "raft_log_bytes",
+        "Bytes of all entries in memory",
+        |member| member.replica_status().log_bytes,
+    ),
+    (
+        "raft_uncommitted_bytes",
+        "Bytes proposed and not yet committed",
+        |member| member.replica_status().uncommitted_bytes,
+    ),
+    (
+        "disk_free_bytes",
+        "Bytes free on the disk of the log, its reserve not counted",
+        |member| member.disk.free_bytes(),
+    ),
+    (
+        "replicas_differ",
+        "1 while replicas differ and none has a majority: no new jobs",
+        |member| member.figures().split,
+    ),
+    (
+        "disk_low",
+        "1 while new jobs are refused because the disk is almost full",
+        |member| u64::from(member.disk.is_low()),
+    ),
+    (
+        "disk_reserve_held",
+        "1 while the log has its reserve",
+        |member| u64::from(member.disk.reserve_is_held()),
+    ),
+    (
+        "state_used_bytes",
+        "Memory that jobs and blobs take",
+        |member| member.figures().backlog.memory.used_bytes,
+    ),
+    (
+        "state_reserved_bytes",
+        "Memory that is reserved for the attempts and outputs of unfinished tasks",
+        |member| member.figures().backlog.memory.reserved_bytes,
+    ),
+    (
+        "state_limit_bytes",
+        "The limit of used and reserved memory together; 0 if there is none",
+        |member| member.figures().backlog.memory.limit_bytes,
+    ),
+    (
+        "history_segments",
+        "Segments of the history of ended jobs",
+        |member| member.history.segments(),
+    ),
+    (
+        "history_held",
+        "Segments of the history that are on this disk",
+        |member| member.history.held(),
+    ),
+    ("members", "Members of the cluster", |member| {
+        member.members().len() as u64
     }),
-    ("disk_reserve_held", "1 while the log has its reserve", |member| u64::from(member.disk.reserve_is_held())),
-    ("state_used_bytes", "Memory that jobs and blobs take", |member| member.figures().backlog.memory.used_bytes),
-    ("state_reserved_bytes", "Memory that is reserved for the attempts and outputs of unfinished tasks", |member| {
-        member.figures().backlog.memory.reserved_bytes
+    ("voters", "Members that have a vote", |member| {
+        member.roster().configuration().voters.len() as u64
     }),
-    ("state_limit_bytes", "The limit of used and reserved memory together; 0 if there is none", |member| {
-        member.figures().backlog.memory.limit_bytes
-    }),
-    ("history_segments", "Segments of the history of ended jobs", |member| member.history.segments()),
-    ("history_held", "Segments of the history that are on this disk", |member| member.history.held()),
-    ("members", "Members of the cluster", |member| member.members().len() as u64),
-    ("voters", "Members that have a vote", |member| member.roster().configuration().voters.len() as u64),
-    ("voters_reachable", "Voters that this coordinator can reach, itself included", Running::reachable_voters),
+    (
+        "voters_reachable",
+        "Voters that this coordinator can reach, itself included",
+        Running::reachable_voters,
+    ),
     (
         "active_unconfirmed",
         "1 while this leader refuses writes until S3 confirms that its cluster is active",
         |member| u64::from(member.is_unconfirmed()),
     ),
-    ("backup_age_seconds", "How long changes have been waiting for a backup; 0 if none are", |member| {
-        member.backup_health.age().unwrap_or_default().as_secs()
+    (
+        "backup_age_seconds",
+        "How long changes have been waiting for a backup; 0 if none are",
+        |member| member.backup_health.age().unwrap_or_default().as_secs(),
+    ),
+    (
+        "backup_last_timestamp_seconds",
+        "When the newest known backup was made; 0 if none is known",
+        |member| member.backup_health.newest_time_s(),
+    ),
+    ("calls_open", "Calls under way at this leader", |member| {
+        member.figures().open_calls
     }),
-    ("backup_last_timestamp_seconds", "When the newest known backup was made; 0 if none is known", |member| {
-        member.backup_health.newest_time_s()
+    ("watches", "Watches under way at this leader", |member| {
+        member.figures().watches
     }),
-    ("calls_open", "Calls under way at this leader", |member| member.figures().open_calls),
-    ("watches", "Watches under way at this leader", |member| member.figures().watches),
-    ("jobs_unended", "Jobs that have not ended", |member| member.figures().backlog.unended_jobs),
-    ("tasks_queued", "Tasks that wait, for whatever reason", |member| member.figures().backlog.queued_tasks),
-    ("oldest_wait_seconds", "Time since the submit of the oldest job with a task that is ready to start", |member| {
-        member.figures().oldest_wait_ms / 1_000
+    ("jobs_unended", "Jobs that have not ended", |member| {
+        member.figures().backlog.unended_jobs
     }),
-    ("tasks_leased", "Tasks that a worker has, running or about to", |member| member.figures().backlog.leased_tasks),
-    ("outputs_unpublished", "Tasks whose outputs are being published", |member| {
-        member.figures().backlog.unpublished_outputs
+    (
+        "tasks_queued",
+        "Tasks that wait, for whatever reason",
+        |member| member.figures().backlog.queued_tasks,
+    ),
+    (
+        "oldest_wait_seconds",
+        "Time since the submit of the oldest job with a task that is ready to start",
+        |member| member.figures().oldest_wait_ms / 1_000,
+    ),
+    (
+        "tasks_leased",
+        "Tasks that a worker has, running or about to",
+        |member| member.figures().backlog.leased_tasks,
+    ),
+    (
+        "outputs_unpublished",
+        "Tasks whose outputs are being published",
+        |member| member.figures().backlog.unpublished_outputs,
+    ),
+    (
+        "events_unsent",
+        "Events for ended jobs and tasks that wait to be sent",
+        |member| member.figures().backlog.unsent_ends[Destination::Events as usize],
+    ),
+    (
+        "pool_stuck_seconds",
+        "For how long a pool has been unable to grow or to shrink",
+        |member| member.figures().pool_stuck_ms / 1_000,
+    ),
+    (
+        "budgets_spent",
+        "Budgets that have reached their limit",
+        |member| member.figures().spent_budgets,
+    ),
+    (
+        "budget_highest_percent",
+        "The highest spending of any budget, in percent of its limit",
+        |member| member.figures().highest_budget_percent,
+    ),
+    ("sessions", "Sessions of workers", |member| {
+        member.figures().sessions
     }),
-    ("events_unsent", "Events for ended jobs and tasks that wait to be sent", |member| {
-        member.figures().backlog.unsent_ends[Destination::Events as usize]
+    (
+        "sessions_attached",
+        "Sessions whose worker is connected",
+        |member| member.figures().attached_sessions,
+    ),
+    (
+        "wall_clock_off_seconds",
+        "By how much this machine's clock differs from that of the grid",
+        |member| member.figures().clock_off_ms / 1_000,
+    ),
+    ("schedules", "Schedules, paused ones included", |member| {
+        member.figures().schedules.schedules
     }),
-    ("pool_stuck_seconds", "For how long a pool has been unable to grow or to shrink", |member| {
-        member.figures().pool_stuck_ms / 1_000
-    }),
-    ("budgets_spent", "Budgets that have reached their limit", |member| member.figures().spent_budgets),
-    ("budget_highest_percent", "The highest spending of any budget, in percent of its limit", |member| {
-        member.figures().highest_budget_percent
-    }),
-    ("sessions", "Sessions of workers", |member| member.figures().sessions),
-    ("sessions_attached", "Sessions whose worker is connected", |member| member.figures().attached_sessions),
-    ("wall_clock_off_seconds", "By how much this machine's clock differs from that of the grid", |member| {
-        member.figures().clock_off_ms / 1_000
-    }),
-    ("schedules", "Schedules, paused ones included", |member| member.figures().schedules.schedules),
-    ("schedules_stalled", "At the leader: schedules that are not paused and can't fire", |member| {
-        member.figures().schedules.stalled
-    }),
-    ("wall_clock_untrusted", "At the leader: 1 while clocks that differ or have jumped hold up schedules", |member| {
-        member.figures().schedules.clock_untrusted & member.figures().leading
-    }),
-    ("commands_waiting_bytes", "Bytes of commands that wait for an entry", |member| member.figures().waiting_bytes),
+    (
+        "schedules_stalled",
+        "At the leader: schedules that are not paused and can't fire",
+        |member| member.figures().schedules.stalled,
+    ),
+    (
+        "wall_clock_untrusted",
+        "At the leader: 1 while clocks that differ or have jumped hold up schedules",
+        |member| member.figures().schedules.clock_untrusted & member.figures().leading,
+    ),
+    (
+        "commands_waiting_bytes",
+        "Bytes of commands that wait for an entry",
+        |member| member.figures().waiting_bytes,
+    ),
 ];
 
 const COUNTERS: &[(&str, &str, Value)] = &[
-    ("entries_applied", "Entries applied since the start", |member| member.figures().applied_entries),
-    ("entries_proposed", "Entries proposed since the start", |member| member.figures().proposed_entries),
-    ("commands_applied", "Commands applied since the start", |member| member.figures().applied_commands),
-    ("commands_rejected", "Commands that the rules rejected", |member| member.figures().rejected_commands),
-    ("events_dropped", "Events dropped because the outbox was full", |member| {
-        member.figures().backlog.dropped_ends[Destination::Events as usize]
-    }),
-    ("read_rounds", "Rounds that confirmed leadership for reads", |member| member.figures().read_rounds),
-    ("tasks_granted", "Tasks granted to workers by this leader", |member| member.figures().granted_tasks),
-    ("wall_clock_jumps", "How often this machine's clock was set to another time", |member| {
-        member.figures().clock_jumps
-    }),
-    ("schedule_runs", "Runs that schedules have started", |member| member.figures().schedules.runs),
-    ("schedule_slots_skipped", "Slots of schedules that got no run; missed slots in a row count as one", |member| {
-        member.figures().schedules.skipped_slots
-    }),
-    ("backup_failures", "Failed tries of this coordinator to make a backup", |member| member.backup_health.failures()),
-    ("snapshots_stored", "Snapshots stored since the start", |member| member.figures().snapshots),
+    (
+        "entries_applied",
+        "Entries applied since the start",
+        |member| member.figures().applied_entries,
+    ),
+    (
+        "entries_proposed",
+        "Entries proposed since the start",
+        |member| member.figures().proposed_entries,
+    ),
+    (
+        "commands_applied",
+        "Commands applied since the start",
+        |member| member.figures().applied_commands,
+    ),
+    (
+        "commands_rejected",
+        "Commands that the rules rejected",
+        |member| member.figures().rejected_commands,
+    ),
+    (
+        "events_dropped",
+        "Events dropped because the outbox was full",
+        |member| member.figures().backlog.dropped_ends[Destination::Events as usize],
+    ),
+    (
+        "read_rounds",
+        "Rounds that confirmed leadership for reads",
+        |member| member.figures().read_rounds,
+    ),
+    (
+        "tasks_granted",
+        "Tasks granted to workers by this leader",
+        |member| member.figures().granted_tasks,
+    ),
+    (
+        "wall_clock_jumps",
+        "How often this machine's clock was set to another time",
+        |member| member.figures().clock_jumps,
+    ),
+    (
+        "schedule_runs",
+        "Runs that schedules have started",
+        |member| member.figures().schedules.runs,
+    ),
+    (
+        "schedule_slots_skipped",
+        "Slots of schedules that got no run; missed slots in a row count as one",
+        |member| member.figures().schedules.skipped_slots,
+    ),
+    (
+        "backup_failures",
+        "Failed tries of this coordinator to make a backup",
+        |member| member.backup_health.failures(),
+    ),
+    (
+        "snapshots_stored",
+        "Snapshots stored since the start",
+        |member| member.figures().snapshots,
+    ),
 ];
 
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("millgrid");
         // The buckets range from a good NVMe drive to a failing disk.
-        let log_sync =
-            Histogram::new([0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.0]);
-        registry.register_with_unit("log_sync", "Time of one fsync of the log", Unit::Seconds, log_sync.clone());
+        let log_sync = Histogram::new([
+            0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.0,
+        ]);
+        registry.register_with_unit(
+            "log_sync",
+            "Time of one fsync of the log",
+            Unit::Seconds,
+            log_sync.clone(),
+        );
         let snapshot = Histogram::new([0.01, 0.05, 0.25, 1.0, 5.0, 30.0, 120.0]);
-        registry.register_with_unit("snapshot", "Time to store one snapshot", Unit::Seconds, snapshot.clone());
+        registry.register_with_unit(
+            "snapshot",
+            "Time to store one snapshot",
+            Unit::Seconds,
+            snapshot.clone(),
+        );
         let snapshot_pause = Gauge::default();
         registry.register_with_unit(
             "snapshot_apply_pause",
@@ -177,9 +343,15 @@ impl Default for Metrics {
         );
         let expiries = Family::default();
         let help = "When a certificate of this coordinator expires; 0 if it can't be read";
-        registry.register_with_unit("certificate_expiry_timestamp", help, Unit::Seconds, expiries.clone());
+        registry.register_with_unit(
+            "certificate_expiry_timestamp",
+            help,
+            Unit::Seconds,
+            expiries.clone(),
+        );
         let s3_errors = Counter::default();
-        let help = "Requests of this coordinator to S3 that failed after their retries, or timed out";
+        let help =
+            "Requests of this coordinator to S3 that failed after their retries, or timed out";
         registry.register("s3_errors", help, s3_errors.clone());
         let failed_attempts = Family::default();
         let help = "Failed attempts by `cause`; every coordinator counts the same attempts";
@@ -188,7 +360,12 @@ impl Default for Metrics {
         let help = "Attempts that were evicted for other queues; every coordinator counts the same attempts";
         registry.register("evictions", help, evictions.counter.clone());
         let help = "CPU time of evicted attempts, not counting jobs that save checkpoints";
-        registry.register_with_unit("evicted_cpu", help, Unit::Seconds, lost_cpu_seconds.counter.clone());
+        registry.register_with_unit(
+            "evicted_cpu",
+            help,
+            Unit::Seconds,
+            lost_cpu_seconds.counter.clone(),
+        );
         let mut scraped = Vec::new();
         for (name, help, value) in GAUGES {
             let gauge = Gauge::default();
@@ -240,13 +417,23 @@ impl Metrics {
     /// The text that is scraped.
     pub fn render(&self, member: &Member) -> String {
         for (certificate, expires_s) in expiries(member) {
-            self.expiries.get_or_create(&[("certificate", certificate)]).set(expires_s);
+            self.expiries
+                .get_or_create(&[("certificate", certificate)])
+                .set(expires_s);
         }
-        self.s3_errors.inner().store(member.bucket.errors(), Ordering::Relaxed);
+        self.s3_errors
+            .inner()
+            .store(member.bucket.errors(), Ordering::Relaxed);
         if let Ok(running) = &member.running() {
             for (cause, count) in running.figures().failed_attempts.by_cause() {
-                let cause = cause.as_str_name().trim_start_matches("CAUSE_").to_ascii_lowercase();
-                self.failed_attempts.get_or_create(&[("cause", cause)]).inner().store(count, Ordering::Relaxed);
+                let cause = cause
+                    .as_str_name()
+                    .trim_start_matches("CAUSE_")
+                    .to_ascii_lowercase();
+                self.failed_attempts
+                    .get_or_create(&[("cause", cause)])
+                    .inner()
+                    .store(count, Ordering::Relaxed);
             }
             let backlog = running.figures().backlog;
             self.outboxes.update(&backlog);
@@ -255,7 +442,9 @@ impl Metrics {
             for one in &self.scraped {
                 match one {
                     Scraped::Gauge(gauge, value) => _ = gauge.set(value(running)),
-                    Scraped::Counter(counter, value) => counter.inner().store(value(running), Ordering::Relaxed),
+                    Scraped::Counter(counter, value) => {
+                        counter.inner().store(value(running), Ordering::Relaxed)
+                    }
                 }
             }
         }
@@ -267,6 +456,14 @@ impl Metrics {
 
 /// The certificates of a coordinator, and when each ends, in seconds since the Unix epoch; 0 if it can't be read.
 pub(crate) fn expiries(member: &Member) -> impl Iterator<Item = (&'static str, i64)> {
-    let issuer = member.issuer().transpose().map(|issuer| ("issuer", issuer.map_or(0, |issuer| issuer.expires_s())));
-    [("coordinator", member.tls.expires_s()), ("root", member.tls.root_expires_s())].into_iter().chain(issuer)
+    let issuer = member
+        .issuer()
+        .transpose()
+        .map(|issuer| ("issuer", issuer.map_or(0, |issuer| issuer.expires_s())));
+    [
+        ("coordinator", member.tls.expires_s()),
+        ("root", member.tls.root_expires_s()),
+    ]
+    .into_iter()
+    .chain(issuer)
 }

@@ -42,7 +42,9 @@ pub trait Sink: Send {
 pub async fn run<S: Sink>(member: &Member, mut new_sink: impl FnMut() -> S + Send) {
     let health = Arc::clone(member.metrics.outbox(S::DESTINATION));
     health.set_configured();
-    let Some(running) = member.wait_until_running().await else { return };
+    let Some(running) = member.wait_until_running().await else {
+        return;
+    };
     let mut leadership = running.leadership();
     let reporter = Reporter { running, health };
     while leadership.wait_for(|now| now.leading).await.is_ok() {
@@ -56,7 +58,10 @@ pub async fn run<S: Sink>(member: &Member, mut new_sink: impl FnMut() -> S + Sen
 
 /// Returns only when the core has stopped.
 async fn send_rounds<S: Sink>(reporter: &Reporter, mut sink: S) {
-    let mut retries = Retries { health: &reporter.health, pause: POLL_INTERVAL };
+    let mut retries = Retries {
+        health: &reporter.health,
+        pause: POLL_INTERVAL,
+    };
     let (mut reader, mut position) = (Reader::new(S::DESTINATION), 0);
     while let Ok(state) = reporter.inbox().ask_state().await {
         match Round::read(reporter, &mut reader, state, position).await {

@@ -27,8 +27,15 @@ const READ_INTERVAL: Duration = Duration::from_millis(100);
 /// Sends webhooks whenever this coordinator leads.
 pub async fn send(member: Arc<Member>) {
     let config = &member.config;
-    let services = Arc::new(Services { secrets: Secrets::new(config), http: config.webhook_client.clone() });
-    let new_sink = || Webhooks { services: Arc::clone(&services), owners: HashMap::new(), deliveries: JoinSet::new() };
+    let services = Arc::new(Services {
+        secrets: Secrets::new(config),
+        http: config.webhook_client.clone(),
+    });
+    let new_sink = || Webhooks {
+        services: Arc::clone(&services),
+        owners: HashMap::new(),
+        deliveries: JoinSet::new(),
+    };
     outbox::run(&member, new_sink).await;
 }
 
@@ -49,7 +56,10 @@ impl Default for OwnerLanes {
     fn default() -> Self {
         let mut reads = interval(READ_INTERVAL);
         reads.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { last: HashMap::new(), read_limit: Arc::new(Mutex::new(reads)) }
+        Self {
+            last: HashMap::new(),
+            read_limit: Arc::new(Mutex::new(reads)),
+        }
     }
 }
 
@@ -62,7 +72,9 @@ impl Sink for Webhooks {
         let mut ends = Vec::from_iter(&round.ends);
         ends.sort_by_key(|end| end.position);
         for end in ends {
-            let Some(source) = end.webhook.as_ref().map(|claim| claim.source().to_owned()) else { continue };
+            let Some(source) = end.webhook.as_ref().map(|claim| claim.source().to_owned()) else {
+                continue;
+            };
             let lanes = self.owners.entry(end.job.owner.clone()).or_default();
             let (finished, signal) = oneshot::channel();
             let previous = lanes.last.insert(source.clone(), signal);
@@ -70,7 +82,9 @@ impl Sink for Webhooks {
                 services: Arc::clone(&self.services),
                 read_limit: Arc::clone(&lanes.read_limit),
                 source,
-                body: body::body(&end.job, detail(&round.grid, end)).to_string().into(),
+                body: body::body(&end.job, detail(&round.grid, end))
+                    .to_string()
+                    .into(),
                 job: end.job.id,
                 receipt: round.defer(end),
             };

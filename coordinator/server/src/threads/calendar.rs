@@ -32,8 +32,13 @@ pub fn start(core: Arc<Inbox>) -> std::io::Result<(Sender<Message>, JoinHandle<(
                     _ => waiting.push_back(message),
                 }
             }
-            let Some((ticket, question)) = waiting.pop_front().or_else(|| inbox.recv().ok()) else { return };
-            core.push(Input::Calendar { ticket, answer: calendar::answer(&question) });
+            let Some((ticket, question)) = waiting.pop_front().or_else(|| inbox.recv().ok()) else {
+                return;
+            };
+            core.push(Input::Calendar {
+                ticket,
+                answer: calendar::answer(&question),
+            });
         }
     })?;
     Ok((sender, handle))

@@ -97,7 +97,15 @@ pub fn start(mut parts: Parts) -> std::io::Result<JoinHandle<()>> {
     super::spawn("core", move || {
         parts.duty.board.enter();
         let pauses = Pauses::default();
-        Thread { parts, statuses: Vec::new(), gone: Vec::new(), load: 0, pauses, clock: (false, 0) }.run();
+        Thread {
+            parts,
+            statuses: Vec::new(),
+            gone: Vec::new(),
+            load: 0,
+            pauses,
+            clock: (false, 0),
+        }
+        .run();
     })
 }
 
@@ -121,9 +129,15 @@ impl Thread {
         let mut next_tick = Instant::now() + TICK;
         let mut listened = Instant::now();
         loop {
-            let wait =
-                if self.gone.is_empty() { next_tick.saturating_duration_since(Instant::now()) } else { Duration::ZERO };
-            let taken = self.parts.inbox.take(&mut messages, wait, listened + self.pace());
+            let wait = if self.gone.is_empty() {
+                next_tick.saturating_duration_since(Instant::now())
+            } else {
+                Duration::ZERO
+            };
+            let taken = self
+                .parts
+                .inbox
+                .take(&mut messages, wait, listened + self.pace());
             if taken.closed {
                 return;
             }
@@ -134,7 +148,9 @@ impl Thread {
                 self.load -= self.load.div_ceil(LOAD_DECAY_DIVISOR);
             }
             let (now, wall) = (clock::boot_ms(), clock::wall_ms());
-            self.parts.core.allow_writes_until(self.parts.lease.until_ms());
+            self.parts
+                .core
+                .allow_writes_until(self.parts.lease.until_ms());
             for call in std::mem::take(&mut self.gone) {
                 self.parts.core.step(Input::Hangup { call }, now, wall);
             }
@@ -174,9 +190,13 @@ impl Thread {
                 "this machine's clock differs from the other coordinators', so the grid uses theirs; set it, \
                  and keep it right with NTP"
             ),
-            (false, _) if self.clock.0 => info!("this machine's clock agrees with the other coordinators' again"),
+            (false, _) if self.clock.0 => {
+                info!("this machine's clock agrees with the other coordinators' again")
+            }
             (false, _) => {
-                warn!("this machine's clock was changed; displayed times follow it, and schedules after a minute")
+                warn!(
+                    "this machine's clock was changed; displayed times follow it, and schedules after a minute"
+                )
             }
         }
         self.clock = clock;
@@ -185,7 +205,8 @@ impl Thread {
     fn pace(&self) -> Duration {
         match self.load {
             few if few < LOAD => Duration::ZERO,
-            many => (BATCH_DELAY_PER_CALL * u32::try_from(many).unwrap_or(u32::MAX)).min(MAX_BATCH_DELAY),
+            many => (BATCH_DELAY_PER_CALL * u32::try_from(many).unwrap_or(u32::MAX))
+                .min(MAX_BATCH_DELAY),
         }
     }
 
@@ -210,7 +231,10 @@ impl Thread {
                     core.step(input, now, wall);
                 }
             }
-            Message::MemberStatus { digest_index, answer } => self.statuses.push((digest_index, answer)),
+            Message::MemberStatus {
+                digest_index,
+                answer,
+            } => self.statuses.push((digest_index, answer)),
             Message::State { answer } => drop(answer.send(core.state().clone())),
             Message::Archives { segments, answer } => self.parts.history.read_for(answer, segments),
         }
@@ -220,14 +244,19 @@ impl Thread {
     fn carry_out(&mut self, now: u64, wall: i64) -> bool {
         // The applied index is published first: the replica must see it before a snapshot at this index.
         let index = self.parts.core.applied_index();
-        self.parts.published.applied.send_if_modified(|applied| std::mem::replace(applied, index) != index);
+        self.parts
+            .published
+            .applied
+            .send_if_modified(|applied| std::mem::replace(applied, index) != index);
         for output in self.parts.core.flush(now, wall) {
             match output {
                 Effect::Propose { sequence, data } => {
                     self.send_to_replica(Step::Propose(Proposal { id: sequence, data }))
                 }
                 Effect::Read { context } => self.send_to_replica(Step::Read { context }),
-                Effect::Respond { call, response } => self.deliver(call, Delivery::Message(Box::new(response))),
+                Effect::Respond { call, response } => {
+                    self.deliver(call, Delivery::Message(Box::new(response)))
+                }
                 Effect::Finish { call, result } => {
                     self.deliver(call, Delivery::End(result.err().map(Box::new)));
                 }
@@ -236,22 +265,31 @@ impl Thread {
                 Effect::Snapshot { index, term, state } => {
                     self.pauses.snapshot_begun();
                     // The snapshot thread outlives this one.
-                    let _ = self.parts.snapshots.send(snapshots::Message::Store { index, term, state });
+                    let _ =
+                        self.parts
+                            .snapshots
+                            .send(snapshots::Message::Store { index, term, state });
                 }
                 Effect::Digest { index, state } => {
                     // The digest thread outlives this thread too.
                     let _ = self.parts.digests.send(digests::Message { index, state });
                 }
-                Effect::AskCalendar { ticket, question } => drop(self.parts.calendar.send((ticket, question))),
+                Effect::AskCalendar { ticket, question } => {
+                    drop(self.parts.calendar.send((ticket, question)))
+                }
                 Effect::Report(report) => {
                     self.parts.reports.send_replace(report);
                 }
                 Effect::StoreSegment { number, data } => self.parts.history.store(number, data),
                 Effect::KeepSegments { segments } => self.parts.history.keep(segments),
-                Effect::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
+                Effect::ReadHistory { ticket, segments } => {
+                    self.parts.history.read(ticket, segments)
+                }
                 Effect::Summarize { call, summary } => self.parts.insights.summarize(call, summary),
                 Effect::Fleet(orders) => drop(self.parts.fleet.send(orders)),
-                Effect::DeclarationRefused { pool, reason } => error!(pool, reason, "a pool's declaration is refused"),
+                Effect::DeclarationRefused { pool, reason } => {
+                    error!(pool, reason, "a pool's declaration is refused")
+                }
                 // The records are dropped if the disk is too slow; the other members have them.
                 Effect::Audit(audited) => drop(self.parts.audit.try_send(audited)),
                 Effect::Split { index: Some(index) } => error!(
@@ -260,7 +298,10 @@ impl Thread {
                 ),
                 Effect::Split { index: None } => info!("the replicas agree again"),
                 Effect::Halt { reason } => {
-                    error!(reason, "this replica can't follow the others, and stops so that it serves no wrong state");
+                    error!(
+                        reason,
+                        "this replica can't follow the others, and stops so that it serves no wrong state"
+                    );
                     self.parts.ending.end(Exit::Diverged);
                     return false;
                 }
@@ -301,7 +342,11 @@ impl Thread {
             match mark {
                 None => self.statuses.push((wanted, answer)),
                 Some((digest_index, digest)) => {
-                    let digest = if digest_index == 0 { String::new() } else { hex::encode(digest) };
+                    let digest = if digest_index == 0 {
+                        String::new()
+                    } else {
+                        hex::encode(digest)
+                    };
                     // The send below fails harmlessly if the requester has timed out.
                     let whole = core.newest_whole_digest();
                     let status = MemberStatus {
@@ -309,8 +354,12 @@ impl Thread {
                         digest_index,
                         digest,
                         state_digest_index: whole.map_or(0, |(index, _)| index),
-                        state_digest: whole.map(|(_, digest)| hex::encode(digest)).unwrap_or_default(),
-                        destinations: Destination::ALL.map(|one| self.parts.metrics.outbox(one).status(state)).into(),
+                        state_digest: whole
+                            .map(|(_, digest)| hex::encode(digest))
+                            .unwrap_or_default(),
+                        destinations: Destination::ALL
+                            .map(|one| self.parts.metrics.outbox(one).status(state))
+                            .into(),
                         ..Default::default()
                     };
                     let _ = answer.send(status);

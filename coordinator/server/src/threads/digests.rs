@@ -40,9 +40,17 @@ pub fn start(core: Arc<Inbox>) -> std::io::Result<(Sender<Message>, JoinHandle<(
             drop(state);
             let took = begun.elapsed();
             if took > SLOW_THRESHOLD {
-                info!(index, seconds = took.as_secs_f64(), "digest of the whole state computed");
+                info!(
+                    index,
+                    seconds = took.as_secs_f64(),
+                    "digest of the whole state computed"
+                );
             }
-            core.push(Input::Digested { index, digest, took_ms: took.as_millis() as u64 });
+            core.push(Input::Digested {
+                index,
+                digest,
+                took_ms: took.as_millis() as u64,
+            });
         }
     })?;
     Ok((sender, handle))

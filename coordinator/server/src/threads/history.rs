@@ -51,7 +51,10 @@ impl History {
     /// A handle without threads, for tests.
     #[cfg(test)]
     pub fn nowhere() -> Self {
-        Self { keeper: std::sync::mpsc::channel().0, reader: std::sync::mpsc::channel().0 }
+        Self {
+            keeper: std::sync::mpsc::channel().0,
+            reader: std::sync::mpsc::channel().0,
+        }
     }
 
     /// Makes a segment durable that this coordinator has just cut.
@@ -67,12 +70,18 @@ impl History {
 
     /// Answers the core with the decoded segments.
     pub fn read(&self, ticket: u64, segments: Vec<(u32, Segment)>) {
-        let _ = self.reader.send(reading::Message::Read { asker: reading::ReadRecipient::Core(ticket), segments });
+        let _ = self.reader.send(reading::Message::Read {
+            asker: reading::ReadRecipient::Core(ticket),
+            segments,
+        });
     }
 
     /// Like `read`, but answers on a channel instead of to the core.
     pub fn read_for(&self, answer: oneshot::Sender<Archives>, segments: Vec<(u32, Segment)>) {
-        let _ = self.reader.send(reading::Message::Read { asker: reading::ReadRecipient::Other(answer), segments });
+        let _ = self.reader.send(reading::Message::Read {
+            asker: reading::ReadRecipient::Other(answer),
+            segments,
+        });
     }
 }
 

@@ -30,11 +30,17 @@ pub enum Message {
     /// An input from the replica, another thread, or a call.
     Input(Input),
     /// Waits for the digest after `digest_index` (0: the newest).
-    MemberStatus { digest_index: u64, answer: oneshot::Sender<MemberStatus> },
+    MemberStatus {
+        digest_index: u64,
+        answer: oneshot::Sender<MemberStatus>,
+    },
     /// Asks for a clone of the state.
     State { answer: oneshot::Sender<State> },
     /// Asks for segments of the history.
-    Archives { segments: Vec<(u32, Segment)>, answer: oneshot::Sender<Archives> },
+    Archives {
+        segments: Vec<(u32, Segment)>,
+        answer: oneshot::Sender<Archives>,
+    },
 }
 
 /// The lane of a call's messages; all take the same lane, so that they stay in order.
@@ -107,7 +113,9 @@ struct Bounded {
 /// Whether a message can wait for the core thread's next wake-up, which its tick soon causes: a renewal is answered
 /// with many others, a tenth of a second later. Ten thousand workers renew 3,333 times a second.
 fn can_wait(message: &Message) -> bool {
-    let Message::Input(Input::Worker { message, .. }) = message else { return false };
+    let Message::Input(Input::Worker { message, .. }) = message else {
+        return false;
+    };
     matches!(message.message, Some(worker_message::Message::Renew(_)))
 }
 
@@ -142,7 +150,10 @@ impl Inbox {
 
     /// Asks for this member's status.
     pub fn ask_status(&self, digest_index: u64) -> oneshot::Receiver<MemberStatus> {
-        self.ask(|answer| Message::MemberStatus { digest_index, answer })
+        self.ask(|answer| Message::MemberStatus {
+            digest_index,
+            answer,
+        })
     }
 
     /// Asks for a clone of the state, as far as it is applied here.
@@ -165,12 +176,18 @@ impl Inbox {
 
     /// Adds a call or a worker's message of about so many bytes, if there is room.
     pub fn offer(&self, lane: Lane, message: Message, bytes: usize) -> Result<(), LaneFullError> {
-        self.offer_or_return(lane, message, bytes).map_err(|_| LaneFullError)
+        self.offer_or_return(lane, message, bytes)
+            .map_err(|_| LaneFullError)
     }
 
     /// Like `offer`, but returns the message if the lane is full, so that it can be offered again.
     #[allow(clippy::result_large_err)] // It is moved once, and only while there is too much to do.
-    pub fn offer_or_return(&self, lane: Lane, message: Message, bytes: usize) -> Result<(), Message> {
+    pub fn offer_or_return(
+        &self,
+        lane: Lane,
+        message: Message,
+        bytes: usize,
+    ) -> Result<(), Message> {
         let mut lanes = self.lanes();
         let (bounded, messages, limit) = match lane {
             Lane::Workers => (&mut lanes.workers, WORKER_MESSAGES, WORKER_BYTES),
@@ -205,10 +222,19 @@ impl Inbox {
         let end = now + wait;
         let mut lanes = self.lanes();
         let mut shut = now < clients_from;
-        while now < end && lanes.nothing_but_clients() && (shut || lanes.clients.messages.is_empty()) {
-            lanes.asleep = if shut { WakeOn::ButForClients } else { WakeOn::ForAll };
+        while now < end
+            && lanes.nothing_but_clients()
+            && (shut || lanes.clients.messages.is_empty())
+        {
+            lanes.asleep = if shut {
+                WakeOn::ButForClients
+            } else {
+                WakeOn::ForAll
+            };
             let until = if shut { end.min(clients_from) } else { end };
-            let waited = self.filled.wait_timeout(lanes, until.saturating_duration_since(now));
+            let waited = self
+                .filled
+                .wait_timeout(lanes, until.saturating_duration_since(now));
             (lanes, _) = waited.unwrap_or_else(PoisonError::into_inner);
             now = Instant::now();
             shut = now < clients_from;
@@ -220,7 +246,10 @@ impl Inbox {
         if !shut {
             lanes.clients.take(into);
         }
-        Drained { closed: lanes.closed, clients: into.len() > before }
+        Drained {
+            closed: lanes.closed,
+            clients: into.len() > before,
+        }
     }
 
     /// Ends the core thread.
@@ -262,7 +291,10 @@ mod tests {
     use super::*;
 
     fn renewal(call: u64) -> Message {
-        Message::Input(Input::Worker { call: CallId(call), message: WorkerMessage::default() })
+        Message::Input(Input::Worker {
+            call: CallId(call),
+            message: WorkerMessage::default(),
+        })
     }
 
     fn taken(inbox: &Inbox) -> Vec<u64> {
@@ -290,12 +322,19 @@ mod tests {
     #[test]
     fn a_full_lane_of_clients_leaves_room_for_workers_and_for_hanging_up() {
         let inbox = Inbox::default();
-        inbox.offer(Lane::Clients, renewal(1), CLIENT_BYTES).unwrap();
-        assert_eq!(inbox.offer(Lane::Clients, renewal(1), 1), Err(LaneFullError));
+        inbox
+            .offer(Lane::Clients, renewal(1), CLIENT_BYTES)
+            .unwrap();
+        assert_eq!(
+            inbox.offer(Lane::Clients, renewal(1), 1),
+            Err(LaneFullError)
+        );
         inbox.offer(Lane::Workers, renewal(2), 10).unwrap();
         inbox.follow(Lane::Clients, Input::Hangup { call: CallId(1) });
         assert_eq!(taken(&inbox), [2, 1, 1]);
-        inbox.offer(Lane::Clients, renewal(1), CLIENT_BYTES).unwrap();
+        inbox
+            .offer(Lane::Clients, renewal(1), CLIENT_BYTES)
+            .unwrap();
     }
 
     #[test]
@@ -303,7 +342,15 @@ mod tests {
         let inbox = Inbox::default();
         inbox.close();
         let now = Instant::now();
-        assert!(inbox.take(&mut Vec::new(), Duration::from_secs(60), now + Duration::from_secs(90)).closed);
+        assert!(
+            inbox
+                .take(
+                    &mut Vec::new(),
+                    Duration::from_secs(60),
+                    now + Duration::from_secs(90)
+                )
+                .closed
+        );
     }
 
     #[test]
@@ -316,8 +363,18 @@ mod tests {
         assert!(!taken.clients && messages.is_empty());
         inbox.offer(Lane::Workers, renewal(2), 1).unwrap();
         let taken = inbox.take(&mut messages, Duration::from_secs(3_600), later);
-        assert!(!taken.clients && messages.len() == 1, "workers end the wait");
-        let taken = inbox.take(&mut messages, Duration::from_secs(3_600), Instant::now() + Duration::from_millis(1));
-        assert!(taken.clients && messages.len() == 2, "so does the clients' time");
+        assert!(
+            !taken.clients && messages.len() == 1,
+            "workers end the wait"
+        );
+        let taken = inbox.take(
+            &mut messages,
+            Duration::from_secs(3_600),
+            Instant::now() + Duration::from_millis(1),
+        );
+        assert!(
+            taken.clients && messages.len() == 2,
+            "so does the clients' time"
+        );
     }
 }

@@ -38,7 +38,12 @@ pub fn start(
     metrics: Arc<Metrics>,
 ) -> std::io::Result<(Sender<Message>, JoinHandle<()>)> {
     let (sender, inbox) = queue::unbounded();
-    let thread = Thread { log, snapshots, replica, metrics };
+    let thread = Thread {
+        log,
+        snapshots,
+        replica,
+        metrics,
+    };
     let handle = super::spawn("log", move || {
         if let Err(failure) = thread.run(&inbox) {
             ending.fail(&failure);
@@ -83,19 +88,28 @@ impl Thread {
                     }
                     Message::Compact(wanted) => compaction = Some(wanted),
                 }
-                next = if compaction.is_none() { inbox.try_recv() } else { None };
+                next = if compaction.is_none() {
+                    inbox.try_recv()
+                } else {
+                    None
+                };
             }
             if must_sync {
                 let begun = Instant::now();
                 self.log.sync()?;
                 self.metrics.synced(begun.elapsed());
                 if begun.elapsed() > SLOW_SYNC {
-                    warn!(seconds = begun.elapsed().as_secs_f64(), "the disk is slow to sync");
+                    warn!(
+                        seconds = begun.elapsed().as_secs_f64(),
+                        "the disk is slow to sync"
+                    );
                 }
             }
             if let Some(number) = number {
                 // This can't deadlock, as the replica thread never waits for the log. It fails only at shutdown.
-                let _ = self.replica.send(replica::Message::Step(Input::Persisted { number }));
+                let _ = self
+                    .replica
+                    .send(replica::Message::Step(Input::Persisted { number }));
             }
             if let Some(compaction) = compaction {
                 self.compact(&compaction)?;
@@ -105,7 +119,10 @@ impl Thread {
 
     fn compact(&mut self, compaction: &Compaction) -> Result<(), ReplicaError> {
         self.log.compact(compaction)?;
-        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).prune(compaction.snapshot.index)?;
+        self.snapshots
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .prune(compaction.snapshot.index)?;
         info!(
             through = compaction.base_index,
             snapshot = compaction.snapshot.index,

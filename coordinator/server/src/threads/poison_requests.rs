@@ -47,11 +47,18 @@ impl RequestRecord {
     pub fn new(caller: &Caller, request: &call_request::Request) -> Self {
         // A task's request is attributed to its job, whichever attempt makes it and whichever worker forwards it.
         if let call_request::Request::TaskCall(call) = request
-            && let TaskCall { attempt: Some(key), request: Some(asked) } = &**call
+            && let TaskCall {
+                attempt: Some(key),
+                request: Some(asked),
+            } = &**call
             && let Some(asked) = &asked.request
         {
             return Self::new(
-                &Caller { name: format!("job {}", key.job_id), role: Role::Client.into(), ..Caller::default() },
+                &Caller {
+                    name: format!("job {}", key.job_id),
+                    role: Role::Client.into(),
+                    ..Caller::default()
+                },
                 asked,
             );
         }
@@ -60,7 +67,12 @@ impl RequestRecord {
         let hash = (size > KEPT_BYTES).then(|| blake3::hash(&bytes));
         bytes.truncate(KEPT_BYTES);
         bytes.shrink_to_fit();
-        Self { caller: caller.clone(), bytes, size, hash }
+        Self {
+            caller: caller.clone(),
+            bytes,
+            size,
+            hash,
+        }
     }
 
     /// The caller's name.
@@ -71,7 +83,9 @@ impl RequestRecord {
     /// The method's name, e.g. `ListTasks`.
     pub fn method(&self) -> String {
         let key = prost::encoding::decode_key(&mut &self.bytes[..]).ok();
-        key.and_then(|(number, _)| proto::methods::call_name(number)).unwrap_or_default().to_owned()
+        key.and_then(|(number, _)| proto::methods::call_name(number))
+            .unwrap_or_default()
+            .to_owned()
     }
 
     fn hash(&self) -> blake3::Hash {
@@ -118,8 +132,13 @@ impl PoisonRequests {
         let mut known = self.lock();
         known.retain(|one| one.until > now);
         let before = known.len();
-        for culprit in culprits.into_iter().filter(|culprit| culprit.left_ms >= FORGOTTEN_MS) {
-            let same = |one: &BlockedRequest| one.culprit.caller == culprit.caller && one.culprit.hash == culprit.hash;
+        for culprit in culprits
+            .into_iter()
+            .filter(|culprit| culprit.left_ms >= FORGOTTEN_MS)
+        {
+            let same = |one: &BlockedRequest| {
+                one.culprit.caller == culprit.caller && one.culprit.hash == culprit.hash
+            };
             if !known.iter().any(same) {
                 let until = now + Duration::from_millis(culprit.left_ms).min(MEMORY);
                 known.push(BlockedRequest { culprit, until });
@@ -145,7 +164,13 @@ impl PoisonRequests {
         known.retain(|one| one.until > now);
         self.any.store(!known.is_empty(), Ordering::Relaxed);
         let left_ms = |one: &BlockedRequest| (one.until - now).as_millis() as u64;
-        known.iter().map(|one| Culprit { left_ms: left_ms(one), ..one.culprit.clone() }).collect()
+        known
+            .iter()
+            .map(|one| Culprit {
+                left_ms: left_ms(one),
+                ..one.culprit.clone()
+            })
+            .collect()
     }
 
     /// A receiver that is notified of new culprits.
@@ -160,10 +185,20 @@ impl PoisonRequests {
         }
         let (now, hash, method) = (Instant::now(), asked.hash(), asked.method());
         let known = self.lock();
-        let of_caller = || known.iter().filter(|one| one.until > now && one.culprit.caller == asked.caller.name);
+        let of_caller = || {
+            known
+                .iter()
+                .filter(|one| one.until > now && one.culprit.caller == asked.caller.name)
+        };
         let same = of_caller().any(|one| one.culprit.hash[..] == hash.as_bytes()[..]);
-        let alike = of_caller().filter(|one| one.culprit.method == method).count();
-        if same || alike >= PATTERN { Err(refusal()) } else { Ok(()) }
+        let alike = of_caller()
+            .filter(|one| one.culprit.method == method)
+            .count();
+        if same || alike >= PATTERN {
+            Err(refusal())
+        } else {
+            Ok(())
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<BlockedRequest>> {
@@ -189,10 +224,17 @@ mod tests {
     use super::*;
 
     fn list(caller: &str, job_id: u64) -> RequestRecord {
-        let caller = Caller { name: caller.to_owned(), role: Role::Client.into(), ..Caller::default() };
+        let caller = Caller {
+            name: caller.to_owned(),
+            role: Role::Client.into(),
+            ..Caller::default()
+        };
         RequestRecord::new(
             &caller,
-            &call_request::Request::ListTasks(ListTasksRequest { job_id, ..Default::default() }),
+            &call_request::Request::ListTasks(ListTasksRequest {
+                job_id,
+                ..Default::default()
+            }),
         )
     }
 
@@ -204,7 +246,12 @@ mod tests {
         there.learn(here.told());
         assert!(news.has_changed().is_ok_and(|changed| changed));
         for members in [&here, &there] {
-            assert_eq!(members.check(&list("eve", 1)).map_err(|refused| refused.reason), Err("HELD_UP".to_owned()));
+            assert_eq!(
+                members
+                    .check(&list("eve", 1))
+                    .map_err(|refused| refused.reason),
+                Err("HELD_UP".to_owned())
+            );
             assert_eq!(members.check(&list("eve", 2)), Ok(()));
             assert_eq!(members.check(&list("ann", 1)), Ok(()));
         }
@@ -216,19 +263,45 @@ mod tests {
         (1..=3).for_each(|job| culprits.add(&list("eve", job)));
         assert!(culprits.check(&list("eve", 4)).is_err());
         assert_eq!(culprits.check(&list("ann", 4)), Ok(()));
-        let caller = Caller { name: "eve".to_owned(), role: Role::Client.into(), ..Caller::default() };
+        let caller = Caller {
+            name: "eve".to_owned(),
+            role: Role::Client.into(),
+            ..Caller::default()
+        };
         let cancel = call_request::Request::CancelJob(CancelJobRequest::default());
-        assert_eq!(culprits.check(&RequestRecord::new(&caller, &cancel)), Ok(()));
+        assert_eq!(
+            culprits.check(&RequestRecord::new(&caller, &cancel)),
+            Ok(())
+        );
     }
 
     #[test]
     fn what_a_task_asks_is_its_jobs_and_not_its_workers() {
         let culprits = PoisonRequests::default();
         let of_task = |job_id: u64, attempt: u32, asked: u64| {
-            let asked = call_request::Request::ListTasks(ListTasksRequest { job_id: asked, ..Default::default() });
-            let (attempt, asked) = (AttemptKey { job_id, ordinal: 0, attempt }, CallRequest { request: Some(asked) });
-            let call = TaskCall { attempt: Some(attempt), request: Some(Box::new(asked)) };
-            let caller = Caller { name: "worker-1".to_owned(), role: Role::Worker.into(), ..Caller::default() };
+            let asked = call_request::Request::ListTasks(ListTasksRequest {
+                job_id: asked,
+                ..Default::default()
+            });
+            let (attempt, asked) = (
+                AttemptKey {
+                    job_id,
+                    ordinal: 0,
+                    attempt,
+                },
+                CallRequest {
+                    request: Some(asked),
+                },
+            );
+            let call = TaskCall {
+                attempt: Some(attempt),
+                request: Some(Box::new(asked)),
+            };
+            let caller = Caller {
+                name: "worker-1".to_owned(),
+                role: Role::Worker.into(),
+                ..Caller::default()
+            };
             RequestRecord::new(&caller, &call_request::Request::TaskCall(Box::new(call)))
         };
         (1..=3).for_each(|asked| culprits.add(&of_task(7, 1, asked)));
@@ -248,8 +321,17 @@ mod tests {
     fn a_request_is_named_however_long_it_is() {
         assert_eq!(list("eve", 1).method(), "ListTasks");
         let reason = "x".repeat(2 * KEPT_BYTES);
-        let cancel = CancelJobRequest { reason, ..CancelJobRequest::default() };
-        let asked = RequestRecord::new(&Caller::default(), &call_request::Request::CancelJob(cancel));
-        assert_eq!((asked.method().as_str(), asked.bytes.len()), ("CancelJob", KEPT_BYTES));
+        let cancel = CancelJobRequest {
+            reason,
+            ..CancelJobRequest::default()
+        };
+        let asked = RequestRecord::new(
+            &Caller::default(),
+            &call_request::Request::CancelJob(cancel),
+        );
+        assert_eq!(
+            (asked.method().as_str(), asked.bytes.len()),
+            ("CancelJob", KEPT_BYTES)
+        );
     }
 }

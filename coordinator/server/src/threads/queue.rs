@@ -48,8 +48,19 @@ struct State<T> {
 
 /// A queue of at most `limit` messages.
 pub fn bounded<T>(limit: usize) -> (Sender<T>, Receiver<T>) {
-    let state = State { messages: VecDeque::new(), senders: 1, received: true, asleep: false, waiting: 0 };
-    let shared = Shared { state: Mutex::new(state), limit, filled: Condvar::new(), emptied: Condvar::new() };
+    let state = State {
+        messages: VecDeque::new(),
+        senders: 1,
+        received: true,
+        asleep: false,
+        waiting: 0,
+    };
+    let shared = Shared {
+        state: Mutex::new(state),
+        limit,
+        filled: Condvar::new(),
+        emptied: Condvar::new(),
+    };
     let shared = Arc::new(shared);
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
@@ -90,7 +101,11 @@ impl<T> Sender<T> {
         let mut state = self.0.lock();
         while state.messages.len() >= self.0.limit && state.received {
             state.waiting += 1;
-            state = self.0.emptied.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self
+                .0
+                .emptied
+                .wait(state)
+                .unwrap_or_else(PoisonError::into_inner);
             state.waiting -= 1;
         }
         if !state.received {
@@ -160,8 +175,18 @@ impl<T> Receiver<T> {
             }
             state.asleep = true;
             state = match left {
-                Some(left) => self.0.filled.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0,
-                None => self.0.filled.wait(state).unwrap_or_else(PoisonError::into_inner),
+                Some(left) => {
+                    self.0
+                        .filled
+                        .wait_timeout(state, left)
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .0
+                }
+                None => self
+                    .0
+                    .filled
+                    .wait(state)
+                    .unwrap_or_else(PoisonError::into_inner),
             };
             state.asleep = false;
         }
@@ -199,14 +224,20 @@ mod tests {
         let other = sender.clone();
         assert_eq!((sender.send(1), other.send(2)), (Ok(()), Ok(())));
         drop((sender, other));
-        assert_eq!((receiver.recv(LONG_TIMEOUT), receiver.recv(None)), (Ok(1), Ok(2)));
+        assert_eq!(
+            (receiver.recv(LONG_TIMEOUT), receiver.recv(None)),
+            (Ok(1), Ok(2))
+        );
         assert_eq!(receiver.recv(None), Err(RecvTimeoutError::Disconnected));
     }
 
     #[test]
     fn an_empty_queue_is_waited_for_no_longer_than_asked() {
         let (sender, receiver) = bounded::<u8>(1);
-        assert_eq!(receiver.recv(Some(Duration::from_millis(1))), Err(RecvTimeoutError::Timeout));
+        assert_eq!(
+            receiver.recv(Some(Duration::from_millis(1))),
+            Err(RecvTimeoutError::Timeout)
+        );
         assert_eq!(receiver.try_recv(), None);
         drop(sender);
     }
@@ -231,7 +262,10 @@ mod tests {
             drop(receiver);
             assert_eq!(waits.join().ok(), Some(Err(DisconnectedError)));
         });
-        assert_eq!((sender.send(2), sender.try_send(2)), (Err(DisconnectedError), Err(SendError::Gone)));
+        assert_eq!(
+            (sender.send(2), sender.try_send(2)),
+            (Err(DisconnectedError), Err(SendError::Gone))
+        );
     }
 
     #[test]

@@ -78,7 +78,14 @@ pub fn channel() -> (queue::Sender<Message>, Receiver<Message>) {
 /// Starts the thread. It ends at [`Message::Stop`].
 pub fn start(parts: Parts, inbox: Receiver<Message>) -> std::io::Result<JoinHandle<()>> {
     super::spawn("replica", move || {
-        Thread { parts, loading: 0, held: Vec::new(), unreachable: VecDeque::new(), lost: false }.run(&inbox);
+        Thread {
+            parts,
+            loading: 0,
+            held: Vec::new(),
+            unreachable: VecDeque::new(),
+            lost: false,
+        }
+        .run(&inbox);
     })
 }
 
@@ -100,8 +107,9 @@ impl Thread {
             self.poll_applied_index();
             match received {
                 Ok(message) => {
-                    let mut waiting =
-                        std::iter::once(message).chain(std::iter::from_fn(|| inbox.try_recv())).take(ROUND);
+                    let mut waiting = std::iter::once(message)
+                        .chain(std::iter::from_fn(|| inbox.try_recv()))
+                        .take(ROUND);
                     if !waiting.all(|message| self.take(message)) {
                         return;
                     }
@@ -179,11 +187,21 @@ impl Thread {
 
     fn carry_out(&mut self, outputs: Outputs) {
         if let Some(role) = outputs.role {
-            info!(term = role.term, leader = role.leader, leading = role.leading, "role");
+            info!(
+                term = role.term,
+                leader = role.leader,
+                leading = role.leading,
+                "role"
+            );
             self.publish_status();
             // The core is told first: a task that sees the new leadership may call the core at once.
-            self.parts.core.push(CoreInput::Role { term: role.term, leading: role.leading });
-            self.parts.core.push(CoreInput::Led(role.leader.is_some() && !role.leading));
+            self.parts.core.push(CoreInput::Role {
+                term: role.term,
+                leading: role.leading,
+            });
+            self.parts
+                .core
+                .push(CoreInput::Led(role.leader.is_some() && !role.leading));
             self.parts.leadership.send_replace(Leadership {
                 term: role.term,
                 leader: role.leader,
@@ -206,10 +224,21 @@ impl Thread {
             self.send_to_log(log::Message::Compact(compaction));
         }
         if let Some(metadata) = outputs.install {
-            info!(index = metadata.index, "a snapshot of the leader's replaces the state");
-            self.members_changed(metadata.index, metadata.configuration.clone().unwrap_or_default());
+            info!(
+                index = metadata.index,
+                "a snapshot of the leader's replaces the state"
+            );
+            self.members_changed(
+                metadata.index,
+                metadata.configuration.clone().unwrap_or_default(),
+            );
             self.loading += 1;
-            if self.parts.snapshots.send(snapshots::Message::Load(metadata)).is_err() {
+            if self
+                .parts
+                .snapshots
+                .send(snapshots::Message::Load(metadata))
+                .is_err()
+            {
                 error!("the snapshot thread is gone");
                 self.parts.ending.end(Exit::Failed);
             }
@@ -225,7 +254,10 @@ impl Thread {
             self.hand_to_core(outputs.committed);
         }
         for read in outputs.reads {
-            self.parts.core.push(CoreInput::ReadReady { context: read.context, index: read.index });
+            self.parts.core.push(CoreInput::ReadReady {
+                context: read.context,
+                index: read.index,
+            });
         }
         for context in outputs.lost_reads {
             self.parts.core.push(CoreInput::ReadLost { context });
@@ -253,8 +285,13 @@ impl Thread {
     }
 
     fn hand_to_core(&self, committed: Vec<Committed>) {
-        for Committed { index, term, data, .. } in committed {
-            self.parts.core.push(CoreInput::Committed { index, term, data });
+        for Committed {
+            index, term, data, ..
+        } in committed
+        {
+            self.parts
+                .core
+                .push(CoreInput::Committed { index, term, data });
         }
     }
 

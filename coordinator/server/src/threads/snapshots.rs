@@ -11,13 +11,17 @@ use std::{
 
 use bytes::Bytes;
 use coordinator_core::Input as CoreInput;
-use replication::{Configuration, Input, ReplicaError, SnapshotFiles, SnapshotMetadata, Snapshots, Volume};
+use replication::{
+    Configuration, Input, ReplicaError, SnapshotFiles, SnapshotMetadata, Snapshots, Volume,
+};
 use scheduler::State;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{queue, replica};
-use crate::{cluster::address_book::Roster, exit::Ending, telemetry::metrics::Metrics, threads::inbox::Inbox};
+use crate::{
+    cluster::address_book::Roster, exit::Ending, telemetry::metrics::Metrics, threads::inbox::Inbox,
+};
 
 /// The rate at which a snapshot is written.
 const WRITE_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
@@ -27,7 +31,11 @@ const PIECE_BYTES: usize = 256 << 20;
 /// A message to the thread.
 pub enum Message {
     /// Store this state.
-    Store { index: u64, term: u64, state: Box<State> },
+    Store {
+        index: u64,
+        term: u64,
+        state: Box<State>,
+    },
     /// Load a snapshot that was received, into the core.
     Load(SnapshotMetadata),
 }
@@ -44,7 +52,10 @@ pub struct NewestSnapshot {
 impl NewestSnapshot {
     /// Describes a stored snapshot of `state`.
     pub fn of(metadata: SnapshotMetadata, state: &State) -> Self {
-        Self { metadata, segments: state.segments().len() as u32 }
+        Self {
+            metadata,
+            segments: state.segments().len() as u32,
+        }
     }
 }
 
@@ -92,15 +103,26 @@ pub enum SnapshotLoadError {
 }
 
 /// Reads a snapshot's state.
-pub fn load(files: &Mutex<SnapshotFiles>, metadata: &SnapshotMetadata) -> Result<State, SnapshotLoadError> {
-    let content = files.lock().unwrap_or_else(PoisonError::into_inner).load(metadata)?;
-    decode(&content.into()).map_err(|reason| SnapshotLoadError::Malformed { index: metadata.index, reason })
+pub fn load(
+    files: &Mutex<SnapshotFiles>,
+    metadata: &SnapshotMetadata,
+) -> Result<State, SnapshotLoadError> {
+    let content = files
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .load(metadata)?;
+    decode(&content.into()).map_err(|reason| SnapshotLoadError::Malformed {
+        index: metadata.index,
+        reason,
+    })
 }
 
 /// Decodes a snapshot's content into a state.
 pub fn decode(content: &Bytes) -> Result<State, String> {
     let mut damage = Ok(());
-    let state = State::decode(expand(content).map_while(|piece| piece.map_err(|why| damage = Err(why)).ok()));
+    let state = State::decode(
+        expand(content).map_while(|piece| piece.map_err(|why| damage = Err(why)).ok()),
+    );
     damage?;
     state.map_err(|error| error.to_string())
 }
@@ -113,20 +135,36 @@ pub fn encode(state: &State) -> impl Iterator<Item = Vec<u8>> {
 impl Parts {
     fn store(&self, index: u64, term: u64, state: State) {
         let begun = Instant::now();
-        let result = write(&self.files, index, term, &self.roster.configuration_at(index), &state);
+        let result = write(
+            &self.files,
+            index,
+            term,
+            &self.roster.configuration_at(index),
+            &state,
+        );
         if let Ok(metadata) = &result {
-            self.newest.send_replace(Some(NewestSnapshot::of(metadata.clone(), &state)));
+            self.newest
+                .send_replace(Some(NewestSnapshot::of(metadata.clone(), &state)));
         }
         drop(state);
         let stored = result.is_ok();
         match result {
             Ok(metadata) => {
                 self.metrics.snapshot_stored(begun.elapsed());
-                info!(index, bytes = metadata.size, seconds = begun.elapsed().as_secs_f64(), "snapshot stored");
+                info!(
+                    index,
+                    bytes = metadata.size,
+                    seconds = begun.elapsed().as_secs_f64(),
+                    "snapshot stored"
+                );
                 // The send fails only when the process is ending.
-                let _ = self.replica.send(replica::Message::Step(Input::SnapshotStored { metadata }));
+                let _ = self
+                    .replica
+                    .send(replica::Message::Step(Input::SnapshotStored { metadata }));
             }
-            Err(failure) if failure.exit_code() == 1 => warn!(index, %failure, "can't store a snapshot; the log grows"),
+            Err(failure) if failure.exit_code() == 1 => {
+                warn!(index, %failure, "can't store a snapshot; the log grows")
+            }
             Err(failure) => self.ending.fail(&failure),
         }
         self.core.push(CoreInput::SnapshotEnded { index, stored });
@@ -136,9 +174,17 @@ impl Parts {
         let begun = Instant::now();
         match load(&self.files, &metadata) {
             Ok(state) => {
-                info!(index = metadata.index, seconds = begun.elapsed().as_secs_f64(), "snapshot loaded");
-                self.newest.send_replace(Some(NewestSnapshot::of(metadata.clone(), &state)));
-                self.core.push(CoreInput::Restored { index: metadata.index, state: Box::new(state) });
+                info!(
+                    index = metadata.index,
+                    seconds = begun.elapsed().as_secs_f64(),
+                    "snapshot loaded"
+                );
+                self.newest
+                    .send_replace(Some(NewestSnapshot::of(metadata.clone(), &state)));
+                self.core.push(CoreInput::Restored {
+                    index: metadata.index,
+                    state: Box::new(state),
+                });
                 let _ = self.replica.send(replica::Message::Loaded(metadata));
             }
             Err(SnapshotLoadError::Failure(failure)) => self.ending.fail(&failure),
@@ -185,14 +231,23 @@ fn expand(content: &Bytes) -> impl Iterator<Item = Result<Bytes, &'static str>> 
 }
 
 fn take_piece(rest: &mut Bytes) -> Result<Bytes, &'static str> {
-    let length = rest.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes) as usize).ok_or("a piece is cut")?;
-    let end = length.checked_add(4).filter(|end| *end <= rest.len()).ok_or("a piece is cut")?;
+    let length = rest
+        .first_chunk::<4>()
+        .map(|bytes| u32::from_le_bytes(*bytes) as usize)
+        .ok_or("a piece is cut")?;
+    let end = length
+        .checked_add(4)
+        .filter(|end| *end <= rest.len())
+        .ok_or("a piece is cut")?;
     let compressed = rest.slice(4..end);
-    let size = compressed.first_chunk::<4>().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
+    let size = compressed
+        .first_chunk::<4>()
+        .map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
     if size > PIECE_BYTES {
         return Err("a piece is too large");
     }
-    let piece = lz4_flex::block::decompress_size_prepended(&compressed).map_err(|_| "a piece can't be expanded")?;
+    let piece = lz4_flex::block::decompress_size_prepended(&compressed)
+        .map_err(|_| "a piece can't be expanded")?;
     *rest = rest.slice(end..);
     Ok(piece.into())
 }
@@ -208,8 +263,15 @@ mod tests {
         let pieces = [vec![7u8; 100_000], Vec::new(), b"state".to_vec()];
         let content: Vec<u8> = pieces.iter().flat_map(|piece| compress(piece)).collect();
         assert!(content.len() < 2_000);
-        assert_eq!(expand(&content.clone().into()).map(Result::unwrap).collect::<Vec<_>>(), pieces.map(Bytes::from));
-        assert!(expand(&Bytes::from(content[..content.len() - 1].to_vec())).any(|piece| piece.is_err()));
+        assert_eq!(
+            expand(&content.clone().into())
+                .map(Result::unwrap)
+                .collect::<Vec<_>>(),
+            pieces.map(Bytes::from)
+        );
+        assert!(
+            expand(&Bytes::from(content[..content.len() - 1].to_vec())).any(|piece| piece.is_err())
+        );
     }
 
     #[test]
@@ -220,10 +282,15 @@ mod tests {
             let mut volume = replication::MemoryVolume::new();
             volume.fail_next_append();
             let files = Mutex::new(Snapshots::open(volume).unwrap());
-            let stored = [1, 2].map(|index| write(&files, index, 1, &Configuration::default(), &State::new()).is_ok());
+            let stored = [1, 2].map(|index| {
+                write(&files, index, 1, &Configuration::default(), &State::new()).is_ok()
+            });
             let names = files.into_inner().unwrap().into_volume().names().unwrap();
             sender.send((stored, names.len())).unwrap();
         });
-        assert_eq!(results.recv_timeout(Duration::from_secs(60)), Ok(([false, true], 1)));
+        assert_eq!(
+            results.recv_timeout(Duration::from_secs(60)),
+            Ok(([false, true], 1))
+        );
     }
 }

@@ -102,7 +102,12 @@ impl CurrentWork {
         let length = self.thread.get()?.read_at(&mut text, 0).ok()?;
         // Behind the name, which may hold anything, field 3 begins; 14 and 15 are the times.
         let text = String::from_utf8_lossy(&text[..length]);
-        let mut times = text.rsplit_once(')')?.1.split_whitespace().skip(11).map(str::parse::<u64>);
+        let mut times = text
+            .rsplit_once(')')?
+            .1
+            .split_whitespace()
+            .skip(11)
+            .map(str::parse::<u64>);
         Some(times.next()?.ok()? + times.next()?.ok()?)
     }
 }
@@ -153,7 +158,10 @@ impl Parts {
                 board.held_up.store(false, Ordering::Relaxed);
                 info!("the core is responsive again");
             }
-            *case = Case { round, ..Case::default() };
+            *case = Case {
+                round,
+                ..Case::default()
+            };
             return;
         }
         case.looks += 1;
@@ -162,7 +170,9 @@ impl Parts {
         } else {
             (case.work, case.alike, case.processor_time) = (Some(work), 1, board.processor_time());
         }
-        let Some(more) = case.looks.checked_sub(CHECKS_UNTIL_STALL) else { return };
+        let Some(more) = case.looks.checked_sub(CHECKS_UNTIL_STALL) else {
+            return;
+        };
         board.held_up.store(true, Ordering::Relaxed);
         match work {
             Work::Call(call) if self.is_guilty(case) => {
@@ -173,7 +183,9 @@ impl Parts {
             _ if more > 0 => {}
             Work::Call(_) => warn!("the core is held up: by many calls, or by a lack of CPU"),
             Work::Entry(index) => warn!(index, "the core is held up: it applies entries"),
-            Work::Upkeep => error!("the core is held up, by work that no call caused: please report it"),
+            Work::Upkeep => {
+                error!("the core is held up, by work that no call caused: please report it")
+            }
         }
         if more > 0 {
             self.hand_on(case, work, more);
@@ -188,7 +200,9 @@ impl Parts {
         if more % CHECKS_BETWEEN_TRANSFERS == 1 && self.leadership.borrow().leading {
             warn!("transferring leadership");
             // If the inbox is full, a later check tries again.
-            let _ = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to: None }));
+            let _ = self
+                .replica
+                .try_send(replica::Message::Step(Input::TransferLeader { to: None }));
         }
         if more >= END_CALLS {
             self.duty.calls.end_others(work, &leader_changed());
@@ -203,7 +217,10 @@ impl Parts {
     fn is_guilty(&self, case: &Case) -> bool {
         let hundredths = u64::from(case.alike) * self.look.as_millis() as u64 / 10;
         let now = self.duty.board.processor_time();
-        let busy = case.processor_time.zip(now).map(|(before, now)| now.saturating_sub(before));
+        let busy = case
+            .processor_time
+            .zip(now)
+            .map(|(before, now)| now.saturating_sub(before));
         // An eighth of a processor counts as busy, since other threads may compete for it.
         case.alike >= CHECKS_UNTIL_STALL / 2 && busy.is_none_or(|busy| busy >= hundredths / 8)
     }

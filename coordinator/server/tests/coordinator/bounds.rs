@@ -25,7 +25,11 @@ async fn who_says_nothing_is_closed_and_who_is_idle_stays() {
     let node = Node::new(&authority, "c1");
     let mut idle = ClusterServiceClient::new(authority.client(&node).await);
     idle.get_member(GetMemberRequest {}).await.unwrap();
-    let addresses = [node.addresses.grpc, node.addresses.peer, node.addresses.http];
+    let addresses = [
+        node.addresses.grpc,
+        node.addresses.peer,
+        node.addresses.http,
+    ];
     let mut all = Vec::new();
     for address in addresses {
         all.push(closed(secured(&authority, address.port()).await));

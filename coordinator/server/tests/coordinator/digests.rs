@@ -18,13 +18,15 @@ use crate::{
 /// Changes one record in the newest snapshot of a member that is stopped; its checksums are right again, so that it is
 /// as if the member itself had written it.
 fn change_a_record(data_dir: &Path) {
-    let mut snapshots = Snapshots::open(FileVolume::open(&data_dir.join("snapshots")).unwrap()).unwrap();
+    let mut snapshots =
+        Snapshots::open(FileVolume::open(&data_dir.join("snapshots")).unwrap()).unwrap();
     let metadata = snapshots.list().last().unwrap().clone();
     let content = snapshots.load(&metadata).unwrap();
     let (mut rest, mut changed, mut done) = (&content[..], Vec::new(), false);
     while let Some((length, behind)) = rest.split_first_chunk::<4>() {
         let (compressed, behind) = behind.split_at(u32::from_le_bytes(*length) as usize);
-        let mut piece = StatePiece::decode(&*lz4_flex::decompress_size_prepended(compressed).unwrap()).unwrap();
+        let mut piece =
+            StatePiece::decode(&*lz4_flex::decompress_size_prepended(compressed).unwrap()).unwrap();
         if let Some(Piece::Jobs(jobs)) = &mut piece.piece
             && let Some(job) = jobs.jobs.first_mut()
         {
@@ -37,7 +39,9 @@ fn change_a_record(data_dir: &Path) {
     }
     assert!(done, "the snapshot has a job");
     let members = metadata.configuration.clone().unwrap();
-    snapshots.store(metadata.index, metadata.term, &members, changed).unwrap();
+    snapshots
+        .store(metadata.index, metadata.term, &members, changed)
+        .unwrap();
 }
 
 /// The real process, on the disk and ports of a member that is stopped.
@@ -60,12 +64,22 @@ fn process(config: &Config, folder: &Path) -> Child {
     fs::write(&file, text).unwrap();
     let log = fs::File::create(folder.join(format!("{}.log", config.name))).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_millgrid-coordinator"));
-    command.arg("--config").arg(file).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+    command
+        .arg("--config")
+        .arg(file)
+        .stdin(Stdio::null())
+        .stdout(log.try_clone().unwrap())
+        .stderr(log);
     command.spawn().unwrap()
 }
 
 async fn exit_code(child: &mut Child) -> i32 {
-    eventually("the process ends", || std::future::ready(child.try_wait().unwrap())).await.code().unwrap()
+    eventually("the process ends", || {
+        std::future::ready(child.try_wait().unwrap())
+    })
+    .await
+    .code()
+    .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,7 +89,10 @@ async fn a_replica_whose_record_differs_stops_with_72_and_the_others_go_on() {
     for number in 0..200 {
         submitted(&authority, &nodes[0], &format!("job-{number}")).await;
     }
-    eventually("all have snapshots", || async { nodes.iter().all(|node| node.snapshots() > 0).then_some(()) }).await;
+    eventually("all have snapshots", || async {
+        nodes.iter().all(|node| node.snapshots() > 0).then_some(())
+    })
+    .await;
     let differing = (leader(&nodes).await + 1) % 3;
     let stopped = nodes.remove(differing).stop();
     change_a_record(&stopped.data_dir);
@@ -84,7 +101,13 @@ async fn a_replica_whose_record_differs_stops_with_72_and_the_others_go_on() {
     for _ in 0..2 {
         let mut child = process(&stopped, authority.folder.path());
         assert_eq!(exit_code(&mut child).await, 72);
-        let log = fs::read_to_string(authority.folder.path().join(format!("{}.log", stopped.name))).unwrap();
+        let log = fs::read_to_string(
+            authority
+                .folder
+                .path()
+                .join(format!("{}.log", stopped.name)),
+        )
+        .unwrap();
         assert!(log.contains("isn't that of a majority"), "{log}");
     }
     submitted(&authority, &nodes[0], "after").await;
@@ -101,7 +124,10 @@ async fn at_one_to_one_no_new_jobs_are_taken_until_the_third_has_spoken() {
     for number in 0..200 {
         submitted(&authority, &nodes[0], &format!("job-{number}")).await;
     }
-    eventually("all have snapshots", || async { nodes.iter().all(|node| node.snapshots() > 0).then_some(()) }).await;
+    eventually("all have snapshots", || async {
+        nodes.iter().all(|node| node.snapshots() > 0).then_some(())
+    })
+    .await;
     let third = nodes.remove(2).stop();
     let other = nodes.remove(1).stop();
     change_a_record(&other.data_dir);
@@ -109,17 +135,25 @@ async fn at_one_to_one_no_new_jobs_are_taken_until_the_third_has_spoken() {
     let refused = eventually("a submit is refused", || async {
         let mut client = JobServiceClient::new(authority.client(&nodes[0]).await);
         let answer = client.submit_job(crate::support::submit("")).await;
-        answer.err().filter(|status| status.code() == Code::FailedPrecondition)
+        answer
+            .err()
+            .filter(|status| status.code() == Code::FailedPrecondition)
     })
     .await;
     assert_eq!(crate::support::reason(&refused), "DIVERGED");
-    assert!(child.try_wait().unwrap().is_none(), "nobody knows which of the two is right");
+    assert!(
+        child.try_wait().unwrap().is_none(),
+        "nobody knows which of the two is right"
+    );
 
     nodes.push(Node::start(third));
     assert_eq!(exit_code(&mut child).await, 72);
     eventually("new jobs are taken again", || async {
         let mut client = JobServiceClient::new(authority.client(&nodes[0]).await);
-        client.submit_job(crate::support::submit("after")).await.ok()
+        client
+            .submit_job(crate::support::submit("after"))
+            .await
+            .ok()
     })
     .await;
     agreed_but_one(&authority, &nodes).await;
@@ -129,8 +163,14 @@ async fn at_one_to_one_no_new_jobs_are_taken_until_the_third_has_spoken() {
 async fn agreed_but_one(authority: &Authority, nodes: &[Node]) {
     eventually("the two have one digest of the whole state", || async {
         let status = status(authority, &nodes[0]).await;
-        let here: Vec<_> = status.members.iter().filter(|member| member.reachable).collect();
-        let equal = here.iter().all(|member| member.state_digest == here[0].state_digest);
+        let here: Vec<_> = status
+            .members
+            .iter()
+            .filter(|member| member.reachable)
+            .collect();
+        let equal = here
+            .iter()
+            .all(|member| member.state_digest == here[0].state_digest);
         (here.len() == 2 && equal && here[0].state_digest_index > 0).then_some(())
     })
     .await

@@ -31,8 +31,14 @@ async fn health_and_metrics_say_what_is_missing() {
         ("/metrics", "millgrid_oldest_wait_seconds 0"),
         ("/metrics", "millgrid_backup_failures_total 0"),
         // The certificates of these tests end with the year 4095.
-        ("/metrics", r#"millgrid_certificate_expiry_timestamp_seconds{certificate="coordinator"} 67090118400"#),
-        ("/metrics", r#"millgrid_certificate_expiry_timestamp_seconds{certificate="root"} 67090118400"#),
+        (
+            "/metrics",
+            r#"millgrid_certificate_expiry_timestamp_seconds{certificate="coordinator"} 67090118400"#,
+        ),
+        (
+            "/metrics",
+            r#"millgrid_certificate_expiry_timestamp_seconds{certificate="root"} 67090118400"#,
+        ),
         ("/nothing", "404 Not Found"),
     ] {
         let answer = get(&authority, &node, path).await;
@@ -49,11 +55,17 @@ async fn every_member_tells_how_much_there_is_to_do() {
     for node in &nodes {
         eventually("it is told", || async {
             let answer = get(&authority, node, "/metrics").await;
-            ["jobs_unended 1", "tasks_queued 1", "tasks_leased 0", "outputs_unpublished 0", "voters_reachable 3"]
-                .iter()
-                .chain(&[r#"attempts_failed_total{cause="out_of_memory"} 0"#])
-                .all(|line| answer.contains(&format!("\nmillgrid_{line}\n")))
-                .then_some(())
+            [
+                "jobs_unended 1",
+                "tasks_queued 1",
+                "tasks_leased 0",
+                "outputs_unpublished 0",
+                "voters_reachable 3",
+            ]
+            .iter()
+            .chain(&[r#"attempts_failed_total{cause="out_of_memory"} 0"#])
+            .all(|line| answer.contains(&format!("\nmillgrid_{line}\n")))
+            .then_some(())
         })
         .await;
     }
@@ -62,7 +74,9 @@ async fn every_member_tells_how_much_there_is_to_do() {
     nodes.for_each(|node| drop(node.stop()));
     eventually("the lost voters are missed", || async {
         let answer = get(&authority, &survivor, "/metrics").await;
-        (answer.contains("\nmillgrid_voters_reachable 1\n") && answer.contains("\nmillgrid_voters 3\n")).then_some(())
+        (answer.contains("\nmillgrid_voters_reachable 1\n")
+            && answer.contains("\nmillgrid_voters 3\n"))
+        .then_some(())
     })
     .await;
     survivor.stop();

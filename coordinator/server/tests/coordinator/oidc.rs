@@ -21,7 +21,9 @@ const REDIRECT: &str = "http://127.0.0.1:1/callback";
 
 #[tokio::test]
 async fn who_signs_in_at_a_certified_provider_is_known() {
-    let Some(certified) = Certified::start() else { return };
+    let Some(certified) = Certified::start() else {
+        return;
+    };
     let issuer = certified.issuer.as_str();
     let token = certified.sign_in("5f2d").await;
     let settings = Settings {
@@ -34,12 +36,24 @@ async fn who_signs_in_at_a_certified_provider_is_known() {
     };
     let provider = Provider::new(settings.clone()).unwrap();
     let ada = provider.verify(&token, "5f2d").await.unwrap();
-    assert_eq!((ada.name.as_str(), ada.groups), ("oidc:corp/ada", vec!["staff".to_owned()]));
+    assert_eq!(
+        (ada.name.as_str(), ada.groups),
+        ("oidc:corp/ada", vec!["staff".to_owned()])
+    );
     let refused = provider.verify(&token, "5f2e").await.unwrap_err();
     assert!(refused.message.contains("nonce"), "{refused}");
     // A truncated token has no valid signature.
-    assert!(provider.verify(&token[..token.len() - 4], "5f2d").await.is_err());
-    let other = Provider::new(Settings { client_id: "other".to_owned(), ..settings }).unwrap();
+    assert!(
+        provider
+            .verify(&token[..token.len() - 4], "5f2d")
+            .await
+            .is_err()
+    );
+    let other = Provider::new(Settings {
+        client_id: "other".to_owned(),
+        ..settings
+    })
+    .unwrap();
     let refused = other.verify(&token, "5f2d").await.unwrap_err();
     assert!(refused.message.contains("another program"), "{refused}");
 }
@@ -56,7 +70,8 @@ impl Certified {
         // npm's packages are kept beside cargo's output; this program is in `release/deps/`.
         let program = env::current_exe().unwrap();
         let mut node = Command::new("node");
-        node.arg(format!("{FOLDER}/provider.mjs")).arg(program.ancestors().nth(2).unwrap());
+        node.arg(format!("{FOLDER}/provider.mjs"))
+            .arg(program.ancestors().nth(2).unwrap());
         let mut process = match node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn() {
             Ok(process) => process,
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -66,13 +81,20 @@ impl Certified {
             Err(error) => panic!("{error}"),
         };
         let mut issuer = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut issuer).unwrap();
+        BufReader::new(process.stdout.take().unwrap())
+            .read_line(&mut issuer)
+            .unwrap();
         if issuer.is_empty() {
             let ended = process.wait().unwrap();
-            eprintln!("SKIPPED: it needs `oidc-provider` of the npm registry, which can't be had ({ended})");
+            eprintln!(
+                "SKIPPED: it needs `oidc-provider` of the npm registry, which can't be had ({ended})"
+            );
             return None;
         }
-        Some(Self { process, issuer: issuer.trim().to_owned() })
+        Some(Self {
+            process,
+            issuer: issuer.trim().to_owned(),
+        })
     }
 
     /// The authorization code flow with PKCE, by a browser without a window.
@@ -82,9 +104,18 @@ impl Certified {
              &nonce={nonce}&code_challenge={CHALLENGE}&code_challenge_method=S256",
             self.issuer
         );
-        let browser = Command::new("node").arg(format!("{FOLDER}/browser.mjs")).arg(url).output().unwrap();
+        let browser = Command::new("node")
+            .arg(format!("{FOLDER}/browser.mjs"))
+            .arg(url)
+            .output()
+            .unwrap();
         let visited = String::from_utf8(browser.stdout).unwrap();
-        let code = visited.lines().last().unwrap().strip_prefix(&format!("{REDIRECT}?code=")).expect(&visited);
+        let code = visited
+            .lines()
+            .last()
+            .unwrap()
+            .strip_prefix(&format!("{REDIRECT}?code="))
+            .expect(&visited);
         let fields = [
             ("grant_type", "authorization_code"),
             ("client_id", "millgrid"),
@@ -93,11 +124,19 @@ impl Certified {
             ("code_verifier", VERIFIER),
         ];
         let service = Service::at(&self.issuer).unwrap();
-        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(fields)
+            .finish();
         let headers = [("content-type", "application/x-www-form-urlencoded")];
         let url = format!("{}/token", self.issuer);
-        let answer = service.send(&url, &headers, form.into(), millgrid_http::DEADLINE).await.unwrap();
-        answer.json::<Value>().unwrap()["id_token"].as_str().expect("there is an id token").to_owned()
+        let answer = service
+            .send(&url, &headers, form.into(), millgrid_http::DEADLINE)
+            .await
+            .unwrap();
+        answer.json::<Value>().unwrap()["id_token"]
+            .as_str()
+            .expect("there is an id token")
+            .to_owned()
     }
 }
 

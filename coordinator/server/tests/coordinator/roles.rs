@@ -6,7 +6,9 @@ use coordinator::auth::permissions::{METHODS, roles};
 use coordinator_core::roles_of;
 use prost::Message as _;
 use proto::v1::Role;
-use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
+use tonic::{
+    Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel,
+};
 use tonic_prost::ProstCodec;
 
 use crate::support::{Authority, Issued, Node, reason};
@@ -20,10 +22,18 @@ fn methods() -> BTreeSet<String> {
         tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
     ] {
-        for file in prost_types::FileDescriptorSet::decode(descriptors).unwrap().file {
+        for file in prost_types::FileDescriptorSet::decode(descriptors)
+            .unwrap()
+            .file
+        {
             for service in &file.service {
                 for method in &service.method {
-                    paths.insert(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
+                    paths.insert(format!(
+                        "/{}.{}/{}",
+                        file.package(),
+                        service.name(),
+                        method.name()
+                    ));
                 }
             }
         }
@@ -34,7 +44,10 @@ fn methods() -> BTreeSet<String> {
 #[test]
 fn every_method_has_roles_and_every_entry_a_method() {
     let served = methods();
-    assert!(served.len() > 30, "the descriptors were not read: {served:?}");
+    assert!(
+        served.len() > 30,
+        "the descriptors were not read: {served:?}"
+    );
     for path in &served {
         assert!(!roles(path).is_empty(), "nobody may call {path}");
     }
@@ -49,28 +62,51 @@ fn every_method_has_roles_and_every_entry_a_method() {
 /// Calls a method with an empty message, and returns the initial status.
 async fn call(channel: &Channel, path: &str) -> Result<(), Status> {
     let mut grpc = Grpc::new(channel.clone());
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    grpc.ready()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = ProstCodec::<(), ()>::default();
     let path: PathAndQuery = path.parse().unwrap();
-    grpc.server_streaming(Request::new(()), path, codec).await.map(|_| ())
+    grpc.server_streaming(Request::new(()), path, codec)
+        .await
+        .map(|_| ())
 }
 
 #[tokio::test]
 async fn each_wrong_role_is_refused_by_each_method_and_each_right_one_is_not() {
     let authority = Authority::new();
     let node = Node::new(&authority, "c1");
-    for (role, unit) in [(Role::Client, "client"), (Role::Worker, "worker"), (Role::Coordinator, "coordinator")] {
+    for (role, unit) in [
+        (Role::Client, "client"),
+        (Role::Worker, "worker"),
+        (Role::Coordinator, "coordinator"),
+    ] {
         let issued = authority.issue("millgrid", unit, "somebody");
-        let public = authority.connect(node.addresses.grpc.port(), Some(&issued)).await.unwrap();
-        let peers = authority.connect(node.addresses.peer.port(), Some(&issued)).await.unwrap();
+        let public = authority
+            .connect(node.addresses.grpc.port(), Some(&issued))
+            .await
+            .unwrap();
+        let peers = authority
+            .connect(node.addresses.peer.port(), Some(&issued))
+            .await
+            .unwrap();
         for path in &methods() {
             let allowed = roles(path);
             let internal = path.starts_with("/millgrid.internal.");
-            let (own, other) = if internal { (&peers, &public) } else { (&public, &peers) };
+            let (own, other) = if internal {
+                (&peers, &public)
+            } else {
+                (&public, &peers)
+            };
             let answer = call(own, path).await;
             if allowed.contains(&role) {
                 let code = answer.err().map_or(Code::Ok, |status| status.code());
-                let refused = [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented].contains(&code);
+                let refused = [
+                    Code::PermissionDenied,
+                    Code::Unauthenticated,
+                    Code::Unimplemented,
+                ]
+                .contains(&code);
                 assert!(!refused, "{path} is refused to {unit}: {code:?}");
                 assert_eq!(
                     call(other, path).await.unwrap_err().code(),
@@ -81,10 +117,16 @@ async fn each_wrong_role_is_refused_by_each_method_and_each_right_one_is_not() {
                 let status = answer.expect_err(path);
                 assert_eq!(status.code(), Code::PermissionDenied, "{path} by {unit}");
                 assert_eq!(reason(&status), "PERMISSION_DENIED");
-                assert_eq!(call(other, path).await.unwrap_err().code(), Code::PermissionDenied, "{path} by {unit}");
+                assert_eq!(
+                    call(other, path).await.unwrap_err().code(),
+                    Code::PermissionDenied,
+                    "{path} by {unit}"
+                );
             }
         }
-        let status = call(&public, "/millgrid.v1.JobService/DropEverything").await.unwrap_err();
+        let status = call(&public, "/millgrid.v1.JobService/DropEverything")
+            .await
+            .unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied);
     }
     node.stop();
@@ -101,17 +143,31 @@ async fn whoever_has_no_certificate_of_the_grid_reaches_no_method() {
     for path in &methods() {
         let status = call(&nobody, path).await.expect_err(path);
         let refused = status.code() == Code::Unauthenticated;
-        assert_eq!(refused, path != "/millgrid.v1.IdentityService/IssueCertificate", "{path}: {status}");
+        assert_eq!(
+            refused,
+            path != "/millgrid.v1.IdentityService/IssueCertificate",
+            "{path}: {status}"
+        );
     }
     for port in [public, peers] {
-        for issued in [None, Some(&stranger)].into_iter().filter(|issued| port == peers || issued.is_some()) {
+        for issued in [None, Some(&stranger)]
+            .into_iter()
+            .filter(|issued| port == peers || issued.is_some())
+        {
             // The handshake is refused; when that is noticed hangs on TLS 1.3's order of messages.
             if let Ok(channel) = authority.connect(port, issued).await {
                 for path in &methods() {
                     // The error varies, but always comes from the transport, never from a handler or the table.
                     let status = call(&channel, path).await.expect_err(path);
-                    let answered = [Code::PermissionDenied, Code::Unimplemented, Code::InvalidArgument];
-                    assert!(reason(&status).is_empty() && !answered.contains(&status.code()), "{path}: {status}");
+                    let answered = [
+                        Code::PermissionDenied,
+                        Code::Unimplemented,
+                        Code::InvalidArgument,
+                    ];
+                    assert!(
+                        reason(&status).is_empty() && !answered.contains(&status.code()),
+                        "{path}: {status}"
+                    );
                 }
             }
         }
@@ -144,17 +200,43 @@ async fn a_renewer_makes_its_own_coordinator_alone_and_an_issuer_makes_none() {
     // The first authority of each chain signs.
     for (case, chain, unit, name, expected) in [
         ("its own", &[&renewer][..], "coordinator", "c2", true),
-        ("another coordinator", &[&renewer], "coordinator", "c3", false),
+        (
+            "another coordinator",
+            &[&renewer],
+            "coordinator",
+            "c3",
+            false,
+        ),
         ("an admin", &[&renewer], "client", "c2", false),
         ("by an issuer", &[&issuer], "coordinator", "c2", false),
-        ("beside a true renewer", &[&issuer, &renewer], "coordinator", "c2", false),
-        ("by a renewer below an issuer", &[&forged, &issuer], "coordinator", "c2", false),
+        (
+            "beside a true renewer",
+            &[&issuer, &renewer],
+            "coordinator",
+            "c2",
+            false,
+        ),
+        (
+            "by a renewer below an issuer",
+            &[&forged, &issuer],
+            "coordinator",
+            "c2",
+            false,
+        ),
     ] {
         let mut issued = chain[0].issue("millgrid", unit, name);
-        issued.certificate.extend(chain.iter().map(|authority| &*authority.pem));
-        let accepted = match root.connect(node.addresses.peer.port(), Some(&issued)).await {
+        issued
+            .certificate
+            .extend(chain.iter().map(|authority| &*authority.pem));
+        let accepted = match root
+            .connect(node.addresses.peer.port(), Some(&issued))
+            .await
+        {
             Ok(peers) => {
-                let code = call(&peers, "/millgrid.v1.ClusterService/GetMember").await.unwrap_err().code();
+                let code = call(&peers, "/millgrid.v1.ClusterService/GetMember")
+                    .await
+                    .unwrap_err()
+                    .code();
                 // This port doesn't serve the method, which only a known caller is told.
                 code == Code::Unimplemented
             }

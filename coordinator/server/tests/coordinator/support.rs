@@ -13,9 +13,12 @@ use coordinator::{
     config::Config,
     exit::{Ending, Exit},
 };
-use proto::v1::{self, BootstrapRequest, GetMemberRequest, cluster_service_client::ClusterServiceClient};
+use proto::v1::{
+    self, BootstrapRequest, GetMemberRequest, cluster_service_client::ClusterServiceClient,
+};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair,
 };
 use rustls::{
     ClientConfig, RootCertStore,
@@ -53,16 +56,27 @@ impl Authority {
         params.distinguished_name = name("millgrid", "authority", "test");
         let pem = params.self_signed(&key).unwrap().pem();
         std::fs::write(folder.path().join("ca.pem"), &pem).unwrap();
-        Authority { folder, issuer: Issuer::new(params, key), pem }
+        Authority {
+            folder,
+            issuer: Issuer::new(params, key),
+            pem,
+        }
     }
 
     pub fn issue(&self, organization: &str, unit: &str, common: &str) -> Issued {
         let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+        let mut params =
+            CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
         params.distinguished_name = name(organization, unit, common);
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ClientAuth,
+            ExtendedKeyUsagePurpose::ServerAuth,
+        ];
         let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
-        Issued { certificate, key: key.serialize_pem() }
+        Issued {
+            certificate,
+            key: key.serialize_pem(),
+        }
     }
 
     /// An intermediate authority with this subject; its certificate is to be shown behind those that it signs.
@@ -72,22 +86,35 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.distinguished_name = name("millgrid", unit, common);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
-        Authority { folder: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key), pem }
+        Authority {
+            folder: tempfile::tempdir().unwrap(),
+            issuer: Issuer::new(params, key),
+            pem,
+        }
     }
 
     /// A connection with the certificate `issued`, or an anonymous one.
-    pub async fn connect(&self, port: u16, issued: Option<&Issued>) -> Result<Channel, tonic::transport::Error> {
+    pub async fn connect(
+        &self,
+        port: u16,
+        issued: Option<&Issued>,
+    ) -> Result<Channel, tonic::transport::Error> {
         let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.pem));
         if let Some(issued) = issued {
             tls = tls.identity(Identity::from_pem(&issued.certificate, &issued.key));
         }
-        Endpoint::from_shared(format!("https://127.0.0.1:{port}"))?.tls_config(tls)?.connect().await
+        Endpoint::from_shared(format!("https://127.0.0.1:{port}"))?
+            .tls_config(tls)?
+            .connect()
+            .await
     }
 
     /// A connection as the client `alice`.
     pub async fn client(&self, node: &Node) -> Channel {
         let alice = self.issue("millgrid", "client", "alice");
-        self.connect(node.addresses.grpc.port(), Some(&alice)).await.unwrap()
+        self.connect(node.addresses.grpc.port(), Some(&alice))
+            .await
+            .unwrap()
     }
 
     fn write(&self, name: &str) {
@@ -147,7 +174,9 @@ impl Node {
                     config.address = format!("https://{}", addresses.grpc);
                     config.peer_address = addresses.peer.to_string();
                     let member =
-                        Member::open(config.clone(), tls, ending.clone(), peers.handle().clone()).await.unwrap();
+                        Member::open(config.clone(), tls, ending.clone(), peers.handle().clone())
+                            .await
+                            .unwrap();
                     coordinator::api::services::serve(listeners, &member, &ending).unwrap();
                     (addresses, member)
                 })
@@ -155,12 +184,26 @@ impl Node {
             running.join().unwrap()
         });
         let (addresses, member) = started;
-        Node { config, addresses, member, ending, runtime, peers }
+        Node {
+            config,
+            addresses,
+            member,
+            ending,
+            runtime,
+            peers,
+        }
     }
 
     /// Stops the coordinator, and returns its configuration for a restart.
     pub fn stop(self) -> Config {
-        let Node { config, member, runtime, peers, ending, .. } = self;
+        let Node {
+            config,
+            member,
+            runtime,
+            peers,
+            ending,
+            ..
+        } = self;
         assert_eq!(ending.decided(), None, "{} has failed", config.name);
         std::thread::spawn(move || {
             if let Ok(running) = member.running() {
@@ -179,7 +222,13 @@ impl Node {
     /// Waits until the coordinator ends by itself; returns its exit status and configuration.
     pub async fn ended(self) -> (Exit, Config) {
         let exit = self.ending.wait().await;
-        let Node { config, member, runtime, peers, .. } = self;
+        let Node {
+            config,
+            member,
+            runtime,
+            peers,
+            ..
+        } = self;
         drop(member);
         runtime.shutdown_background();
         peers.shutdown_background();
@@ -187,7 +236,9 @@ impl Node {
     }
 
     pub fn leads(&self) -> bool {
-        self.member.running().is_ok_and(|running| running.figures().leading == 1)
+        self.member
+            .running()
+            .is_ok_and(|running| running.figures().leading == 1)
     }
 
     pub fn snapshots(&self) -> usize {
@@ -197,16 +248,26 @@ impl Node {
 
 /// A port that was given back a moment ago may still be closing.
 async fn eventually_bound(config: &Config) -> Listeners {
-    eventually("the ports are free", || async { Listeners::bind(config).await.ok() }).await
+    eventually("the ports are free", || async {
+        Listeners::bind(config).await.ok()
+    })
+    .await
 }
 
 /// Three coordinators of one cluster.
 pub async fn three(authority: &Authority) -> Vec<Node> {
-    let nodes: Vec<Node> = ["c1", "c2", "c3"].iter().map(|name| Node::new(authority, name)).collect();
+    let nodes: Vec<Node> = ["c1", "c2", "c3"]
+        .iter()
+        .map(|name| Node::new(authority, name))
+        .collect();
     let request = record(authority, &nodes).await;
     for node in &nodes {
         let mut client = ClusterServiceClient::new(authority.client(node).await);
-        let member = client.bootstrap(request.clone()).await.unwrap().into_inner();
+        let member = client
+            .bootstrap(request.clone())
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(member.cluster_id, "test");
     }
     nodes
@@ -217,18 +278,34 @@ pub async fn record(authority: &Authority, nodes: &[Node]) -> BootstrapRequest {
     let mut members = Vec::new();
     for node in nodes {
         let mut client = ClusterServiceClient::new(authority.client(node).await);
-        members.push(client.get_member(GetMemberRequest {}).await.unwrap().into_inner());
+        members.push(
+            client
+                .get_member(GetMemberRequest {})
+                .await
+                .unwrap()
+                .into_inner(),
+        );
     }
-    BootstrapRequest { cluster_id: "test".to_owned(), members, single: nodes.len() == 1 }
+    BootstrapRequest {
+        cluster_id: "test".to_owned(),
+        members,
+        single: nodes.len() == 1,
+    }
 }
 
 /// Waits for a leader, and returns its position in `nodes`.
 pub async fn leader(nodes: &[Node]) -> usize {
-    eventually("somebody leads", || async { nodes.iter().position(Node::leads) }).await
+    eventually("somebody leads", || async {
+        nodes.iter().position(Node::leads)
+    })
+    .await
 }
 
 /// Asks until there is an answer.
-pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
+pub async fn eventually<T, F: Future<Output = Option<T>>>(
+    what: &str,
+    mut ask: impl FnMut() -> F,
+) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         if let Some(answer) = ask().await {
@@ -241,7 +318,10 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: i
 
 /// The stable reason of a refusal.
 pub fn reason(status: &Status) -> String {
-    status.get_details_error_info().map(|info| info.reason).unwrap_or_default()
+    status
+        .get_details_error_info()
+        .map(|info| info.reason)
+        .unwrap_or_default()
 }
 
 /// A submit of one task of `true`.
@@ -260,16 +340,22 @@ pub fn submit(request_id: &str) -> v1::SubmitJobRequest {
 pub async fn secured(authority: &Authority, port: u16) -> TlsStream<TcpStream> {
     let issued = authority.issue("millgrid", "client", "alice");
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(authority.folder.path().join("ca.pem")).unwrap()).unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(
-            vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()],
-            PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap(),
-        )
+    roots
+        .add(CertificateDer::from_pem_file(authority.folder.path().join("ca.pem")).unwrap())
         .unwrap();
+    let config =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(
+                vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()],
+                PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap(),
+            )
+            .unwrap();
     let plain = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("localhost").unwrap(), plain).await.unwrap()
+    TlsConnector::from(Arc::new(config))
+        .connect(ServerName::try_from("localhost").unwrap(), plain)
+        .await
+        .unwrap()
 }

@@ -12,7 +12,12 @@ impl ClusterService for Fake {
     async fn get_member(&self, _: Request<GetMemberRequest>) -> Result<Response<Member>, Status> {
         let members = vec![Member::default(); 3];
         let version = "0.0.1".to_owned();
-        Ok(Response::new(Member { cluster_id: self.cluster_id.to_owned(), members, version, ..Member::default() }))
+        Ok(Response::new(Member {
+            cluster_id: self.cluster_id.to_owned(),
+            members,
+            version,
+            ..Member::default()
+        }))
     }
 
     type ReadAuditStream = tokio_stream::Empty<Result<ReadAuditResponse, Status>>;

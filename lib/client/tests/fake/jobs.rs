@@ -31,23 +31,41 @@ impl JobService for Fake {
     type StreamJobsStream = Messages<StreamJobsResponse>;
 
     async fn submit_job(&self, request: Request<SubmitJobRequest>) -> Answer<Job> {
-        FakeState::answer(&self.mind, &request.into_inner().request_id).await.map(Response::new)
+        FakeState::answer(&self.mind, &request.into_inner().request_id)
+            .await
+            .map(Response::new)
     }
 
     async fn get_history(&self, _: Request<GetHistoryRequest>) -> Answer<History> {
         let rules = self.mind.lock().unwrap().rules;
-        let rules_version = rules.ok_or_else(|| Status::invalid_argument("the test expects no such call"))?;
-        Ok(Response::new(History { rules_version, ..History::default() }))
+        let rules_version =
+            rules.ok_or_else(|| Status::invalid_argument("the test expects no such call"))?;
+        Ok(Response::new(History {
+            rules_version,
+            ..History::default()
+        }))
     }
 
     /// Two messages, and for a watch of tasks a part of the third; then the stream breaks or ends.
-    async fn watch_jobs(&self, request: Request<WatchJobsRequest>) -> Answer<Self::WatchJobsStream> {
+    async fn watch_jobs(
+        &self,
+        request: Request<WatchJobsRequest>,
+    ) -> Answer<Self::WatchJobsStream> {
         let behind: u64 = request.get_ref().resume_token.parse().unwrap_or(0);
         let mut items: Vec<_> = (behind + 1..=behind + 2)
-            .map(|index| Ok(WatchJobsResponse { index, resume_token: index.to_string(), ..Default::default() }))
+            .map(|index| {
+                Ok(WatchJobsResponse {
+                    index,
+                    resume_token: index.to_string(),
+                    ..Default::default()
+                })
+            })
             .collect();
         if request.get_ref().tasks {
-            items.push(Ok(WatchJobsResponse { index: behind + 3, ..Default::default() }));
+            items.push(Ok(WatchJobsResponse {
+                index: behind + 3,
+                ..Default::default()
+            }));
         }
         if behind.is_multiple_of(4) {
             items.push(Err(Status::unavailable("the leader changed")));
@@ -60,10 +78,16 @@ impl JobService for Fake {
         let request = request.into_inner();
         // The latest attempt is the second, but only once the first was read to its end.
         let latest = 1 + u32::from(self.mind.lock().unwrap().first_attempt_is_read);
-        let attempt = if request.attempt == 0 { latest } else { request.attempt };
+        let attempt = if request.attempt == 0 {
+            latest
+        } else {
+            request.attempt
+        };
         let mut items = Vec::new();
-        let streams =
-            [(LogStream::Stdout, "out", request.stdout_offset), (LogStream::Stderr, "err", request.stderr_offset)];
+        let streams = [
+            (LogStream::Stdout, "out", request.stdout_offset),
+            (LogStream::Stderr, "err", request.stderr_offset),
+        ];
         for (stream, name, from) in streams {
             let text = log(name, attempt);
             let mut at = (from as usize).saturating_sub(1);
@@ -71,7 +95,14 @@ impl JobService for Fake {
                 let end = text.len().min(at + 3);
                 let data = text.as_bytes()[at..end].to_vec().into();
                 let (stream, offset, end_of_log) = (stream.into(), at as u64, end == text.len());
-                items.push(ReadLogsResponse { stream, attempt, offset, data, end: end_of_log, ..Default::default() });
+                items.push(ReadLogsResponse {
+                    stream,
+                    attempt,
+                    offset,
+                    data,
+                    end: end_of_log,
+                    ..Default::default()
+                });
                 at = end;
             }
         }

@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use proto::v1::{cluster_service_server::ClusterServiceServer, job_service_server::JobServiceServer, *};
+use proto::v1::{
+    cluster_service_server::ClusterServiceServer, job_service_server::JobServiceServer, *,
+};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tokio::{sync::oneshot, task::JoinHandle};
 use tokio_stream::wrappers::TcpListenerStream;
@@ -55,10 +57,15 @@ impl Authority {
     pub fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "test authority");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "test authority");
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
-        Self { issuer: Issuer::new(params, key), pem }
+        Self {
+            issuer: Issuer::new(params, key),
+            pem,
+        }
     }
 
     pub fn ca(&self) -> Vec<u8> {
@@ -117,10 +124,14 @@ impl Coordinator {
         let service = JobServiceServer::new(jobs::Fake { mind: mind.clone() });
         let (stop, stopped) = oneshot::channel::<()>();
         let cluster = ClusterServiceServer::new(cluster::Fake { cluster_id });
-        let both = service_fn(move |request: http::Request<Body>| match request.uri().path() {
-            path if path.starts_with("/millgrid.v1.ClusterService/") => cluster.clone().call(request),
-            _ => service.clone().call(request),
-        });
+        let both = service_fn(
+            move |request: http::Request<Body>| match request.uri().path() {
+                path if path.starts_with("/millgrid.v1.ClusterService/") => {
+                    cluster.clone().call(request)
+                }
+                _ => service.clone().call(request),
+            },
+        );
         let serving = Server::builder().tls_config(tls).unwrap();
         let server = tokio::spawn(async move {
             let serving = serving.serve_with_incoming(both, TcpListenerStream::new(listener));
@@ -129,7 +140,12 @@ impl Coordinator {
                 _ = stopped => {}
             }
         });
-        Self { port, mind, stop: Some(stop), server: Some(server) }
+        Self {
+            port,
+            mind,
+            stop: Some(stop),
+            server: Some(server),
+        }
     }
 
     pub fn url(&self) -> String {
@@ -166,7 +182,10 @@ impl FakeState {
             mind.next.pop_front()
         };
         match next {
-            None => Ok(Job { id: 1, ..Job::default() }),
+            None => Ok(Job {
+                id: 1,
+                ..Job::default()
+            }),
             Some(NextAnswer::Unavailable) => Err(Status::unavailable("no leader")),
             Some(NextAnswer::Aborted) => Err(Status::aborted("the leader changed")),
             Some(NextAnswer::Silence) => {
@@ -175,10 +194,15 @@ impl FakeState {
             }
             Some(NextAnswer::Refuse) => {
                 let metadata = [("hint", "choose another"), ("field", "spec.name")];
-                let metadata: HashMap<String, String> =
-                    metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+                let metadata: HashMap<String, String> = metadata
+                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                    .into();
                 let details = ErrorDetails::with_error_info("BAD_NAME", "millgrid", metadata);
-                Err(Status::with_error_details(Code::InvalidArgument, "the name is bad", details))
+                Err(Status::with_error_details(
+                    Code::InvalidArgument,
+                    "the name is bad",
+                    details,
+                ))
             }
         }
     }

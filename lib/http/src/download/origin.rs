@@ -13,7 +13,10 @@ impl Origin {
     /// Parses an origin; `None` if the text has another form.
     pub fn parse(text: &str) -> Option<Self> {
         let url = crate::parse(text.strip_suffix(":*").unwrap_or(text))?;
-        (url.path() == "/" && url.query().is_none()).then(|| Self { url, any_port: text.ends_with(":*") })
+        (url.path() == "/" && url.query().is_none()).then(|| Self {
+            url,
+            any_port: text.ends_with(":*"),
+        })
     }
 
     /// Whether a URL has this scheme, host and port.

@@ -55,7 +55,10 @@ impl PostError {
             // TLS names the host if the certificate is for another one.
             DownloadError::Network(error) => {
                 let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-                Self::Network(io::Error::new(error.kind(), error.to_string().replace(host, "HOST")))
+                Self::Network(io::Error::new(
+                    error.kind(),
+                    error.to_string().replace(host, "HOST"),
+                ))
             }
             _ => Self::Address,
         }
@@ -64,21 +67,37 @@ impl PostError {
 
 impl Downloader {
     /// Posts a JSON document, and waits up to `limit` for a status of 2xx.
-    pub async fn post_json(&self, url: &str, body: Bytes, limit: Duration) -> Result<(), PostError> {
+    pub async fn post_json(
+        &self,
+        url: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<(), PostError> {
         let url = crate::parse(url).ok_or(PostError::Address)?;
-        let response = timeout(limit, self.post(&url, body)).await.map_err(|_| PostError::Timeout(limit))?;
+        let response = timeout(limit, self.post(&url, body))
+            .await
+            .map_err(|_| PostError::Timeout(limit))?;
         let response = response.map_err(|error| PostError::without_host(error, &url))?;
         let status = response.status();
         if status.is_success() {
             return Ok(());
         }
-        let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-        Err(PostError::Status { status, retry_after: seconds.map(Duration::from_secs) })
+        let seconds = response
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
+        Err(PostError::Status {
+            status,
+            retry_after: seconds.map(Duration::from_secs),
+        })
     }
 
     async fn post(&self, url: &Url, body: Bytes) -> Result<Response, DownloadError> {
         let client = self.routes.client(url).await?;
-        let request = client.post(url.clone()).header(CONTENT_TYPE, crate::JSON).body(body);
+        let request = client
+            .post(url.clone())
+            .header(CONTENT_TYPE, crate::JSON)
+            .body(body);
         self.routes.execute(&client, request.build()?).await
     }
 }

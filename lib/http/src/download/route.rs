@@ -31,7 +31,9 @@ pub struct Proxy(reqwest::Proxy);
 impl Proxy {
     /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`, or the same with `https`.
     pub fn parse(text: &str) -> Option<Self> {
-        let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.path() == "/")?;
+        let url = Url::parse(text)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https") && url.path() == "/")?;
         reqwest::Proxy::all(url).ok().map(Self)
     }
 }
@@ -75,7 +77,13 @@ impl Default for Routes {
 
 impl Routes {
     pub fn new(private: Vec<Origin>, proxy: Option<Proxy>) -> Self {
-        Self { private, proxy, is_public, load_tls: transport::native_tls, clients: Mutex::default() }
+        Self {
+            private,
+            proxy,
+            is_public,
+            load_tls: transport::native_tls,
+            clients: Mutex::default(),
+        }
     }
 
     pub fn is_private(&self, url: &Url) -> bool {
@@ -88,28 +96,39 @@ impl Routes {
         if !is_private && !has_tls(url) {
             return Err(DownloadError::Address);
         }
-        let Clients { public, private, proxied } = self.clients(url)?;
+        let Clients {
+            public,
+            private,
+            proxied,
+        } = self.clients(url)?;
         let is_inward = match (address_of(url), url.domain()) {
             (Some(address), _) => !(self.is_public)(address),
             // The proxy chooses the address, so all must be public. Where only the proxy can resolve names, it decides.
-            (None, Some(name)) if proxied.is_some() => {
-                lookup_host((name, 0)).await.is_ok_and(|mut all| all.any(|one| !(self.is_public)(one.ip())))
-            }
+            (None, Some(name)) if proxied.is_some() => lookup_host((name, 0))
+                .await
+                .is_ok_and(|mut all| all.any(|one| !(self.is_public)(one.ip()))),
             (None, _) => false,
         };
         match proxied {
-            _ if is_inward && !is_private => {
-                Err(DownloadError::NotPublic(url.host_str().unwrap_or_default().to_owned()))
-            }
+            _ if is_inward && !is_private => Err(DownloadError::NotPublic(
+                url.host_str().unwrap_or_default().to_owned(),
+            )),
             Some(proxied) if !is_inward => Ok(proxied),
             _ => Ok(if is_private { private } else { public }),
         }
     }
 
     /// Sends a request. After a TLS failure the certificate authorities are read again, so that a new one needs no restart.
-    pub async fn execute(&self, client: &Client, request: Request) -> Result<Response, DownloadError> {
-        let response = transport::execute(client, request).await.map_err(DownloadError::from);
-        if matches!(&response, Err(DownloadError::Network(error)) if error.kind() == io::ErrorKind::InvalidData) {
+    pub async fn execute(
+        &self,
+        client: &Client,
+        request: Request,
+    ) -> Result<Response, DownloadError> {
+        let response = transport::execute(client, request)
+            .await
+            .map_err(DownloadError::from);
+        if matches!(&response, Err(DownloadError::Network(error)) if error.kind() == io::ErrorKind::InvalidData)
+        {
             *self.cached() = None;
         }
         response
@@ -128,11 +147,18 @@ impl Routes {
     }
 
     fn build(&self, tls: &ClientConfig) -> Clients {
-        let builder = || -> ClientBuilder { transport::builder(tls).no_proxy().connect_timeout(CONNECT_TIMEOUT) };
+        let builder = || -> ClientBuilder {
+            transport::builder(tls)
+                .no_proxy()
+                .connect_timeout(CONNECT_TIMEOUT)
+        };
         Clients {
             public: transport::build(builder().dns_resolver(PublicResolver(self.is_public))),
             private: transport::build(builder()),
-            proxied: self.proxy.clone().map(|Proxy(proxy)| transport::build(builder().proxy(proxy))),
+            proxied: self
+                .proxy
+                .clone()
+                .map(|Proxy(proxy)| transport::build(builder().proxy(proxy))),
         }
     }
 
@@ -148,8 +174,10 @@ impl Resolve for PublicResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let (is_public, host) = (self.0, name.as_str().to_owned());
         Box::pin(async move {
-            let public: Vec<SocketAddr> =
-                lookup_host((host.as_str(), 0)).await?.filter(|address| is_public(address.ip())).collect();
+            let public: Vec<SocketAddr> = lookup_host((host.as_str(), 0))
+                .await?
+                .filter(|address| is_public(address.ip()))
+                .collect();
             if public.is_empty() {
                 return Err(PrivateAddressError(host).into());
             }

@@ -3,7 +3,9 @@
 
 use std::{net::IpAddr, sync::LazyLock};
 
-use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring, pki_types::PrivatePkcs8KeyDer};
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig, crypto::ring, pki_types::PrivatePkcs8KeyDer,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
@@ -12,8 +14,9 @@ use tokio::{
 
 use super::{route::is_public, *};
 
-static IDENTITY: LazyLock<rcgen::CertifiedKey<rcgen::KeyPair>> =
-    LazyLock::new(|| rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap());
+static IDENTITY: LazyLock<rcgen::CertifiedKey<rcgen::KeyPair>> = LazyLock::new(|| {
+    rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap()
+});
 
 /// The response to the server's request of this number, counted from 0.
 fn answer(request: &str, number: u32) -> &'static str {
@@ -21,11 +24,17 @@ fn answer(request: &str, number: u32) -> &'static str {
         "/a/file" => "200 OK\r\ncontent-length: 6\r\n\r\nabcdef",
         "/moved" => "302 Found\r\nlocation: /a/near\r\n\r\n",
         "/a/near" => "302 Found\r\nlocation: file\r\n\r\n",
-        "/breaks" if request.contains("bytes=3-") => "206 Partial\r\ncontent-range: bytes 3-5/6\r\n\r\ndef",
+        "/breaks" if request.contains("bytes=3-") => {
+            "206 Partial\r\ncontent-range: bytes 3-5/6\r\n\r\ndef"
+        }
         "/breaks" | "/knows-no-ranges" => "200 OK\r\ncontent-length: 6\r\n\r\nabc",
-        "/busy" | "/replaced" if number == 0 => "200 OK\r\netag: \"1\"\r\ncontent-length: 6\r\n\r\nabc",
+        "/busy" | "/replaced" if number == 0 => {
+            "200 OK\r\netag: \"1\"\r\ncontent-length: 6\r\n\r\nabc"
+        }
         "/busy" if number == 1 => "503 Unavailable\r\n\r\n",
-        "/replaced" if request.contains("if-range: \"1\"") => "200 OK\r\ncontent-length: 6\r\n\r\nABCdef",
+        "/replaced" if request.contains("if-range: \"1\"") => {
+            "200 OK\r\ncontent-length: 6\r\n\r\nABCdef"
+        }
         "/busy" | "/replaced" => "206 Partial\r\ncontent-range: bytes 3-5/6\r\n\r\ndef",
         "/crumbs" => match number {
             0 => "200 OK\r\ncontent-length: 6\r\n\r\na",
@@ -66,9 +75,15 @@ async fn start_server() -> u16 {
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         for number in 0.. {
-            let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let mut stream = acceptor
+                .accept(listener.accept().await.unwrap().0)
+                .await
+                .unwrap();
             let request = head_of(&mut stream).await;
-            stream.write_all(format!("HTTP/1.1 {}", answer(&request, number)).as_bytes()).await.unwrap();
+            stream
+                .write_all(format!("HTTP/1.1 {}", answer(&request, number)).as_bytes())
+                .await
+                .unwrap();
             let _ = stream.shutdown().await;
         }
     });
@@ -77,14 +92,24 @@ async fn start_server() -> u16 {
 
 fn trusting_the_server() -> io::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    roots.add(IDENTITY.cert.der().clone()).map_err(io::Error::other)?;
+    roots
+        .add(IDENTITY.cert.der().clone())
+        .map_err(io::Error::other)?;
     Ok(transport::tls_with(roots))
 }
 
-async fn fetch(mut routes: Routes, url: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, DownloadError> {
+async fn fetch(
+    mut routes: Routes,
+    url: &str,
+    is_public: fn(IpAddr) -> bool,
+) -> Result<Vec<u8>, DownloadError> {
     routes.is_public = is_public;
     routes.load_tls = trusting_the_server;
-    let mut download = Downloader { routes: Arc::new(routes) }.get(url, 10, Options::default()).await?;
+    let mut download = Downloader {
+        routes: Arc::new(routes),
+    }
+    .get(url, 10, Options::default())
+    .await?;
     let mut content = Vec::new();
     while let Some(bytes) = download.more().await? {
         content.extend(bytes);
@@ -93,7 +118,12 @@ async fn fetch(mut routes: Routes, url: &str, is_public: fn(IpAddr) -> bool) -> 
 }
 
 async fn get(path: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, DownloadError> {
-    fetch(Routes::default(), &format!("https://localhost:{}{path}", start_server().await), is_public).await
+    fetch(
+        Routes::default(),
+        &format!("https://localhost:{}{path}", start_server().await),
+        is_public,
+    )
+    .await
 }
 
 fn the_server(address: IpAddr) -> bool {
@@ -106,7 +136,10 @@ async fn a_file_arrives_through_redirects_and_breaks() {
         assert_eq!(get(path, the_server).await.unwrap(), b"abcdef", "{path}");
     }
     for path in ["/knows-no-ranges", "/replaced"] {
-        assert!(get(path, the_server).await.unwrap_err().may_pass(), "{path}");
+        assert!(
+            get(path, the_server).await.unwrap_err().may_pass(),
+            "{path}"
+        );
     }
 }
 
@@ -122,9 +155,15 @@ async fn a_server_leads_neither_inward_nor_on_for_ever() {
     ];
     for (path, word) in cases {
         let failure = get(path, the_server).await.unwrap_err();
-        assert!(!failure.may_pass() && failure.to_string().contains(word), "{path}: {failure}");
+        assert!(
+            !failure.may_pass() && failure.to_string().contains(word),
+            "{path}: {failure}"
+        );
     }
-    assert!(matches!(get("/a/file", is_public).await, Err(DownloadError::NotPublic(_))));
+    assert!(matches!(
+        get("/a/file", is_public).await,
+        Err(DownloadError::NotPublic(_))
+    ));
 }
 
 #[tokio::test]
@@ -135,12 +174,18 @@ async fn a_post_follows_no_redirect_and_its_errors_hide_the_url() {
         routes.is_public = is_public;
         routes.load_tls = trusting_the_server;
         let url = format!("{scheme}://localhost:{port}{path}");
-        Downloader { routes: Arc::new(routes) }.post_json(&url, Bytes::new(), READ_TIMEOUT).await
+        Downloader {
+            routes: Arc::new(routes),
+        }
+        .post_json(&url, Bytes::new(), READ_TIMEOUT)
+        .await
     };
     post("https", "/a/file", the_server).await.unwrap();
     let limited = post("https", "/limited", the_server).await.unwrap_err();
     assert!(limited.is_transient());
-    assert!(matches!(limited, PostError::Status { retry_after: Some(pause), .. } if pause.as_secs() == 7));
+    assert!(
+        matches!(limited, PostError::Status { retry_after: Some(pause), .. } if pause.as_secs() == 7)
+    );
     for (result, word) in [
         (post("https", "/moved", the_server).await, "302"),
         (post("http", "/a/file", the_server).await, "https://"),
@@ -148,13 +193,19 @@ async fn a_post_follows_no_redirect_and_its_errors_hide_the_url() {
     ] {
         let error = result.unwrap_err();
         let text = error.to_string();
-        assert!(!error.is_transient() && text.contains(word) && !text.contains("localhost"), "{text}");
+        assert!(
+            !error.is_transient() && text.contains(word) && !text.contains("localhost"),
+            "{text}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_proxy_is_asked_for_public_servers_only() {
-    let (port, listener) = (start_server().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (port, listener) = (
+        start_server().await,
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let proxy = Proxy::parse(&format!("http://{}", listener.local_addr().unwrap()));
     let (sender, mut tunnels) = mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -166,27 +217,53 @@ async fn a_proxy_is_asked_for_public_servers_only() {
             tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         }
     });
-    let (by_address, by_name) = (format!("https://127.0.0.1:{port}"), format!("https://localhost:{port}"));
+    let (by_address, by_name) = (
+        format!("https://127.0.0.1:{port}"),
+        format!("https://localhost:{port}"),
+    );
     let routes = |private| Routes::new(private, proxy.clone());
 
-    let redirected = fetch(routes(Vec::new()), &format!("{by_address}/inward"), the_server).await;
+    let redirected = fetch(
+        routes(Vec::new()),
+        &format!("{by_address}/inward"),
+        the_server,
+    )
+    .await;
     assert!(matches!(redirected, Err(DownloadError::NotPublic(_))));
-    assert!(tunnels.try_recv().unwrap().starts_with(&format!("CONNECT 127.0.0.1:{port} ")));
+    assert!(
+        tunnels
+            .try_recv()
+            .unwrap()
+            .starts_with(&format!("CONNECT 127.0.0.1:{port} "))
+    );
     for server in [by_address, by_name] {
         let url = format!("{server}/a/file");
-        assert!(matches!(fetch(routes(Vec::new()), &url, is_public).await, Err(DownloadError::NotPublic(_))), "{url}");
+        assert!(
+            matches!(
+                fetch(routes(Vec::new()), &url, is_public).await,
+                Err(DownloadError::NotPublic(_))
+            ),
+            "{url}"
+        );
         let listed = routes(vec![Origin::parse(&server).unwrap()]);
         assert_eq!(fetch(listed, &url, is_public).await.unwrap(), b"abcdef");
     }
     assert!(tunnels.try_recv().is_err());
-    assert!(Proxy::parse("proxy:3128").or(Proxy::parse("socks5://proxy")).is_none());
+    assert!(
+        Proxy::parse("proxy:3128")
+            .or(Proxy::parse("socks5://proxy"))
+            .is_none()
+    );
 }
 
 #[test]
 fn no_form_of_an_inner_address_is_public() {
     let inner = "0.0.0.0 127.9.9.9 10.0.0.1 172.31.0.1 192.168.1.1 169.254.169.254 100.100.100.200 255.255.255.255 \
         :: ::1 fd00:ec2::254 fe80::1 ::ffff:127.0.0.1 64:ff9b::a9fe:a9fe 2002:7f00:1:: 2001::1";
-    for (addresses, expected) in [(inner, false), ("1.1.1.1 172.32.0.1 2001:4860::1 2a00::1", true)] {
+    for (addresses, expected) in [
+        (inner, false),
+        ("1.1.1.1 172.32.0.1 2001:4860::1 2a00::1", true),
+    ] {
         for address in addresses.split(' ') {
             assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
         }
@@ -196,9 +273,20 @@ fn no_form_of_an_inner_address_is_public() {
 #[test]
 fn an_origin_covers_one_server() {
     let covers = |origin, url| Origin::parse(origin).unwrap().covers(url);
-    assert!(covers("https://lab", "https://LAB:443/v2") && covers("http://lab:*", "http://lab:5000/v2"));
-    for url in ["http://lab/", "https://lab:444/", "https://lab.example/", "https://lab@other/"] {
+    assert!(
+        covers("https://lab", "https://LAB:443/v2") && covers("http://lab:*", "http://lab:5000/v2")
+    );
+    for url in [
+        "http://lab/",
+        "https://lab:444/",
+        "https://lab.example/",
+        "https://lab@other/",
+    ] {
         assert!(!covers("https://lab", url), "{url}");
     }
-    assert!(Origin::parse("lab:5000").or(Origin::parse("https://lab/team")).is_none());
+    assert!(
+        Origin::parse("lab:5000")
+            .or(Origin::parse("https://lab/team"))
+            .is_none()
+    );
 }

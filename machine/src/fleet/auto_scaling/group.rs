@@ -22,19 +22,38 @@ pub struct Group {
 
 impl Group {
     pub fn new(config: SdkConfig, name: String) -> Self {
-        Self { client: Client::new(&config), config, name }
+        Self {
+            client: Client::new(&config),
+            config,
+            name,
+        }
     }
 
     /// The group's description; `None` if there is no such group.
     pub async fn describe(&self) -> Result<Option<AutoScalingGroup>, AwsError> {
-        let answer = self.client.describe_auto_scaling_groups().auto_scaling_group_names(&self.name).send().await;
-        let answer = answer.map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingGroups", &error))?;
-        Ok(answer.auto_scaling_groups.unwrap_or_default().into_iter().next())
+        let answer = self
+            .client
+            .describe_auto_scaling_groups()
+            .auto_scaling_group_names(&self.name)
+            .send()
+            .await;
+        let answer = answer
+            .map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingGroups", &error))?;
+        Ok(answer
+            .auto_scaling_groups
+            .unwrap_or_default()
+            .into_iter()
+            .next())
     }
 
     /// The description of a group that must exist.
     pub async fn existing(&self) -> anyhow::Result<AutoScalingGroup> {
-        self.describe().await?.with_context(|| format!("there is no Auto Scaling group `{}` in this region", self.name))
+        self.describe().await?.with_context(|| {
+            format!(
+                "there is no Auto Scaling group `{}` in this region",
+                self.name
+            )
+        })
     }
 
     /// The reason why the group lacks instances, such as a KMS key that ends each one right after its launch. AWS gives it
@@ -43,23 +62,41 @@ impl Group {
         if desired(described) <= staying(described).count() {
             return None;
         }
-        let newest = self.client.describe_scaling_activities().auto_scaling_group_name(&self.name).max_records(1);
+        let newest = self
+            .client
+            .describe_scaling_activities()
+            .auto_scaling_group_name(&self.name)
+            .max_records(1);
         let activity = newest.send().await.ok()?.activities?.into_iter().next()?;
-        let has_failed =
-            matches!(activity.status_code?, ScalingActivityStatusCode::Failed | ScalingActivityStatusCode::Cancelled);
+        let has_failed = matches!(
+            activity.status_code?,
+            ScalingActivityStatusCode::Failed | ScalingActivityStatusCode::Cancelled
+        );
         activity.status_message.filter(|_| has_failed)
     }
 }
 
 /// The ids of the instances that aren't leaving the group.
 pub fn staying(group: &AutoScalingGroup) -> impl Iterator<Item = &str> {
-    let stays = |instance: &&Instance| !LEAVING_STATE_PREFIXES.iter().any(|going| state(instance).starts_with(going));
-    group.instances().iter().filter(stays).filter_map(Instance::instance_id)
+    let stays = |instance: &&Instance| {
+        !LEAVING_STATE_PREFIXES
+            .iter()
+            .any(|going| state(instance).starts_with(going))
+    };
+    group
+        .instances()
+        .iter()
+        .filter(stays)
+        .filter_map(Instance::instance_id)
 }
 
 /// The number of instances that the desired capacity doesn't include although they stay.
 pub fn in_standby(group: &AutoScalingGroup) -> usize {
-    group.instances().iter().filter(|instance| state(instance).ends_with("Standby")).count()
+    group
+        .instances()
+        .iter()
+        .filter(|instance| state(instance).ends_with("Standby"))
+        .count()
 }
 
 pub fn desired(group: &AutoScalingGroup) -> usize {
@@ -68,9 +105,13 @@ pub fn desired(group: &AutoScalingGroup) -> usize {
 
 /// The number of further instances that the group's maximum size allows.
 pub fn room(group: &AutoScalingGroup) -> usize {
-    usize::try_from(group.max_size().unwrap_or_default()).unwrap_or_default().saturating_sub(desired(group))
+    usize::try_from(group.max_size().unwrap_or_default())
+        .unwrap_or_default()
+        .saturating_sub(desired(group))
 }
 
 fn state(instance: &Instance) -> &str {
-    instance.lifecycle_state().map_or("", |state| state.as_str())
+    instance
+        .lifecycle_state()
+        .map_or("", |state| state.as_str())
 }

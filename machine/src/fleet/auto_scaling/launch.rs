@@ -7,7 +7,9 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use anyhow::bail;
-use aws_sdk_autoscaling::{operation::launch_instances::LaunchInstancesOutput, types::RetryStrategy};
+use aws_sdk_autoscaling::{
+    operation::launch_instances::LaunchInstancesOutput, types::RetryStrategy,
+};
 use backon::{ConstantBuilder, Retryable};
 use sha2::{Digest, Sha256};
 
@@ -42,7 +44,10 @@ struct Refusal {
 impl Shortfall {
     /// Whether a zone may have capacity, and EC2 only limited the rate of calls.
     pub fn is_throttled(&self) -> bool {
-        self.refusals.values().flatten().any(|refusal| aws::is_throttling(&refusal.code))
+        self.refusals
+            .values()
+            .flatten()
+            .any(|refusal| aws::is_throttling(&refusal.code))
     }
 }
 
@@ -53,15 +58,22 @@ impl fmt::Display for Shortfall {
         for (zone, refusals) in &self.refusals {
             for Refusal { code, message } in refusals {
                 // A zone that lacks one of the group's types is normal, so any other reason comes first.
-                let (zones, _) = by_code.entry((code == "Unsupported", code)).or_insert((Vec::new(), message.as_str()));
+                let (zones, _) = by_code
+                    .entry((code == "Unsupported", code))
+                    .or_insert((Vec::new(), message.as_str()));
                 zones.push(zone);
                 zones.dedup();
             }
         }
-        let codes: Vec<String> =
-            by_code.iter().map(|((_, code), (zones, _))| format!("{code} in {}", zones.join(", "))).collect();
+        let codes: Vec<String> = by_code
+            .iter()
+            .map(|((_, code), (zones, _))| format!("{code} in {}", zones.join(", ")))
+            .collect();
         write!(f, "group `{}`: {}", self.group, codes.join("; "))?;
-        let mut messages = by_code.values().map(|(_, message)| message).filter(|message| !message.is_empty());
+        let mut messages = by_code
+            .values()
+            .map(|(_, message)| message)
+            .filter(|message| !message.is_empty());
         messages.try_for_each(|message| write!(f, ": {message}"))
     }
 }
@@ -76,14 +88,24 @@ pub async fn launch(
     count: usize,
     only_zone: Option<&str>,
 ) -> anyhow::Result<(Vec<String>, Option<Shortfall>)> {
-    let mut open = in_turn(group.existing().await?.availability_zones.unwrap_or_default(), request);
+    let mut open = in_turn(
+        group
+            .existing()
+            .await?
+            .availability_zones
+            .unwrap_or_default(),
+        request,
+    );
     open.retain(|zone| only_zone.is_none_or(|only| only == zone));
     if open.is_empty() {
         let zones = only_zone.map_or("zones".to_owned(), |zone| format!("zone `{zone}`"));
         bail!("group `{}` has no {zones}", group.name);
     }
     let mut instances: Vec<String> = Vec::new();
-    let mut shortfall = Shortfall { group: group.name.clone(), refusals: BTreeMap::new() };
+    let mut shortfall = Shortfall {
+        group: group.name.clone(),
+        refusals: BTreeMap::new(),
+    };
     for round in 0..MAX_ROUNDS {
         if shortfall.is_throttled() {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -96,7 +118,11 @@ pub async fn launch(
             if instances.len() == count {
                 return Ok((instances, None));
             }
-            if refusals.is_empty() || refusals.iter().any(|refusal| aws::is_throttling(&refusal.code)) {
+            if refusals.is_empty()
+                || refusals
+                    .iter()
+                    .any(|refusal| aws::is_throttling(&refusal.code))
+            {
                 open.push(zone.clone());
             }
             shortfall.refusals.insert(zone.clone(), refusals);
@@ -121,14 +147,33 @@ async fn launch_in(
     let described = group.existing().await?;
     let room = group::room(&described);
     if room >= count {
-        return Ok((Vec::new(), vec![Refusal { code: invalid.code().to_owned(), message: invalid.to_string() }]));
+        return Ok((
+            Vec::new(),
+            vec![Refusal {
+                code: invalid.code().to_owned(),
+                message: invalid.to_string(),
+            }],
+        ));
     }
     let (launched, refusals) = match room {
         0 => (Vec::new(), Vec::new()),
         _ => read(call(group, request, zone, room).await?, room),
     };
-    let message = format!("the group's maximum size is {}", described.max_size().unwrap_or_default());
-    Ok((launched, if refusals.is_empty() { vec![Refusal { code: "no room".to_owned(), message }] } else { refusals }))
+    let message = format!(
+        "the group's maximum size is {}",
+        described.max_size().unwrap_or_default()
+    );
+    Ok((
+        launched,
+        if refusals.is_empty() {
+            vec![Refusal {
+                code: "no room".to_owned(),
+                message,
+            }]
+        } else {
+            refusals
+        },
+    ))
 }
 
 async fn call(
@@ -137,19 +182,37 @@ async fn call(
     zone: &str,
     count: usize,
 ) -> Result<LaunchInstancesOutput, AwsError> {
-    let launch = group.client.launch_instances().auto_scaling_group_name(&group.name).availability_zones(zone);
-    let launch = launch.requested_capacity(count as i32).client_token(token(request, round, zone, count));
+    let launch = group
+        .client
+        .launch_instances()
+        .auto_scaling_group_name(&group.name)
+        .availability_zones(zone);
+    let launch = launch
+        .requested_capacity(count as i32)
+        .client_token(token(request, round, zone, count));
     let launch = launch.retry_strategy(RetryStrategy::None);
-    let send =
-        || async { launch.clone().send().await.map_err(|error| AwsError::new("autoscaling:LaunchInstances", &error)) };
+    let send = || async {
+        launch
+            .clone()
+            .send()
+            .await
+            .map_err(|error| AwsError::new("autoscaling:LaunchInstances", &error))
+    };
     // A previous leader's launch with the same token may be under way; its result is awaited and used.
-    let polling = ConstantBuilder::default().with_delay(RETRY_DELAY).with_max_times(usize::MAX);
-    send.retry(polling).when(|error: &AwsError| error.code() == "IdempotentCallInProgress").await
+    let polling = ConstantBuilder::default()
+        .with_delay(RETRY_DELAY)
+        .with_max_times(usize::MAX);
+    send.retry(polling)
+        .when(|error: &AwsError| error.code() == "IdempotentCallInProgress")
+        .await
 }
 
 fn read(answer: LaunchInstancesOutput, count: usize) -> (Vec<String>, Vec<Refusal>) {
     let collections = answer.instances.unwrap_or_default().into_iter();
-    let launched: Vec<String> = collections.filter_map(|collection| collection.instance_ids).flatten().collect();
+    let launched: Vec<String> = collections
+        .filter_map(|collection| collection.instance_ids)
+        .flatten()
+        .collect();
     if launched.len() >= count {
         return (launched, Vec::new());
     }
@@ -157,9 +220,20 @@ fn read(answer: LaunchInstancesOutput, count: usize) -> (Vec<String>, Vec<Refusa
         code: code.unwrap_or_else(|| "no instance, and no reason".to_owned()),
         message: message.unwrap_or_default().replace('\n', " "),
     };
-    let refusals: Vec<Refusal> =
-        answer.errors.into_iter().flatten().map(|error| refusal(error.error_code, error.error_message)).collect();
-    (launched, if refusals.is_empty() { vec![refusal(None, None)] } else { refusals })
+    let refusals: Vec<Refusal> = answer
+        .errors
+        .into_iter()
+        .flatten()
+        .map(|error| refusal(error.error_code, error.error_message))
+        .collect();
+    (
+        launched,
+        if refusals.is_empty() {
+            vec![refusal(None, None)]
+        } else {
+            refusals
+        },
+    )
 }
 
 fn token(request: &str, round: usize, zone: &str, count: usize) -> String {
@@ -181,7 +255,13 @@ mod tests {
 
     #[test]
     fn calls_with_different_parameters_have_different_tokens() {
-        let calls = [("m1", 0, "a", 1), ("m2", 0, "a", 1), ("m1", 1, "a", 1), ("m1", 0, "b", 1), ("m1", 0, "a", 2)];
+        let calls = [
+            ("m1", 0, "a", 1),
+            ("m2", 0, "a", 1),
+            ("m1", 1, "a", 1),
+            ("m1", 0, "b", 1),
+            ("m1", 0, "a", 2),
+        ];
         let tokens = calls.map(|(request, round, zone, count)| token(request, round, zone, count));
         assert_eq!(tokens.iter().collect::<BTreeSet<_>>().len(), calls.len());
     }
@@ -190,19 +270,34 @@ mod tests {
     fn a_shortfall_names_each_reason_of_each_type_once() {
         let shortfall = |zones: &[(&str, &[&str])]| {
             let refusals = zones.iter().map(|(zone, codes)| {
-                let errors = codes
-                    .iter()
-                    .map(|code| LaunchInstancesError::builder().error_code(*code).error_message(&code[..4]).build());
+                let errors = codes.iter().map(|code| {
+                    LaunchInstancesError::builder()
+                        .error_code(*code)
+                        .error_message(&code[..4])
+                        .build()
+                });
                 (
                     (*zone).to_owned(),
-                    read(LaunchInstancesOutput::builder().set_errors(Some(errors.collect())).build(), 1).1,
+                    read(
+                        LaunchInstancesOutput::builder()
+                            .set_errors(Some(errors.collect()))
+                            .build(),
+                        1,
+                    )
+                    .1,
                 )
             });
-            Shortfall { group: "g".to_owned(), refusals: refusals.collect() }
+            Shortfall {
+                group: "g".to_owned(),
+                refusals: refusals.collect(),
+            }
         };
         let quota = "VcpuLimitExceeded";
         let over_quota = shortfall(&[("a", &["Unsupported", quota, quota]), ("b", &[quota])]);
-        assert_eq!(over_quota.to_string(), "group `g`: VcpuLimitExceeded in a, b; Unsupported in a: Vcpu: Unsu");
+        assert_eq!(
+            over_quota.to_string(),
+            "group `g`: VcpuLimitExceeded in a, b; Unsupported in a: Vcpu: Unsu"
+        );
         assert!(!over_quota.is_throttled());
         assert!(shortfall(&[("a", &["Unsupported", "RequestLimitExceeded"])]).is_throttled());
     }

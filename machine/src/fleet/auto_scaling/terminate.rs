@@ -35,23 +35,39 @@ async fn terminate_staying(group: &Group, instances: &[&str]) -> Result<(), AwsE
     if instances.is_empty() {
         return Ok(());
     }
-    let Some(described) = group.describe().await? else { return Ok(()) };
-    let (ending, kept): (Vec<&str>, Vec<&str>) = group::staying(&described).partition(|id| instances.contains(id));
+    let Some(described) = group.describe().await? else {
+        return Ok(());
+    };
+    let (ending, kept): (Vec<&str>, Vec<&str>) =
+        group::staying(&described).partition(|id| instances.contains(id));
     let kept = kept.len().saturating_sub(group::in_standby(&described));
     // The capacity never falls below the instances that stay. That also repairs a capacity that two leaders lowered at once.
-    let (lowering, others) = ending.split_at(group::desired(&described).saturating_sub(kept).min(ending.len()));
+    let (lowering, others) = ending.split_at(
+        group::desired(&described)
+            .saturating_sub(kept)
+            .min(ending.len()),
+    );
     call(group, lowering, true).await?;
     call(group, others, false).await
 }
 
 async fn call(group: &Group, instances: &[&str], decrements: bool) -> Result<(), AwsError> {
-    let call = group.client.terminate_instance_in_auto_scaling_group().should_decrement_desired_capacity(decrements);
+    let call = group
+        .client
+        .terminate_instance_in_auto_scaling_group()
+        .should_decrement_desired_capacity(decrements);
     let call = match instances {
         [] => return Ok(()),
         [only] => call.instance_id(*only),
-        _ => instances.iter().fold(call.auto_scaling_group_name(&group.name), |call, id| call.instance_ids(*id)),
+        _ => instances
+            .iter()
+            .fold(call.auto_scaling_group_name(&group.name), |call, id| {
+                call.instance_ids(*id)
+            }),
     };
     let once = Builder::default().retry_config(RetryConfig::disabled());
     let answer = call.customize().config_override(once).send().await;
-    answer.map(drop).map_err(|error| AwsError::new("autoscaling:TerminateInstanceInAutoScalingGroup", &error))
+    answer
+        .map(drop)
+        .map_err(|error| AwsError::new("autoscaling:TerminateInstanceInAutoScalingGroup", &error))
 }

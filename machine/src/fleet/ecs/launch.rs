@@ -35,10 +35,18 @@ enum Placement {
 }
 
 /// Starts the order's machines, until one of them can't be started.
-pub async fn launch(tasks: &Tasks, definition: &Definition, order: &Order) -> anyhow::Result<Started> {
+pub async fn launch(
+    tasks: &Tasks,
+    definition: &Definition,
+    order: &Order,
+) -> anyhow::Result<Started> {
     let zones: Vec<&String> = match &order.zone {
         Some(zone) => {
-            ensure!(definition.subnets.contains_key(zone), "task definition `{}` has no zone `{zone}`", tasks.family);
+            ensure!(
+                definition.subnets.contains_key(zone),
+                "task definition `{}` has no zone `{zone}`",
+                tasks.family
+            );
             vec![zone]
         }
         None => definition.subnets.keys().collect(),
@@ -46,8 +54,11 @@ pub async fn launch(tasks: &Tasks, definition: &Definition, order: &Order) -> an
     let (mut started, mut rounds) = (Started::default(), tokio::time::interval(ROUND_INTERVAL));
     for machines in order.machines.chunks(CONCURRENT_CALLS) {
         rounds.tick().await;
-        let requests = machines.iter().map(|machine| format!("{} {machine}", order.cluster_id));
-        let results = join_all(requests.map(|request| launch_one(tasks, definition, request, &zones))).await;
+        let requests = machines
+            .iter()
+            .map(|machine| format!("{} {machine}", order.cluster_id));
+        let results =
+            join_all(requests.map(|request| launch_one(tasks, definition, request, &zones))).await;
         let mut errors = Vec::new();
         for (machine, result) in machines.iter().zip(results) {
             match result {
@@ -73,14 +84,20 @@ async fn launch_one(
 ) -> anyhow::Result<String> {
     let mut refusals: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for zone in in_turn(zones.to_vec(), &request) {
-        let call = tasks.client.run_task().cluster(&tasks.cluster).started_by("millgrid");
+        let call = tasks
+            .client
+            .run_task()
+            .cluster(&tasks.cluster)
+            .started_by("millgrid");
         match place(definition.complete(call, zone)?, &request).await? {
             Placement::Placed(id) => return Ok(id),
             Placement::Refused(reason) => refusals.entry(reason).or_default().push(zone),
         }
     }
-    let reasons: Vec<String> =
-        refusals.iter().map(|(reason, zones)| format!("{}: {reason}", zones.join(", "))).collect();
+    let reasons: Vec<String> = refusals
+        .iter()
+        .map(|(reason, zones)| format!("{}: {reason}", zones.join(", ")))
+        .collect();
     bail!("ECS refused a task in {}", reasons.join("; in "))
 }
 
@@ -108,8 +125,16 @@ fn read(answer: &RunTaskOutput) -> Placement {
         return Placement::Placed(task_id(arn));
     }
     // An EC2 cluster has one failure for each of its instances.
-    let mut reasons: Vec<&str> = answer.failures().iter().filter_map(Failure::reason).collect();
+    let mut reasons: Vec<&str> = answer
+        .failures()
+        .iter()
+        .filter_map(Failure::reason)
+        .collect();
     reasons.sort_unstable();
     reasons.dedup();
-    Placement::Refused(if reasons.is_empty() { "no reason given".to_owned() } else { reasons.join(", ") })
+    Placement::Refused(if reasons.is_empty() {
+        "no reason given".to_owned()
+    } else {
+        reasons.join(", ")
+    })
 }

@@ -7,7 +7,12 @@ const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
 /// Whether none of the pod's containers will run again.
 pub fn has_ended(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+    matches!(
+        pod.status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref()),
+        Some("Succeeded" | "Failed")
+    )
 }
 
 /// The reason why a pod has failed or can't start, in Kubernetes' words.
@@ -17,20 +22,40 @@ pub fn trouble(pod: &Pod) -> Option<String> {
         return Some(described(reason, status.message.as_deref()));
     }
     let mut conditions = status.conditions.iter().flatten();
-    if let Some(unscheduled) = conditions.find(|one| one.type_ == "PodScheduled" && one.status == "False") {
-        return Some(described(unscheduled.reason.as_deref()?, unscheduled.message.as_deref()));
+    if let Some(unscheduled) =
+        conditions.find(|one| one.type_ == "PodScheduled" && one.status == "False")
+    {
+        return Some(described(
+            unscheduled.reason.as_deref()?,
+            unscheduled.message.as_deref(),
+        ));
     }
-    status.init_container_statuses.iter().chain(&status.container_statuses).flatten().find_map(container_trouble)
+    status
+        .init_container_statuses
+        .iter()
+        .chain(&status.container_statuses)
+        .flatten()
+        .find_map(container_trouble)
 }
 
 fn container_trouble(container: &ContainerStatus) -> Option<String> {
     let state = container.state.as_ref()?;
     if let Some(waiting) = &state.waiting {
-        let reason = waiting.reason.as_deref().filter(|reason| !STARTING.contains(reason))?;
+        let reason = waiting
+            .reason
+            .as_deref()
+            .filter(|reason| !STARTING.contains(reason))?;
         return Some(described(reason, waiting.message.as_deref()));
     }
-    let ended = state.terminated.as_ref().filter(|ended| ended.exit_code != 0)?;
-    let reason = format!("{}, exit code {}", ended.reason.as_deref().unwrap_or("Error"), ended.exit_code);
+    let ended = state
+        .terminated
+        .as_ref()
+        .filter(|ended| ended.exit_code != 0)?;
+    let reason = format!(
+        "{}, exit code {}",
+        ended.reason.as_deref().unwrap_or("Error"),
+        ended.exit_code
+    );
     Some(described(&reason, ended.message.as_deref()))
 }
 

@@ -25,7 +25,9 @@ pub fn usual() -> BTreeMap<String, String> {
 }
 
 pub fn answer(request: &Request, state: &State) -> Answer {
-    let ttl = request.header("x-aws-ec2-metadata-token-ttl-seconds").and_then(|text| text.parse::<u32>().ok());
+    let ttl = request
+        .header("x-aws-ec2-metadata-token-ttl-seconds")
+        .and_then(|text| text.parse::<u32>().ok());
     let path = request.line.strip_prefix("GET /latest/");
     match path.and_then(|path| state.metadata.get(path)) {
         // The service refuses requests that came through a proxy.

@@ -2,7 +2,11 @@
 //! for its volumes and secrets. As there, what was asked for takes a while: each look finds it one state further.
 //!
 //! The fake is shared by the tests inside of the program and by those that run it.
-#![allow(clippy::unwrap_used, dead_code, reason = "each of those who share it uses a part")]
+#![allow(
+    clippy::unwrap_used,
+    dead_code,
+    reason = "each of those who share it uses a part"
+)]
 
 mod metadata;
 mod volumes;
@@ -64,7 +68,10 @@ impl Aws {
     pub fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let state = State { metadata: metadata::usual(), ..State::default() };
+        let state = State {
+            metadata: metadata::usual(),
+            ..State::default()
+        };
         let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
         thread::spawn(move || {
@@ -83,7 +90,8 @@ impl Aws {
 
     /// The environment variables that point a program at the fake services.
     pub fn variables(&self) -> [(&'static str, &str); 2] {
-        ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"].map(|name| (name, self.url.as_str()))
+        ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"]
+            .map(|name| (name, self.url.as_str()))
     }
 }
 
@@ -96,31 +104,47 @@ impl Request {
         loop {
             let mut header = String::new();
             reader.read_line(&mut header).ok()?;
-            let Some((name, value)) = header.trim().split_once(':') else { break };
+            let Some((name, value)) = header.trim().split_once(':') else {
+                break;
+            };
             headers.push((name.to_lowercase(), value.trim().to_owned()));
         }
-        let mut request =
-            Self { line: line.trim().strip_suffix(" HTTP/1.1")?.to_owned(), headers, body: String::new() };
-        let length = request.header("content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
+        let mut request = Self {
+            line: line.trim().strip_suffix(" HTTP/1.1")?.to_owned(),
+            headers,
+            body: String::new(),
+        };
+        let length = request
+            .header("content-length")
+            .and_then(|length| length.parse().ok())
+            .unwrap_or(0);
         reader.take(length).read_to_string(&mut request.body).ok()?;
         Some(request)
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// Whether the role that the metadata service names has signed the request for this service.
     fn is_signed_for(&self, service: &str) -> bool {
         let scope = format!("/eu-central-1/{service}/aws4_request");
-        self.header("authorization").is_some_and(|signed| signed.contains("of-the-role/") && signed.contains(&scope))
+        self.header("authorization")
+            .is_some_and(|signed| signed.contains("of-the-role/") && signed.contains(&scope))
     }
 }
 
 fn serve(mut stream: TcpStream, state: &Mutex<State>) {
-    let Some(request) = Request::read(&stream) else { return };
+    let Some(request) = Request::read(&stream) else {
+        return;
+    };
     let (status, body) = answer(&request, &mut state.lock().unwrap());
-    let ttl = request.header("x-aws-ec2-metadata-token-ttl-seconds").unwrap_or("0");
+    let ttl = request
+        .header("x-aws-ec2-metadata-token-ttl-seconds")
+        .unwrap_or("0");
     let head = format!(
         "HTTP/1.1 {status} X\r\ncontent-length: {}\r\nconnection: close\r\nx-aws-ec2-metadata-token-ttl-seconds: {ttl}\r\n\r\n",
         body.len()
@@ -136,8 +160,13 @@ fn answer(request: &Request, state: &mut State) -> Answer {
         let body: serde_json::Value = serde_json::from_str(&request.body).unwrap();
         let name = body["Name"].as_str().unwrap();
         return match state.parameters.get(name) {
-            _ if !request.is_signed_for("ssm") => (400, r#"{"__type": "IncompleteSignature"}"#.to_owned()),
-            Some(value) => (200, format!(r#"{{"Parameter": {{"Name": "{name}", "Value": "{value}"}}}}"#)),
+            _ if !request.is_signed_for("ssm") => {
+                (400, r#"{"__type": "IncompleteSignature"}"#.to_owned())
+            }
+            Some(value) => (
+                200,
+                format!(r#"{{"Parameter": {{"Name": "{name}", "Value": "{value}"}}}}"#),
+            ),
             None => (400, r#"{"__type": "ParameterNotFound"}"#.to_owned()),
         };
     }

@@ -43,11 +43,21 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         memories.push(process::resident_bytes(pid)? - before);
         acknowledged.push((job.id, name));
         let start = Instant::now();
-        let cancel = CancelJobRequest { job_id: job.id, ..CancelJobRequest::default() };
-        client.clone().cancel_job(cancel).await.context("the cancel was refused")?;
+        let cancel = CancelJobRequest {
+            job_id: job.id,
+            ..CancelJobRequest::default()
+        };
+        client
+            .clone()
+            .cancel_job(cancel)
+            .await
+            .context("the cancel was refused")?;
         cancels.push(milliseconds(start.elapsed()));
         let counts = tasks(client.clone(), job.id).await?;
-        ensure!(counts.cancelled == TASKS, "not all were cancelled: {counts:?}");
+        ensure!(
+            counts.cancelled == TASKS,
+            "not all were cancelled: {counts:?}"
+        );
     }
     check::submits(grid, client, &acknowledged).await?;
     ensure!(grid.grid.leader() == leader, "the leader changed");
@@ -63,13 +73,27 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
 async fn submit(mut client: Jobs, name: &str, count: u64) -> anyhow::Result<(Job, Duration)> {
     let spec = clients::array(name.to_owned(), count);
-    let request = SubmitJobRequest { request_id: name.to_owned(), spec: Some(spec.into()) };
+    let request = SubmitJobRequest {
+        request_id: name.to_owned(),
+        spec: Some(spec.into()),
+    };
     let start = Instant::now();
-    let job = client.submit_job(request).await.context("the array was refused")?.into_inner();
+    let job = client
+        .submit_job(request)
+        .await
+        .context("the array was refused")?
+        .into_inner();
     Ok((job, start.elapsed()))
 }
 
 async fn tasks(mut client: Jobs, job_id: u64) -> anyhow::Result<TaskCounts> {
-    let job = client.get_job(GetJobRequest { job_id, last: false }).await.context("the array is gone")?.into_inner();
+    let job = client
+        .get_job(GetJobRequest {
+            job_id,
+            last: false,
+        })
+        .await
+        .context("the array is gone")?
+        .into_inner();
     job.tasks.context("a job without counts")
 }

@@ -47,9 +47,12 @@ pub async fn rates(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         async move { gateway.submit(number).await.map_err(status) }
     };
     let by_grpc = move |client: Jobs, number: u64| async move {
-        submits::submit(client, format!("grpc-{number}")).await.map_err(status)
+        submits::submit(client, format!("grpc-{number}"))
+            .await
+            .map_err(status)
     };
-    let (rates, mut acknowledged) = clients::rates(grid, &clients, WINDOWS, WINDOW, by_gateway).await?;
+    let (rates, mut acknowledged) =
+        clients::rates(grid, &clients, WINDOWS, WINDOW, by_gateway).await?;
     let (direct, more) = clients::rates(grid, &clients, WINDOWS, WINDOW, by_grpc).await?;
     acknowledged.extend(more);
     check::submits(grid, clients[0].clone(), &acknowledged).await?;
@@ -58,8 +61,16 @@ pub async fn rates(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
 /// Runs one job after the other on a sandboxed worker. The first pulls the image, and doesn't count.
 pub fn latency() -> anyhow::Result<Vec<Figure>> {
-    ensure!(rustix::process::geteuid().is_root(), "a sandboxed worker needs root");
-    let grid = Loaded::start_with(Options { workers: 1, cpus: 2, sandbox: true, ..Options::default() })?;
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "a sandboxed worker needs root"
+    );
+    let grid = Loaded::start_with(Options {
+        workers: 1,
+        cpus: 2,
+        sandbox: true,
+        ..Options::default()
+    })?;
     write_image(grid.grid.folder(), &grid.grid.object("true"))?;
     carry(async {
         let gateway = Gateway::start(&grid, "s3://dev/true").await?;
@@ -76,20 +87,41 @@ pub fn latency() -> anyhow::Result<Vec<Figure>> {
 
 /// Writes an OCI layout whose only file is `/true`, which is compiled in `directory`.
 fn write_image(directory: &Path, layout: &Path) -> anyhow::Result<()> {
-    super::compile(&directory.join("true"), "int main(void) { return 0; }", "-static")?;
-    let archive = Command::new("tar").args(["-c", "true"]).current_dir(directory).output().context("can't run tar")?;
+    super::compile(
+        &directory.join("true"),
+        "int main(void) { return 0; }",
+        "-static",
+    )?;
+    let archive = Command::new("tar")
+        .args(["-c", "true"])
+        .current_dir(directory)
+        .output()
+        .context("can't run tar")?;
     ensure!(archive.status.success(), "tar failed");
     fs::create_dir_all(layout.join("blobs/sha256"))?;
     let blob = |kind: &str, content: &[u8]| {
-        let (kind, digest) = (format!("application/vnd.oci.image.{kind}"), hex::encode(Sha256::digest(content)));
+        let (kind, digest) = (
+            format!("application/vnd.oci.image.{kind}"),
+            hex::encode(Sha256::digest(content)),
+        );
         fs::write(layout.join("blobs/sha256").join(&digest), content)?;
-        anyhow::Ok(json!({"mediaType": kind, "digest": format!("sha256:{digest}"), "size": content.len()}))
+        anyhow::Ok(
+            json!({"mediaType": kind, "digest": format!("sha256:{digest}"), "size": content.len()}),
+        )
     };
-    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let architecture = if cfg!(target_arch = "aarch64") {
+        "arm64"
+    } else {
+        "amd64"
+    };
     let config = json!({"os": "linux", "architecture": architecture, "config": {}}).to_string();
-    let (config, layer) = (blob("config.v1+json", config.as_bytes())?, blob("layer.v1.tar", &archive.stdout)?);
+    let (config, layer) = (
+        blob("config.v1+json", config.as_bytes())?,
+        blob("layer.v1.tar", &archive.stdout)?,
+    );
     let manifest = json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string();
-    let index = json!({"schemaVersion": 2, "manifests": [blob("manifest.v1+json", manifest.as_bytes())?]});
+    let index =
+        json!({"schemaVersion": 2, "manifests": [blob("manifest.v1+json", manifest.as_bytes())?]});
     Ok(fs::write(layout.join("index.json"), index.to_string())?)
 }
 
@@ -102,12 +134,26 @@ struct Gateway {
 
 impl Gateway {
     async fn start(grid: &Loaded, image: &str) -> anyhow::Result<Self> {
-        let mut process = grid.grid.command(["batch", "serve", "-o", "json"]).stderr(Stdio::inherit()).spawn()?;
+        let mut process = grid
+            .grid
+            .command(["batch", "serve", "-o", "json"])
+            .stderr(Stdio::inherit())
+            .spawn()?;
         let mut line = String::new();
-        BufReader::new(process.stdout.as_mut().context("the gateway has no output")?).read_line(&mut line)?;
+        BufReader::new(
+            process
+                .stdout
+                .as_mut()
+                .context("the gateway has no output")?,
+        )
+        .read_line(&mut line)?;
         let variables: Value = serde_json::from_str(&line).context("the gateway didn't start")?;
         let url = e2e::text(&variables, "AWS_ENDPOINT_URL_BATCH").to_owned();
-        let gateway = Self { process, service: Service::at(&url)?, url };
+        let gateway = Self {
+            process,
+            service: Service::at(&url)?,
+            url,
+        };
         let container = json!({"image": image, "command": ["/true"], "vcpus": 1, "memory": 64});
         let definition = json!({"jobDefinitionName": "true", "type": "container", "containerProperties": container});
         gateway.call("registerjobdefinition", 0, definition).await?;
@@ -118,12 +164,17 @@ impl Gateway {
     async fn submit(&self, number: u64) -> anyhow::Result<(u64, String)> {
         let name = format!("batch-{number}");
         let job = json!({"jobName": name, "jobQueue": "default", "jobDefinition": "true"});
-        Ok((e2e::text(&self.call("submitjob", number + 1, job).await?, "jobId").parse()?, name))
+        Ok((
+            e2e::text(&self.call("submitjob", number + 1, job).await?, "jobId").parse()?,
+            name,
+        ))
     }
 
     async fn wait(&self, id: u64) -> anyhow::Result<()> {
         loop {
-            let answer = self.call("describejobs", 0, json!({"jobs": [id.to_string()]})).await?;
+            let answer = self
+                .call("describejobs", 0, json!({"jobs": [id.to_string()]}))
+                .await?;
             match e2e::text(&answer["jobs"][0], "status") {
                 "SUCCEEDED" => return Ok(()),
                 "FAILED" => anyhow::bail!("job {id} failed: {answer}"),
@@ -135,10 +186,17 @@ impl Gateway {
     async fn call(&self, operation: &str, invocation: u64, body: Value) -> anyhow::Result<Value> {
         let request = http::Request::post(format!("{}/v1/{operation}", self.url))
             .header("content-type", "application/json")
-            .header("amz-sdk-invocation-id", format!("00000000-0000-4000-8000-{invocation:012}"))
+            .header(
+                "amz-sdk-invocation-id",
+                format!("00000000-0000-4000-8000-{invocation:012}"),
+            )
             .body(body.to_string().into_bytes())?;
         let response = self.service.call(request).await?;
-        ensure!(response.status().is_success(), "{operation}: {}", String::from_utf8_lossy(response.body()));
+        ensure!(
+            response.status().is_success(),
+            "{operation}: {}",
+            String::from_utf8_lossy(response.body())
+        );
         Ok(serde_json::from_slice(response.body())?)
     }
 }

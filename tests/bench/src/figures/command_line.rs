@@ -42,10 +42,17 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
         }
         Ok(stream.close().await?)
     })?;
-    let (first, all): (Vec<f64>, Vec<f64>) = (0..ROUNDS).map(|_| list(grid)).collect::<anyhow::Result<_>>()?;
-    let (times, peaks): (Vec<f64>, Vec<f64>) =
-        (0..ROUNDS).map(|round| sweep(grid, round)).collect::<anyhow::Result<_>>()?;
-    Ok(BARS.iter().zip([helps, first, all, times, peaks]).map(|(bar, samples)| bar.measured(&samples)).collect())
+    let (first, all): (Vec<f64>, Vec<f64>) = (0..ROUNDS)
+        .map(|_| list(grid))
+        .collect::<anyhow::Result<_>>()?;
+    let (times, peaks): (Vec<f64>, Vec<f64>) = (0..ROUNDS)
+        .map(|round| sweep(grid, round))
+        .collect::<anyhow::Result<_>>()?;
+    Ok(BARS
+        .iter()
+        .zip([helps, first, all, times, peaks])
+        .map(|(bar, samples)| bar.measured(&samples))
+        .collect())
 }
 
 /// Milliseconds for the longest help.
@@ -58,12 +65,18 @@ fn help(grid: &Grid) -> anyhow::Result<f64> {
 /// Milliseconds to the first row, and seconds to the end.
 fn list(grid: &Grid) -> anyhow::Result<(f64, f64)> {
     let start = Instant::now();
-    let mut child = grid.command(["ls", "-o", "jsonl"]).stderr(Stdio::inherit()).spawn()?;
+    let mut child = grid
+        .command(["ls", "-o", "jsonl"])
+        .stderr(Stdio::inherit())
+        .spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("no pipe")?).lines();
     lines.next().context("`ls` has no row")??;
     let first = milliseconds(start.elapsed());
     let rows = 1 + lines.map_while(Result::ok).count();
-    ensure!(child.wait()?.success() && rows == JOBS, "`ls` has {rows} rows of {JOBS}");
+    ensure!(
+        child.wait()?.success() && rows == JOBS,
+        "`ls` has {rows} rows of {JOBS}"
+    );
     Ok((first, start.elapsed().as_secs_f64()))
 }
 
@@ -71,9 +84,19 @@ fn list(grid: &Grid) -> anyhow::Result<(f64, f64)> {
 fn sweep(grid: &Grid, round: usize) -> anyhow::Result<(f64, f64)> {
     let mut file = BufWriter::new(File::create(grid.file("rows.csv"))?);
     writeln!(file, "sample,fastq,seed")?;
-    (0..ROWS).try_for_each(|row| writeln!(file, "s{row},s3://lab/{round}/{row}.fq,{}", row % 97))?;
+    (0..ROWS)
+        .try_for_each(|row| writeln!(file, "s{row},s3://lab/{round}/{row}.fq,{}", row % 97))?;
     file.flush()?;
-    let mut command = grid.command(["submit", "--each-csv", "rows.csv", "--", "echo", "{sample}", "{fastq}", "{seed}"]);
+    let mut command = grid.command([
+        "submit",
+        "--each-csv",
+        "rows.csv",
+        "--",
+        "echo",
+        "{sample}",
+        "{fastq}",
+        "{seed}",
+    ]);
     let (start, mut peak) = (Instant::now(), None);
     let mut child = command.stderr(Stdio::inherit()).spawn()?;
     while child.try_wait()?.is_none() {
@@ -81,7 +104,16 @@ fn sweep(grid: &Grid, round: usize) -> anyhow::Result<(f64, f64)> {
         thread::sleep(Duration::from_millis(5));
     }
     let seconds = start.elapsed().as_secs_f64();
-    let id = String::from_utf8(child.wait_with_output()?.stdout)?.trim().parse().context("the sweep was refused")?;
-    ensure!(grid.job(id)["task_count"] == ROWS, "the job has not a task for each row");
-    Ok((seconds, peak.context("the command's memory can't be read")? / 1e6))
+    let id = String::from_utf8(child.wait_with_output()?.stdout)?
+        .trim()
+        .parse()
+        .context("the sweep was refused")?;
+    ensure!(
+        grid.job(id)["task_count"] == ROWS,
+        "the job has not a task for each row"
+    );
+    Ok((
+        seconds,
+        peak.context("the command's memory can't be read")? / 1e6,
+    ))
 }

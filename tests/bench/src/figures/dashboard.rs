@@ -44,13 +44,23 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
     let (submits, tasks) = (shrunk(JOBS / JOBS_PER_SUBMIT), shrunk(TASKS));
     for submit in 0..submits {
-        let specs = (0..JOBS_PER_SUBMIT).map(|number| clients::job(format!("job-{submit}-{number}")));
+        let specs =
+            (0..JOBS_PER_SUBMIT).map(|number| clients::job(format!("job-{submit}-{number}")));
         clients::submit_all(&mut submitter, specs.collect()).await?;
     }
-    let array = clients::submit_all(&mut submitter, vec![clients::array("sweep".to_owned(), tasks)]).await?[0].id;
+    let array = clients::submit_all(
+        &mut submitter,
+        vec![clients::array("sweep".to_owned(), tasks)],
+    )
+    .await?[0]
+        .id;
     let (begun, all_tasks) = (Instant::now(), submits * JOBS_PER_SUBMIT + tasks);
     while fleet.now().accepted < all_tasks {
-        ensure!(begun.elapsed() < TIMEOUT, "only {} of {all_tasks} tasks have ended", fleet.now().accepted);
+        ensure!(
+            begun.elapsed() < TIMEOUT,
+            "only {} of {all_tasks} tasks have ended",
+            fleet.now().accepted
+        );
         sleep(Duration::from_millis(50)).await;
     }
 
@@ -67,7 +77,11 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let mut totals = [(0.0, 0); 2];
     for with_tabs in (0..shrunk(ROUNDS)).flat_map(|round| [round % 2 == 1, round % 2 == 0]) {
         let mut tabs = JoinSet::new();
-        for poll in pages.iter().filter(|_| with_tabs).flat_map(|page| &page.polls) {
+        for poll in pages
+            .iter()
+            .filter(|_| with_tabs)
+            .flat_map(|page| &page.polls)
+        {
             tabs.spawn(poll.clone().repeat(client.clone()));
         }
         let (before, cpu) = (fleet.now().accepted, process::cpu_seconds(pid)?);
@@ -93,7 +107,11 @@ async fn slowest_calls(client: &client::Grid, pages: &[Page]) -> anyhow::Result<
     let mut slowest: f64 = 0.0;
     for page in pages {
         let begun = Instant::now();
-        let calls: JoinSet<_> = page.polls.iter().map(|poll| poll.once(client.clone())).collect();
+        let calls: JoinSet<_> = page
+            .polls
+            .iter()
+            .map(|poll| poll.once(client.clone()))
+            .collect();
         for result in calls.join_all().await {
             result.with_context(|| format!("a call of the page `{}` was refused", page.name))?;
         }
@@ -107,22 +125,50 @@ async fn slowest_calls(client: &client::Grid, pages: &[Page]) -> anyhow::Result<
 /// The longest time until a page shows its content in Chromium, in milliseconds.
 async fn slowest_page(grid: &Loaded, array: u64) -> anyhow::Result<f64> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cli/ui");
-    ensure!(sources.join("node_modules").exists(), "Playwright is missing; run `cargo xtask test --only ui` first");
+    ensure!(
+        sources.join("node_modules").exists(),
+        "Playwright is missing; run `cargo xtask test --only ui` first"
+    );
     // The answers of `slowest_calls` must not be reused.
     sleep(Duration::from_secs(shrunk(30))).await;
-    let mut server = grid.grid.command(["ui", "--no-browser", "--port", "0"]).stdout(Stdio::piped()).spawn()?;
+    let mut server = grid
+        .grid
+        .command(["ui", "--no-browser", "--port", "0"])
+        .stdout(Stdio::piped())
+        .spawn()?;
     let mut link = String::new();
-    let read = server.stdout.take().map(|stdout| BufReader::new(stdout).read_line(&mut link));
+    let read = server
+        .stdout
+        .take()
+        .map(|stdout| BufReader::new(stdout).read_line(&mut link));
     let mut npm = tokio::process::Command::new("npm");
-    npm.args(["run", "--silent", "load-times", "--", link.trim(), &array.to_string()]);
+    npm.args([
+        "run",
+        "--silent",
+        "load-times",
+        "--",
+        link.trim(),
+        &array.to_string(),
+    ]);
     npm.current_dir(sources).kill_on_drop(true);
     let output = tokio::time::timeout(TIMEOUT, npm.output()).await;
     server.kill()?;
     server.wait()?;
     read.transpose()?;
-    let output = output.context("the browser doesn't come to an end")?.context("can't run npm")?;
-    ensure!(output.status.success(), "the browser failed: {}", String::from_utf8_lossy(&output.stderr));
+    let output = output
+        .context("the browser doesn't come to an end")?
+        .context("can't run npm")?;
+    ensure!(
+        output.status.success(),
+        "the browser failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let times: std::collections::BTreeMap<String, f64> = serde_json::from_slice(&output.stdout)?;
-    times.iter().for_each(|(page, took)| eprintln!("  page {page}: {took:.0} ms"));
-    times.into_values().reduce(f64::max).context("no page was measured")
+    times
+        .iter()
+        .for_each(|(page, took)| eprintln!("  page {page}: {took:.0} ms"));
+    times
+        .into_values()
+        .reduce(f64::max)
+        .context("no page was measured")
 }

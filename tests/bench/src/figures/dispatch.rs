@@ -48,11 +48,18 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     // Draining stops new grants and lets the granted tasks end.
     fleet.drain(grid).await?;
     let done = fleet.quiet(TIMEOUT).await?;
-    ensure!(done.fenced == 0 && done.lost == 0, "sessions were lost: {done:?}");
+    ensure!(
+        done.fenced == 0 && done.lost == 0,
+        "sessions were lost: {done:?}"
+    );
     check::ends(grid, client, done.accepted).await?;
     let rates = [shallow.rates.clone(), deep.rates.clone()].concat();
     let cpus = [shallow.cpus, deep.cpus].concat();
-    Ok(vec![RATE.measured(&rates), CPU.measured(&cpus), DEPTH.against(&deep.rates, median(shallow.rates))])
+    Ok(vec![
+        RATE.measured(&rates),
+        CPU.measured(&cpus),
+        DEPTH.against(&deep.rates, median(shallow.rates)),
+    ])
 }
 
 /// The measurements at one queue depth.
@@ -80,12 +87,24 @@ pub struct Queue {
 impl Queue {
     /// A submitter for a fleet that has nothing else to do.
     pub fn new(client: Jobs, fleet: &Fleet) -> Self {
-        Self { client, arrays: 0, earlier: fleet.now().granted }
+        Self {
+            client,
+            arrays: 0,
+            earlier: fleet.now().granted,
+        }
     }
 
     /// Keeps so many tasks queued and measures meanwhile; the first second doesn't count.
-    pub async fn windows(&mut self, fleet: &Fleet, leader: u64, depth: u64) -> anyhow::Result<Windows> {
-        let mut windows = Windows { rates: Vec::new(), cpus: Vec::new() };
+    pub async fn windows(
+        &mut self,
+        fleet: &Fleet,
+        leader: u64,
+        depth: u64,
+    ) -> anyhow::Result<Windows> {
+        let mut windows = Windows {
+            rates: Vec::new(),
+            cpus: Vec::new(),
+        };
         self.fill(fleet, depth).await?;
         self.keep(fleet, depth, Duration::from_secs(1)).await?;
         for _ in 0..WINDOWS {
@@ -94,7 +113,9 @@ impl Queue {
             let ends = (fleet.now().accepted - before.accepted) as f64;
             ensure!(ends > 0.0, "no task ended");
             windows.rates.push(ends / start.elapsed().as_secs_f64());
-            windows.cpus.push((process::cpu_seconds(leader)? - cpu) * 1e6 / ends);
+            windows
+                .cpus
+                .push((process::cpu_seconds(leader)? - cpu) * 1e6 / ends);
         }
         Ok(windows)
     }
@@ -112,11 +133,16 @@ impl Queue {
     /// Submits until at least so many tasks are queued.
     async fn fill(&mut self, fleet: &Fleet, depth: u64) -> anyhow::Result<()> {
         loop {
-            let missing = depth.saturating_sub(self.queued(fleet.now())).div_ceil(ARRAY).min(ARRAYS_PER_SUBMIT);
+            let missing = depth
+                .saturating_sub(self.queued(fleet.now()))
+                .div_ceil(ARRAY)
+                .min(ARRAYS_PER_SUBMIT);
             if missing == 0 {
                 return Ok(());
             }
-            let specs = (0..missing).map(|_| clients::array(String::new(), ARRAY)).collect();
+            let specs = (0..missing)
+                .map(|_| clients::array(String::new(), ARRAY))
+                .collect();
             self.arrays += clients::submit_all(&mut self.client, specs).await?.len() as u64;
         }
     }

@@ -43,7 +43,13 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let streamed = tokio::spawn(stream(client.clone(), Arc::clone(&over)));
     for round in 0..KILLS {
         let spec = clients::array(format!("load-{round}"), TASKS);
-        let load = client.jobs().submit(SubmitJobRequest { spec: Some(spec.into()), ..Default::default() }).await?;
+        let load = client
+            .jobs()
+            .submit(SubmitJobRequest {
+                spec: Some(spec.into()),
+                ..Default::default()
+            })
+            .await?;
         acknowledged.push((load.id, load.name));
         fleet.all_attached(TIMEOUT).await?;
         ends_arrive(&fleet).await?;
@@ -51,7 +57,13 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         let start = Instant::now();
         process::kill(pid)?;
         let spec = Some(clients::job(format!("after-{round}")).into());
-        let job = client.jobs().submit(SubmitJobRequest { spec, ..Default::default() }).await?;
+        let job = client
+            .jobs()
+            .submit(SubmitJobRequest {
+                spec,
+                ..Default::default()
+            })
+            .await?;
         seconds.push(start.elapsed().as_secs_f64());
         acknowledged.push((job.id, job.name));
         ends_arrive(&fleet).await?;
@@ -60,8 +72,14 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     }
     over.store(true, Ordering::Relaxed);
     let streamed = streamed.await??;
-    eprintln!("  {} jobs submitted in one stream meanwhile", streamed.len());
-    let cancel = |id| proto::v1::CancelJobRequest { job_id: id, ..Default::default() };
+    eprintln!(
+        "  {} jobs submitted in one stream meanwhile",
+        streamed.len()
+    );
+    let cancel = |id| proto::v1::CancelJobRequest {
+        job_id: id,
+        ..Default::default()
+    };
     for (id, _) in &acknowledged {
         client.jobs().cancel(cancel(*id)).await?;
     }
@@ -85,7 +103,9 @@ async fn stream(client: client::Grid, over: Arc<AtomicBool>) -> anyhow::Result<V
             ensure!(number > 0, "numbers begin at 1");
         }
         while let Some(decided) = stream.next().await? {
-            let job = decided.job.map_err(|refused| anyhow::anyhow!("refused: {}", refused.message))?;
+            let job = decided
+                .job
+                .map_err(|refused| anyhow::anyhow!("refused: {}", refused.message))?;
             acknowledged.push((job, String::new()));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -17,7 +17,9 @@ const ROUNDS: usize = 5;
 
 /// Measures from the start of `millgrid dev --ephemeral` to the end of the first `submit` that is accepted.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let rounds = (0..ROUNDS).map(|_| once()).collect::<anyhow::Result<Vec<f64>>>()?;
+    let rounds = (0..ROUNDS)
+        .map(|_| once())
+        .collect::<anyhow::Result<Vec<f64>>>()?;
     Ok(vec![START.measured(&rounds)])
 }
 
@@ -35,7 +37,9 @@ fn once() -> anyhow::Result<f64> {
         let output = Running::start(&mut command(&["dev", "env", "--state", &state])).output();
         (output.code == 0).then(|| Environment::parse(&output.stdout))
     });
-    Running::start(command(&["submit", "--", "true"]).envs(environment.variables())).output().ok();
+    Running::start(command(&["submit", "--", "true"]).envs(environment.variables()))
+        .output()
+        .ok();
     let elapsed = milliseconds(start.elapsed());
     ensure!(dev.is_running(), "`millgrid dev` ended by itself");
     dev.signal(Signal::INT);

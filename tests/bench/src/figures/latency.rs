@@ -49,7 +49,10 @@ async fn run(grid: &Loaded, program: &Path) -> anyhow::Result<Vec<Figure>> {
         let before = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let (id, _) = submit_and_watch(client, spec).await?;
         acknowledged.push((id, format!("stamp-{round}")));
-        let nanoseconds: u64 = fs::read_to_string(&file).context("the program wrote nothing")?.trim().parse()?;
+        let nanoseconds: u64 = fs::read_to_string(&file)
+            .context("the program wrote nothing")?
+            .trim()
+            .parse()?;
         let start = milliseconds(Duration::from_nanos(nanoseconds).saturating_sub(before));
 
         sleep(PAUSE).await;
@@ -67,15 +70,36 @@ async fn run(grid: &Loaded, program: &Path) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// The job's number, and the time until its watch said that it succeeded.
-async fn submit_and_watch(client: &Jobs, spec: proto::v1::JobSpec) -> anyhow::Result<(u64, Duration)> {
+async fn submit_and_watch(
+    client: &Jobs,
+    spec: proto::v1::JobSpec,
+) -> anyhow::Result<(u64, Duration)> {
     let mut client = client.clone();
     let start = Instant::now();
-    let request = SubmitJobRequest { request_id: String::new(), spec: Some(spec.into()) };
-    let job = client.submit_job(request).await.context("a submit was refused")?.into_inner();
-    let watch = WatchJobsRequest { job_ids: vec![job.id], ..WatchJobsRequest::default() };
-    let mut watch = client.watch_jobs(watch).await.context("a watch was refused")?.into_inner();
+    let request = SubmitJobRequest {
+        request_id: String::new(),
+        spec: Some(spec.into()),
+    };
+    let job = client
+        .submit_job(request)
+        .await
+        .context("a submit was refused")?
+        .into_inner();
+    let watch = WatchJobsRequest {
+        job_ids: vec![job.id],
+        ..WatchJobsRequest::default()
+    };
+    let mut watch = client
+        .watch_jobs(watch)
+        .await
+        .context("a watch was refused")?
+        .into_inner();
     while let Some(message) = tokio::time::timeout(TIMEOUT, watch.message()).await?? {
-        let state = message.jobs.iter().find(|seen| seen.id == job.id).map(|seen| seen.state());
+        let state = message
+            .jobs
+            .iter()
+            .find(|seen| seen.id == job.id)
+            .map(|seen| seen.state());
         match state {
             Some(JobState::Succeeded) => return Ok((job.id, start.elapsed())),
             Some(JobState::Failed | JobState::Cancelled | JobState::Skipped) => break,

@@ -6,7 +6,9 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use proto::v1::{GetClusterStatusRequest, GetJobRequest, cluster_service_client::ClusterServiceClient};
+use proto::v1::{
+    GetClusterStatusRequest, GetJobRequest, cluster_service_client::ClusterServiceClient,
+};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::TIMEOUT;
@@ -47,7 +49,10 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (before, log_before) = (process::resident_bytes(pid)?, log_bytes()?);
     let start = Instant::now();
     acknowledged += submit(&clients, JOBS, BATCH).await?;
-    eprintln!("  {JOBS} jobs accepted in {:.1} s", start.elapsed().as_secs_f64());
+    eprintln!(
+        "  {JOBS} jobs accepted in {:.1} s",
+        start.elapsed().as_secs_f64()
+    );
     // Snapshots under way use memory of their own.
     let mut stored = snapshots(&leader)?;
     loop {
@@ -58,7 +63,10 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         }
         stored = now;
     }
-    let (grown, log) = (process::resident_bytes(pid)? - before, log_bytes()? - log_before);
+    let (grown, log) = (
+        process::resident_bytes(pid)? - before,
+        log_bytes()? - log_before,
+    );
     let spec = spec_bytes(clients[0].clone()).await?;
     let job = (grown - log) / JOBS as f64 - spec;
     eprintln!(
@@ -79,21 +87,39 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     ensure!(pause > 0.0, "no pause was measured, which can't be");
 
     let mut restarts = Vec::new();
-    let followers = ["c1", "c2", "c3"].into_iter().filter(|name| *name != leader);
+    let followers = ["c1", "c2", "c3"]
+        .into_iter()
+        .filter(|name| *name != leader);
     for name in followers.cycle().take(RESTARTS) {
         restarts.push(restart(grid, name).await?);
     }
-    let lost = ["c1", "c2", "c3"].into_iter().find(|name| *name != leader).context("there are others")?;
+    let lost = ["c1", "c2", "c3"]
+        .into_iter()
+        .find(|name| *name != leader)
+        .context("there are others")?;
     let (replaced, waits) = replace(grid, lost).await?;
     acknowledged += waits.len() as u64;
     let waited = percentile(waits, 99);
     // The earlier connections broke with the restarts.
     let mut client = clients::connect(grid, 1).await?.remove(0);
-    let last = client.get_job(GetJobRequest { job_id: acknowledged, last: false }).await;
+    let last = client
+        .get_job(GetJobRequest {
+            job_id: acknowledged,
+            last: false,
+        })
+        .await;
     last.context("the newest job is lost")?;
-    let beyond = client.get_job(GetJobRequest { job_id: acknowledged + 1, last: false }).await;
+    let beyond = client
+        .get_job(GetJobRequest {
+            job_id: acknowledged + 1,
+            last: false,
+        })
+        .await;
     ensure!(beyond.is_err(), "there are more jobs than were accepted");
-    eprintln!("  {acknowledged} submits acknowledged, 0 lost; {}", check::digests(grid));
+    eprintln!(
+        "  {acknowledged} submits acknowledged, 0 lost; {}",
+        check::digests(grid)
+    );
     Ok(vec![
         MEMORY.measured(&[job]),
         RESTART.measured(&restarts),
@@ -107,22 +133,37 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 pub async fn submit(clients: &[Jobs], count: u64, batch: u64) -> anyhow::Result<u64> {
     let calls = clients.iter().enumerate().map(|(number, client)| {
         let mut client = client.clone();
-        let share = (number as u64..count / batch).step_by(clients.len()).count();
+        let share = (number as u64..count / batch)
+            .step_by(clients.len())
+            .count();
         async move {
             let mut accepted = 0;
             for _ in 0..share {
-                let specs = (0..batch).map(|_| clients::job("true".to_owned())).collect();
+                let specs = (0..batch)
+                    .map(|_| clients::job("true".to_owned()))
+                    .collect();
                 accepted += clients::submit_all(&mut client, specs).await?.len() as u64;
             }
             Ok::<u64, anyhow::Error>(accepted)
         }
     });
-    calls.collect::<JoinSet<_>>().join_all().await.into_iter().sum()
+    calls
+        .collect::<JoinSet<_>>()
+        .join_all()
+        .await
+        .into_iter()
+        .sum()
 }
 
 /// The size of a job's stored spec, in bytes.
 pub async fn spec_bytes(mut client: Jobs) -> anyhow::Result<f64> {
-    let job = client.get_job(GetJobRequest { job_id: 1, last: false }).await?.into_inner();
+    let job = client
+        .get_job(GetJobRequest {
+            job_id: 1,
+            last: false,
+        })
+        .await?
+        .into_inner();
     let spec = job.spec.context("a job without a spec")?;
     Ok(prost::Message::encoded_len(&spec) as f64)
 }
@@ -178,8 +219,14 @@ async fn replace(grid: &Loaded, name: &str) -> anyhow::Result<(f64, Vec<f64>)> {
 /// The disks that vote, as this coordinator says.
 async fn voters(grid: &Loaded, number: usize) -> anyhow::Result<BTreeSet<u64>> {
     let mut client = ClusterServiceClient::new(grid.channel(number).await?);
-    let status = client.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
-    let voters = status.members.iter().filter(|member| member.state == "voter" && member.reachable);
+    let status = client
+        .get_cluster_status(GetClusterStatusRequest {})
+        .await?
+        .into_inner();
+    let voters = status
+        .members
+        .iter()
+        .filter(|member| member.state == "voter" && member.reachable);
     Ok(voters.map(|member| member.id).collect())
 }
 
@@ -187,19 +234,30 @@ async fn voters(grid: &Loaded, number: usize) -> anyhow::Result<BTreeSet<u64>> {
 fn percentile(mut values: Vec<f64>, hundredths: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     let worst = values.last().copied().unwrap_or_default();
-    eprintln!("  {} submits while a coordinator was replaced, the worst of {worst:.1} ms", values.len());
+    eprintln!(
+        "  {} submits while a coordinator was replaced, the worst of {worst:.1} ms",
+        values.len()
+    );
     values[values.len() * hundredths / 100]
 }
 
 /// Whether a process exists and is not a zombie.
 fn is_there(pid: u64) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))
+    status
+        .lines()
+        .any(|line| line.starts_with("State:") && !line.contains('Z'))
 }
 
 /// Whether this coordinator answers, and has applied as far as the others at the time of the question.
 async fn serves(grid: &Loaded, number: usize, name: &str) -> anyhow::Result<bool> {
     let mut client = ClusterServiceClient::new(grid.channel(number).await?);
-    let status = client.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
-    Ok(status.members.iter().any(|member| member.name == name && !member.digest.is_empty()))
+    let status = client
+        .get_cluster_status(GetClusterStatusRequest {})
+        .await?
+        .into_inner();
+    Ok(status
+        .members
+        .iter()
+        .any(|member| member.name == name && !member.digest.is_empty()))
 }

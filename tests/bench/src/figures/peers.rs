@@ -23,9 +23,18 @@ use super::Measurement;
 use crate::figure::{Figure, median};
 
 pub const MEASUREMENTS: [Measurement; 3] = [
-    Measurement { bars: &tasks::BARS, measure: || isolated(tasks::measure) },
-    Measurement { bars: &store::BARS, measure: || isolated(|| super::without_workers(store::measure)) },
-    Measurement { bars: &functions::BARS, measure: || isolated(functions::measure) },
+    Measurement {
+        bars: &tasks::BARS,
+        measure: || isolated(tasks::measure),
+    },
+    Measurement {
+        bars: &store::BARS,
+        measure: || isolated(|| super::without_workers(store::measure)),
+    },
+    Measurement {
+        bars: &functions::BARS,
+        measure: || isolated(functions::measure),
+    },
 ];
 
 /// The start of a figure's name, and the title of its panel in the chart.
@@ -34,7 +43,10 @@ pub const PANELS: [(&str, &str); 5] = [
     ("peers_submits", "Durable writes a second, 64 clients"),
     ("peers_reads", "Linearizable reads a second, 64 clients"),
     ("peers_map", "Python calls a second"),
-    ("peers_call", "Milliseconds for one Python call (less is better)"),
+    (
+        "peers_call",
+        "Milliseconds for one Python call (less is better)",
+    ),
 ];
 
 /// The end of a figure's name, and the peer that it stands for.
@@ -49,7 +61,9 @@ pub const PEERS: [(&str, &str); 7] = [
 ];
 
 fn isolated(measure: fn() -> anyhow::Result<Vec<Figure>>) -> anyhow::Result<Vec<Figure>> {
-    Network::of(&["peers"]).context("a network namespace needs root, and `ip` of iproute2")?.on("peers", measure)
+    Network::of(&["peers"])
+        .context("a network namespace needs root, and `ip` of iproute2")?
+        .on("peers", measure)
 }
 
 /// One system's rates, by the way in which it was used.
@@ -63,8 +77,12 @@ impl RatesByMode {
 
     /// Prints all ways, and returns the rates of the fastest.
     fn fastest(self, system: &str) -> Vec<f64> {
-        self.0.iter().for_each(|(way, rates)| eprintln!("  {system}, {way}: {rates:.0?} a second"));
-        let by_median = |one: &Vec<f64>, other: &Vec<f64>| median(one.clone()).total_cmp(&median(other.clone()));
+        self.0
+            .iter()
+            .for_each(|(way, rates)| eprintln!("  {system}, {way}: {rates:.0?} a second"));
+        let by_median = |one: &Vec<f64>, other: &Vec<f64>| {
+            median(one.clone()).total_cmp(&median(other.clone()))
+        };
         self.0.into_values().max_by(by_median).unwrap_or_default()
     }
 }
@@ -75,8 +93,14 @@ struct Daemon(Child);
 impl Daemon {
     fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let log = File::create(log)?;
-        let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
-        Ok(Self(child.with_context(|| format!("can't run {}", command.get_program().display()))?))
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn();
+        Ok(Self(child.with_context(|| {
+            format!("can't run {}", command.get_program().display())
+        })?))
     }
 }
 
@@ -91,13 +115,24 @@ impl Drop for Daemon {
 /// The standard output of a command that must succeed.
 fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("can't run {}", command.get_program().display()))?;
-    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    let output =
+        output.with_context(|| format!("can't run {}", command.get_program().display()))?;
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Prints a peer's version; fails if the program is missing.
 fn print_version(program: &str, option: &str) -> anyhow::Result<()> {
-    eprintln!("  {}", output(Command::new(program).arg(option))?.lines().next().unwrap_or(program));
+    eprintln!(
+        "  {}",
+        output(Command::new(program).arg(option))?
+            .lines()
+            .next()
+            .unwrap_or(program)
+    );
     Ok(())
 }

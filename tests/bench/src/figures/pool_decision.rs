@@ -6,7 +6,9 @@ use anyhow::ensure;
 use bytes::Bytes;
 use coordinator_core::{Core, Effect, Input, Settings};
 use proto::{
-    internal::{Command, Entry, JobSubmission, RaiseRules, SetPool, SubmitJobs, command::Command as C},
+    internal::{
+        Command, Entry, JobSubmission, RaiseRules, SetPool, SubmitJobs, command::Command as C,
+    },
     v1::{Capacity, IndexRange, Resources},
 };
 use scheduler::{NEWEST_RULES, State, limits};
@@ -28,7 +30,9 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let mut worst = vec![0.0];
     for jobs in [1, 1_000, TASKS] {
         let (index, state) = queued(jobs);
-        let rounds = (0..ROUNDS).map(|_| longest_batch(index, state.clone())).collect::<anyhow::Result<Vec<f64>>>()?;
+        let rounds = (0..ROUNDS)
+            .map(|_| longest_batch(index, state.clone()))
+            .collect::<anyhow::Result<Vec<f64>>>()?;
         if median(rounds.clone()) > median(worst.clone()) {
             worst = rounds;
         }
@@ -39,12 +43,27 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 /// The longest end of a batch of a leader's core, while its pool grows from nothing and its machines boot.
 fn longest_batch(mut index: u64, state: State) -> anyhow::Result<f64> {
     let mut core = Core::new(Settings::new("bench".to_owned(), 1), index, state);
-    core.step(Input::Role { term: 1, leading: true }, 0, 0);
+    core.step(
+        Input::Role {
+            term: 1,
+            leading: true,
+        },
+        0,
+        0,
+    );
     let (mut proposed, mut longest) = (vec![Bytes::new()], 0.0);
     for now_ms in (1..=BATCHES).map(|batch| batch * 1_000) {
         for data in proposed.drain(..) {
             index += 1;
-            core.step(Input::Committed { index, term: 1, data }, now_ms, now_ms as i64);
+            core.step(
+                Input::Committed {
+                    index,
+                    term: 1,
+                    data,
+                },
+                now_ms,
+                now_ms as i64,
+            );
         }
         let began = Instant::now();
         let outputs = core.flush(now_ms, now_ms as i64);
@@ -56,30 +75,65 @@ fn longest_batch(mut index: u64, state: State) -> anyhow::Result<f64> {
         }
     }
     let machines = core.state().machines("cpu").len();
-    ensure!(machines >= 100, "the pool has asked for {machines} machines only");
+    ensure!(
+        machines >= 100,
+        "the pool has asked for {machines} machines only"
+    );
     Ok(longest)
 }
 
 /// A state with an empty pool and the tasks in so many jobs, and the index of its last entry.
 fn queued(jobs: u64) -> (u64, State) {
-    let raises = (2..=NEWEST_RULES).map(|version| C::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
-    let machine = Some(Capacity { cpu_milli: 16_000, ..Capacity::default() });
-    let pool = SetPool { name: "cpu".to_owned(), max: Some(MACHINES), machine, create: true, ..SetPool::default() };
+    let raises = (2..=NEWEST_RULES).map(|version| {
+        C::RaiseRules(RaiseRules {
+            version,
+            keeps_job_syntax: false,
+        })
+    });
+    let machine = Some(Capacity {
+        cpu_milli: 16_000,
+        ..Capacity::default()
+    });
+    let pool = SetPool {
+        name: "cpu".to_owned(),
+        max: Some(MACHINES),
+        machine,
+        create: true,
+        ..SetPool::default()
+    };
     let job = |number: u64| JobSubmission {
-        resources: Some(Resources { cpu_milli: 1_000 << (number % 3), ..Resources::default() }),
-        ranges: vec![IndexRange { first: 1, last: TASKS / jobs, step: 1 }],
+        resources: Some(Resources {
+            cpu_milli: 1_000 << (number % 3),
+            ..Resources::default()
+        }),
+        ranges: vec![IndexRange {
+            first: 1,
+            last: TASKS / jobs,
+            step: 1,
+        }],
         is_array: true,
         ..JobSubmission::default()
     };
     let submits = (0..jobs).step_by(limits::JOBS_IN_A_SUBMIT).map(|first| {
-        let jobs = (first..jobs).take(limits::JOBS_IN_A_SUBMIT).map(job).collect();
-        C::SubmitJobs(SubmitJobs { jobs, ..SubmitJobs::default() })
+        let jobs = (first..jobs)
+            .take(limits::JOBS_IN_A_SUBMIT)
+            .map(job)
+            .collect();
+        C::SubmitJobs(SubmitJobs {
+            jobs,
+            ..SubmitJobs::default()
+        })
     });
     let mut state = State::new();
     let mut index = 0;
     for command in raises.chain([C::SetPool(pool)]).chain(submits) {
         index += 1;
-        let entry = Entry { commands: vec![Command { command: Some(command) }], ..Entry::default() };
+        let entry = Entry {
+            commands: vec![Command {
+                command: Some(command),
+            }],
+            ..Entry::default()
+        };
         let applied = state.apply(index, &entry);
         assert!(applied.outcomes[0].is_ok(), "{:?}", applied.outcomes);
     }

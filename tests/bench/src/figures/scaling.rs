@@ -50,13 +50,24 @@ const SHOWS: u64 = 21;
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let (mut tenths, mut wholes) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        for (rounds, jobs) in [(&mut tenths, million::JOBS / 10), (&mut wholes, million::JOBS)] {
+        for (rounds, jobs) in [
+            (&mut tenths, million::JOBS / 10),
+            (&mut wholes, million::JOBS),
+        ] {
             let grid = Loaded::start(0)?;
-            rounds.push(carry(round(&grid, shrunk(jobs).next_multiple_of(million::BATCH)))?);
+            rounds.push(carry(round(
+                &grid,
+                shrunk(jobs).next_multiple_of(million::BATCH),
+            ))?);
         }
     }
-    let column = |rounds: &[Vec<f64>], at: usize| rounds.iter().map(|round| round[at]).collect::<Vec<f64>>();
-    Ok(BARS.iter().enumerate().map(|(at, bar)| bar.beside(&column(&wholes, at), &column(&tenths, at))).collect())
+    let column =
+        |rounds: &[Vec<f64>], at: usize| rounds.iter().map(|round| round[at]).collect::<Vec<f64>>();
+    Ok(BARS
+        .iter()
+        .enumerate()
+        .map(|(at, bar)| bar.beside(&column(&wholes, at), &column(&tenths, at)))
+        .collect())
 }
 
 /// The time of each step, and the peak memory of the process that does its work.
@@ -66,7 +77,13 @@ async fn round(grid: &Loaded, jobs: u64) -> anyhow::Result<Vec<f64>> {
     let start = Instant::now();
     million::submit(&clients, jobs, million::BATCH).await?;
     let submit = (start.elapsed().as_secs_f64(), process::peak_bytes(pid)?);
-    clients[0].get_job(GetJobRequest { job_id: jobs, last: false }).await.context("the newest job is lost")?;
+    clients[0]
+        .get_job(GetJobRequest {
+            job_id: jobs,
+            last: false,
+        })
+        .await
+        .context("the newest job is lost")?;
 
     let (time, peak, rows) = command(&grid.grid, &["ls", "-o", "jsonl"])?;
     ensure!(rows == jobs, "`ls` has {rows} rows of {jobs}");
@@ -80,18 +97,34 @@ async fn round(grid: &Loaded, jobs: u64) -> anyhow::Result<Vec<f64>> {
     }
     let show = (median(times), median(peaks));
 
-    let follower = COORDINATORS.into_iter().find(|name| *name != leader).context("there are others")?;
-    let restart = (million::restart(grid, follower).await?, process::peak_bytes(grid.pid(follower)?)?);
+    let follower = COORDINATORS
+        .into_iter()
+        .find(|name| *name != leader)
+        .context("there are others")?;
+    let restart = (
+        million::restart(grid, follower).await?,
+        process::peak_bytes(grid.pid(follower)?)?,
+    );
 
     let start = Instant::now();
     let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
     while fleet.now().accepted < jobs {
-        ensure!(start.elapsed() < TIMEOUT, "only {} of {jobs} tasks have ended", fleet.now().accepted);
+        ensure!(
+            start.elapsed() < TIMEOUT,
+            "only {} of {jobs} tasks have ended",
+            fleet.now().accepted
+        );
         sleep(Duration::from_millis(5)).await;
     }
     let dispatch = (start.elapsed().as_secs_f64(), process::peak_bytes(pid)?);
-    eprintln!("  {jobs} jobs submitted, listed and run; {}", check::digests(grid));
-    Ok([submit, list, show, restart, dispatch].into_iter().flat_map(|(time, bytes)| [time, bytes / 1e6]).collect())
+    eprintln!(
+        "  {jobs} jobs submitted, listed and run; {}",
+        check::digests(grid)
+    );
+    Ok([submit, list, show, restart, dispatch]
+        .into_iter()
+        .flat_map(|(time, bytes)| [time, bytes / 1e6])
+        .collect())
 }
 
 /// Runs `millgrid`, and returns its duration, its peak memory in bytes and its number of lines.
@@ -106,6 +139,14 @@ fn command(grid: &Grid, arguments: &[&str]) -> anyhow::Result<(Duration, f64, u6
         thread::sleep(start.elapsed() / 100);
     }
     let time = start.elapsed();
-    ensure!(child.wait()?.success(), "`millgrid {}` failed", arguments[0]);
-    Ok((time, peak.context("the command's memory can't be read")?, lines.join().unwrap_or_default()))
+    ensure!(
+        child.wait()?.success(),
+        "`millgrid {}` failed",
+        arguments[0]
+    );
+    Ok((
+        time,
+        peak.context("the command's memory can't be read")?,
+        lines.join().unwrap_or_default(),
+    ))
 }

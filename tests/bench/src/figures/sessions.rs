@@ -27,7 +27,10 @@ const WINDOW: Duration = Duration::from_secs(9);
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let start = Instant::now();
     let fleet = Fleet::start(grid, SESSIONS as usize, 1, CONNECT_TIMEOUT).await?;
-    eprintln!("  {SESSIONS} sessions opened in {:.1} s", start.elapsed().as_secs_f64());
+    eprintln!(
+        "  {SESSIONS} sessions opened in {:.1} s",
+        start.elapsed().as_secs_f64()
+    );
     let (name, leader) = grid.leader()?;
     // Every worker renews once before the measurement begins.
     sleep(Duration::from_secs(4)).await;
@@ -39,16 +42,31 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         cores.push((process::cpu_seconds(leader)? - cpu) / span);
         let renewed = (fleet.now().renewed - before.renewed) as f64;
         let due = SESSIONS as f64 * span / 3.0;
-        ensure!(renewed > 0.9 * due, "only {renewed} of {due:.0} renewals were answered");
+        ensure!(
+            renewed > 0.9 * due,
+            "only {renewed} of {due:.0} renewals were answered"
+        );
     }
     let before = fleet.now();
     process::kill(leader)?;
     let back = fleet.all_renewed(CONNECT_TIMEOUT).await?.as_secs_f64();
-    let Snapshot { lost, connections, streams, .. } = fleet.now();
-    eprintln!("  back by {} connections and {} streams", connections - before.connections, streams - before.streams);
+    let Snapshot {
+        lost,
+        connections,
+        streams,
+        ..
+    } = fleet.now();
+    eprintln!(
+        "  back by {} connections and {} streams",
+        connections - before.connections,
+        streams - before.streams
+    );
     ensure!(lost == 0, "{lost} sessions were lost with the leader");
     grid.grid.dev("restart", &[&name]).ok();
-    eprintln!("  {SESSIONS} sessions kept through a change of leader, 0 lost; {}", check::digests(grid));
+    eprintln!(
+        "  {SESSIONS} sessions kept through a change of leader, 0 lost; {}",
+        check::digests(grid)
+    );
     let back = BACK.measured(&[back]);
     Ok(vec![CPU.measured(&cores).only_if(back.ok), back])
 }

@@ -29,15 +29,26 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     for _ in 0..ROUNDS {
         loops.push(bare(&program)?);
         plain.push(rate(&Grid::start(options())));
-        sandboxed.extend(Grid::start_sandboxed(options()).filter(|grid| has_sandbox(grid)).map(|grid| rate(&grid)));
+        sandboxed.extend(
+            Grid::start_sandboxed(options())
+                .filter(|grid| has_sandbox(grid))
+                .map(|grid| rate(&grid)),
+        );
     }
     eprintln!("  a second: bare {loops:.0?}, grid {plain:.0?}, sandboxed {sandboxed:.0?}");
-    Ok(vec![RATIO.against(&plain, median(loops)), SANDBOXED.against(&sandboxed, median(plain))])
+    Ok(vec![
+        RATIO.against(&plain, median(loops)),
+        SANDBOXED.against(&sandboxed, median(plain)),
+    ])
 }
 
 /// A grid that runs two tasks at a time, as the bare loop does.
 pub fn options() -> Options {
-    Options { workers: 2, cpus: 1, ..Options::default() }
+    Options {
+        workers: 2,
+        cpus: 1,
+        ..Options::default()
+    }
 }
 
 /// Compiles the bare loop into a directory.
@@ -49,9 +60,15 @@ pub fn compile_loop(folder: &Path) -> anyhow::Result<PathBuf> {
 
 /// The rate of the bare loop, in processes per second.
 pub fn bare(program: &Path) -> anyhow::Result<f64> {
-    let output = Command::new(program).arg(TASKS.to_string()).output().context("can't run the bare loop")?;
+    let output = Command::new(program)
+        .arg(TASKS.to_string())
+        .output()
+        .context("can't run the bare loop")?;
     ensure!(output.status.success(), "the bare loop failed");
-    let seconds: f64 = String::from_utf8_lossy(&output.stdout).trim().parse().context("it prints no seconds")?;
+    let seconds: f64 = String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .parse()
+        .context("it prints no seconds")?;
     Ok(f64::from(TASKS) / seconds)
 }
 
@@ -59,7 +76,8 @@ pub fn bare(program: &Path) -> anyhow::Result<f64> {
 pub fn rate(grid: &Grid) -> f64 {
     let array = format!("0-{}", TASKS - 1);
     let start = Instant::now();
-    grid.millgrid(["submit", "--wait", "--array", &array, "--", "/bin/true"]).ok();
+    grid.millgrid(["submit", "--wait", "--array", &array, "--", "/bin/true"])
+        .ok();
     f64::from(TASKS) / start.elapsed().as_secs_f64()
 }
 

@@ -27,8 +27,16 @@ pub const BARS: [Bar; 6] = [
     Bar::at_most("staging_memory_mb", "MB", 200.0, 150.0),
 ];
 
-const SMALL: Load = Load { count: 1_000, size: 64 << 10, rounds: 7 };
-const LARGE: Load = Load { count: 1, size: 2 << 30, rounds: 3 };
+const SMALL: Load = Load {
+    count: 1_000,
+    size: 64 << 10,
+    rounds: 7,
+};
+const LARGE: Load = Load {
+    count: 1,
+    size: 2 << 30,
+    rounds: 3,
+};
 const SHARED_BYTES: u64 = 256 << 20;
 /// The fastest of these is the reference: s5cmd as it comes and set for few cores, and rclone with its checks turned off.
 const CLIENTS: [&str; 3] = [
@@ -63,7 +71,10 @@ struct Bench {
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     for program in ["s5cmd", "rclone"] {
         let missing = || format!("{program} is not on the PATH; conda-forge has s5cmd and rclone");
-        Command::new(program).arg("version").output().with_context(missing)?;
+        Command::new(program)
+            .arg("version")
+            .output()
+            .with_context(missing)?;
     }
     let bench = Bench::start()?;
     bench.server.checksum(SHARED_BYTES);
@@ -81,11 +92,30 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 impl Bench {
     /// A grid whose one worker speaks to the bench's server.
     fn start() -> anyhow::Result<Self> {
-        let (grid, server) = (Grid::start(Options { workers: 1, cpus: 8, ..Options::default() }), Server::start()?);
+        let (grid, server) = (
+            Grid::start(Options {
+                workers: 1,
+                cpus: 8,
+                ..Options::default()
+            }),
+            Server::start()?,
+        );
         grid.point_worker_at("worker-1", &server.url);
-        grid.millgrid(["submit", "--wait", "--in", "s3://dev/in/first/1/1/:in", "--", "true"]).ok();
+        grid.millgrid([
+            "submit",
+            "--wait",
+            "--in",
+            "s3://dev/in/first/1/1/:in",
+            "--",
+            "true",
+        ])
+        .ok();
         let agent = whole(&grid.process("worker-1"), "pid");
-        Ok(Self { grid, server, agent })
+        Ok(Self {
+            grid,
+            server,
+            agent,
+        })
     }
 
     fn compare(&self, bar: Bar, load: Load, direction: Direction) -> anyhow::Result<Figure> {
@@ -101,11 +131,20 @@ impl Bench {
             let local = format!("{}/", folder.display());
             let input = format!("s3://dev/in/{round}/{}/{}/", load.count, load.size);
             if direction == Direction::Out {
-                ensure!(Command::new("cp").arg("-al").args([&originals, &folder]).status()?.success(), "cp failed");
+                ensure!(
+                    Command::new("cp")
+                        .arg("-al")
+                        .args([&originals, &folder])
+                        .status()?
+                        .success(),
+                    "cp failed"
+                );
             }
             for (way, (words, rates)) in CLIENTS.iter().zip(&mut theirs).enumerate() {
                 let mut client = match direction {
-                    Direction::In => self.client(words, &format!("{input}*"), &format!("{local}{way}/")),
+                    Direction::In => {
+                        self.client(words, &format!("{input}*"), &format!("{local}{way}/"))
+                    }
                     Direction::Out => self.client(words, &local, "s3://dev/out/"),
                 };
                 rates.push(self.rate(load, direction, &mut client)?);
@@ -116,13 +155,19 @@ impl Bench {
             let mut submit = self.grid.command(["submit", "--wait"]);
             match direction {
                 Direction::In => submit.args(["--in", &format!("{input}:in"), "--", "true"]),
-                Direction::Out => submit.args(["--out", "out/*=s3://dev/out/", "--", "mv", &local, "out"]),
+                Direction::Out => {
+                    submit.args(["--out", "out/*=s3://dev/out/", "--", "mv", &local, "out"])
+                }
             };
             ours.push(self.rate(load, direction, &mut submit)?);
             Self::free(&self.grid.state().join("worker-1/cache/objects"), load)?;
         }
-        let cpu_ms = (process::cpu_seconds(self.agent)? - before) * 1e3 / (load.rounds as f64 * load.count as f64);
-        eprintln!("  {}: {ours:.0?} MiB/s, with {cpu_ms:.2} ms of the agent's cpu for an object", bar.name);
+        let cpu_ms = (process::cpu_seconds(self.agent)? - before) * 1e3
+            / (load.rounds as f64 * load.count as f64);
+        eprintln!(
+            "  {}: {ours:.0?} MiB/s, with {cpu_ms:.2} ms of the agent's cpu for an object",
+            bar.name
+        );
         for (words, rates) in CLIENTS.iter().zip(&theirs) {
             eprintln!("    {rates:.0?} {words:.52}");
         }
@@ -138,8 +183,14 @@ impl Bench {
         };
         let mut command = Command::new(program);
         command.args(options.split(' ')).args([from, to].map(place));
-        command.env("S3_ENDPOINT_URL", &self.server.url).env("RCLONE_S3_ENDPOINT", &self.server.url);
-        command.envs([("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret"), ("AWS_REGION", "us-east-1")]);
+        command
+            .env("S3_ENDPOINT_URL", &self.server.url)
+            .env("RCLONE_S3_ENDPOINT", &self.server.url);
+        command.envs([
+            ("AWS_ACCESS_KEY_ID", "key"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_REGION", "us-east-1"),
+        ]);
         // Reading certificates would cost the client time that plain HTTP doesn't need.
         command.env_remove("AWS_CA_BUNDLE");
         command
@@ -149,16 +200,31 @@ impl Bench {
     fn rate(&self, load: Load, direction: Direction, command: &mut Command) -> anyhow::Result<f64> {
         // Dirty pages of the previous turn must not be written back during this turn.
         rustix::fs::syncfs(File::open(self.grid.folder())?)?;
-        let counts = || [&self.server.bytes, &self.server.stored].map(|count| count.swap(0, Relaxed));
+        let counts =
+            || [&self.server.bytes, &self.server.stored].map(|count| count.swap(0, Relaxed));
         counts();
         let start = Instant::now();
         let output = command.output()?;
         let seconds = start.elapsed().as_secs_f64();
         let name = command.get_program().display();
-        ensure!(output.status.success(), "{name} failed: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(
+            output.status.success(),
+            "{name} failed: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         let (found, bytes) = (counts(), load.count * load.size);
-        let expected = [bytes, if direction == Direction::Out { load.count } else { 0 }];
-        ensure!(found == expected, "{name} moved {found:?} bytes and outputs instead of {expected:?}");
+        let expected = [
+            bytes,
+            if direction == Direction::Out {
+                load.count
+            } else {
+                0
+            },
+        ];
+        ensure!(
+            found == expected,
+            "{name} moved {found:?} bytes and outputs instead of {expected:?}"
+        );
         Ok(bytes as f64 / f64::from(1 << 20) / seconds)
     }
 
@@ -166,7 +232,9 @@ impl Bench {
         fs::create_dir(folder)?;
         for number in 0..load.count {
             let mut file = File::create(folder.join(number.to_string()))?;
-            self.server.content(0..load.size).try_for_each(|piece| file.write_all(piece))?;
+            self.server
+                .content(0..load.size)
+                .try_for_each(|piece| file.write_all(piece))?;
         }
         Ok(())
     }
@@ -195,7 +263,10 @@ impl Bench {
     fn shared_fetches(&self) -> f64 {
         let input = format!("s3://dev/in/shared/1/{SHARED_BYTES}/0000:shared");
         self.grid
-            .millgrid(["submit", "--wait", "--array", "1-1000", "--in", &input, "--", "test", "-s", "shared"])
+            .millgrid([
+                "submit", "--wait", "--array", "1-1000", "--in", &input, "--", "test", "-s",
+                "shared",
+            ])
             .ok();
         self.server.bytes.swap(0, Relaxed) as f64 / SHARED_BYTES as f64
     }

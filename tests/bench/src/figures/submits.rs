@@ -41,7 +41,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         acknowledged.push(submit(client, format!("one-{number}")).await?);
         times.push(milliseconds(start.elapsed()));
     }
-    let by_coordinator = |which: usize| median(times.iter().skip(which).step_by(3).copied().collect());
+    let by_coordinator =
+        |which: usize| median(times.iter().skip(which).step_by(3).copied().collect());
     eprintln!(
         "  one sync of this disk {sync_ms:.3} ms; one submit through each coordinator {:.2}, {:.2}, {:.2} ms",
         by_coordinator(0),
@@ -49,19 +50,32 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         by_coordinator(2)
     );
     let call = |client: Jobs, number: u64| async move {
-        submit(client, format!("many-{number}")).await.map_err(|error| tonic::Status::unknown(format!("{error:#}")))
+        submit(client, format!("many-{number}"))
+            .await
+            .map_err(|error| tonic::Status::unknown(format!("{error:#}")))
     };
     let (rates, many) = clients::rates(grid, &clients, WINDOWS, WINDOW, call).await?;
     acknowledged.extend(many);
     let streamed = stream(grid, &mut acknowledged).await?;
     check::submits(grid, clients[0].clone(), &acknowledged).await?;
-    Ok(vec![ONE.against(&times, 2.0 * sync_ms + 0.5), MANY.measured(&rates), STREAM.measured(&streamed)])
+    Ok(vec![
+        ONE.against(&times, 2.0 * sync_ms + 0.5),
+        MANY.measured(&rates),
+        STREAM.measured(&streamed),
+    ])
 }
 
 /// Submits a job of this name, which is also its request id.
 pub async fn submit(mut client: Jobs, name: String) -> anyhow::Result<(u64, String)> {
-    let request = SubmitJobRequest { request_id: name.clone(), spec: Some(clients::job(name.clone()).into()) };
-    let job = client.submit_job(request).await.context("a submit was refused")?.into_inner();
+    let request = SubmitJobRequest {
+        request_id: name.clone(),
+        spec: Some(clients::job(name.clone()).into()),
+    };
+    let job = client
+        .submit_job(request)
+        .await
+        .context("a submit was refused")?
+        .into_inner();
     Ok((job.id, name))
 }
 
@@ -78,7 +92,12 @@ async fn stream(grid: &Loaded, acknowledged: &mut Vec<(u64, String)>) -> anyhow:
             let sequence = stream.submit(clients::job(String::new())).await?;
             debug_assert!(sequence > 0, "numbers begin at 1");
             while let Some(decided) = stream.take() {
-                acknowledged.push((decided.job.map_err(|refused| anyhow::anyhow!("{refused:?}"))?, String::new()));
+                acknowledged.push((
+                    decided
+                        .job
+                        .map_err(|refused| anyhow::anyhow!("{refused:?}"))?,
+                    String::new(),
+                ));
             }
         }
         let count = (acknowledged.len() - before) as f64;
@@ -90,7 +109,12 @@ async fn stream(grid: &Loaded, acknowledged: &mut Vec<(u64, String)>) -> anyhow:
     }
     eprintln!("  {}", meter.each(accepted)?);
     while let Some(decided) = stream.next().await? {
-        acknowledged.push((decided.job.map_err(|refused| anyhow::anyhow!("{refused:?}"))?, String::new()));
+        acknowledged.push((
+            decided
+                .job
+                .map_err(|refused| anyhow::anyhow!("{refused:?}"))?,
+            String::new(),
+        ));
     }
     stream.close().await?;
     Ok(rates)

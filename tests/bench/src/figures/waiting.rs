@@ -36,17 +36,41 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     for _ in 0..shrunk(ROUNDS) {
         without.extend(queue.windows(&fleet, leader, SHALLOW).await?.rates);
 
-        let jobs = clients::submit_all(&mut submitter, (1..=MULTI_NODE_JOBS).map(multi_node_job).collect()).await?;
+        let jobs = clients::submit_all(
+            &mut submitter,
+            (1..=MULTI_NODE_JOBS).map(multi_node_job).collect(),
+        )
+        .await?;
         write_all(&client, (0..SCHEDULES).map(schedule)).await?;
         with.extend(queue.windows(&fleet, leader, SHALLOW).await?.rates);
 
         for job in &jobs {
-            let job = client.jobs().get(v1::GetJobRequest { job_id: job.id, last: false }).await?;
-            ensure!(job.state() == v1::JobState::Queued, "multi-node job {} isn't waiting: {:?}", job.id, job.state());
+            let job = client
+                .jobs()
+                .get(v1::GetJobRequest {
+                    job_id: job.id,
+                    last: false,
+                })
+                .await?;
+            ensure!(
+                job.state() == v1::JobState::Queued,
+                "multi-node job {} isn't waiting: {:?}",
+                job.id,
+                job.state()
+            );
         }
-        write_all(&client, jobs.iter().map(|job| v1::CancelJobRequest { job_id: job.id, ..Default::default() }))
-            .await?;
-        let delete = |number| v1::DeleteScheduleRequest { name: schedule(number).name, ..Default::default() };
+        write_all(
+            &client,
+            jobs.iter().map(|job| v1::CancelJobRequest {
+                job_id: job.id,
+                ..Default::default()
+            }),
+        )
+        .await?;
+        let delete = |number| v1::DeleteScheduleRequest {
+            name: schedule(number).name,
+            ..Default::default()
+        };
         write_all(&client, (0..SCHEDULES).map(delete)).await?;
         queue.keep(&fleet, SHALLOW, Duration::from_secs(1)).await?;
     }
@@ -56,8 +80,15 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 }
 
 fn multi_node_job(number: u32) -> JobSpec {
-    let resources = Some(v1::Resources { cpu_milli: u64::from(number) * 10, ..Default::default() });
-    JobSpec { nodes: SESSIONS as u32 + number, resources, ..clients::job(format!("nodes-{number}")) }
+    let resources = Some(v1::Resources {
+        cpu_milli: u64::from(number) * 10,
+        ..Default::default()
+    });
+    JobSpec {
+        nodes: SESSIONS as u32 + number,
+        resources,
+        ..clients::job(format!("nodes-{number}"))
+    }
 }
 
 /// A schedule whose slots are on leap days, so that it adds no work of its own.
@@ -83,5 +114,9 @@ async fn write_all<R: proto::methods::Unary + Sync>(
         let client = client.clone();
         calls.spawn(async move { client.unary("", &request).await.map(drop) });
     }
-    Ok(calls.join_all().await.into_iter().collect::<Result<(), _>>()?)
+    Ok(calls
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()?)
 }

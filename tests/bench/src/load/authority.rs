@@ -3,7 +3,10 @@
 use std::{fs, path::Path, sync::Arc};
 
 use anyhow::Context;
-use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 /// The authority of one grid. Its certificates are equivalent to those of `millgrid cluster issue-cert`; ten thousand
@@ -18,10 +21,16 @@ pub struct Authority {
 impl Authority {
     /// Reads `ca.pem` and `ca.key` in this folder.
     pub fn read(folder: &Path) -> anyhow::Result<Arc<Self>> {
-        let read = |name: &str| fs::read_to_string(folder.join(name)).with_context(|| format!("can't read {name}"));
+        let read = |name: &str| {
+            fs::read_to_string(folder.join(name)).with_context(|| format!("can't read {name}"))
+        };
         let ca_pem = read("ca.pem")?;
         let issuer = Issuer::from_ca_cert_pem(&ca_pem, KeyPair::from_pem(&read("ca.key")?)?)?;
-        Ok(Arc::new(Self { ca_pem, issuer, key: KeyPair::generate()? }))
+        Ok(Arc::new(Self {
+            ca_pem,
+            issuer,
+            key: KeyPair::generate()?,
+        }))
     }
 
     /// TLS as the worker of this name.

@@ -10,7 +10,9 @@ use std::{
 
 use super::{connection::Connection, grid::Loaded};
 use anyhow::Context;
-use proto::v1::{IndexRange, Job, JobSpec, SubmitJobsRequest, TaskArray, job_service_client::JobServiceClient};
+use proto::v1::{
+    IndexRange, Job, JobSpec, SubmitJobsRequest, TaskArray, job_service_client::JobServiceClient,
+};
 use tokio::{task::JoinSet, time::sleep};
 
 /// A client of jobs.
@@ -22,7 +24,10 @@ pub async fn connect(grid: &Loaded, count: usize) -> anyhow::Result<Vec<Jobs>> {
 }
 
 /// Connects a client to the coordinator of each number.
-pub async fn connect_to(grid: &Loaded, numbers: impl Iterator<Item = usize>) -> anyhow::Result<Vec<Jobs>> {
+pub async fn connect_to(
+    grid: &Loaded,
+    numbers: impl Iterator<Item = usize>,
+) -> anyhow::Result<Vec<Jobs>> {
     let mut clients = Vec::new();
     for number in numbers {
         let (connection, origin) = grid.connection(number).await?;
@@ -33,19 +38,39 @@ pub async fn connect_to(grid: &Loaded, numbers: impl Iterator<Item = usize>) -> 
 
 /// A job of one task that does nothing.
 pub fn job(name: String) -> JobSpec {
-    JobSpec { name, command: vec!["/bin/true".to_owned()], ..JobSpec::default() }
+    JobSpec {
+        name,
+        command: vec!["/bin/true".to_owned()],
+        ..JobSpec::default()
+    }
 }
 
 /// An array of so many such tasks.
 pub fn array(name: String, tasks: u64) -> JobSpec {
-    let ranges = vec![IndexRange { first: 0, last: tasks - 1, step: 1 }];
-    JobSpec { array: Some(TaskArray { ranges, rows: None }), ..job(name) }
+    let ranges = vec![IndexRange {
+        first: 0,
+        last: tasks - 1,
+        step: 1,
+    }];
+    JobSpec {
+        array: Some(TaskArray { ranges, rows: None }),
+        ..job(name)
+    }
 }
 
 /// Submits jobs in one call.
 pub async fn submit_all(client: &mut Jobs, specs: Vec<JobSpec>) -> anyhow::Result<Vec<Job>> {
-    let request = SubmitJobsRequest { request_id: String::new(), specs, edges: Vec::new() };
-    Ok(client.submit_jobs(request).await.context("a submit was refused")?.into_inner().jobs)
+    let request = SubmitJobsRequest {
+        request_id: String::new(),
+        specs,
+        edges: Vec::new(),
+    };
+    Ok(client
+        .submit_jobs(request)
+        .await
+        .context("a submit was refused")?
+        .into_inner()
+        .jobs)
 }
 
 /// Lets every client call again and again: answered calls a second in each of `windows` spans of so long, after a
@@ -68,7 +93,10 @@ where
     let (leader, _) = grid.leader()?;
     let rounds = || {
         let of = |name: &str| grid.metric(&leader, name);
-        Ok::<_, anyhow::Error>((of("millgrid_read_rounds_total")?, of("millgrid_entries_proposed_total")?))
+        Ok::<_, anyhow::Error>((
+            of("millgrid_read_rounds_total")?,
+            of("millgrid_entries_proposed_total")?,
+        ))
     };
     let rounds_before = rounds()?;
     let (meter, begun) = (grid.meter()?, callers.answered());
@@ -101,7 +129,11 @@ impl<T: Send + 'static> Callers<T> {
         F: Fn(C, u64) -> A + Send + Clone + 'static,
         A: Future<Output = Result<T, tonic::Status>> + Send,
     {
-        let mut callers = Self { answered: Arc::default(), over: Arc::default(), loops: JoinSet::new() };
+        let mut callers = Self {
+            answered: Arc::default(),
+            over: Arc::default(),
+            loops: JoinSet::new(),
+        };
         let numbers = Arc::new(AtomicU64::new(0));
         for client in clients {
             let (client, call, numbers) = (client.clone(), call.clone(), Arc::clone(&numbers));

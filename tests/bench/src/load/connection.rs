@@ -31,11 +31,16 @@ pub struct Connection {
 impl Connection {
     /// Connects to `address` (host and port) as the holder of `tls`' certificate.
     pub async fn open(address: &str, tls: Arc<ClientConfig>) -> anyhow::Result<Self> {
-        let (host, _) = address.rsplit_once(':').context("an address without a port")?;
+        let (host, _) = address
+            .rsplit_once(':')
+            .context("an address without a port")?;
         let tcp = TcpStream::connect(address).await.context("no connection")?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned())?;
-        let stream = TlsConnector::from(tls).connect(name, tcp).await.context("no TLS")?;
+        let stream = TlsConnector::from(tls)
+            .connect(name, tcp)
+            .await
+            .context("no TLS")?;
         let (requests, connection) = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -62,11 +67,19 @@ impl Service<http::Request<Body>> for Connection {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             // The request is one message, and fits into the window.
-            let message = body.collect().await.map_err(|_| h2::Error::from(h2::Reason::CANCEL))?.to_bytes();
+            let message = body
+                .collect()
+                .await
+                .map_err(|_| h2::Error::from(h2::Reason::CANCEL))?
+                .to_bytes();
             std::future::poll_fn(|cx| requests.poll_ready(cx)).await?;
-            let (response, mut stream) = requests.send_request(http::Request::from_parts(head, ()), false)?;
+            let (response, mut stream) =
+                requests.send_request(http::Request::from_parts(head, ()), false)?;
             stream.send_data(message, true)?;
-            Ok(response.await?.map(|stream| ResponseBody { stream, ended: false }))
+            Ok(response.await?.map(|stream| ResponseBody {
+                stream,
+                ended: false,
+            }))
         })
     }
 }
@@ -82,7 +95,10 @@ impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = h2::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         if !self.ended {
             match ready!(self.stream.poll_data(cx)) {
                 Some(data) => {

@@ -37,7 +37,12 @@ pub struct Snapshot {
 
 impl Fleet {
     /// Starts so many workers with so many slots each, spread over the coordinators; returns when all have a session.
-    pub async fn start(grid: &Loaded, sessions: usize, slots: u64, patience: Duration) -> anyhow::Result<Self> {
+    pub async fn start(
+        grid: &Loaded,
+        sessions: usize,
+        slots: u64,
+        patience: Duration,
+    ) -> anyhow::Result<Self> {
         Self::start_labelled(grid, sessions, slots, BTreeMap::new(), patience).await
     }
 
@@ -74,8 +79,14 @@ impl Fleet {
                 sleep(Duration::from_millis(2)).await;
             }
         }
-        let fleet = Self { tally, _workers: workers, sessions: sessions as u64 };
-        fleet.all_attached(patience.saturating_sub(started.elapsed())).await?;
+        let fleet = Self {
+            tally,
+            _workers: workers,
+            sessions: sessions as u64,
+        };
+        fleet
+            .all_attached(patience.saturating_sub(started.elapsed()))
+            .await?;
         Ok(fleet)
     }
 
@@ -83,7 +94,12 @@ impl Fleet {
     pub async fn all_attached(&self, patience: Duration) -> anyhow::Result<()> {
         let started = Instant::now();
         while self.now().attached < self.sessions {
-            ensure!(started.elapsed() < patience, "only {} of {} sessions stand", self.now().attached, self.sessions);
+            ensure!(
+                started.elapsed() < patience,
+                "only {} of {} sessions stand",
+                self.now().attached,
+                self.sessions
+            );
             sleep(Duration::from_millis(5)).await;
         }
         Ok(())
@@ -99,7 +115,11 @@ impl Fleet {
             if renewed >= self.sessions {
                 return Ok(started.elapsed());
             }
-            ensure!(started.elapsed() < patience, "only {renewed} of {} sessions renew", self.sessions);
+            ensure!(
+                started.elapsed() < patience,
+                "only {renewed} of {} sessions renew",
+                self.sessions
+            );
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -110,7 +130,15 @@ impl Fleet {
         let drain = |number| {
             let name = format!("sim-{number}");
             let client = client.clone();
-            async move { client.workers().drain(DrainWorkerRequest { name, ..DrainWorkerRequest::default() }).await }
+            async move {
+                client
+                    .workers()
+                    .drain(DrainWorkerRequest {
+                        name,
+                        ..DrainWorkerRequest::default()
+                    })
+                    .await
+            }
         };
         let mut calls: JoinSet<_> = (0..self.sessions).map(drain).collect();
         while let Some(ended) = calls.join_next().await {
@@ -129,7 +157,10 @@ impl Fleet {
             if now.granted == now.accepted + now.fenced && now.granted == before.granted {
                 return Ok(now);
             }
-            ensure!(started.elapsed() < patience, "ends are not acknowledged: {now:?}");
+            ensure!(
+                started.elapsed() < patience,
+                "ends are not acknowledged: {now:?}"
+            );
             before = now;
         }
     }

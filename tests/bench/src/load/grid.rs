@@ -33,20 +33,41 @@ pub struct Loaded {
 impl Loaded {
     /// Starts a grid with this many real workers of two cpus.
     pub fn start(workers: u32) -> anyhow::Result<Self> {
-        Self::start_with(Options { workers, cpus: 2, ..Options::default() })
+        Self::start_with(Options {
+            workers,
+            cpus: 2,
+            ..Options::default()
+        })
     }
 
     /// Starts a grid with these options.
     pub fn start_with(options: Options) -> anyhow::Result<Self> {
         let grid = Grid::start(options);
         let authority = Authority::read(&grid.state().join("ca"))?;
-        let read = |name: &str| std::fs::read_to_string(grid.variable(name)).context("can't read a certificate");
-        let (ca, cert, key) = (read("MILLGRID_CA")?, read("MILLGRID_CERT")?, read("MILLGRID_KEY")?);
+        let read = |name: &str| {
+            std::fs::read_to_string(grid.variable(name)).context("can't read a certificate")
+        };
+        let (ca, cert, key) = (
+            read("MILLGRID_CA")?,
+            read("MILLGRID_CERT")?,
+            read("MILLGRID_KEY")?,
+        );
         let client = authority.tls(&cert, &key);
         let tls = Arc::new(client_tls(&ca, &cert, &key)?);
-        let endpoints: Vec<String> = grid.variable("MILLGRID_ENDPOINT").split(',').map(str::to_owned).collect();
+        let endpoints: Vec<String> = grid
+            .variable("MILLGRID_ENDPOINT")
+            .split(',')
+            .map(str::to_owned)
+            .collect();
         let settings = client::Settings::new(endpoints.clone(), ca.into(), cert.into(), key.into());
-        Ok(Self { grid, authority, endpoints, client, tls, settings })
+        Ok(Self {
+            grid,
+            authority,
+            endpoints,
+            client,
+            tls,
+            settings,
+        })
     }
 
     /// The client crate's own handle, with its retries.
@@ -57,7 +78,11 @@ impl Loaded {
     /// The same, for the coordinator of this name alone.
     pub async fn client_of(&self, name: &str) -> anyhow::Result<client::Grid> {
         let status = self.client()?.cluster().status(Default::default()).await?;
-        let member = status.members.into_iter().find(|member| member.name == name).context("no such member")?;
+        let member = status
+            .members
+            .into_iter()
+            .find(|member| member.name == name)
+            .context("no such member")?;
         let mut settings = self.settings.clone();
         settings.endpoints = vec![member.address];
         Ok(client::Grid::connect(settings)?)
@@ -84,7 +109,10 @@ impl Loaded {
     /// The same for any server that accepts the grid's certificates.
     pub async fn connection_to(&self, url: &str) -> anyhow::Result<(Connection, http::Uri)> {
         let address = url.trim_start_matches("https://");
-        Ok((Connection::open(address, Arc::clone(&self.tls)).await?, url.parse()?))
+        Ok((
+            Connection::open(address, Arc::clone(&self.tls)).await?,
+            url.parse()?,
+        ))
     }
 
     /// The leader's name and process.
@@ -97,18 +125,28 @@ impl Loaded {
     /// A number that a coordinator publishes, by its whole name.
     pub fn metric(&self, coordinator: &str, name: &str) -> anyhow::Result<f64> {
         let process = self.grid.process(coordinator);
-        let listeners = process["listeners"].as_array().context("a coordinator without listeners")?;
+        let listeners = process["listeners"]
+            .as_array()
+            .context("a coordinator without listeners")?;
         let address = listeners.iter().find(|listener| listener["name"] == "http");
-        let address = address.and_then(|http| http["address"].as_str()).context("no address for http")?;
+        let address = address
+            .and_then(|http| http["address"].as_str())
+            .context("no address for http")?;
         let address = address.trim_start_matches("https://");
-        metrics::value(&metrics::fetch(address, ClientConfig::clone(&self.tls))?, name)
+        metrics::value(
+            &metrics::fetch(address, ClientConfig::clone(&self.tls))?,
+            name,
+        )
     }
 
     /// Measures what the coordinators and this program use from now on, the leader first.
     pub fn meter(&self) -> anyhow::Result<Meter> {
         let (leader, pid) = self.leader()?;
         let mut processes = vec![(format!("leader {leader}"), pid)];
-        for name in ["c1", "c2", "c3"].into_iter().filter(|name| *name != leader) {
+        for name in ["c1", "c2", "c3"]
+            .into_iter()
+            .filter(|name| *name != leader)
+        {
             processes.push((name.to_owned(), self.pid(name)?));
         }
         processes.push(("load program".to_owned(), std::process::id().into()));
@@ -117,7 +155,9 @@ impl Loaded {
 
     /// The process of a coordinator.
     pub fn pid(&self, name: &str) -> anyhow::Result<u64> {
-        self.grid.process(name)["pid"].as_u64().with_context(|| format!("{name} has no pid"))
+        self.grid.process(name)["pid"]
+            .as_u64()
+            .with_context(|| format!("{name} has no pid"))
     }
 }
 
@@ -128,9 +168,18 @@ pub fn carry<T>(measurement: impl Future<Output = anyhow::Result<T>>) -> anyhow:
 }
 
 /// Like [`carry`], with another timeout.
-pub fn carry_within<T>(limit: Duration, measurement: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let limited = async { timeout(limit, measurement).await.context("it doesn't come to an end")? };
-    runtime()?.block_on(limited).inspect_err(|error| eprintln!("error: {error:#}"))
+pub fn carry_within<T>(
+    limit: Duration,
+    measurement: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let limited = async {
+        timeout(limit, measurement)
+            .await
+            .context("it doesn't come to an end")?
+    };
+    runtime()?
+        .block_on(limited)
+        .inspect_err(|error| eprintln!("error: {error:#}"))
 }
 
 fn client_tls(ca_pem: &str, cert_pem: &str, key_pem: &str) -> anyhow::Result<ClientConfig> {
@@ -141,12 +190,19 @@ fn client_tls(ca_pem: &str, cert_pem: &str, key_pem: &str) -> anyhow::Result<Cli
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
-        .with_client_auth_cert(certificates, PrivateKeyDer::from_pem_slice(key_pem.as_bytes())?)?;
+        .with_client_auth_cert(
+            certificates,
+            PrivateKeyDer::from_pem_slice(key_pem.as_bytes())?,
+        )?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
 
 /// The load program's runtime. One thread is enough; more would compete for the cores that the grid needs.
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("no runtime")
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .context("no runtime")
 }

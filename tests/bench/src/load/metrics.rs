@@ -8,7 +8,9 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use rustls::{ClientConfig, ClientConnection, StreamOwned, client::Resumption, pki_types::ServerName};
+use rustls::{
+    ClientConfig, ClientConnection, StreamOwned, client::Resumption, pki_types::ServerName,
+};
 
 /// The numbers of one coordinator, asked for with a client's certificate.
 pub fn fetch(address: &str, mut config: ClientConfig) -> anyhow::Result<String> {
@@ -19,7 +21,10 @@ pub fn fetch(address: &str, mut config: ClientConfig) -> anyhow::Result<String> 
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let connection = ClientConnection::new(Arc::new(config), ServerName::try_from("127.0.0.1")?)?;
     let mut tls = StreamOwned::new(connection, stream);
-    write!(tls, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+    write!(
+        tls,
+        "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
+    )?;
     let mut answer = Vec::new();
     match tls.read_to_end(&mut answer) {
         // The server closes without a TLS goodbye.
@@ -34,6 +39,9 @@ pub fn fetch(address: &str, mut config: ClientConfig) -> anyhow::Result<String> 
 
 /// The value of a line that begins with this name.
 pub fn value(text: &str, name: &str) -> anyhow::Result<f64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|number| number.trim().parse().ok()).with_context(|| format!("no metric `{name}`"))
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|number| number.trim().parse().ok())
+        .with_context(|| format!("no metric `{name}`"))
 }

@@ -7,7 +7,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Sends SIGKILL to a process.
 pub fn kill(pid: u64) -> anyhow::Result<()> {
-    Ok(kill_process(Pid::from_raw(i32::try_from(pid)?).context("0 is no process")?, Signal::KILL)?)
+    Ok(kill_process(
+        Pid::from_raw(i32::try_from(pid)?).context("0 is no process")?,
+        Signal::KILL,
+    )?)
 }
 
 /// Processor time of a process so far, user and system, all threads, seconds.
@@ -16,7 +19,12 @@ pub fn cpu_seconds(pid: u64) -> anyhow::Result<f64> {
     // The second field is the program's name in parentheses, which may hold anything.
     let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;
     let mut fields = fields.split_whitespace().skip(11).map(str::parse::<u64>);
-    let mut next = || fields.next().context("stat is short")?.context("stat has no number there");
+    let mut next = || {
+        fields
+            .next()
+            .context("stat is short")?
+            .context("stat has no number there")
+    };
     let ticks = next()? + next()?;
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
@@ -32,9 +40,17 @@ pub fn peak_bytes(pid: u64) -> anyhow::Result<f64> {
 }
 
 fn status_bytes(pid: u64, field: &str) -> anyhow::Result<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the process is gone")?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).context("its status tells no memory")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("its memory is no number")?;
+    let status =
+        fs::read_to_string(format!("/proc/{pid}/status")).context("the process is gone")?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(field))
+        .context("its status tells no memory")?;
+    let kib: f64 = line
+        .trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .context("its memory is no number")?;
     Ok(kib * 1024.0)
 }
 
@@ -48,15 +64,24 @@ pub struct Meter {
 impl Meter {
     /// Begins now.
     pub fn start(processes: Vec<(String, u64)>) -> anyhow::Result<Self> {
-        let before = processes.iter().map(|(_, pid)| cpu_seconds(*pid)).collect::<anyhow::Result<_>>()?;
-        Ok(Self { names: processes, before })
+        let before = processes
+            .iter()
+            .map(|(_, pid)| cpu_seconds(*pid))
+            .collect::<anyhow::Result<_>>()?;
+        Ok(Self {
+            names: processes,
+            before,
+        })
     }
 
     /// Each process's cpu time since the start, in microseconds per call.
     pub fn each(&self, calls: f64) -> anyhow::Result<String> {
         let mut texts = Vec::new();
         for ((name, pid), before) in self.names.iter().zip(&self.before) {
-            texts.push(format!("{name} {:.1}", (cpu_seconds(*pid)? - before) * 1e6 / calls));
+            texts.push(format!(
+                "{name} {:.1}",
+                (cpu_seconds(*pid)? - before) * 1e6 / calls
+            ));
         }
         Ok(format!("cpu each, us: {}", texts.join(", ")))
     }

@@ -51,9 +51,18 @@ impl Server {
         // A client that opens hundreds of connections at once must not wait for a repeated SYN.
         rustix::net::listen(&listener, 4_096)?;
         let url = format!("http://{}", listener.local_addr()?);
-        let pattern = (0..PATTERN_BYTES).map(|at| ((at * 2_654_435_761) >> 24) as u8).collect();
+        let pattern = (0..PATTERN_BYTES)
+            .map(|at| ((at * 2_654_435_761) >> 24) as u8)
+            .collect();
         let (bytes, stored, checksums, kept) = Default::default();
-        let server = Arc::new(Self { url, bytes, stored, pattern, checksums, kept });
+        let server = Arc::new(Self {
+            url,
+            bytes,
+            stored,
+            pattern,
+            checksums,
+            kept,
+        });
         let shared = Arc::clone(&server);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -76,8 +85,17 @@ impl Server {
 
     /// The checksum of the objects of this size; computed once.
     pub fn checksum(&self, size: u64) -> String {
-        let compute = || BASE64_STANDARD.encode(self.content(0..size).fold(0, crc32c::crc32c_append).to_be_bytes());
-        lock(&self.checksums).entry(size).or_insert_with(compute).clone()
+        let compute = || {
+            BASE64_STANDARD.encode(
+                self.content(0..size)
+                    .fold(0, crc32c::crc32c_append)
+                    .to_be_bytes(),
+            )
+        };
+        lock(&self.checksums)
+            .entry(size)
+            .or_insert_with(compute)
+            .clone()
     }
 
     /// Ends with an error when the client hangs up.
@@ -86,11 +104,17 @@ impl Server {
         let mut reader = BufReader::with_capacity(128 << 10, stream);
         loop {
             let request = Request::read(&mut reader)?;
-            let Request { method, key, fields } = &request;
+            let Request {
+                method,
+                key,
+                fields,
+            } = &request;
             if fields.contains_key("expect") {
                 stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
             }
-            let length = fields.get("content-length").map_or(Ok(0), |length| length.parse())?;
+            let length = fields
+                .get("content-length")
+                .map_or(Ok(0), |length| length.parse())?;
             let (mut body, mut kept) = (reader.by_ref().take(length), Vec::new());
             if !key.starts_with("out/") {
                 body.read_to_end(&mut kept)?;
@@ -114,7 +138,8 @@ impl Server {
                 }
                 "PUT" if key.starts_with("out/") => {
                     self.bytes.fetch_add(length, Relaxed);
-                    self.stored.fetch_add(u64::from(!fields.contains_key("partNumber")), Relaxed);
+                    self.stored
+                        .fetch_add(u64::from(!fields.contains_key("partNumber")), Relaxed);
                     Vec::new()
                 }
                 "PUT" => {
@@ -127,10 +152,22 @@ impl Server {
         }
     }
 
-    fn send_object(&self, mut stream: &TcpStream, request: &Request, size: u64) -> anyhow::Result<()> {
-        let range = request.fields.get("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
+    fn send_object(
+        &self,
+        mut stream: &TcpStream,
+        request: &Request,
+        size: u64,
+    ) -> anyhow::Result<()> {
+        let range = request
+            .fields
+            .get("range")
+            .and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
         let (status, header, range) = match range {
-            None => ("200 OK", format!("x-amz-checksum-crc32c: {}\r\n", self.checksum(size)), 0..size),
+            None => (
+                "200 OK",
+                format!("x-amz-checksum-crc32c: {}\r\n", self.checksum(size)),
+                0..size,
+            ),
             Some((first, last)) => {
                 let last = last.parse().unwrap_or(u64::MAX).min(size - 1);
                 (
@@ -143,7 +180,8 @@ impl Server {
         stream.write_all(head(status, &header, range.end - range.start).as_bytes())?;
         if request.method == "GET" {
             self.bytes.fetch_add(range.end - range.start, Relaxed);
-            self.content(range).try_for_each(|piece| stream.write_all(piece))?;
+            self.content(range)
+                .try_for_each(|piece| stream.write_all(piece))?;
         }
         Ok(())
     }
@@ -155,29 +193,56 @@ impl Request {
         while reader.read_until(b'\n', &mut text)? > 2 {}
         let mut head = httparse::Request::new(&mut headers);
         head.parse(&text)?;
-        let (method, target) = head.method.zip(head.path).context("the client has hung up")?;
+        let (method, target) = head
+            .method
+            .zip(head.path)
+            .context("the client has hung up")?;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let mut fields: HashMap<_, _> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+        let mut fields: HashMap<_, _> = form_urlencoded::parse(query.as_bytes())
+            .into_owned()
+            .collect();
         for name in ["content-length", "expect", "range"] {
-            let header = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
-            fields.extend(header.map(|header| (name.to_owned(), String::from_utf8_lossy(header.value).into())));
+            let header = head
+                .headers
+                .iter()
+                .find(|header| header.name.eq_ignore_ascii_case(name));
+            fields.extend(header.map(|header| {
+                (
+                    name.to_owned(),
+                    String::from_utf8_lossy(header.value).into(),
+                )
+            }));
         }
-        Ok(Self { method: method.to_owned(), key: path.splitn(3, '/').nth(2).unwrap_or_default().to_owned(), fields })
+        Ok(Self {
+            method: method.to_owned(),
+            key: path.splitn(3, '/').nth(2).unwrap_or_default().to_owned(),
+            fields,
+        })
     }
 }
 
 /// Count and size of the objects that a key or a prefix belongs to.
 fn shape(key: &str) -> Option<(u64, u64)> {
-    let mut numbers = key.strip_prefix("in/")?.split('/').skip(1).map_while(|number| number.parse().ok());
+    let mut numbers = key
+        .strip_prefix("in/")?
+        .split('/')
+        .skip(1)
+        .map_while(|number| number.parse().ok());
     numbers.next().zip(numbers.next())
 }
 
 fn list(prefix: &str) -> String {
     let (count, size) = shape(prefix).unwrap_or_default();
-    let facts = format!("<LastModified>2020-01-01T00:00:00.000Z</LastModified><ETag>{ETAG}</ETag><Size>{size}</Size>");
-    let objects: String =
-        (0..count).map(|at| format!("<Contents><Key>{prefix}{at:04}</Key>{facts}</Contents>")).collect();
-    document("ListBucket", &format!("<IsTruncated>false</IsTruncated>{objects}"))
+    let facts = format!(
+        "<LastModified>2020-01-01T00:00:00.000Z</LastModified><ETag>{ETAG}</ETag><Size>{size}</Size>"
+    );
+    let objects: String = (0..count)
+        .map(|at| format!("<Contents><Key>{prefix}{at:04}</Key>{facts}</Contents>"))
+        .collect();
+    document(
+        "ListBucket",
+        &format!("<IsTruncated>false</IsTruncated>{objects}"),
+    )
 }
 
 fn document(name: &str, content: &str) -> String {
@@ -185,7 +250,9 @@ fn document(name: &str, content: &str) -> String {
 }
 
 fn head(status: &str, more: &str, length: u64) -> String {
-    format!("HTTP/1.1 {status}\r\netag: {ETAG}\r\nlast-modified: {MODIFIED}\r\n{more}content-length: {length}\r\n\r\n")
+    format!(
+        "HTTP/1.1 {status}\r\netag: {ETAG}\r\nlast-modified: {MODIFIED}\r\n{more}content-length: {length}\r\n\r\n"
+    )
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

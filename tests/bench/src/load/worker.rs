@@ -11,10 +11,10 @@ use std::{
 
 use anyhow::Context;
 use proto::v1::{
-    Acknowledged, AttemptKey, Capacity, Cause, CoordinatorMessage, Ended, Instructions, LogData, Manifest,
-    ManifestEntry, OpenSession, Published, Renew, Report, ReportItem, SessionOpened, WorkerMessage,
-    acknowledged::Outcome, coordinator_message, open_session, report_item, worker_message,
-    worker_session_service_client::WorkerSessionServiceClient,
+    Acknowledged, AttemptKey, Capacity, Cause, CoordinatorMessage, Ended, Instructions, LogData,
+    Manifest, ManifestEntry, OpenSession, Published, Renew, Report, ReportItem, SessionOpened,
+    WorkerMessage, acknowledged::Outcome, coordinator_message, open_session, report_item,
+    worker_message, worker_session_service_client::WorkerSessionServiceClient,
 };
 use tokio::{
     sync::mpsc,
@@ -157,14 +157,18 @@ impl Worker {
             .tcp_nodelay(true)
             .tls_config(self.settings.tls.clone())?;
         let channel = endpoint.connect().await.context("no connection")?;
-        self.settings.tally.connections.fetch_add(1, Ordering::Relaxed);
+        self.settings
+            .tally
+            .connections
+            .fetch_add(1, Ordering::Relaxed);
         Ok(channel)
     }
 
     async fn carry(&mut self, channel: &Channel) -> End {
         self.settings.tally.streams.fetch_add(1, Ordering::Relaxed);
         let (up, messages) = mpsc::unbounded_channel();
-        let mut client = WorkerSessionServiceClient::new(channel.clone()).max_decoding_message_size(64 << 20);
+        let mut client =
+            WorkerSessionServiceClient::new(channel.clone()).max_decoding_message_size(64 << 20);
         // A send fails only if the stream is gone, which the stream reports itself.
         let _ = up.send(self.open());
         let mut down = match client.session(UnboundedReceiverStream::new(messages)).await {
@@ -185,12 +189,21 @@ impl Worker {
             open_session::Resume {
                 session: self.session,
                 connection: self.connection,
-                held: self.unacknowledged.iter().filter_map(|item| item.attempt).collect(),
+                held: self
+                    .unacknowledged
+                    .iter()
+                    .filter_map(|item| item.attempt)
+                    .collect(),
                 publishing: Vec::new(),
                 instructions_index: self.instructions_index,
             }
         });
-        let capacity = Capacity { cpu_milli: self.settings.slots * 1000, memory_mib: 1 << 20, gpus: 0, scratch_gib: 0 };
+        let capacity = Capacity {
+            cpu_milli: self.settings.slots * 1000,
+            memory_mib: 1 << 20,
+            gpus: 0,
+            scratch_gib: 0,
+        };
         message(worker_message::Message::Open(OpenSession {
             resume,
             pool: "local".to_owned(),
@@ -209,7 +222,8 @@ impl Worker {
         up: &mpsc::UnboundedSender<WorkerMessage>,
         attached: &mut bool,
     ) -> End {
-        let mut renewals = interval_at(Instant::now() + self.settings.phase, Duration::from_secs(3));
+        let mut renewals =
+            interval_at(Instant::now() + self.settings.phase, Duration::from_secs(3));
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard = Instant::now();
         loop {
@@ -283,7 +297,10 @@ impl Worker {
         self.settle(opened.applied_sequence, 0);
         // Sequence numbers continue from the last applied one; reports of attempts no longer held would be fenced.
         self.acknowledged = opened.applied_sequence;
-        self.unacknowledged.retain(|item| item.attempt.is_none_or(|key| !opened.unknown.contains(&key)));
+        self.unacknowledged.retain(|item| {
+            item.attempt
+                .is_none_or(|key| !opened.unknown.contains(&key))
+        });
         self.send_from(0, up);
     }
 
@@ -291,18 +308,32 @@ impl Worker {
         self.instructions_index = self.instructions_index.max(instructions.index);
         let known = self.unacknowledged.len();
         let now_ms = now_ms();
-        let jobs =
-            instructions.jobs.iter().filter(|job| job.spec.as_ref().is_some_and(|spec| !spec.outputs.is_empty()));
+        let jobs = instructions.jobs.iter().filter(|job| {
+            job.spec
+                .as_ref()
+                .is_some_and(|spec| !spec.outputs.is_empty())
+        });
         self.with_outputs.extend(jobs.map(|job| job.job_id));
         for key in instructions.grants.iter().filter_map(|grant| grant.attempt) {
-            let manifest = self.with_outputs.contains(&key.job_id).then(|| one_output(key.ordinal));
+            let manifest = self
+                .with_outputs
+                .contains(&key.job_id)
+                .then(|| one_output(key.ordinal));
             self.unacknowledged.push_back(ended(key, now_ms, manifest));
         }
         // Orders to kill are ignored: every task ends at once.
-        self.settings.tally.granted.fetch_add((self.unacknowledged.len() - known) as u64, Ordering::Relaxed);
+        self.settings.tally.granted.fetch_add(
+            (self.unacknowledged.len() - known) as u64,
+            Ordering::Relaxed,
+        );
         for publish in instructions.publications {
-            let item = report_item::Item::Published(Published { etags: vec![format!("{now_ms:032x}-1")] });
-            self.unacknowledged.push_back(ReportItem { attempt: publish.attempt, item: Some(item) });
+            let item = report_item::Item::Published(Published {
+                etags: vec![format!("{now_ms:032x}-1")],
+            });
+            self.unacknowledged.push_back(ReportItem {
+                attempt: publish.attempt,
+                item: Some(item),
+            });
         }
         self.send_from(known, up);
     }
@@ -314,13 +345,24 @@ impl Worker {
         while items.peek().is_some() {
             let items: Vec<ReportItem> = items.by_ref().take(REPORT_ITEMS).cloned().collect();
             let count = items.len() as u64;
-            let _ = up.send(message(worker_message::Message::Report(Report { first_sequence, items })));
+            let _ = up.send(message(worker_message::Message::Report(Report {
+                first_sequence,
+                items,
+            })));
             first_sequence += count;
         }
     }
 
-    fn acknowledge(&mut self, acknowledged: &Acknowledged, up: &mpsc::UnboundedSender<WorkerMessage>) {
-        let fenced = acknowledged.verdicts.iter().filter(|verdict| verdict.outcome() == Outcome::Fenced).count();
+    fn acknowledge(
+        &mut self,
+        acknowledged: &Acknowledged,
+        up: &mpsc::UnboundedSender<WorkerMessage>,
+    ) {
+        let fenced = acknowledged
+            .verdicts
+            .iter()
+            .filter(|verdict| verdict.outcome() == Outcome::Fenced)
+            .count();
         self.settle(acknowledged.sequence, fenced as u64);
         if acknowledged.gap {
             self.send_from(0, up);
@@ -328,21 +370,35 @@ impl Worker {
     }
 
     fn settle(&mut self, sequence: u64, fenced: u64) {
-        let count = sequence.saturating_sub(self.acknowledged).min(self.unacknowledged.len() as u64);
+        let count = sequence
+            .saturating_sub(self.acknowledged)
+            .min(self.unacknowledged.len() as u64);
         self.unacknowledged.drain(..count as usize);
         self.acknowledged += count;
-        self.settings.tally.accepted.fetch_add(count - fenced.min(count), Ordering::Relaxed);
-        self.settings.tally.fenced.fetch_add(fenced.min(count), Ordering::Relaxed);
+        self.settings
+            .tally
+            .accepted
+            .fetch_add(count - fenced.min(count), Ordering::Relaxed);
+        self.settings
+            .tally
+            .fenced
+            .fetch_add(fenced.min(count), Ordering::Relaxed);
     }
 }
 
 fn end_of(status: &tonic::Status) -> End {
     // An agent reads this from ErrorInfo: the coordinator is healthy, and only the leader has changed.
-    if status.message().contains("leader changed") { End::Leader } else { End::Elsewhere }
+    if status.message().contains("leader changed") {
+        End::Leader
+    } else {
+        End::Elsewhere
+    }
 }
 
 fn message(message: worker_message::Message) -> WorkerMessage {
-    WorkerMessage { message: Some(message) }
+    WorkerMessage {
+        message: Some(message),
+    }
 }
 
 /// A success that took no time.
@@ -357,7 +413,10 @@ fn ended(attempt: AttemptKey, now_ms: i64, manifest: Option<Manifest>) -> Report
         manifest,
         ..Ended::default()
     };
-    ReportItem { attempt: Some(attempt), item: Some(report_item::Item::Ended(ended)) }
+    ReportItem {
+        attempt: Some(attempt),
+        item: Some(report_item::Item::Ended(ended)),
+    }
 }
 
 /// The manifest of an object that is never uploaded.
@@ -371,9 +430,15 @@ fn one_output(ordinal: u32) -> Manifest {
         upload_id: format!("{ordinal:064x}"),
         part_etags: vec![format!("{ordinal:032x}")],
     };
-    Manifest { entries: vec![entry], entry_count: 1, ..Manifest::default() }
+    Manifest {
+        entries: vec![entry],
+        entry_count: 1,
+        ..Manifest::default()
+    }
 }
 
 fn now_ms() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis() as i64)
 }

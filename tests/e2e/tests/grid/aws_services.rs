@@ -13,11 +13,16 @@ use crate::SHORT_TIMEOUT;
 
 /// A relay to S3 that turns each 404 into a 403, as S3 does for a caller who may not list the whole bucket.
 fn hiding_missing_keys(s3: &str) -> String {
-    let (listener, s3) = (TcpListener::bind("127.0.0.1:0").unwrap(), s3.replace("http://", ""));
+    let (listener, s3) = (
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+        s3.replace("http://", ""),
+    );
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let Ok(server) = TcpStream::connect(&s3) else { return };
+            let Ok(server) = TcpStream::connect(&s3) else {
+                return;
+            };
             let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
             thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
             thread::spawn(move || {
@@ -42,9 +47,15 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
     let requests = Arc::new(Mutex::new(Vec::<String>::new()));
     let received = Arc::clone(&requests);
     let services = e2e::serve_bytes(move |head, body| {
-        received.lock().unwrap().push(format!("{head}{}", String::from_utf8_lossy(body)));
+        received
+            .lock()
+            .unwrap()
+            .push(format!("{head}{}", String::from_utf8_lossy(body)));
         if head.contains("/sts/aws4_request") {
-            Reply::new(403, "<ErrorResponse><Error><Code>AccessDenied</Code></Error></ErrorResponse>")
+            Reply::new(
+                403,
+                "<ErrorResponse><Error><Code>AccessDenied</Code></Error></ErrorResponse>",
+            )
         } else if head.contains("PutMetricData") {
             Reply::new(200, "").header("smithy-protocol", "rpc-v2-cbor")
         } else if head.contains("CreateLogStream") {
@@ -67,7 +78,10 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
     grid.set("worker-1", "MILLGRID_WORKER_TASK_LOG_GROUP", "tasks");
     for (key, value) in [
         ("BOOTSTRAP", "c1,c2,c3"),
-        ("GRID_PREFIX", &format!("s3://dev/hidden-{}/", std::process::id())),
+        (
+            "GRID_PREFIX",
+            &format!("s3://dev/hidden-{}/", std::process::id()),
+        ),
         ("CLOUDWATCH_GRID", "lab"),
         ("TRACE_ENDPOINT", &format!("{services}/v1/traces")),
         ("DATA_READ", "s3://dev/ref/"),
@@ -75,22 +89,43 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
     ] {
         grid.set_all(key, value);
     }
-    COORDINATORS.into_iter().chain(["worker-1"]).for_each(|name| grid.start_one(name));
-    until("they have formed a grid", SHORT_TIMEOUT, || grid.millgrid(["worker", "show", "worker-1"]).code == 0);
+    COORDINATORS
+        .into_iter()
+        .chain(["worker-1"])
+        .for_each(|name| grid.start_one(name));
+    until("they have formed a grid", SHORT_TIMEOUT, || {
+        grid.millgrid(["worker", "show", "worker-1"]).code == 0
+    });
 
     grid.succeeds(grid.submit_shell(&[], "echo hello"), SHORT_TIMEOUT);
     // The worker's `outage_timeout` is ten minutes.
     let denied = grid.submit(&["--in", "s3://dev/ref/genome", "--", "true"]);
     grid.fails(denied, "stage_in", SHORT_TIMEOUT);
-    let explained = grid.millgrid(["explain", &format!("{denied}.0")]).ok().stdout;
+    let explained = grid
+        .millgrid(["explain", &format!("{denied}.0")])
+        .ok()
+        .stdout;
     assert!(explained.contains("AccessDenied"), "{explained}");
     for parts in [
-        &["/operation/PutMetricData", "/monitoring/aws4_request", "Millgrid/Grid", "TasksQueued"][..],
-        &["Logs_20140328.PutLogEvents", r#""logGroupName":"tasks""#, "hello"],
+        &[
+            "/operation/PutMetricData",
+            "/monitoring/aws4_request",
+            "Millgrid/Grid",
+            "TasksQueued",
+        ][..],
+        &[
+            "Logs_20140328.PutLogEvents",
+            r#""logGroupName":"tasks""#,
+            "hello",
+        ],
         &["POST /v1/traces", "x-api-key: sesame", "millgrid.owner"],
     ] {
         until(parts[0], SHORT_TIMEOUT, || {
-            requests.lock().unwrap().iter().any(|request| parts.iter().all(|part| request.contains(part)))
+            requests
+                .lock()
+                .unwrap()
+                .iter()
+                .any(|request| parts.iter().all(|part| request.contains(part)))
         });
     }
 }

@@ -16,7 +16,11 @@ const SUBMITS: &[(i32, &[&str], &[&str])] = &[
     (2, &["array"], &["--array", "0-9:0", "--", "true"]),
     (2, &["array"], &["--array", "0-9%0", "--", "true"]),
     (2, &["array"], &["--array", "-1", "--", "true"]),
-    (2, &["array"], &["--array", "99999999999999999999", "--", "true"]),
+    (
+        2,
+        &["array"],
+        &["--array", "99999999999999999999", "--", "true"],
+    ),
     (2, &["nowhere"], &["--", "echo", "{nowhere}"]),
     (2, &["line"], &["--", "echo", "{line}"]),
     (2, &["nowhere"], &["--env", "A={nowhere}", "--", "true"]),
@@ -41,13 +45,29 @@ const SUBMITS: &[(i32, &[&str], &[&str])] = &[
     (2, &["max-running"], &["--max-running", "0", "--", "true"]),
     (2, &["env"], &["--env", "=x", "--", "true"]),
     (2, &["label"], &["--label", "novalue", "--", "true"]),
-    (2, &["each-line"], &["--each-line", "no-such-file", "--", "echo", "{line}"]),
-    (2, &["each-csv"], &["--each-csv", "no-such-file", "--", "true"]),
+    (
+        2,
+        &["each-line"],
+        &["--each-line", "no-such-file", "--", "echo", "{line}"],
+    ),
+    (
+        2,
+        &["each-csv"],
+        &["--each-csv", "no-such-file", "--", "true"],
+    ),
     (2, &["sweep"], &["--sweep", "a=9..0", "--", "true"]),
     (2, &["no-such-file"], &["-f", "no-such-file.toml"]),
     (2, &["in"], &["--in", "s3://dev/key:../up", "--", "true"]),
-    (2, &["in"], &["--in", "s3://dev/key:/absolute", "--", "true"]),
-    (2, &["in"], &["--in", "s3://dev/key:a/../../b", "--", "true"]),
+    (
+        2,
+        &["in"],
+        &["--in", "s3://dev/key:/absolute", "--", "true"],
+    ),
+    (
+        2,
+        &["in"],
+        &["--in", "s3://dev/key:a/../../b", "--", "true"],
+    ),
     (2, &["in"], &["--in", "no-such-file", "--", "true"]),
     (2, &["in"], &["--in", "s3://", "--", "true"]),
     (2, &["out"], &["--out", "../x=s3://dev/x/", "--", "true"]),
@@ -85,8 +105,16 @@ const VERBS: &[(i32, &[&str], &[&str])] = &[
     (2, &["label"], &["cancel", "1", "-l", "a=b"]),
     (2, &["label"], &["cancel", "-l", "a=b", "-l", "a=c"]),
     (3, &["nowhere"], &["context", "use", "nowhere"]),
-    (2, &["https"], &["context", "add", "lab", "--endpoint", "lab:7070"]),
-    (2, &["--ca"], &["context", "add", "lab", "--ca", "no-such-file"]),
+    (
+        2,
+        &["https"],
+        &["context", "add", "lab", "--endpoint", "lab:7070"],
+    ),
+    (
+        2,
+        &["--ca"],
+        &["context", "add", "lab", "--ca", "no-such-file"],
+    ),
     (2, &["../lab"], &["context", "add", "../lab"]),
     (2, &["x"], &["show", "x"]),
     (2, &["0"], &["show", "0"]),
@@ -104,35 +132,68 @@ const VERBS: &[(i32, &[&str], &[&str])] = &[
 #[test]
 fn every_bad_input_gets_its_error_and_changes_nothing() {
     // A grid of its own, so that a changed number of jobs means something.
-    let grid = Grid::start(e2e::Options { workers: 1, cpus: 2, ..e2e::Options::default() });
-    let submits = SUBMITS.iter().map(|(code, words, arguments)| (code, words, [&["submit"], *arguments].concat()));
-    let verbs = VERBS.iter().map(|(code, words, arguments)| (code, words, arguments.to_vec()));
+    let grid = Grid::start(e2e::Options {
+        workers: 1,
+        cpus: 2,
+        ..e2e::Options::default()
+    });
+    let submits = SUBMITS
+        .iter()
+        .map(|(code, words, arguments)| (code, words, [&["submit"], *arguments].concat()));
+    let verbs = VERBS
+        .iter()
+        .map(|(code, words, arguments)| (code, words, arguments.to_vec()));
     let mut wrong = Vec::new();
     for (code, words, arguments) in submits.chain(verbs) {
         let output = grid.millgrid(&arguments);
         let silent = output.stdout.is_empty();
-        let missing = words.iter().any(|word| !output.stderr.to_lowercase().contains(word));
+        let missing = words
+            .iter()
+            .any(|word| !output.stderr.to_lowercase().contains(word));
         if output.code != *code || missing || !silent || !output.stderr.contains("\nhint: ") {
             let line = arguments.join(" ");
-            wrong.push(format!("{line}\n    expected {code} {words:?}, got {}: {}", output.code, output.stderr.trim()));
+            wrong.push(format!(
+                "{line}\n    expected {code} {words:?}, got {}: {}",
+                output.code,
+                output.stderr.trim()
+            ));
         }
     }
-    assert!(wrong.is_empty(), "{} of them:\n{}", wrong.len(), wrong.join("\n"));
-    assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout, "", "no job came of it");
+    assert!(
+        wrong.is_empty(),
+        "{} of them:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
+    assert_eq!(
+        grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout,
+        "",
+        "no job came of it"
+    );
 }
 
 #[test]
 fn what_is_too_much_says_what_is_the_most() {
     let grid = Grid::shared();
-    let output = grid.millgrid(["submit", "--cpus", "3", "--", "true"]).exits(7);
-    assert!(output.stderr.contains('2'), "the largest pool has 2 cpus: {}", output.stderr);
+    let output = grid
+        .millgrid(["submit", "--cpus", "3", "--", "true"])
+        .exits(7);
+    assert!(
+        output.stderr.contains('2'),
+        "the largest pool has 2 cpus: {}",
+        output.stderr
+    );
 }
 
 #[test]
 fn near_misses_are_answered_with_a_guess() {
     let grid = Grid::shared();
-    grid.millgrid(["sumbit", "--", "true"]).exits(2).complains(&["submit"]);
-    grid.millgrid(["submit", "--arrray", "0-3", "--", "true"]).exits(2).complains(&["--array"]);
+    grid.millgrid(["sumbit", "--", "true"])
+        .exits(2)
+        .complains(&["submit"]);
+    grid.millgrid(["submit", "--arrray", "0-3", "--", "true"])
+        .exits(2)
+        .complains(&["--array"]);
 }
 
 #[test]
@@ -142,7 +203,12 @@ fn a_message_over_the_limit_is_refused_with_its_size() {
     let script = format!("#!/bin/sh\n# {}\n", "x".repeat(40 << 20));
     std::fs::write(grid.file("huge.sh"), script).unwrap();
     let output = grid.millgrid(["submit", "huge.sh"]);
-    assert!(matches!(output.code, 2 | 5), "{} {}", output.code, output.stderr);
+    assert!(
+        matches!(output.code, 2 | 5),
+        "{} {}",
+        output.code,
+        output.stderr
+    );
     grid.millgrid(["run", "--", "true"]).ok();
 }
 
@@ -151,9 +217,16 @@ fn an_unknown_key_of_a_configuration_names_its_line() {
     let grid = Grid::shared();
     let folder = grid.work().join("project");
     std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(folder.join(".millgrid.toml"), "current = 'lab'\n[context.lab]\nendpoint = ['x']\n").unwrap();
+    std::fs::write(
+        folder.join(".millgrid.toml"),
+        "current = 'lab'\n[context.lab]\nendpoint = ['x']\n",
+    )
+    .unwrap();
     let mut command = grid.command(["ls"]);
-    e2e::Running::start(command.current_dir(&folder)).output().exits(2).complains(&[".millgrid.toml:3", "endpoint"]);
+    e2e::Running::start(command.current_dir(&folder))
+        .output()
+        .exits(2)
+        .complains(&[".millgrid.toml:3", "endpoint"]);
 }
 
 #[test]
@@ -170,20 +243,31 @@ fn a_folder_sends_nobody_to_another_grid_without_a_word() {
         }
         e2e::Running::start(command.current_dir(&folder).args(arguments)).output()
     };
-    call(&["submit", "--", "true"]).exits(2).complains(&["names a grid", "context trust"]);
+    call(&["submit", "--", "true"])
+        .exits(2)
+        .complains(&["names a grid", "context trust"]);
     // An explicit endpoint takes precedence.
     call(&["ls", "--endpoint", &grid.variable("MILLGRID_ENDPOINT")]).ok();
     call(&["context", "trust"]).ok();
     call(&["ls", "--timeout", "1s"]).exits(5);
-    std::fs::write(folder.join(".millgrid.toml"), file.replace("127.0.0.1", "127.0.0.2")).unwrap();
+    std::fs::write(
+        folder.join(".millgrid.toml"),
+        file.replace("127.0.0.1", "127.0.0.2"),
+    )
+    .unwrap();
     call(&["ls"]).exits(2);
 }
 
 #[test]
 fn a_grid_that_isnt_there_is_unavailable_within_the_time() {
     let grid = Grid::shared();
-    for endpoint in ["https://127.0.0.1:9", "https://127.0.0.1:9,https://127.0.0.1:10"] {
-        let output = grid.millgrid(["ls", "--endpoint", endpoint, "--timeout", "2s"]).exits(5);
+    for endpoint in [
+        "https://127.0.0.1:9",
+        "https://127.0.0.1:9,https://127.0.0.1:10",
+    ] {
+        let output = grid
+            .millgrid(["ls", "--endpoint", endpoint, "--timeout", "2s"])
+            .exits(5);
         assert!(output.elapsed.as_secs_f64() < 20.0, "{:?}", output.elapsed);
     }
     grid.millgrid(["ls", "--endpoint", "not a url"]).exits(2);

@@ -6,13 +6,25 @@ use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_cost_limit_and_a_budget_hold_through_a_failover_until_they_are_raised() {
-    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
-    grid.shell("millgrid budget set other --limit 1 --owner nobody").ok().complains(&["no price", "owns no job"]);
-    grid.shell("millgrid budget rm other && millgrid budget rm other").exits(3);
-    grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 1 --boot 1s --price dev=3600").ok();
-    grid.shell("millgrid budget set lab --limit 1 --queue default").ok();
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.shell("millgrid budget set other --limit 1 --owner nobody")
+        .ok()
+        .complains(&["no price", "owns no job"]);
+    grid.shell("millgrid budget rm other && millgrid budget rm other")
+        .exits(3);
+    grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 1 --boot 1s --price dev=3600")
+        .ok();
+    grid.shell("millgrid budget set lab --limit 1 --queue default")
+        .ok();
     let budget = || grid.json(&["budget", "ls"])[0].clone();
-    check_fields(&budget(), "name:text scope:text limit:number spent:number currency:text? per:text reset_time:time");
+    check_fields(
+        &budget(),
+        "name:text scope:text limit:number spent:number currency:text? per:text reset_time:time",
+    );
 
     let limited = grid.submit_shell(&["--max-cost", "2"], "[ {attempt} != 1 ] || exec sleep 600");
     until("the job is requeued and held", SHORT_TIMEOUT * 2, || {
@@ -20,18 +32,31 @@ fn a_cost_limit_and_a_budget_hold_through_a_failover_until_they_are_raised() {
         job["held"] == true && job["state"] == "queued"
     });
     let cost = grid.job(limited)["cost"].clone();
-    assert!(cost.as_f64() >= Some(2.0), "a spent budget lets a running task go on: {cost}");
-    let late = grid.shell("millgrid submit -- true").ok().complains(&["warning: budget `lab`", "no new task"]).id();
+    assert!(
+        cost.as_f64() >= Some(2.0),
+        "a spent budget lets a running task go on: {cost}"
+    );
+    let late = grid
+        .shell("millgrid submit -- true")
+        .ok()
+        .complains(&["warning: budget `lab`", "no new task"])
+        .id();
 
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
     assert_eq!(budget()["spent"], cost);
-    assert_eq!(grid.json(&["explain", &late.to_string()])["reasons"][0]["reason"], "budget");
+    assert_eq!(
+        grid.json(&["explain", &late.to_string()])["reasons"][0]["reason"],
+        "budget"
+    );
     grid.shell("millgrid budget set lab --limit 1000").ok();
     grid.succeeds(late, SHORT_TIMEOUT);
 
-    grid.shell(&format!("millgrid job release {limited}")).exits(6).complains(&["--max-cost"]);
-    grid.shell(&format!("millgrid job set {limited} --max-cost 500")).ok();
+    grid.shell(&format!("millgrid job release {limited}"))
+        .exits(6)
+        .complains(&["--max-cost"]);
+    grid.shell(&format!("millgrid job set {limited} --max-cost 500"))
+        .ok();
     grid.succeeds(limited, SHORT_TIMEOUT);
     grid.dev("restart", &[&leader]).ok();
 }

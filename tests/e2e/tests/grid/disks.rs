@@ -35,7 +35,12 @@ const RECORD: usize = 32;
 fn compile(source: &str, library: &Path) {
     let file = library.with_extension("c");
     fs::write(&file, source).unwrap();
-    let status = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(library).arg(&file).status().unwrap();
+    let status = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .arg(library)
+        .arg(&file)
+        .status()
+        .unwrap();
     assert!(status.success(), "cc: {status}");
 }
 
@@ -47,16 +52,25 @@ fn submit(grid: &Cluster, count: usize) -> Vec<u64> {
 
 #[track_caller]
 fn check_jobs(grid: &Cluster, acknowledged: &[u64]) {
-    assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids(), acknowledged);
+    assert_eq!(
+        grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids(),
+        acknowledged
+    );
 }
 
 /// Waits until the last two of three members have the same digest, which includes that they can be reached.
 #[track_caller]
 fn check_others(grid: &Cluster, without: &str) {
     until("the other two agree", SHORT_TIMEOUT, || {
-        let status = grid.millgrid(["cluster", "status", "-o", "json", "--timeout", "5s"]).ok().json();
+        let status = grid
+            .millgrid(["cluster", "status", "-o", "json", "--timeout", "5s"])
+            .ok()
+            .json();
         let members = status["members"].as_array().unwrap();
-        let digests: Vec<_> = members.iter().filter(|member| member["name"] != *without).collect();
+        let digests: Vec<_> = members
+            .iter()
+            .filter(|member| member["name"] != *without)
+            .collect();
         assert_eq!(digests.len(), 2, "{status}");
         digests[0]["digest"].is_string()
             && (&digests[0]["digest_index"], &digests[0]["digest"])
@@ -81,7 +95,10 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
     acknowledged.extend(submit(&grid, 3));
     assert_eq!(grid.exit_code(&leader, EXIT_TIMEOUT), 70);
     let log = grid.log(&leader);
-    assert!(log.contains("can't sync") && log.contains("Input/output error"), "{log}");
+    assert!(
+        log.contains("can't sync") && log.contains("Input/output error"),
+        "{log}"
+    );
     check_others(&grid, &leader);
     check_jobs(&grid, &acknowledged);
 
@@ -92,7 +109,12 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
         grid.start_one(&leader);
         assert_eq!(grid.exit_code(&leader, EXIT_TIMEOUT), 70);
         let log = grid.log(&leader).split_off(before);
-        for part in ["must not be used again", "fsync", "empty directory", &grid.data(&leader).display().to_string()] {
+        for part in [
+            "must not be used again",
+            "fsync",
+            "empty directory",
+            &grid.data(&leader).display().to_string(),
+        ] {
             assert!(log.contains(part), "no `{part}` in\n{log}");
         }
     }
@@ -123,8 +145,15 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
         assert_eq!(grid.exit_code(follower, EXIT_TIMEOUT), 71);
         let log = grid.log(follower).split_off(before);
         let place = format!("{} is corrupt at byte {record}", segment.display());
-        assert!(log.contains(&place) && log.contains("replace this member"), "no `{place}` in\n{log}");
-        assert_eq!(fs::read(&segment).unwrap(), damaged, "it is evidence, and is left alone");
+        assert!(
+            log.contains(&place) && log.contains("replace this member"),
+            "no `{place}` in\n{log}"
+        );
+        assert_eq!(
+            fs::read(&segment).unwrap(),
+            damaged,
+            "it is evidence, and is left alone"
+        );
     }
     acknowledged.extend(submit(&grid, 3));
     check_jobs(&grid, &acknowledged);
@@ -160,9 +189,13 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
 
     let filler = grid.data("c1").join("filler");
     fill(&filler, 64 << 10);
-    until("new jobs are refused", SHORT_TIMEOUT, || submitted(&grid).code != 0);
+    until("new jobs are refused", SHORT_TIMEOUT, || {
+        submitted(&grid).code != 0
+    });
     let data = grid.data("c1").display().to_string();
-    submitted(&grid).exits(5).complains(&["almost full", &data, "`c1`", "transfer-leader"]);
+    submitted(&grid)
+        .exits(5)
+        .complains(&["almost full", &data, "`c1`", "transfer-leader"]);
     // Accepted work goes on: thousands of grants and ends need more than was free.
     fs::write(&gate, "").unwrap();
     let job = grid.wait_for_state(array, "succeeded", 4 * SHORT_TIMEOUT);
@@ -183,14 +216,22 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     lead(&grid, "c1");
     submitted(&grid).exits(5);
     fs::remove_file(&filler).unwrap();
-    until("new jobs are taken again", SHORT_TIMEOUT, || submitted(&grid).code == 0);
+    until("new jobs are taken again", SHORT_TIMEOUT, || {
+        submitted(&grid).code == 0
+    });
     until("it has a reserve again", SHORT_TIMEOUT, || reserve.exists());
-    assert_eq!(grid.submit(&["--request-id", "before", "--hold", "--", "true"]), first);
+    assert_eq!(
+        grid.submit(&["--request-id", "before", "--hold", "--", "true"]),
+        first
+    );
     grid.kill("c1");
     grid.start_one("c1");
     grid.check_replicas();
     let log = grid.log("c1");
-    assert!(log.contains("the disk is almost full") && log.contains("there is room on the disk again"), "{log}");
+    assert!(
+        log.contains("the disk is almost full") && log.contains("there is room on the disk again"),
+        "{log}"
+    );
 }
 
 /// Moves leadership, and checks that it has arrived.
@@ -240,7 +281,9 @@ fn a_member_that_lost_its_disk_is_no_second_grid() {
     fs::create_dir(grid.data(lost)).unwrap();
     grid.start_one(lost);
     let alone = ["cluster", "bootstrap", "--endpoint", &grid.endpoint(lost)];
-    grid.millgrid([&alone[..], &["--single"]].concat()).exits(6).complains(&["empty disk"]);
+    grid.millgrid([&alone[..], &["--single"]].concat())
+        .exits(6)
+        .complains(&["empty disk"]);
     grid.millgrid(alone).exits(2).complains(&["--single"]);
     grid.millgrid(["cluster", "bootstrap"]).exits(6);
     check_jobs(&grid, &acknowledged);
@@ -262,7 +305,9 @@ fn a_client_keeps_to_the_grid_that_it_knows() {
 
     // Another user still remembers the former cluster.
     fs::write(&known, before).unwrap();
-    grid.millgrid(["submit", "--", "true"]).exits(6).complains(&["belongs to another grid", "cluster accept"]);
+    grid.millgrid(["submit", "--", "true"])
+        .exits(6)
+        .complains(&["belongs to another grid", "cluster accept"]);
     grid.millgrid(["cluster", "accept"]).ok();
     check_jobs(&grid, &[]);
 }

@@ -19,48 +19,79 @@ const CHANNEL: &str = r#"set -e; mkdir -p channel/{noarch,linux-64,linux-aarch64
 
 /// A sandboxed worker that has the tool, and the files that a script writes; `None` where that can't run.
 fn start(tool: &str, files: &str) -> Option<Test> {
-    let has_tool = env::split_paths(&env::var_os("PATH")?).any(|directory| directory.join(tool).is_file());
+    let has_tool =
+        env::split_paths(&env::var_os("PATH")?).any(|directory| directory.join(tool).is_file());
     if !has_tool || !Path::new("/usr/bin/python3").exists() {
-        e2e::skip(&format!("{tool} and /usr/bin/python3"), "`cargo xtask test --only e2e` installs uv and pixi");
+        e2e::skip(
+            &format!("{tool} and /usr/bin/python3"),
+            "`cargo xtask test --only e2e` installs uv and pixi",
+        );
         return None;
     }
-    let grid = Grid::start_sandboxed(Options { workers: 1, ..Options::default() })?;
+    let grid = Grid::start_sandboxed(Options {
+        workers: 1,
+        ..Options::default()
+    })?;
     grid.shell(files).ok();
     Some(grid)
 }
 
 fn builds(grid: &Test) -> usize {
-    fs::read_to_string(grid.state().join("log/worker-1.log")).unwrap().matches("built a Python environment").count()
+    fs::read_to_string(grid.state().join("log/worker-1.log"))
+        .unwrap()
+        .matches("built a Python environment")
+        .count()
 }
 
 #[test]
 fn a_change_of_any_file_that_the_build_has_read_builds_again_and_its_output_stays_in_the_log() {
-    let Some(grid) = start("uv", include_str!("shipping/project.sh")) else { return };
+    let Some(grid) = start("uv", include_str!("shipping/project.sh")) else {
+        return;
+    };
     let files = r#"printf '\xef\xbb\xbf-r base.in\n' > linked; ln -s linked requirements.txt; echo '-e .' > base.in
         touch needs.list; echo 'open("needs.list").read()' >> backend.py"#;
     grid.shell(files).ok();
     let run = "millgrid run --ship . --requirements requirements.txt";
-    for (changed, expected) in [("main.py", 1), ("src/demo/__init__.py", 1), ("base.in", 2), ("needs.list", 3)] {
-        grid.shell(&format!("echo >> {changed}; {run} -- python -c 'import demo'")).ok();
+    for (changed, expected) in [
+        ("main.py", 1),
+        ("src/demo/__init__.py", 1),
+        ("base.in", 2),
+        ("needs.list", 3),
+    ] {
+        grid.shell(&format!(
+            "echo >> {changed}; {run} -- python -c 'import demo'"
+        ))
+        .ok();
         assert_eq!(builds(&grid), expected, "{changed}");
     }
     grid.shell("echo '--find-links ${PLACE}' >> base.in").ok();
     for (place, expected) in [("/usr", 4), ("/etc", 5), ("/usr", 5)] {
-        grid.shell(&format!("{run} --env PLACE={place} -- true")).ok();
+        grid.shell(&format!("{run} --env PLACE={place} -- true"))
+            .ok();
         assert_eq!(builds(&grid), expected, "{place}");
     }
 
     fs::write(grid.file("base.in"), "absent").unwrap();
     fs::write(grid.state().join("secrets/links"), "/missing/hunter2").unwrap();
-    grid.shell(&format!("{run} --secret UV_FIND_LINKS=file:links -- true")).exits(125).complains(&["hunter2"]);
+    grid.shell(&format!("{run} --secret UV_FIND_LINKS=file:links -- true"))
+        .exits(125)
+        .complains(&["hunter2"]);
     let job = grid.json(&["show", "last"])["id"].to_string();
-    let shown = User::new(&grid, "eve", "viewer").millgrid(&["show", &job]).ok().stdout;
-    assert!(shown.contains("uv exited with") && !shown.contains("hunter2"), "{shown}");
+    let shown = User::new(&grid, "eve", "viewer")
+        .millgrid(&["show", &job])
+        .ok()
+        .stdout;
+    assert!(
+        shown.contains("uv exited with") && !shown.contains("hunter2"),
+        "{shown}"
+    );
 }
 
 #[test]
 fn a_workspace_member_with_extras_and_groups_gets_what_uv_installs_here() {
-    let Some(grid) = start("uv", include_str!("shipping/project.sh")) else { return };
+    let Some(grid) = start("uv", include_str!("shipping/project.sh")) else {
+        return;
+    };
     let files = r#"set -e; mkdir member
         /usr/bin/python3 -Bc 'import backend; [backend.wheel(".", n, {n + ".py": ""}) for n in ("fast", "lint", "unused")]'
         printf 'find-links = ["."]\nworkspace.members = ["mem*"]\n' >> pyproject.toml
@@ -69,33 +100,57 @@ fn a_workspace_member_with_extras_and_groups_gets_what_uv_installs_here() {
         echo 'import importlib.metadata as m; print(*sorted(d.name for d in m.distributions()))' > list.py"#;
     grid.shell(files).ok();
     let job = "--package member --extra a --group c -- python list.py";
-    let here = grid.shell(&format!("uv run --python /usr/bin/python3 {job}")).ok().stdout;
+    let here = grid
+        .shell(&format!("uv run --python /usr/bin/python3 {job}"))
+        .ok()
+        .stdout;
     assert_eq!(here, "fast lint\n");
-    assert_eq!(grid.shell(&format!("millgrid run --ship . --uv {job}")).ok().stdout, here);
+    assert_eq!(
+        grid.shell(&format!("millgrid run --ship . --uv {job}"))
+            .ok()
+            .stdout,
+        here
+    );
     assert_eq!(again(&grid), here);
-    grid.shell("millgrid run --ship member --uv -- true").complains(&["uv workspace", "--package member"]);
-    grid.shell("millgrid submit --ship . --extra a -- true").exits(2).complains(&["`--uv`"]);
+    grid.shell("millgrid run --ship member --uv -- true")
+        .complains(&["uv workspace", "--package member"]);
+    grid.shell("millgrid submit --ship . --extra a -- true")
+        .exits(2)
+        .complains(&["`--uv`"]);
 }
 
 #[test]
 fn a_conda_environment_is_activated_for_each_task() {
-    let Some(grid) = start("micromamba", CHANNEL) else { return };
-    let file = "name: lab\nchannels: [./channel]\ndependencies: [greet]\nvariables: { WHO: conda }\n";
+    let Some(grid) = start("micromamba", CHANNEL) else {
+        return;
+    };
+    let file =
+        "name: lab\nchannels: [./channel]\ndependencies: [greet]\nvariables: { WHO: conda }\n";
     fs::write(grid.file("environment.yml"), file).unwrap();
-    let printed = grid.shell("millgrid run --ship . --conda environment.yml --array 1-2 -- greet").ok().stdout;
-    assert!(printed.contains("hello1 conda") && printed.contains("hello2 conda"), "{printed}");
+    let printed = grid
+        .shell("millgrid run --ship . --conda environment.yml --array 1-2 -- greet")
+        .ok()
+        .stdout;
+    assert!(
+        printed.contains("hello1 conda") && printed.contains("hello2 conda"),
+        "{printed}"
+    );
     assert!(again(&grid).contains("hello2 conda"));
     assert_eq!(builds(&grid), 1);
 }
 
 #[test]
 fn a_pixi_environment_is_activated_from_the_tasks_own_project() {
-    let Some(grid) = start("pixi", CHANNEL) else { return };
+    let Some(grid) = start("pixi", CHANNEL) else {
+        return;
+    };
     let manifest = "[workspace]\nchannels = ['./channel']\nplatforms = ['linux-64', 'linux-aarch64']
         [activation]\nscripts = ['who.sh']\n[feature.polite.dependencies]\ngreet = '*'\n[environments]\npolite = ['polite']";
     fs::write(grid.file("pixi.toml"), manifest).unwrap();
     for who in ["ann", "bob"] {
-        let run = format!("echo export WHO={who} > who.sh; millgrid run --ship . --pixi --pixi-env polite -- greet");
+        let run = format!(
+            "echo export WHO={who} > who.sh; millgrid run --ship . --pixi --pixi-env polite -- greet"
+        );
         assert_eq!(grid.shell(&run).ok().stdout, format!("hello0 {who}\n"));
     }
     assert_eq!((again(&grid).as_str(), builds(&grid)), ("hello0 bob\n", 1));
@@ -104,12 +159,21 @@ fn a_pixi_environment_is_activated_from_the_tasks_own_project() {
 #[test]
 fn a_job_file_with_arguments_beside_a_command_is_refused() {
     let grid = Grid::shared();
-    fs::write(grid.file("job.toml"), "[[job]]\ncommand = ['echo']\narguments = ['lost']").unwrap();
-    grid.millgrid(["submit", "-f", "job.toml"]).exits(2).complains(&["add these words to `command`"]);
+    fs::write(
+        grid.file("job.toml"),
+        "[[job]]\ncommand = ['echo']\narguments = ['lost']",
+    )
+    .unwrap();
+    grid.millgrid(["submit", "-f", "job.toml"])
+        .exits(2)
+        .complains(&["add these words to `command`"]);
 }
 
 /// The output of the last job when it is submitted again as a job file.
 fn again(grid: &Test) -> String {
-    let submit = "millgrid job export last > again.toml && millgrid submit --wait -f again.toml >&2";
-    grid.shell(&format!("{submit} && millgrid logs last")).ok().stdout
+    let submit =
+        "millgrid job export last > again.toml && millgrid submit --wait -f again.toml >&2";
+    grid.shell(&format!("{submit} && millgrid logs last"))
+        .ok()
+        .stdout
 }

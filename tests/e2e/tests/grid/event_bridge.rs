@@ -7,18 +7,34 @@ use crate::SHORT_TIMEOUT;
 
 fn send_to(grid: &Grid, service: &EventBridge) {
     let (bus, url) = (EventBridge::BUS, service.url());
-    let keys = format!("event_bus = '{bus}'\nevent_endpoint = '{url}'\ntrace_endpoint = '{url}/v1/traces'\n");
+    let keys = format!(
+        "event_bus = '{bus}'\nevent_endpoint = '{url}'\ntrace_endpoint = '{url}/v1/traces'\n"
+    );
     grid.reconfigure(|lines| format!("{keys}{lines}"));
 }
 
 fn events_of(service: &EventBridge, job: u64) -> Vec<Value> {
-    service.received().events.iter().filter(|event| event["job"] == job).cloned().collect()
+    service
+        .received()
+        .events
+        .iter()
+        .filter(|event| event["job"] == job)
+        .cloned()
+        .collect()
 }
 
 #[track_caller]
 fn event(service: &EventBridge, job: u64, index: Option<u64>) -> Value {
-    let find = || events_of(service, job).into_iter().find(|event| event["index"].as_u64() == index);
-    eventually(&format!("the end of {job}, task {index:?}, is sent"), SHORT_TIMEOUT, find)
+    let find = || {
+        events_of(service, job)
+            .into_iter()
+            .find(|event| event["index"].as_u64() == index)
+    };
+    eventually(
+        &format!("the end of {job}, task {index:?}, is sent"),
+        SHORT_TIMEOUT,
+        find,
+    )
 }
 
 #[test]
@@ -30,38 +46,79 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
     assert_eq!(text(&event(&service, early, None), "state"), "succeeded");
     assert_eq!(whole(&event(&service, early, Some(0)), "attempt"), 1);
     let span = |name: &str| {
-        eventually(name, SHORT_TIMEOUT, || service.received().spans.iter().find(|span| span["name"] == name).cloned())
+        eventually(name, SHORT_TIMEOUT, || {
+            service
+                .received()
+                .spans
+                .iter()
+                .find(|span| span["name"] == name)
+                .cloned()
+        })
     };
     for (parent, child) in [("job", "waiting"), ("job", "task"), ("task", "attempt")] {
         let (parent, child) = (span(parent), span(child));
-        assert_eq!((&parent["traceId"], &parent["spanId"]), (&child["traceId"], &child["parentSpanId"]));
+        assert_eq!(
+            (&parent["traceId"], &parent["spanId"]),
+            (&child["traceId"], &child["parentSpanId"])
+        );
     }
 
     service.received().down = true;
-    let options = ["--array", "100-124", "--label", "events=tasks", "--env", "PASSWORD=hunter2"];
+    let options = [
+        "--array",
+        "100-124",
+        "--label",
+        "events=tasks",
+        "--env",
+        "PASSWORD=hunter2",
+    ];
     let array = grid.submit_shell(&options, "echo hunter2; test {index} != 107");
-    let skipped = grid.submit(&["--after", &array.to_string(), "--array", "0-3", "--", "true"]);
+    let skipped = grid.submit(&[
+        "--after",
+        &array.to_string(),
+        "--array",
+        "0-3",
+        "--",
+        "true",
+    ]);
     grid.wait_for_end(skipped, SHORT_TIMEOUT);
     let last = grid.submit(&["--wait", "--", "true"]);
-    grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
-    until("all but the newest job have moved, and events were refused", SHORT_TIMEOUT, || {
-        let history = grid.json(&["cluster", "history"]);
-        whole(&history, "moved_jobs") == 4 && service.received().refused > 0
-    });
+    grid.millgrid(["cluster", "history", "--keep-jobs", "0"])
+        .ok();
+    until(
+        "all but the newest job have moved, and events were refused",
+        SHORT_TIMEOUT,
+        || {
+            let history = grid.json(&["cluster", "history"]);
+            whole(&history, "moved_jobs") == 4 && service.received().refused > 0
+        },
+    );
     let (leader, sent_before) = (grid.leader(), events_of(&service, early).len());
     grid.dev("kill", &[&leader]).ok();
     service.received().down = false;
 
     for index in 100..125 {
-        assert_eq!(whole(&event(&service, array, Some(index)), "exit_code"), u64::from(index == 107));
+        assert_eq!(
+            whole(&event(&service, array, Some(index)), "exit_code"),
+            u64::from(index == 107)
+        );
     }
     let counts = json!({"succeeded": 24, "failed": 1, "cancelled": 0, "skipped": 0});
     assert_eq!(event(&service, array, None)["tasks"], counts);
     assert_eq!(text(&event(&service, skipped, None), "state"), "skipped");
     event(&service, last, None);
-    assert!(events_of(&service, skipped).iter().all(|event| event["index"].is_null()), "its tasks weren't asked for");
+    assert!(
+        events_of(&service, skipped)
+            .iter()
+            .all(|event| event["index"].is_null()),
+        "its tasks weren't asked for"
+    );
     assert!(events_of(&service, unasked).is_empty());
-    assert_eq!(events_of(&service, early).len(), sent_before, "the new leader continues at the cursor");
+    assert_eq!(
+        events_of(&service, early).len(),
+        sent_before,
+        "the new leader continues at the cursor"
+    );
     assert!(!format!("{:?}", service.received()).contains("hunter2"));
     grid.dev("restart", &[&leader]).ok();
 }

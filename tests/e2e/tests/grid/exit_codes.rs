@@ -35,8 +35,10 @@ fn run_ends_with_the_code_of_its_task() {
 fn submit_wait_and_wait_end_with_the_same_codes_as_run() {
     let grid = Grid::shared();
     grid.millgrid(["submit", "--wait", "--", "true"]).ok();
-    grid.millgrid(["submit", "--wait", "--", "sh", "-c", "exit 9"]).exits(9);
-    grid.millgrid(["submit", "--wait", "--", "no-such-command-anywhere"]).exits(127);
+    grid.millgrid(["submit", "--wait", "--", "sh", "-c", "exit 9"])
+        .exits(9);
+    grid.millgrid(["submit", "--wait", "--", "no-such-command-anywhere"])
+        .exits(127);
     let failing = grid.submit_shell(&[], "exit 11").to_string();
     grid.millgrid(["wait", &failing]).exits(11);
     // The exit code is the same for a job that has already ended.
@@ -48,8 +50,19 @@ fn submit_wait_and_wait_end_with_the_same_codes_as_run() {
 #[test]
 fn an_array_ends_with_the_highest_code_of_what_failed() {
     let grid = Grid::shared();
-    grid.millgrid(["submit", "--wait", "--array", "0-4", "--", "sh", "-c", "exit $(({index} * 3))"]).exits(12);
-    grid.millgrid(["submit", "--wait", "--array", "0-4", "--", "true"]).ok();
+    grid.millgrid([
+        "submit",
+        "--wait",
+        "--array",
+        "0-4",
+        "--",
+        "sh",
+        "-c",
+        "exit $(({index} * 3))",
+    ])
+    .exits(12);
+    grid.millgrid(["submit", "--wait", "--array", "0-4", "--", "true"])
+        .ok();
 }
 
 #[test]
@@ -71,14 +84,34 @@ fn a_time_out_is_124_and_the_job_goes_on() {
     let grid = Grid::shared();
     let id = grid.submit(&["--", "sleep", "600"]);
     grid.wait_for_state(id, "running", SHORT_TIMEOUT);
-    let output = grid.millgrid(["wait", &id.to_string(), "--timeout", "1s"]).exits(124);
-    assert!(output.elapsed >= Duration::from_secs(1), "{:?}", output.elapsed);
-    grid.millgrid(["run", "--timeout", "2s", "--label", "subject=time-out", "--", "sleep", "601"]).exits(124);
+    let output = grid
+        .millgrid(["wait", &id.to_string(), "--timeout", "1s"])
+        .exits(124);
+    assert!(
+        output.elapsed >= Duration::from_secs(1),
+        "{:?}",
+        output.elapsed
+    );
+    grid.millgrid([
+        "run",
+        "--timeout",
+        "2s",
+        "--label",
+        "subject=time-out",
+        "--",
+        "sleep",
+        "601",
+    ])
+    .exits(124);
     let list = grid.json(&["ls", "-l", "subject=time-out"]);
     let running = &list[0];
     assert_eq!(grid.job(id)["state"], "running");
-    assert!(matches!(text(running, "state"), "running" | "queued"), "{running}");
-    grid.millgrid(["cancel", &id.to_string(), &running["id"].to_string()]).ok();
+    assert!(
+        matches!(text(running, "state"), "running" | "queued"),
+        "{running}"
+    );
+    grid.millgrid(["cancel", &id.to_string(), &running["id"].to_string()])
+        .ok();
 }
 
 #[test]
@@ -97,15 +130,21 @@ fn an_interrupted_run_is_130_and_says_how_to_cancel() {
     let grid = Grid::shared();
     let mut run = grid.start_millgrid(["run", "--name", "interrupted", "--", "sleep", "600"]);
     let find = || {
-        let list = grid.millgrid(["ls", "-o", "json", "--limit", "500"]).ok().json();
+        let list = grid
+            .millgrid(["ls", "-o", "json", "--limit", "500"])
+            .ok()
+            .json();
         let jobs = list.as_array().unwrap().clone();
-        jobs.into_iter().find(|job| job["name"] == "interrupted" && job["state"] == "running")
+        jobs.into_iter()
+            .find(|job| job["name"] == "interrupted" && job["state"] == "running")
     };
     let job = e2e::eventually("the job runs", SHORT_TIMEOUT, find);
     assert!(run.is_running());
     run.signal(Signal::INT);
     let id = job["id"].as_u64().unwrap();
-    run.output().exits(130).complains(&[&format!("millgrid cancel {id}")]);
+    run.output()
+        .exits(130)
+        .complains(&[&format!("millgrid cancel {id}")]);
     assert_eq!(grid.job(id)["state"], "running");
     grid.millgrid(["cancel", &id.to_string()]).ok();
 }
@@ -130,9 +169,22 @@ fn verbs_end_with_the_codes_of_the_table() {
     grid.wait_for_end(ended, SHORT_TIMEOUT);
     check(6, &["job", "hold", &ended.to_string()]);
     grid.submit(&["--request-id", "exit-code-conflict", "--", "true"]);
-    check(6, &["submit", "--request-id", "exit-code-conflict", "--", "false"]);
+    check(
+        6,
+        &[
+            "submit",
+            "--request-id",
+            "exit-code-conflict",
+            "--",
+            "false",
+        ],
+    );
     let nobody = ["--endpoint", "https://127.0.0.1:9", "--timeout", "1s"];
     let output = check(5, &[&["ls"], &nobody[..]].concat());
-    assert!(output.elapsed < Duration::from_secs(20), "{:?}", output.elapsed);
+    assert!(
+        output.elapsed < Duration::from_secs(20),
+        "{:?}",
+        output.elapsed
+    );
     check(5, &[&["submit"], &nobody[..], &["--", "true"]].concat());
 }

@@ -8,29 +8,44 @@ use crate::access::User;
 
 /// A shell in the directory `name`, for a submitter of that name whose only credential is the grid's certificate.
 pub fn shell_of<'g>(grid: &'g Test, name: &'g str) -> impl Fn(&str) -> Finished + 'g {
-    let login = grid.dev("env", &["--user", name, "--role", "submitter"]).ok().stdout;
+    let login = grid
+        .dev("env", &["--user", name, "--role", "submitter"])
+        .ok()
+        .stdout;
     // The endpoint stays set, so that `millgrid` doesn't fall back to the keys of `millgrid dev`.
-    let no_keys = "unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; export AWS_EC2_METADATA_DISABLED=true";
-    move |script| grid.shell(&format!("{login}\n{no_keys}; mkdir -p {name}; cd {name}; set -e\n{script}"))
+    let no_keys =
+        "unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; export AWS_EC2_METADATA_DISABLED=true";
+    move |script| {
+        grid.shell(&format!(
+            "{login}\n{no_keys}; mkdir -p {name}; cd {name}; set -e\n{script}"
+        ))
+    }
 }
 
 #[test]
 fn results_come_back_without_credentials_until_they_are_cleaned() {
     let grid = Grid::shared();
     let shell = shell_of(&grid, "fetch-ann");
-    let script =
-        "#!/bin/sh\n#MILLGRID --out res/\nmkdir res; cd res; echo echo hi > \"a b+é%\"; chmod +x a*; touch $(seq 100)";
-    let ran = shell(&format!("echo '{script}' > job.sh; millgrid run --fetch got job.sh; got/res/a*"));
+    let script = "#!/bin/sh\n#MILLGRID --out res/\nmkdir res; cd res; echo echo hi > \"a b+é%\"; chmod +x a*; touch $(seq 100)";
+    let ran = shell(&format!(
+        "echo '{script}' > job.sh; millgrid run --fetch got job.sh; got/res/a*"
+    ));
     assert_eq!(ran.ok().complains(&["101 files -> got"]).stdout, "hi\n");
     let exported = shell("millgrid job export last | tee job.toml").ok().stdout;
     assert!(exported.contains("\"res/\" = true"), "{exported}");
-    let id = shell("millgrid submit -f job.toml --fetch again; diff -r got again").ok().id();
+    let id = shell("millgrid submit -f job.toml --fetch again; diff -r got again")
+        .ok()
+        .id();
 
     let other = shell_of(&grid, "fetch-bob");
     other(&format!("millgrid job fetch {id} --to got")).exits(4);
     other(&format!("millgrid job clean {id}")).exits(4);
-    shell("millgrid job clean last").ok().complains(&["deleted 101 files"]);
-    shell("millgrid job fetch last --to gone").exits(3).complains(&["no longer has 101 files"]);
+    shell("millgrid job clean last")
+        .ok()
+        .complains(&["deleted 101 files"]);
+    shell("millgrid job fetch last --to gone")
+        .exits(3)
+        .complains(&["no longer has 101 files"]);
 }
 
 #[test]
@@ -39,21 +54,40 @@ fn a_sweep_is_fetched_with_its_rows_and_the_files_of_failures_stay_apart() {
     let shell = shell_of(&grid, "fetch-cat");
     let sweep = r#"printf 'file,code,x.y\na.txt,0,3.10\na.txt,3,=1\ntypo.text,0,\n' > tasks.csv
         millgrid submit --each-csv tasks.csv --out '*.txt' --fetch . -- sh -c 'echo {index} > {file}; exit {code}'"#;
-    let said = ["2 tasks left no results: 1 failed (exit_code 3), 1 failed (stage_out", "wrote `typo.text`"];
+    let said = [
+        "2 tasks left no results: 1 failed (exit_code 3), 1 failed (stage_out",
+        "wrote `typo.text`",
+    ];
     let id = shell(sweep).exits(3).complains(&said).id();
-    let table = ["directory,state,row.file,row.code,row.x.y", "0,succeeded,a.txt,0,3.10", "1,failed,a.txt,3,'=1"];
+    let table = [
+        "directory,state,row.file,row.code,row.x.y",
+        "0,succeeded,a.txt,0,3.10",
+        "1,failed,a.txt,3,'=1",
+    ];
     assert_eq!(grid.lines(&format!("fetch-cat/tasks-{id}.csv"))[..3], table);
-    let shown = shell("millgrid show last --tasks -o csv | cut -d, -f2,14-").ok().stdout;
-    assert!(shown.starts_with("index,row.file,row.code,row.x.y\n0,a.txt,0,3.10\n"), "{shown}");
-    let files = shell("millgrid job fetch last --failed --to left; grep -r . [0-9] left/[0-9]").ok().stdout;
-    assert_eq!(files, "0/a.txt:0\nleft/1/attempt-1/a.txt:1\nleft/2/attempt-1/typo.text:2\n");
+    let shown = shell("millgrid show last --tasks -o csv | cut -d, -f2,14-")
+        .ok()
+        .stdout;
+    assert!(
+        shown.starts_with("index,row.file,row.code,row.x.y\n0,a.txt,0,3.10\n"),
+        "{shown}"
+    );
+    let files = shell("millgrid job fetch last --failed --to left; grep -r . [0-9] left/[0-9]")
+        .ok()
+        .stdout;
+    assert_eq!(
+        files,
+        "0/a.txt:0\nleft/1/attempt-1/a.txt:1\nleft/2/attempt-1/typo.text:2\n"
+    );
 
     let (viewer, id) = (User::new(&grid, "fetch-viewer", "viewer"), id.to_string());
     for verb in ["show", "explain"] {
         let seen = viewer.millgrid(&[verb, &id]).ok();
         assert!(!(seen.stdout + &seen.stderr).contains("typo"));
     }
-    viewer.millgrid(&["job", "fetch", &id, "--failed", "--to", "fetch-viewer"]).exits(4);
+    viewer
+        .millgrid(&["job", "fetch", &id, "--failed", "--to", "fetch-viewer"])
+        .exits(4);
 }
 
 #[test]
@@ -69,8 +103,14 @@ fn one_input_takes_all_results_of_an_array_and_each_job_is_fetched() {
         command = ["sh", "-c", "cat parts/1/n parts/2/n > n"]"#;
     fs::write(grid.file("fetch-flow.toml"), flow).unwrap();
     let shell = shell_of(&grid, "fetch-dan");
-    let [map, merge] = shell("millgrid submit -f ../fetch-flow.toml --fetch got").ok().ids()[..] else { panic!() };
-    let read = format!("cat got/{merge}/n got/{map}/2/n; millgrid run --in job:{map}/:all -- cat all/1/n");
+    let [map, merge] = shell("millgrid submit -f ../fetch-flow.toml --fetch got")
+        .ok()
+        .ids()[..]
+    else {
+        panic!()
+    };
+    let read =
+        format!("cat got/{merge}/n got/{map}/2/n; millgrid run --in job:{map}/:all -- cat all/1/n");
     assert_eq!(shell(&read).ok().stdout, "1\n2\n2\n1\n");
 }
 
@@ -78,12 +118,28 @@ fn one_input_takes_all_results_of_an_array_and_each_job_is_fetched() {
 fn mistakes_with_outputs_are_named_at_once() {
     let grid = Grid::shared();
     let shell = shell_of(&grid, "fetch-eve");
-    shell("millgrid run --fetch got -- true").exits(2).complains(&["no outputs", "--out"]);
-    shell("touch file; millgrid run --out x --fetch file/got -- true").exits(2).complains(&["can't write `file/got`"]);
-    shell("millgrid run -- true; millgrid job fetch last --to got").ok().complains(&["had no `--out`"]);
-    let plan = |out| grid.millgrid(["submit", "--plan", "--array", "0-1", "--out", out, "--", "true"]).ok();
-    plan("a.csv=s3://dev/x/a.csv").complains(&["s3://dev/x/a.csva.csv", "you may mean s3://dev/x/"]);
-    for out in ["a.csv", "a.csv=s3://dev/x/{index}-", "a.csv=s3://dev/v1.2/{index}/"] {
+    shell("millgrid run --fetch got -- true")
+        .exits(2)
+        .complains(&["no outputs", "--out"]);
+    shell("touch file; millgrid run --out x --fetch file/got -- true")
+        .exits(2)
+        .complains(&["can't write `file/got`"]);
+    shell("millgrid run -- true; millgrid job fetch last --to got")
+        .ok()
+        .complains(&["had no `--out`"]);
+    let plan = |out| {
+        grid.millgrid([
+            "submit", "--plan", "--array", "0-1", "--out", out, "--", "true",
+        ])
+        .ok()
+    };
+    plan("a.csv=s3://dev/x/a.csv")
+        .complains(&["s3://dev/x/a.csva.csv", "you may mean s3://dev/x/"]);
+    for out in [
+        "a.csv",
+        "a.csv=s3://dev/x/{index}-",
+        "a.csv=s3://dev/v1.2/{index}/",
+    ] {
         assert!(!plan(out).stderr.contains("publish"), "{out}");
     }
 }

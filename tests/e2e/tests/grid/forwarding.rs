@@ -30,9 +30,15 @@ fn forward(grid: &Grid, id: u64, port: u16) -> (Running, String) {
     let log = File::create(grid.file(&port.to_string())).unwrap();
     let mut command = grid.command(["task", "forward", &id.to_string(), &format!("0:{port}")]);
     let running = Running::start(command.stdout(log.try_clone().unwrap()).stderr(log));
-    let address =
-        || grid.lines(&port.to_string()).iter().find_map(|line| Some(line.strip_prefix("http://")?.to_owned()));
-    (running, eventually("it prints its address", SHORT_TIMEOUT, address))
+    let address = || {
+        grid.lines(&port.to_string())
+            .iter()
+            .find_map(|line| Some(line.strip_prefix("http://")?.to_owned()))
+    };
+    (
+        running,
+        eventually("it prints its address", SHORT_TIMEOUT, address),
+    )
 }
 
 fn connect(address: &str) -> TcpStream {
@@ -50,10 +56,15 @@ fn ping(mut stream: &TcpStream) {
 
 #[test]
 fn connections_reach_only_the_task_and_survive_a_change_of_leader() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     let id = grid.submit(&["--", "python3", "-c", SERVER]);
     grid.wait_for_state(id, "running", SHORT_TIMEOUT);
-    let port = eventually("the task listens", SHORT_TIMEOUT, || grid.logs(id).trim().parse().ok());
+    let port = eventually("the task listens", SHORT_TIMEOUT, || {
+        grid.logs(id).trim().parse().ok()
+    });
     let (_forwarding, address) = forward(&grid, id, port);
     let idle: Vec<TcpStream> = (0..63).map(|_| connect(&address)).inspect(ping).collect();
 
@@ -77,5 +88,7 @@ fn connections_reach_only_the_task_and_survive_a_change_of_leader() {
     let (_refusing, address) = forward(&grid, id, port);
     let _refused = connect(&address);
     let output = || fs::read_to_string(grid.file(&port.to_string())).unwrap();
-    until("it prints the refusal", SHORT_TIMEOUT, || output().contains("belongs to another program"));
+    until("it prints the refusal", SHORT_TIMEOUT, || {
+        output().contains("belongs to another program")
+    });
 }

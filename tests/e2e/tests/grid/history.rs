@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, check_fields, text, until, whole};
+use e2e::{
+    COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, check_fields, text, until,
+    whole,
+};
 use serde_json::Value;
 
 use crate::SHORT_TIMEOUT;
@@ -14,19 +17,40 @@ use crate::SHORT_TIMEOUT;
 /// A job of each kind of end, by what it is.
 fn ended_jobs(grid: &Grid) -> BTreeMap<&'static str, u64> {
     let mut jobs = BTreeMap::new();
-    jobs.insert("good", grid.submit(&["--name", "good", "--label", "team=ml", "--", "echo", "well done"]));
+    jobs.insert(
+        "good",
+        grid.submit(&[
+            "--name",
+            "good",
+            "--label",
+            "team=ml",
+            "--",
+            "echo",
+            "well done",
+        ]),
+    );
     jobs.insert("bad", grid.submit_shell(&[], "echo oops >&2; exit 3"));
     jobs.insert(
         "array",
-        grid.submit_shell(&["--array", "0-9"], "echo $MILLGRID_TASK_INDEX; test $MILLGRID_TASK_INDEX != 7"),
+        grid.submit_shell(
+            &["--array", "0-9"],
+            "echo $MILLGRID_TASK_INDEX; test $MILLGRID_TASK_INDEX != 7",
+        ),
     );
     let out = ["--out", "res/*=s3://dev/moved/"];
-    jobs.insert("outputs", grid.submit_shell(&out, "mkdir res; echo one > res/a; echo two > res/b"));
-    jobs.insert("tried", grid.submit_shell(&["--retries", "2", "--backoff", "10ms"], "exit 4"));
+    jobs.insert(
+        "outputs",
+        grid.submit_shell(&out, "mkdir res; echo one > res/a; echo two > res/b"),
+    );
+    jobs.insert(
+        "tried",
+        grid.submit_shell(&["--retries", "2", "--backoff", "10ms"], "exit 4"),
+    );
     let bad = jobs["bad"].to_string();
     jobs.insert("skipped", grid.submit(&["--after", &bad, "--", "true"]));
     let held = grid.submit(&["--hold", "--", "true"]);
-    grid.millgrid(["cancel", &held.to_string(), "--reason", "changed my mind"]).ok();
+    grid.millgrid(["cancel", &held.to_string(), "--reason", "changed my mind"])
+        .ok();
     jobs.insert("cancelled", held);
     for id in jobs.values() {
         grid.wait_for_end(*id, SHORT_TIMEOUT);
@@ -50,7 +74,10 @@ fn answers(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) -> Vec<(String, i32,
             "wait ID",
             "wait ID --any-outcome",
         ] {
-            questions.push(words(&format!("{} -o json", line.replace("ID", &id.to_string()))));
+            questions.push(words(&format!(
+                "{} -o json",
+                line.replace("ID", &id.to_string())
+            )));
         }
         questions.push(words(&format!("logs {id}")));
     }
@@ -75,10 +102,19 @@ fn what_has_moved_answers_as_before_also_after_each_member_was_restarted() {
     let fields = "keep_seconds:number keep_jobs:whole moved_jobs:whole segments:whole settled_segments:whole \
         rules_version:whole";
     check_fields(&untouched, fields);
-    assert_eq!((whole(&untouched, "moved_jobs"), whole(&untouched, "segments")), (0, 0));
+    assert_eq!(
+        (
+            whole(&untouched, "moved_jobs"),
+            whole(&untouched, "segments")
+        ),
+        (0, 0)
+    );
 
     let set = grid.json(&["cluster", "history", "--keep-jobs", "0"]);
-    assert_eq!((whole(&set, "keep_jobs"), &set["keep_seconds"]), (0, &untouched["keep_seconds"]));
+    assert_eq!(
+        (whole(&set, "keep_jobs"), &set["keep_seconds"]),
+        (0, &untouched["keep_seconds"])
+    );
     until("all jobs but the newest have moved", SHORT_TIMEOUT, || {
         let now = grid.json(&["cluster", "history"]);
         whole(&now, "moved_jobs") == jobs.len() as u64 && now["settled_segments"] == now["segments"]
@@ -88,7 +124,11 @@ fn what_has_moved_answers_as_before_also_after_each_member_was_restarted() {
     for name in COORDINATORS {
         grid.dev("restart", &[name]).ok();
         grid.transfer_leader(name);
-        assert_eq!(answers(&grid, &jobs)[..before.len() - 3], before[..before.len() - 3], "{name} leads");
+        assert_eq!(
+            answers(&grid, &jobs)[..before.len() - 3],
+            before[..before.len() - 3],
+            "{name} leads"
+        );
     }
 }
 
@@ -113,13 +153,28 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     let job = grid.submit(&["--after-exit", &exit, "--", "true"]);
     grid.succeeds(job, SHORT_TIMEOUT);
     let input = format!("job:{}/res/b", id("outputs"));
-    assert_eq!(grid.millgrid(["run", "--in", &input, "--", "cat", "b"]).ok().stdout, "two\n");
+    assert_eq!(
+        grid.millgrid(["run", "--in", &input, "--", "cat", "b"])
+            .ok()
+            .stdout,
+        "two\n"
+    );
 
-    grid.millgrid(["cancel", &id("good")]).ok().complains(&["had ended before"]);
-    let refused = grid.millgrid(["retry", &id("bad"), "-o", "json"]).exits(6).error();
+    grid.millgrid(["cancel", &id("good")])
+        .ok()
+        .complains(&["had ended before"]);
+    let refused = grid
+        .millgrid(["retry", &id("bad"), "-o", "json"])
+        .exits(6)
+        .error();
     assert_eq!(text(&refused, "reason"), "JOB_MOVED");
-    assert!(text(&refused, "hint").contains("submit it again"), "{refused}");
-    grid.millgrid(["job", "hold", &id("good")]).exits(6).complains(&["has ended"]);
+    assert!(
+        text(&refused, "hint").contains("submit it again"),
+        "{refused}"
+    );
+    grid.millgrid(["job", "hold", &id("good")])
+        .exits(6)
+        .complains(&["has ended"]);
     grid.millgrid(["show", "9999"]).exits(3);
 
     // A request that is repeated gets its first answer, wherever the job is.
@@ -131,7 +186,8 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     let moved = || whole(&grid.json(&["cluster", "history"]), "moved_jobs");
     until("it has moved", SHORT_TIMEOUT, || moved() == newest - 1);
     assert_eq!(grid.submit(&same), first);
-    grid.millgrid(["submit", "--request-id", "moving", "--", "echo", "twice"]).exits(6);
+    grid.millgrid(["submit", "--request-id", "moving", "--", "echo", "twice"])
+        .exits(6);
     assert_eq!(grid.millgrid(["wait", &first.to_string()]).ok().stdout, "");
 }
 
@@ -145,7 +201,8 @@ fn hasty() -> Cluster {
 }
 
 fn segment(grid: &Cluster, name: &str, number: u64) -> PathBuf {
-    grid.data(name).join(format!("history/segment-{number:010}"))
+    grid.data(name)
+        .join(format!("history/segment-{number:010}"))
 }
 
 /// Waits until a member has this many segments, each as another has it.
@@ -155,7 +212,11 @@ fn has_all(grid: &Cluster, name: &str, segments: u64, other: &str) {
         let read = |name: &str| fs::read(segment(grid, name, number)).ok();
         read(name).is_some() && read(name) == read(other)
     };
-    until(&format!("{name} has {segments} segments"), SHORT_TIMEOUT, || (1..=segments).all(same));
+    until(
+        &format!("{name} has {segments} segments"),
+        SHORT_TIMEOUT,
+        || (1..=segments).all(same),
+    );
 }
 
 /// Runs jobs to their ends, and waits until all but the newest have moved.
@@ -171,33 +232,43 @@ fn run_and_move(grid: &Cluster, count: usize) -> Value {
 fn moved(grid: &Cluster, jobs: u64) -> Value {
     e2e::eventually(&format!("{jobs} jobs have moved"), SHORT_TIMEOUT, || {
         let now = grid.json(&["cluster", "history"]);
-        (whole(&now, "moved_jobs") == jobs && now["settled_segments"] == now["segments"]).then_some(now)
+        (whole(&now, "moved_jobs") == jobs && now["settled_segments"] == now["segments"])
+            .then_some(now)
     })
 }
 
 #[track_caller]
 fn list(grid: &Cluster) -> String {
-    grid.millgrid(["ls", "--all", "-o", "json", "--limit", "1000"]).ok().stdout
+    grid.millgrid(["ls", "--all", "-o", "json", "--limit", "1000"])
+        .ok()
+        .stdout
 }
 
 #[test]
 fn a_member_that_comes_back_by_a_snapshot_has_and_gives_the_history() {
     let mut grid = hasty();
     grid.start_with_worker();
-    grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
+    grid.millgrid(["cluster", "history", "--keep-jobs", "0"])
+        .ok();
     let first = whole(&run_and_move(&grid, 5), "segments");
     let leader = grid.leader();
     let [away, third] = grid.others(&leader);
     grid.kill(away);
     let segments = whole(&run_and_move(&grid, 60), "segments");
-    assert!(segments > first, "{segments} segments, {first} before it went");
-    until("the others have dropped what it misses of the log", SHORT_TIMEOUT, || {
-        grid.log(&leader).contains("log compacted") && grid.log(third).contains("log compacted")
-    });
+    assert!(
+        segments > first,
+        "{segments} segments, {first} before it went"
+    );
+    until(
+        "the others have dropped what it misses of the log",
+        SHORT_TIMEOUT,
+        || grid.log(&leader).contains("log compacted") && grid.log(third).contains("log compacted"),
+    );
     let before = list(&grid);
     grid.start_one(away);
     until("it gets a snapshot", SHORT_TIMEOUT, || {
-        grid.log(away).contains("a snapshot of the leader's replaces the state")
+        grid.log(away)
+            .contains("a snapshot of the leader's replaces the state")
     });
     has_all(&grid, away, segments, &leader);
     grid.check_replicas();
@@ -220,7 +291,8 @@ fn a_member_that_comes_back_by_a_snapshot_has_and_gives_the_history() {
 fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
     let mut grid = hasty();
     grid.start_with_worker();
-    grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
+    grid.millgrid(["cluster", "history", "--keep-jobs", "0"])
+        .ok();
     run_and_move(&grid, 3);
     let before = list(&grid);
     for name in COORDINATORS {
@@ -247,10 +319,25 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
             Some(byte) => flip(&path, byte),
         }
         // The member that is asked reads the segment from its disk, unless it has read it before.
-        let asked = ["ls", "--all", "-o", "json", "--limit", "1000", "--endpoint", &grid.endpoint(name)];
+        let asked = [
+            "ls",
+            "--all",
+            "-o",
+            "json",
+            "--limit",
+            "1000",
+            "--endpoint",
+            &grid.endpoint(name),
+        ];
         assert_eq!(grid.millgrid(asked).ok().stdout, before, "{name} is asked");
-        until(&format!("{name} has it again"), SHORT_TIMEOUT, || is_whole(&path));
-        assert_eq!(grid.log(name).contains("is damaged"), damage.is_some(), "{name}");
+        until(&format!("{name} has it again"), SHORT_TIMEOUT, || {
+            is_whole(&path)
+        });
+        assert_eq!(
+            grid.log(name).contains("is damaged"),
+            damage.is_some(),
+            "{name}"
+        );
     }
 
     // Damage is found at the start even without a read, also inside a segment.
@@ -274,7 +361,10 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
     for name in COORDINATORS {
         fs::remove_file(segment(&grid, name, 1)).unwrap();
     }
-    let refused = grid.millgrid(["show", "1", "-o", "json", "--timeout", "2s"]).exits(5).error();
+    let refused = grid
+        .millgrid(["show", "1", "-o", "json", "--timeout", "2s"])
+        .exits(5)
+        .error();
     assert_eq!(text(&refused, "reason"), "HISTORY_UNAVAILABLE");
     fs::write(segment(&grid, "c2", 1), &good).unwrap();
     assert_eq!(list(&grid), before);
@@ -292,18 +382,32 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
         let id = grid.submit(&["--", "true"]);
         grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
         let now = grid.json(&["cluster", "history"]);
-        assert_eq!((whole(&now, "rules_version"), whole(&now, "moved_jobs")), (1, 0));
+        assert_eq!(
+            (whole(&now, "rules_version"), whole(&now, "moved_jobs")),
+            (1, 0)
+        );
     }
-    let refused = grid.millgrid(["cluster", "history", "--keep-jobs", "0", "-o", "json"]).exits(6).error();
+    let refused = grid
+        .millgrid(["cluster", "history", "--keep-jobs", "0", "-o", "json"])
+        .exits(6)
+        .error();
     assert_eq!(text(&refused, "reason"), "RULES_TOO_OLD");
-    assert!(grid.millgrid(["cluster", "history"]).ok().stdout.contains("nothing moves before version 2"));
+    assert!(
+        grid.millgrid(["cluster", "history"])
+            .ok()
+            .stdout
+            .contains("nothing moves before version 2")
+    );
     grid.check_replicas();
 
     grid.kill("c1");
     grid.set("c1", newest_rules, "2");
     grid.start_one("c1");
-    until("the rules have risen", SHORT_TIMEOUT, || whole(&grid.json(&["cluster", "history"]), "rules_version") == 2);
-    grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
+    until("the rules have risen", SHORT_TIMEOUT, || {
+        whole(&grid.json(&["cluster", "history"]), "rules_version") == 2
+    });
+    grid.millgrid(["cluster", "history", "--keep-jobs", "0"])
+        .ok();
     // Jobs that ended under the old rules move too.
     run_and_move(&grid, 2);
     grid.check_replicas();

@@ -8,15 +8,31 @@ use crate::certificates::sign_expired;
 
 /// A certificate of a role by the authority in a folder: its file; the key is beside it.
 fn issue(grid: &Test, authority: &Path, role: &str, name: &str) -> PathBuf {
-    let (ca, out) = (authority.display().to_string(), grid.work().join("issued").display().to_string());
-    let issue = ["cluster", "issue-cert", "--ca", &ca, "--role", role, "--name", name, "--out", &out];
+    let (ca, out) = (
+        authority.display().to_string(),
+        grid.work().join("issued").display().to_string(),
+    );
+    let issue = [
+        "cluster",
+        "issue-cert",
+        "--ca",
+        &ca,
+        "--role",
+        role,
+        "--name",
+        name,
+        "--out",
+        &out,
+    ];
     grid.millgrid(issue).ok();
     grid.work().join("issued").join(format!("{name}.pem"))
 }
 
 fn list_as(grid: &Test, cert: &Path) -> Finished {
     let mut command = grid.command(["ls", "--timeout", "10s"]);
-    command.env("MILLGRID_CERT", cert).env("MILLGRID_KEY", cert.with_extension("key"));
+    command
+        .env("MILLGRID_CERT", cert)
+        .env("MILLGRID_KEY", cert.with_extension("key"));
     Running::start(&mut command).output()
 }
 
@@ -24,7 +40,8 @@ fn list_as(grid: &Test, cert: &Path) -> Finished {
 fn a_certificate_of_another_authority_is_refused() {
     let grid = Grid::shared();
     let other = grid.work().join("other-ca");
-    grid.millgrid(["cluster", "init-ca", "--out", &other.display().to_string()]).ok();
+    grid.millgrid(["cluster", "init-ca", "--out", &other.display().to_string()])
+        .ok();
     let stranger = issue(&grid, &other, "client", "stranger");
     let output = list_as(&grid, &stranger).exits(4);
     assert!(output.elapsed.as_secs() < 15, "{:?}", output.elapsed);
@@ -37,7 +54,13 @@ fn a_certificate_of_another_authority_is_refused() {
 #[test]
 fn an_expired_certificate_is_refused() {
     let grid = Grid::shared();
-    sign_expired(&grid.state().join("ca"), "client", "late", &[], &grid.file("late.pem"));
+    sign_expired(
+        &grid.state().join("ca"),
+        "client",
+        "late",
+        &[],
+        &grid.file("late.pem"),
+    );
     list_as(&grid, &grid.file("late.pem")).exits(4);
 }
 
@@ -46,7 +69,11 @@ fn each_role_stays_in_its_own() {
     let grid = Grid::shared();
     let authority = grid.state().join("ca");
     list_as(&grid, &issue(&grid, &authority, "worker", "as-worker")).exits(4);
-    list_as(&grid, &issue(&grid, &authority, "coordinator", "as-coordinator")).exits(4);
+    list_as(
+        &grid,
+        &issue(&grid, &authority, "coordinator", "as-coordinator"),
+    )
+    .exits(4);
     list_as(&grid, &issue(&grid, &authority, "client", "as-client")).ok();
 }
 
@@ -55,14 +82,29 @@ fn the_owner_of_a_job_is_the_certificates_name() {
     let grid = Grid::shared();
     let ada = issue(&grid, &grid.state().join("ca"), "client", "ada");
     let mut command = grid.command(["submit", "--hold", "-o", "json", "--", "true"]);
-    command.env("MILLGRID_CERT", &ada).env("MILLGRID_KEY", ada.with_extension("key"));
+    command
+        .env("MILLGRID_CERT", &ada)
+        .env("MILLGRID_KEY", ada.with_extension("key"));
     let job = Running::start(&mut command).output().ok().json();
     assert_eq!(job["owner"], "ada");
     // A user's list leaves out the jobs of others, unless all are asked for.
     let id = format!("{}\n", job["id"]);
     assert!(!grid.millgrid(["ls", "-o", "id"]).ok().stdout.contains(&id));
-    assert!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout.contains(&id));
-    assert_eq!(list_as(&grid, &ada).ok().stdout.lines().filter(|line| line.contains("ada")).count(), 1);
+    assert!(
+        grid.millgrid(["ls", "--all", "-o", "id"])
+            .ok()
+            .stdout
+            .contains(&id)
+    );
+    assert_eq!(
+        list_as(&grid, &ada)
+            .ok()
+            .stdout
+            .lines()
+            .filter(|line| line.contains("ada"))
+            .count(),
+        1
+    );
     grid.millgrid(["cancel", id.trim()]).ok();
 }
 
@@ -70,9 +112,16 @@ fn the_owner_of_a_job_is_the_certificates_name() {
 fn nobody_comes_in_without_a_certificate() {
     let grid = Grid::shared();
     let output =
-        Running::start(grid.bare_command().args(["ls", "--endpoint", "https://127.0.0.1:9"])).output().exits(2);
+        Running::start(
+            grid.bare_command()
+                .args(["ls", "--endpoint", "https://127.0.0.1:9"]),
+        )
+        .output()
+        .exits(2);
     assert!(output.stderr.contains("--ca"), "{}", output.stderr);
-    grid.millgrid(["ls", "--cert", "no-such-file"]).exits(2).complains(&["no-such-file"]);
+    grid.millgrid(["ls", "--cert", "no-such-file"])
+        .exits(2)
+        .complains(&["no-such-file"]);
 }
 
 #[test]
@@ -80,9 +129,32 @@ fn nothing_that_exists_is_written_over() {
     let grid = Grid::shared();
     let folder = grid.work().join("twice-ca").display().to_string();
     grid.millgrid(["cluster", "init-ca", "--out", &folder]).ok();
-    grid.millgrid(["cluster", "init-ca", "--out", &folder]).exits(6);
-    grid.millgrid(["cluster", "issue-cert", "--ca", &folder, "--role", "king", "--name", "x", "--out", &folder])
-        .exits(2);
-    grid.millgrid(["cluster", "issue-cert", "--ca", &folder, "--role", "client", "--name", "../x", "--out", &folder])
-        .exits(2);
+    grid.millgrid(["cluster", "init-ca", "--out", &folder])
+        .exits(6);
+    grid.millgrid([
+        "cluster",
+        "issue-cert",
+        "--ca",
+        &folder,
+        "--role",
+        "king",
+        "--name",
+        "x",
+        "--out",
+        &folder,
+    ])
+    .exits(2);
+    grid.millgrid([
+        "cluster",
+        "issue-cert",
+        "--ca",
+        &folder,
+        "--role",
+        "client",
+        "--name",
+        "../x",
+        "--out",
+        &folder,
+    ])
+    .exits(2);
 }

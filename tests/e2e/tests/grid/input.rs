@@ -14,13 +14,36 @@ use super::SHORT_TIMEOUT;
 #[test]
 fn run_passes_its_input_on_and_a_task_reads_as_much_of_it_as_it_likes() {
     let grid = Grid::shared();
-    assert_eq!(grid.millgrid_with_stdin("b\na\n", ["run", "--", "sort"]).ok().stdout, "a\nb\n");
-    assert_eq!(grid.millgrid_with_stdin("", ["run", "--", "cat"]).ok().stdout, "");
+    assert_eq!(
+        grid.millgrid_with_stdin("b\na\n", ["run", "--", "sort"])
+            .ok()
+            .stdout,
+        "a\nb\n"
+    );
+    assert_eq!(
+        grid.millgrid_with_stdin("", ["run", "--", "cat"])
+            .ok()
+            .stdout,
+        ""
+    );
     let long = "0123456789abcde\n".repeat(200_000);
-    assert_eq!(grid.millgrid_with_stdin(&long, ["run", "--", "wc", "-c"]).ok().stdout.trim(), "3200000");
-    assert_eq!(grid.millgrid_with_stdin(&long, ["run", "--", "head", "-n", "1"]).ok().stdout, "0123456789abcde\n");
+    assert_eq!(
+        grid.millgrid_with_stdin(&long, ["run", "--", "wc", "-c"])
+            .ok()
+            .stdout
+            .trim(),
+        "3200000"
+    );
+    assert_eq!(
+        grid.millgrid_with_stdin(&long, ["run", "--", "head", "-n", "1"])
+            .ok()
+            .stdout,
+        "0123456789abcde\n"
+    );
     // An array gets no input, since no single task is its reader.
-    let array = grid.millgrid_with_stdin("x\n", ["run", "--array", "0-1", "--", "cat"]).ok();
+    let array = grid
+        .millgrid_with_stdin("x\n", ["run", "--array", "0-1", "--", "cat"])
+        .ok();
     assert_eq!(array.stdout, "");
 }
 
@@ -58,7 +81,10 @@ fn run_consumes_only_the_input_that_its_task_has_read() {
             (&input).read_exact(&mut line).unwrap();
             assert_eq!(line, text.as_bytes()[at..at + 8]);
             let head = run_on(&grid, &input, &["--", "head", "-c", &bytes.to_string()]);
-            assert!(head.stdout == text[at + 8..at + 8 + bytes], "other than the {bytes} bytes after {at}");
+            assert!(
+                head.stdout == text[at + 8..at + 8 + bytes],
+                "other than the {bytes} bytes after {at}"
+            );
             assert!(!head.stderr.contains("standard input"), "{}", head.stderr);
             at += 8 + bytes;
         }
@@ -70,8 +96,14 @@ fn run_consumes_only_the_input_that_its_task_has_read() {
 #[test]
 fn a_short_pipe_that_is_closed_already_is_left_to_the_loop() {
     let (grid, input) = (Grid::shared(), piped("a\nb\nc\n".to_owned()));
-    assert_eq!(run_on(&grid, &input, &["--", "sh", "-c", "read line; echo $line"]).stdout, "a\n");
-    assert_eq!(run_on(&grid, &input, &["--", "echo", "hello"]).stdout, "hello\n");
+    assert_eq!(
+        run_on(&grid, &input, &["--", "sh", "-c", "read line; echo $line"]).stdout,
+        "a\n"
+    );
+    assert_eq!(
+        run_on(&grid, &input, &["--", "echo", "hello"]).stdout,
+        "hello\n"
+    );
     assert_eq!(run_on(&grid, &input, &["--", "cat"]).stdout, "b\nc\n");
     assert_eq!(io::read_to_string(&input).unwrap(), "");
 }
@@ -80,7 +112,10 @@ fn a_short_pipe_that_is_closed_already_is_left_to_the_loop() {
 fn ten_megabytes_pass_through_a_pipe() {
     let input = piped(numbered(1_250_000));
     let script = "NR - 1 != $1 + 0 { exit 1 } END { print NR }";
-    assert_eq!(run_on(&Grid::shared(), &input, &["--", "awk", script]).stdout, "1250000\n");
+    assert_eq!(
+        run_on(&Grid::shared(), &input, &["--", "awk", script]).stdout,
+        "1250000\n"
+    );
 }
 
 #[test]
@@ -88,7 +123,10 @@ fn a_slow_producer_is_waited_for_and_keeps_what_the_task_does_not_read() {
     let grid = Grid::shared();
     let (reader, mut writer) = io::pipe().unwrap();
     let lines = grid.file("slow-lines");
-    let script = format!("for n in 1 2; do read line; echo $line >> {}; done", lines.display());
+    let script = format!(
+        "for n in 1 2; do read line; echo $line >> {}; done",
+        lines.display()
+    );
     let mut command = grid.command(["run", "--", "sh", "-c", &script]);
     command.stdin(reader.try_clone().unwrap());
     let run = Running::start(&mut command);
@@ -105,10 +143,15 @@ fn a_slow_producer_is_waited_for_and_keeps_what_the_task_does_not_read() {
 fn a_socket_is_consumed_and_the_caller_is_told() {
     let (input, mut writer) = UnixStream::pair().unwrap();
     writer.write_all(b"abcdef").unwrap();
-    let head = run_on(&Grid::shared(), &OwnedFd::from(input).into(), &["--", "head", "-c", "2"]);
+    let head = run_on(
+        &Grid::shared(),
+        &OwnedFd::from(input).into(),
+        &["--", "head", "-c", "2"],
+    );
     assert_eq!(head.stdout, "ab");
     assert!(
-        head.stderr.contains("consumed 6 bytes of standard input, of which the task read only 2"),
+        head.stderr
+            .contains("consumed 6 bytes of standard input, of which the task read only 2"),
         "{}",
         head.stderr
     );
@@ -154,5 +197,8 @@ fn input_goes_on_with_another_leader_agent_and_worker() {
     writer.write_all(b"4\n").unwrap();
     drop(writer);
     run.output().ok();
-    assert_eq!(grid.lines("lines"), ["1", "2", "3", "1", "2", "3", "4", "end"]);
+    assert_eq!(
+        grid.lines("lines"),
+        ["1", "2", "3", "1", "2", "3", "4", "end"]
+    );
 }

@@ -16,7 +16,11 @@ fn options_have_the_effect_that_they_have_in_the_real_slurm() {
 
 #[test]
 fn a_step_describes_itself_to_pytorch_and_ends_on_all_nodes() {
-    let grid = Grid::start(Options { workers: 2, cpus: 2, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 2,
+        cpus: 2,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     let script = r#"#!/bin/sh
 #SBATCH -N 2 -o out -e err

@@ -6,7 +6,11 @@ use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
-    let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 2,
+        cpus: 1,
+        ..Options::default()
+    });
     let worker_of = |options: &[&str]| {
         let id = grid.submit_shell(options, "true");
         grid.succeeds(id, SHORT_TIMEOUT);
@@ -24,10 +28,18 @@ fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
     grid.dev("restart", &[&holder]).ok();
     assert_eq!(worker_of(&by_row), holder);
     grid.millgrid(["worker", "uncordon", &usual]).ok();
-    for options in [&large[..], &by_row, &["--array", "7", "--in", "s3://dev/{index}:in"]] {
+    for options in [
+        &large[..],
+        &by_row,
+        &["--array", "7", "--in", "s3://dev/{index}:in"],
+    ] {
         assert_eq!(worker_of(options), holder, "{options:?}");
     }
     assert_eq!(worker_of(&small), usual);
-    grid.wait_for_state(grid.submit_shell(&large, "sleep 600"), "running", SHORT_TIMEOUT);
+    grid.wait_for_state(
+        grid.submit_shell(&large, "sleep 600"),
+        "running",
+        SHORT_TIMEOUT,
+    );
     assert_eq!(worker_of(&large), usual);
 }

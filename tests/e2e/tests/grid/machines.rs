@@ -11,8 +11,16 @@ use crate::{EXPIRY, SHORT_TIMEOUT};
 /// may still run when the second one gets it.
 #[test]
 fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
-    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
-    let (gate, file, lock) = (grid.file("name-gate"), grid.file("name"), grid.file("name-lock"));
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    });
+    let (gate, file, lock) = (
+        grid.file("name-gate"),
+        grid.file("name"),
+        grid.file("name-lock"),
+    );
     let (gate_text, file, lock) = (gate.display(), file.display(), lock.display());
     let script = format!(
         "exec 9>>{lock}; flock -n 9 || echo beside another >> {file}; echo up >> {file}; \
@@ -22,10 +30,15 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     grid.wait_for_lines("name", 1, SHORT_TIMEOUT);
 
     let second = Machine::start(&grid, "worker-1", "");
-    until("it says why it waits", SHORT_TIMEOUT, || second.log().contains("has a session already"));
+    until("it says why it waits", SHORT_TIMEOUT, || {
+        second.log().contains("has a session already")
+    });
     let shown = eventually("an operator sees it", SHORT_TIMEOUT, || {
         let shown = grid.worker("worker-1");
-        shown["reason"].as_str().is_some_and(|reason| reason.contains("waits for this name")).then_some(shown)
+        shown["reason"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("waits for this name"))
+            .then_some(shown)
     });
     assert_eq!(text(&shown, "state"), "ready", "{shown}");
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
@@ -37,7 +50,11 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     assert_eq!(grid.lines("name"), ["up", "up"]);
     assert!(second.log().contains("session opened"), "{}", second.log());
     // The message is not repeated for each try.
-    assert!(second.log().matches("no session yet").count() <= 2, "{}", second.log());
+    assert!(
+        second.log().matches("no session yet").count() <= 2,
+        "{}",
+        second.log()
+    );
 
     // The first machine comes back, and waits in its turn.
     kill_process(agent, Signal::CONT).unwrap();
@@ -45,7 +62,9 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(whole(&grid.task(id), "attempt"), 2);
     until("the first one asks", SHORT_TIMEOUT, || {
-        grid.worker("worker-1")["reason"].as_str().is_some_and(|reason| reason.contains("waits for this name"))
+        grid.worker("worker-1")["reason"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("waits for this name"))
     });
 }
 
@@ -63,18 +82,36 @@ fn a_name_that_is_not_the_certificates_is_refused_at_the_start() {
 /// Fills a disk until nothing more fits.
 fn fill(file: &std::path::Path) {
     // The command fails when the disk is full, as intended.
-    Command::new("sh").arg("-c").arg(format!("cat /dev/zero > {} 2>&-", file.display())).status().unwrap();
+    Command::new("sh")
+        .arg("-c")
+        .arg(format!("cat /dev/zero > {} 2>&-", file.display()))
+        .status()
+        .unwrap();
 }
 
 #[test]
 fn a_worker_with_a_full_disk_eats_no_array_and_goes_on_when_there_is_room() {
-    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
-    let Some(small) = Machine::start_with_disk(&grid, "small", "labels = { disk = 'small' }", 64) else { return };
-    until("it has joined", SHORT_TIMEOUT, || grid.millgrid(["worker", "show", "small"]).code == 0);
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    });
+    let Some(small) = Machine::start_with_disk(&grid, "small", "labels = { disk = 'small' }", 64)
+    else {
+        return;
+    };
+    until("it has joined", SHORT_TIMEOUT, || {
+        grid.millgrid(["worker", "show", "small"]).code == 0
+    });
     let written = "head -c 100000 /dev/zero > file && test $(wc -c < file) = 100000";
     let before = grid.submit_shell(&["--array", "0-39"], written);
     grid.succeeds(before, SHORT_TIMEOUT);
-    assert!(grid.tasks(before).iter().any(|task| task["worker"] == "small"), "it takes part");
+    assert!(
+        grid.tasks(before)
+            .iter()
+            .any(|task| task["worker"] == "small"),
+        "it takes part"
+    );
 
     let hog = small.state().join("hog");
     fill(&hog);
@@ -89,17 +126,31 @@ fn a_worker_with_a_full_disk_eats_no_array_and_goes_on_when_there_is_room() {
     let wanted = ["--constraint", "disk=small"];
     let waiting = grid.submit_shell(&wanted, written);
     let explained = grid.json(&["explain", &waiting.to_string()]);
-    assert!(explained.to_string().contains("a disk is full there"), "{explained}");
+    assert!(
+        explained.to_string().contains("a disk is full there"),
+        "{explained}"
+    );
 
     fs::remove_file(hog).unwrap();
     let job = grid.wait_for_end(waiting, SHORT_TIMEOUT);
-    assert_eq!((text(&job, "state"), text(&grid.task(waiting), "worker")), ("succeeded", "small"), "{job}");
+    assert_eq!(
+        (text(&job, "state"), text(&grid.task(waiting), "worker")),
+        ("succeeded", "small"),
+        "{job}"
+    );
 }
 
 #[test]
 fn a_task_that_fills_every_disk_by_itself_ends() {
-    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
-    let Some(_small) = Machine::start_with_disk(&grid, "small", "labels = { disk = 'small' }", 32) else { return };
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    });
+    let Some(_small) = Machine::start_with_disk(&grid, "small", "labels = { disk = 'small' }", 32)
+    else {
+        return;
+    };
     let id = grid.submit_shell(&["--constraint", "disk=small"], "cat /dev/zero > file");
     grid.fails(id, "worker_lost", EXPIRY);
     assert_eq!(whole(&grid.task(id), "attempt"), 11, "{}", grid.task(id));

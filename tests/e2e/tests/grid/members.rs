@@ -39,22 +39,33 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
     }
     grid.set_all("JOIN", &endpoints.join(","));
     grid.set(WORKER, "MILLGRID_WORKER_ENDPOINTS", endpoints.join(","));
-    grid.set(WORKER, "MILLGRID_WORKER_S3_ENDPOINT", s3.variable("AWS_ENDPOINT_URL_S3"));
+    grid.set(
+        WORKER,
+        "MILLGRID_WORKER_S3_ENDPOINT",
+        s3.variable("AWS_ENDPOINT_URL_S3"),
+    );
     for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
         grid.set(WORKER, variable, s3.variable(variable));
     }
     grid.start();
     grid.start_one(WORKER);
-    let (mark, out) =
-        (grid.file("ran").display().to_string(), format!("n=s3://dev/lost-{}/{{index}}/", std::process::id()));
+    let (mark, out) = (
+        grid.file("ran").display().to_string(),
+        format!("n=s3://dev/lost-{}/{{index}}/", std::process::id()),
+    );
     let script = format!("echo {{job}}.{{index}} >> {mark}; echo {{index}} > n");
-    let losses = std::env::var("MILLGRID_TEST_LOSSES").map_or(LOSSES, |count| count.parse().unwrap());
+    let losses =
+        std::env::var("MILLGRID_TEST_LOSSES").map_or(LOSSES, |count| count.parse().unwrap());
     let (mut arrays, mut acknowledged, mut times) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..losses {
         arrays.push(grid.submit_shell(&["--array", "0-49", "--out", &out], &script));
         let leader = grid.leader();
         // The leader is lost in every other round.
-        let lost = if round % 2 == 0 { grid.others(&leader)[round / 2 % 2] } else { &leader };
+        let lost = if round % 2 == 0 {
+            grid.others(&leader)[round / 2 % 2]
+        } else {
+            &leader
+        };
         let before = disk(&grid.members(), lost);
         grid.kill(lost);
         acknowledged.push(grid.submit(&["--", "true"]));
@@ -73,11 +84,19 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
         grid.wait_for_state(*job, "succeeded", 2 * SHORT_TIMEOUT);
     }
     grid.check_replicas();
-    let mut ran: Vec<String> = fs::read_to_string(mark).unwrap().lines().map(str::to_owned).collect();
+    let mut ran: Vec<String> = fs::read_to_string(mark)
+        .unwrap()
+        .lines()
+        .map(str::to_owned)
+        .collect();
     let count = ran.len();
     ran.sort_unstable();
     ran.dedup();
-    assert_eq!((count, ran.len()), (50 * losses, 50 * losses), "each task once");
+    assert_eq!(
+        (count, ran.len()),
+        (50 * losses, 50 * losses),
+        "each task once"
+    );
     times.sort_unstable();
     let (median, worst) = (times[losses / 2], times[losses - 1]);
     let jobs = acknowledged.len() + arrays.len();
@@ -100,7 +119,9 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     fs::rename(&data, &kept).unwrap();
     grid.move_elsewhere(lost);
     grid.start_one(lost);
-    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
+    until("the grid is whole again", SHORT_TIMEOUT, || {
+        is_whole(&grid.members())
+    });
     grid.check_replicas();
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
@@ -108,9 +129,19 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&kept, &data).unwrap();
     grid.start_one(lost);
-    assert_eq!(grid.exit_code(lost, SHORT_TIMEOUT), 73, "{}", grid.log(lost));
+    assert_eq!(
+        grid.exit_code(lost, SHORT_TIMEOUT),
+        73,
+        "{}",
+        grid.log(lost)
+    );
     grid.start_one(lost);
-    assert_eq!(grid.exit_code(lost, SHORT_TIMEOUT), 73, "{}", grid.log(lost));
+    assert_eq!(
+        grid.exit_code(lost, SHORT_TIMEOUT),
+        73,
+        "{}",
+        grid.log(lost)
+    );
 }
 
 #[test]
@@ -122,10 +153,16 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     }
     grid.start_one("c1");
     let alone = |arguments: &[&str]| grid.millgrid([arguments, &["--endpoint", &first]].concat());
-    until("it is bootstrapped", SHORT_TIMEOUT, || alone(&["cluster", "bootstrap", "--single"]).code == 0);
-    until("it leads", SHORT_TIMEOUT, || alone(&["submit", "--hold", "--", "true"]).code == 0);
+    until("it is bootstrapped", SHORT_TIMEOUT, || {
+        alone(&["cluster", "bootstrap", "--single"]).code == 0
+    });
+    until("it leads", SHORT_TIMEOUT, || {
+        alone(&["submit", "--hold", "--", "true"]).code == 0
+    });
     alone(&["cluster", "add", "c1"]).exits(6);
-    alone(&["cluster", "remove", "c1"]).exits(6).complains(&["the only coordinator"]);
+    alone(&["cluster", "remove", "c1"])
+        .exits(6)
+        .complains(&["the only coordinator"]);
     alone(&["cluster", "remove", "c9"]).exits(3);
     alone(&["cluster", "add", "c2"]).ok();
     alone(&["cluster", "add", "c3"]).ok();
@@ -142,7 +179,9 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     let five_vote = |grid: &Cluster| all_vote(&grid.members(), 5);
     until("five vote", SHORT_TIMEOUT, || {
         // A new leader doesn't know which members the former one let in.
-        ["c4", "c5"].iter().for_each(|name| drop(grid.millgrid(["cluster", "add", name])));
+        ["c4", "c5"]
+            .iter()
+            .for_each(|name| drop(grid.millgrid(["cluster", "add", name])));
         five_vote(&grid)
     });
     // Five members survive the loss of two; three would not.
@@ -155,7 +194,12 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
         // A leader that is to go hands leadership on first.
         grid.transfer_leader(name);
         grid.millgrid(["cluster", "remove", name]).ok();
-        assert_eq!(grid.exit_code(name, SHORT_TIMEOUT), 73, "{}", grid.log(name));
+        assert_eq!(
+            grid.exit_code(name, SHORT_TIMEOUT),
+            73,
+            "{}",
+            grid.log(name)
+        );
     }
     grid.check_replicas();
     // Three members survive the loss of one; five of which two are gone would not.
@@ -171,10 +215,16 @@ pub fn is_whole(members: &[Value]) -> bool {
 }
 
 fn all_vote(members: &[Value], count: usize) -> bool {
-    members.len() == count && members.iter().all(|member| member["state"] == "voter" && member["reachable"] == true)
+    members.len() == count
+        && members
+            .iter()
+            .all(|member| member["state"] == "voter" && member["reachable"] == true)
 }
 
 /// The id of the first disk of this name.
 pub fn disk(members: &[Value], name: &str) -> u64 {
-    members.iter().find(|member| member["name"] == name).map_or(0, |member| whole(member, "id"))
+    members
+        .iter()
+        .find(|member| member["name"] == name)
+        .map_or(0, |member| whole(member, "id"))
 }

@@ -8,7 +8,13 @@ use crate::{EXPIRY, SHORT_TIMEOUT};
 
 #[test]
 fn nodes_reach_each_other_and_restart_together_from_their_checkpoint() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 3, cpus: 1, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 3,
+        cpus: 1,
+        ..Options::default()
+    }) else {
+        return;
+    };
     check_launch_agent(&grid);
     check_losses(&grid);
     check_rolling_restarts(&grid);
@@ -29,15 +35,32 @@ fn check_launch_agent(grid: &Test) {
         millgrid-rsh -n node-2 'trap "echo signalled; exit" USR1; echo waits; sleep 600 & wait' > said &
         until [ -s said ]; do sleep 0.05; done; kill -USR1 $!; wait; cat said
         echo changed > new; mv new out/given"#;
-    let staging = ["--in", "s3://dev/given:out/given", "--out", "out/*=s3://dev/first/"];
-    let id =
-        grid.submit_shell(&[&["--nodes", "3", "--procs", "2", "--launch", "first"], &staging[..]].concat(), script);
+    let staging = [
+        "--in",
+        "s3://dev/given:out/given",
+        "--out",
+        "out/*=s3://dev/first/",
+    ];
+    let id = grid.submit_shell(
+        &[
+            &["--nodes", "3", "--procs", "2", "--launch", "first"],
+            &staging[..],
+        ]
+        .concat(),
+        script,
+    );
     grid.succeeds(id, SHORT_TIMEOUT);
     let expected = "3 127.0.0.1 127.0.0.1,127.0.0.1,127.0.0.1\n127.0.0.1 slots=6\n0 /millgrid-task/work to-0\n\
                     1 /millgrid-task/work to-1\n2 /millgrid-task/work to-2\nexit 7\nexit 255\nwaits\nsignalled\n";
     assert_eq!(log(grid, id, 0), expected);
     // The input that the other nodes left alone doesn't replace the result of node 0.
-    assert_eq!([grid.get("first/part").unwrap(), grid.get("first/given").unwrap()], ["one\n", "changed\n"]);
+    assert_eq!(
+        [
+            grid.get("first/part").unwrap(),
+            grid.get("first/given").unwrap()
+        ],
+        ["one\n", "changed\n"]
+    );
 }
 
 /// The first attempt loses a worker, and the second an agent that runs a command for node 0.
@@ -46,32 +69,60 @@ fn check_losses(grid: &Test) {
         [ {attempt} != 3 ] || exit 0
         [ {index} != 0 ] || exec millgrid-rsh node-1 'echo entered; sleep 600'
         sleep 600";
-    let options = ["--nodes", "3", "--retries", "0", "--checkpoint", "ckpt:1h", "--backoff", "10ms..10ms"];
-    let id = grid.submit_shell(&[&options[..], &["--out", "result=s3://dev/lost/{index}/"]].concat(), script);
+    let options = [
+        "--nodes",
+        "3",
+        "--retries",
+        "0",
+        "--checkpoint",
+        "ckpt:1h",
+        "--backoff",
+        "10ms..10ms",
+    ];
+    let id = grid.submit_shell(
+        &[&options[..], &["--out", "result=s3://dev/lost/{index}/"]].concat(),
+        script,
+    );
     for (found, how) in [("found\n", &[][..]), ("found 1.0\n", &["--agent-only"])] {
-        until("node 0 has entered node 1", EXPIRY, || log(grid, id, 0) == format!("{found}entered\n"));
+        until("node 0 has entered node 1", EXPIRY, || {
+            log(grid, id, 0) == format!("{found}entered\n")
+        });
         let node = grid.tasks(id).swap_remove(1);
-        grid.dev("kill", &[&[text(&node, "worker")], how].concat()).ok();
+        grid.dev("kill", &[&[text(&node, "worker")], how].concat())
+            .ok();
         grid.dev("restart", &[text(&node, "worker")]).ok();
     }
     grid.succeeds(id, EXPIRY);
     for rank in 0..3 {
         assert_eq!(log(grid, id, rank), "found 1.0 2.0\n");
-        assert_eq!(grid.get(&format!("lost/{rank}/result")).unwrap(), format!("3.{rank}\n"));
+        assert_eq!(
+            grid.get(&format!("lost/{rank}/result")).unwrap(),
+            format!("3.{rank}\n")
+        );
     }
-    grid.millgrid(["logs", &format!("{id}.2")]).ok().complains(&["only that of node 0 is saved"]);
-    until("the checkpoint is deleted", SHORT_TIMEOUT, || grid.stored("checkpoints", "1.0").is_empty());
+    grid.millgrid(["logs", &format!("{id}.2")])
+        .ok()
+        .complains(&["only that of node 0 is saved"]);
+    until("the checkpoint is deleted", SHORT_TIMEOUT, || {
+        grid.stored("checkpoints", "1.0").is_empty()
+    });
 }
 
 /// Agents restart more often than a job may lose a worker.
 fn check_rolling_restarts(grid: &Test) {
     let script = "[ {attempt} = 12 ] || exec millgrid-rsh node-1 'echo {attempt}; sleep 600'";
-    let id = grid.submit_shell(&["--nodes", "2", "--launch", "first", "--retries", "0"], script);
+    let id = grid.submit_shell(
+        &["--nodes", "2", "--launch", "first", "--retries", "0"],
+        script,
+    );
     for attempt in 1..12 {
-        until("node 0 has entered node 1", EXPIRY, || log(grid, id, 0) == format!("{attempt}\n"));
+        until("node 0 has entered node 1", EXPIRY, || {
+            log(grid, id, 0) == format!("{attempt}\n")
+        });
         // A restart on the calling node, which comes first, ends nothing.
         for node in &grid.tasks(id)[usize::from(attempt > 1)..] {
-            grid.dev("kill", &[text(node, "worker"), "--agent-only"]).ok();
+            grid.dev("kill", &[text(node, "worker"), "--agent-only"])
+                .ok();
             grid.dev("restart", &[text(node, "worker")]).ok();
         }
     }
@@ -82,12 +133,29 @@ fn check_rolling_restarts(grid: &Test) {
 fn check_idle_node(grid: &Test) {
     let script = "millgrid-rsh node-1 'echo one > part'; touch part; echo $MILLGRID_DEADLINE
         until [ $(date +%s) -ge $((MILLGRID_DEADLINE - 2)) ]; do sleep 0.1; done";
-    let options = ["--nodes", "2", "--launch", "first", "--time", "6s", "--out", "part=s3://dev/idle/{index}/"];
+    let options = [
+        "--nodes",
+        "2",
+        "--launch",
+        "first",
+        "--time",
+        "6s",
+        "--out",
+        "part=s3://dev/idle/{index}/",
+    ];
     let id = grid.submit_shell(&options, script);
-    until("node 1 has its output", SHORT_TIMEOUT, || log(grid, id, 0).ends_with('\n'));
-    let (deadline, node) = (log(grid, id, 0).trim().parse::<u64>().unwrap(), grid.tasks(id).swap_remove(0));
-    grid.dev("kill", &[text(&node, "worker"), "--agent-only"]).ok();
-    until("the time limit has passed", SHORT_TIMEOUT, || UNIX_EPOCH.elapsed().unwrap().as_secs() > deadline + 1);
+    until("node 1 has its output", SHORT_TIMEOUT, || {
+        log(grid, id, 0).ends_with('\n')
+    });
+    let (deadline, node) = (
+        log(grid, id, 0).trim().parse::<u64>().unwrap(),
+        grid.tasks(id).swap_remove(0),
+    );
+    grid.dev("kill", &[text(&node, "worker"), "--agent-only"])
+        .ok();
+    until("the time limit has passed", SHORT_TIMEOUT, || {
+        UNIX_EPOCH.elapsed().unwrap().as_secs() > deadline + 1
+    });
     grid.dev("restart", &[text(&node, "worker")]).ok();
     grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get("idle/1/part").unwrap(), "one\n");

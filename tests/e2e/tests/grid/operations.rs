@@ -23,11 +23,15 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
         grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "1h");
     }
     grid.start_with_worker();
-    let (mark, go) = (grid.file("ran").display().to_string(), grid.file("go").display().to_string());
+    let (mark, go) = (
+        grid.file("ran").display().to_string(),
+        grid.file("go").display().to_string(),
+    );
     let long = format!("echo long >> {mark}; until [ -e {go} ]; do sleep 0.2; done");
     let short = format!("echo {{job}}.{{index}} >> {mark}; sleep 0.03");
     let mut acknowledged = vec![grid.submit_shell(&[], &long)];
-    let mut load = |grid: &Cluster| acknowledged.push(grid.submit_shell(&["--array", "0-19"], &short));
+    let mut load =
+        |grid: &Cluster| acknowledged.push(grid.submit_shell(&["--array", "0-19"], &short));
     let rules = |grid: &Cluster| whole(&grid.json(&["cluster", "history"]), "rules_version");
     let leader = grid.leader();
     let [first, second] = grid.others(&leader);
@@ -49,7 +53,9 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
         assert_eq!(grid.exit_code(name, SHORT_TIMEOUT), 0, "{}", grid.log(name));
         fs::remove_dir_all(grid.data(name)).unwrap();
         grid.start_one(name);
-        until("it is refused", SHORT_TIMEOUT, || grid.log(name).contains("is a member already"));
+        until("it is refused", SHORT_TIMEOUT, || {
+            grid.log(name).contains("is a member already")
+        });
         load(&grid);
         until("another disk has its place", SHORT_TIMEOUT, || {
             let members = grid.members();
@@ -74,17 +80,33 @@ fn a_coordinator_whose_certificate_has_expired_comes_back_with_another() {
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     let [late, _] = grid.others(&grid.leader());
-    let host = grid.endpoint(late).trim_start_matches("https://").split(':').next().unwrap().to_owned();
-    sign_expired(&grid.certificates(), "coordinator", late, &[host], &grid.certificates().join(format!("{late}.pem")));
+    let host = grid
+        .endpoint(late)
+        .trim_start_matches("https://")
+        .split(':')
+        .next()
+        .unwrap()
+        .to_owned();
+    sign_expired(
+        &grid.certificates(),
+        "coordinator",
+        late,
+        &[host],
+        &grid.certificates().join(format!("{late}.pem")),
+    );
     grid.kill(late);
     grid.start_one(late);
     until("the others miss it", SHORT_TIMEOUT, || {
-        grid.members().iter().any(|member| text(member, "name") == late && member["reachable"] == false)
+        grid.members()
+            .iter()
+            .any(|member| text(member, "name") == late && member["reachable"] == false)
     });
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
     // The process finds the new files by itself.
     grid.issue(&grid.certificates(), "coordinator", late);
-    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
+    until("the grid is whole again", SHORT_TIMEOUT, || {
+        is_whole(&grid.members())
+    });
     grid.check_replicas();
 }

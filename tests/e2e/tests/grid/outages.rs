@@ -17,24 +17,42 @@ fn relay(grid: &Grid) -> S3Relay {
 
 #[track_caller]
 fn waits(grid: &Grid, id: u64, activity: &str) {
-    until(&format!("`explain` shows that job {id} waits"), SHORT_TIMEOUT, || {
-        let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
-        [activity, "retrying for up to", "Connection refused"].iter().all(|part| explained.contains(part))
-    });
+    until(
+        &format!("`explain` shows that job {id} waits"),
+        SHORT_TIMEOUT,
+        || {
+            let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
+            [activity, "retrying for up to", "Connection refused"]
+                .iter()
+                .all(|part| explained.contains(part))
+        },
+    );
 }
 
 #[test]
 fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     let relay = relay(&grid);
     let submit = |options: &[&str], script: &str| {
-        grid.submit_shell(&[&["--cpus", "0.25", "--mem", "16M"], options].concat(), script)
+        grid.submit_shell(
+            &[&["--cpus", "0.25", "--mem", "16M"], options].concat(),
+            script,
+        )
     };
     grid.put("in/x", "x");
-    let (started, gate) = (grid.file("started").display().to_string(), grid.file("gate").display().to_string());
-    let script = format!("echo > ckpt/a; echo >> {started}; until [ -e {gate} ]; do sleep 0.1; done; exit 85");
+    let (started, gate) = (
+        grid.file("started").display().to_string(),
+        grid.file("gate").display().to_string(),
+    );
+    let script = format!(
+        "echo > ckpt/a; echo >> {started}; until [ -e {gate} ]; do sleep 0.1; done; exit 85"
+    );
     let script = format!("[ -e ckpt/a ] && exit 0; {script}");
-    let [saves, saves_in_vain] = [(); 2].map(|()| submit(&["--checkpoint", "ckpt", "--requeue-exit", "85"], &script));
+    let [saves, saves_in_vain] =
+        [(); 2].map(|()| submit(&["--checkpoint", "ckpt", "--requeue-exit", "85"], &script));
     grid.wait_for_lines("started", 2, SHORT_TIMEOUT);
 
     relay.set(Some(Outage::Refused));
@@ -42,7 +60,11 @@ fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
     let output = ["--at-most-once", "--out", "y=s3://dev/out/{job}/"];
     let [uploads, uploads_in_vain] = [(); 2].map(|()| submit(&output, "echo done > y"));
     let fetches = submit(&["--at-most-once", "--in", "s3://dev/in/x"], "grep x x");
-    for (id, activity) in [(saves, "checkpoint"), (uploads, "outputs"), (fetches, "inputs")] {
+    for (id, activity) in [
+        (saves, "checkpoint"),
+        (uploads, "outputs"),
+        (fetches, "inputs"),
+    ] {
         waits(&grid, id, activity);
     }
     for (id, activity) in [(saves_in_vain, "checkpoint"), (uploads_in_vain, "outputs")] {
@@ -56,21 +78,37 @@ fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
         grid.succeeds(id, SHORT_TIMEOUT);
         assert_eq!(grid.task(id)["attempt"], attempts);
     }
-    assert_eq!(grid.lines("started").len(), 2, "the second attempt has found the checkpoint");
-    assert_eq!(grid.get(&format!("out/{uploads}/y")).as_deref(), Some("done\n"));
+    assert_eq!(
+        grid.lines("started").len(),
+        2,
+        "the second attempt has found the checkpoint"
+    );
+    assert_eq!(
+        grid.get(&format!("out/{uploads}/y")).as_deref(),
+        Some("done\n")
+    );
 
     // The wait ends at `outage_timeout`.
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
     let mut restart = grid.bare_command();
-    restart.args(["dev", "restart", "worker-1", "--state"]).arg(grid.state());
-    Running::start(restart.env("MILLGRID_WORKER_OUTAGE_TIMEOUT", "1s")).output().ok();
+    restart
+        .args(["dev", "restart", "worker-1", "--state"])
+        .arg(grid.state());
+    Running::start(restart.env("MILLGRID_WORKER_OUTAGE_TIMEOUT", "1s"))
+        .output()
+        .ok();
     relay.set(Some(Outage::Unavailable));
     grid.fails(submit(&output, "echo done > y"), "stage_out", SHORT_TIMEOUT);
 }
 
 #[test]
 fn the_pull_of_an_image_waits_for_its_source() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        ..Options::default()
+    }) else {
+        return;
+    };
     let (relay, layout) = (relay(&grid), Layout::new(grid.object("tool")));
     layout.image(&[&layout.layer(PROGRAMS)], serde_json::json!({}));
     relay.set(Some(Outage::Refused));
@@ -87,9 +125,11 @@ fn an_output_name_that_s3_rejects_fails_once() {
     grid.put("rejected/taken/below", "");
     let long = "d=$(printf %0200d 0); mkdir -p $d/$d/$d/$d/$d; touch $d/$d/$d/$d/$d/$d fine";
     let control = r#"touch "$(printf 'a\001b')" fine"#;
-    for (script, why) in
-        [(control, "a key can't contain"), (long, "S3's limit of 1024"), ("touch taken", "rejected/taken")]
-    {
+    for (script, why) in [
+        (control, "a key can't contain"),
+        (long, "S3's limit of 1024"),
+        ("touch taken", "rejected/taken"),
+    ] {
         let id = grid.submit_shell(&["--out", "**=s3://dev/rejected/"], script);
         grid.fails(id, "stage_out", SHORT_TIMEOUT);
         assert_eq!(grid.task(id)["attempt"], 1, "{script}");

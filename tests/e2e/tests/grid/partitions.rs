@@ -34,7 +34,10 @@ fn says_nothing(output: Running) {
 /// Submits until there is an answer, and lets it run.
 #[track_caller]
 fn goes_on(grid: &Cluster) -> u64 {
-    let id = grid.millgrid(SUBMIT_WITH_LONG_TIMEOUT.iter().chain(&["--", "true"])).ok().id();
+    let id = grid
+        .millgrid(SUBMIT_WITH_LONG_TIMEOUT.iter().chain(&["--", "true"]))
+        .ok()
+        .id();
     grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
     id
 }
@@ -46,12 +49,17 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     let held = grid.submit(&["--hold", "--", "true"]).to_string();
     let leader = grid.leader();
     let [one, other] = grid.others(&leader);
-    grid.network().split(&[&leader, "witness"], &[one, other, "worker-1", "client"]);
+    grid.network()
+        .split(&[&leader, "witness"], &[one, other, "worker-1", "client"]);
     // These calls come at once, while the isolated member still believes that it leads.
     let asked = [
         ask(&grid, &leader, &["show", &held]),
         ask(&grid, &leader, &["ls", "--all"]),
-        ask(&grid, &leader, &["submit", "--request-id", "cut-off", "--", "true"]),
+        ask(
+            &grid,
+            &leader,
+            &["submit", "--request-id", "cut-off", "--", "true"],
+        ),
         ask(&grid, &leader, &["cancel", &held]),
     ];
     let during = goes_on(&grid);
@@ -59,7 +67,10 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     grid.millgrid(["job", "release", &held]).ok();
     asked.into_iter().for_each(says_nothing);
     // These calls come after the member has stepped down, when its copy of the job is stale.
-    let asked = [ask(&grid, &leader, &["show", &held]), ask(&grid, &leader, &["submit", "--", "true"])];
+    let asked = [
+        ask(&grid, &leader, &["show", &held]),
+        ask(&grid, &leader, &["submit", "--", "true"]),
+    ];
     asked.into_iter().for_each(says_nothing);
 
     grid.network().heal();
@@ -109,18 +120,31 @@ fn a_worker_that_is_cut_off_for_ten_seconds_loses_nothing() {
         id
     };
     let gate = |name: &str| grid.file(&format!("{name}-gate"));
-    let wait = |name: &str| format!("until test -e {}; do sleep 0.05; done", gate(name).display());
+    let wait = |name: &str| {
+        format!(
+            "until test -e {}; do sleep 0.05; done",
+            gate(name).display()
+        )
+    };
     let unheard = submit("unheard", &wait("unheard"));
     let through = submit("through", &wait("through"));
     grid.network().split(&["worker-1"], &["c1", "c2", "c3"]);
     let cut = Instant::now();
     // One task ends during the partition, the other after it.
     std::fs::write(gate("unheard"), "").unwrap();
-    until("it ended", SHORT_TIMEOUT, || grid.lines("unheard") == ["up", "end"]);
+    until("it ended", SHORT_TIMEOUT, || {
+        grid.lines("unheard") == ["up", "end"]
+    });
     assert_eq!(text(&grid.job(unheard), "state"), "running");
-    until("it was away for 10 s", SHORT_TIMEOUT, || cut.elapsed() >= Duration::from_secs(10));
+    until("it was away for 10 s", SHORT_TIMEOUT, || {
+        cut.elapsed() >= Duration::from_secs(10)
+    });
     grid.network().heal();
-    assert!(cut.elapsed() < Duration::from_secs(20), "the machine is too slow to tell: {:?}", cut.elapsed());
+    assert!(
+        cut.elapsed() < Duration::from_secs(20),
+        "the machine is too slow to tell: {:?}",
+        cut.elapsed()
+    );
     grid.wait_for_state(unheard, "succeeded", SHORT_TIMEOUT);
     assert_eq!(text(&grid.job(through), "state"), "running");
     std::fs::write(gate("through"), "").unwrap();
@@ -137,13 +161,26 @@ fn a_client_that_reaches_one_follower_alone_has_the_whole_grid() {
     let Some(grid) = grid() else { return };
     let leader = grid.leader();
     let [follower, other] = grid.others(&leader);
-    grid.network().split(&["client"], &[&leader, other, "worker-1"]);
-    grid.millgrid(["run", "--timeout", "20s", "--", "sh", "-c", "exit 7"]).exits(7);
+    grid.network()
+        .split(&["client"], &[&leader, other, "worker-1"]);
+    grid.millgrid(["run", "--timeout", "20s", "--", "sh", "-c", "exit 7"])
+        .exits(7);
     let only = ["--endpoint", &grid.endpoint(follower)];
-    let id = grid.millgrid([&["submit"], &only[..], &["--", "true"]].concat()).ok().id();
-    grid.millgrid([&["wait", &id.to_string()], &only[..]].concat()).ok();
-    let status = grid.millgrid([&["cluster", "status", "-o", "json"], &only[..]].concat()).ok().json();
-    assert_eq!(text(&status, "leader"), leader, "nobody had to step down for it");
+    let id = grid
+        .millgrid([&["submit"], &only[..], &["--", "true"]].concat())
+        .ok()
+        .id();
+    grid.millgrid([&["wait", &id.to_string()], &only[..]].concat())
+        .ok();
+    let status = grid
+        .millgrid([&["cluster", "status", "-o", "json"], &only[..]].concat())
+        .ok()
+        .json();
+    assert_eq!(
+        text(&status, "leader"),
+        leader,
+        "nobody had to step down for it"
+    );
     grid.network().heal();
     grid.check_replicas();
 }

@@ -6,21 +6,43 @@ use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
-    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
-    grid.millgrid(["pool", "create", "cpu"]).exits(2).complains(&["--max"]);
-    let create = ["pool", "create", "cpu", "--max", "2", "--cpus", "1", "--idle", "1s", "--boot", "1s", "-o", "json"];
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.millgrid(["pool", "create", "cpu"])
+        .exits(2)
+        .complains(&["--max"]);
+    let create = [
+        "pool", "create", "cpu", "--max", "2", "--cpus", "1", "--idle", "1s", "--boot", "1s", "-o",
+        "json",
+    ];
     let pool = grid.millgrid(create).ok().json();
-    assert_eq!((whole(&pool, "max"), whole(&pool["groups"][0], "cpu_milli")), (2, 1_000));
+    assert_eq!(
+        (whole(&pool, "max"), whole(&pool["groups"][0], "cpu_milli")),
+        (2, 1_000)
+    );
     grid.millgrid(create).exits(6).complains(&["pool set"]);
-    let id = grid.submit_shell(&["--array", "0-3"], "echo $MILLGRID_TASK_INDEX >> ran; sleep 1");
+    let id = grid.submit_shell(
+        &["--array", "0-3"],
+        "echo $MILLGRID_TASK_INDEX >> ran; sleep 1",
+    );
     until("machines start", SHORT_TIMEOUT, || {
-        grid.millgrid(["explain", &id.to_string()]).ok().stdout.contains("scaling_up")
+        grid.millgrid(["explain", &id.to_string()])
+            .ok()
+            .stdout
+            .contains("scaling_up")
     });
     // The next leader goes on with the same machines.
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
     grid.succeeds(id, SHORT_TIMEOUT);
-    let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
+    let mut workers: Vec<String> = grid
+        .tasks(id)
+        .iter()
+        .map(|task| text(task, "worker").to_owned())
+        .collect();
     workers.sort();
     workers.dedup();
     assert_eq!(workers, ["cpu-1", "cpu-2"]);
@@ -38,44 +60,82 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
 
 #[test]
 fn a_job_that_waits_for_a_full_pool_says_so() {
-    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
-    grid.shell("millgrid pool create cpu --max 1 --cpus 1 --boot 10s").ok();
-    grid.wait_for_state(grid.submit(&["--", "sleep", "600"]), "running", SHORT_TIMEOUT * 2);
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.shell("millgrid pool create cpu --max 1 --cpus 1 --boot 10s")
+        .ok();
+    grid.wait_for_state(
+        grid.submit(&["--", "sleep", "600"]),
+        "running",
+        SHORT_TIMEOUT * 2,
+    );
     let id = grid.submit(&["--", "true"]).to_string();
     until("the pool is the reason", SHORT_TIMEOUT, || {
-        grid.millgrid(["explain", &id, "-o", "json"]).ok().stdout.contains("pool_at_max")
+        grid.millgrid(["explain", &id, "-o", "json"])
+            .ok()
+            .stdout
+            .contains("pool_at_max")
     });
 }
 
 #[test]
 fn a_trace_is_played_without_any_setting() {
     let trace = "submit_seconds,tasks,cpus,memory_mib,seconds\n0,3,16,0,60\n";
-    let played = Grid::shared().millgrid_with_stdin(trace, ["pool", "simulate", "--trace", "-", "-o", "json"]).ok();
+    let played = Grid::shared()
+        .millgrid_with_stdin(trace, ["pool", "simulate", "--trace", "-", "-o", "json"])
+        .ok();
     assert_eq!(whole(&played.json()[0], "tasks"), 3);
 }
 
 #[test]
 fn a_pool_starts_all_machines_of_a_multi_node_job() {
-    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
-    grid.shell("millgrid pool create cpu --max 3 --cpus 1 --boot 10s").ok();
-    grid.shell("millgrid submit --nodes 4 -- true").complains(&["4 nodes", "pool set cpu --max 4"]);
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.shell("millgrid pool create cpu --max 3 --cpus 1 --boot 10s")
+        .ok();
+    grid.shell("millgrid submit --nodes 4 -- true")
+        .complains(&["4 nodes", "pool set cpu --max 4"]);
     let id = grid.submit(&["--nodes", "2", "--", "true"]);
     grid.succeeds(id, SHORT_TIMEOUT);
-    let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
+    let mut workers: Vec<String> = grid
+        .tasks(id)
+        .iter()
+        .map(|task| text(task, "worker").to_owned())
+        .collect();
     workers.sort();
     assert_eq!(workers, ["cpu-1", "cpu-2"]);
 }
 
 #[test]
 fn the_size_of_a_machine_follows_the_tasks_within_a_shared_limit() {
-    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
     let small = "millgrid pool create small --max 9 --cpus 1 --price dev=1 --shared-limit all";
-    grid.shell(small).exits(2).complains(&["--shared-limit all=256"]);
+    grid.shell(small)
+        .exits(2)
+        .complains(&["--shared-limit all=256"]);
     grid.shell(&format!("{small}=4")).ok();
-    grid.shell("millgrid pool create large --max 9 --cpus 4 --price dev=4 --shared-limit all").ok();
+    grid.shell("millgrid pool create large --max 9 --cpus 4 --price dev=4 --shared-limit all")
+        .ok();
     let id = grid.submit(&["--array", "1-8", "--", "true"]);
     grid.succeeds(id, SHORT_TIMEOUT);
-    assert!(grid.tasks(id).iter().all(|task| text(task, "worker") == "large-1"));
-    let pool = grid.shell("millgrid pool set large --price dev= --no-shared-limit -o json").ok().json();
+    assert!(
+        grid.tasks(id)
+            .iter()
+            .all(|task| text(task, "worker") == "large-1")
+    );
+    let pool = grid
+        .shell("millgrid pool set large --price dev= --no-shared-limit -o json")
+        .ok()
+        .json();
     assert!(pool["shared_limit"].is_null() && pool["groups"][0]["price"].is_null());
 }

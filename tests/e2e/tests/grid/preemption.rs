@@ -6,37 +6,96 @@ use crate::SHORT_TIMEOUT;
 
 #[test]
 fn an_evicted_and_requeued_task_resumes_from_its_checkpoint_and_publishes_once() {
-    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
-    grid.millgrid(["queue", "create", "night", "--preemptible", "--min-run", "1h"]).ok();
-    grid.millgrid(["queue", "create", "urgent", "--tier", "1"]).ok();
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.millgrid([
+        "queue",
+        "create",
+        "night",
+        "--preemptible",
+        "--min-run",
+        "1h",
+    ])
+    .ok();
+    grid.millgrid(["queue", "create", "urgent", "--tier", "1"])
+        .ok();
     // The trap writes the output and exits with 0, which must not count as a success.
     let script = "[ {attempt} != 3 ] || exec cp ckpt/steps out
         trap 'echo stopped-{attempt} | tee -a ckpt/steps > out; exit 0' TERM
         echo begun-{attempt}; sleep 600 & wait";
-    let options = ["--queue", "night", "--retries", "0", "--checkpoint", "ckpt", "--out", "out=s3://dev/evicted/"];
+    let options = [
+        "--queue",
+        "night",
+        "--retries",
+        "0",
+        "--checkpoint",
+        "ckpt",
+        "--out",
+        "out=s3://dev/evicted/",
+    ];
     let id = grid.submit_shell(&options, script);
     let victim = id.to_string();
-    until("it has begun", SHORT_TIMEOUT, || grid.logs(id) == "begun-1\n");
+    until("it has begun", SHORT_TIMEOUT, || {
+        grid.logs(id) == "begun-1\n"
+    });
 
     let urgent = grid.submit_shell(&["--queue", "urgent"], "true");
     let explained = grid.millgrid(["explain", &urgent.to_string()]).ok().stdout;
-    assert!(explained.contains("preempting") && explained.contains("protected for another"), "{explained}");
+    assert!(
+        explained.contains("preempting") && explained.contains("protected for another"),
+        "{explained}"
+    );
     // The protection now ends without any further entry, so the leader has to wake up for it.
-    grid.millgrid(["queue", "set", "night", "--min-run", "3s"]).ok();
+    grid.millgrid(["queue", "set", "night", "--min-run", "3s"])
+        .ok();
     grid.succeeds(urgent, SHORT_TIMEOUT);
-    until("it has begun again", SHORT_TIMEOUT, || grid.logs(id) == "begun-2\n");
+    until("it has begun again", SHORT_TIMEOUT, || {
+        grid.logs(id) == "begun-2\n"
+    });
     assert_eq!(grid.get("evicted/out"), None);
-    assert_eq!(whole(&grid.millgrid(["explain", &victim, "-o", "json"]).ok().json(), "evicted_for"), urgent);
+    assert_eq!(
+        whole(
+            &grid
+                .millgrid(["explain", &victim, "-o", "json"])
+                .ok()
+                .json(),
+            "evicted_for"
+        ),
+        urgent
+    );
 
     grid.millgrid(["job", "requeue", &victim]).ok();
     grid.succeeds(id, SHORT_TIMEOUT);
-    assert_eq!(grid.get("evicted/out").as_deref(), Some("stopped-1\nstopped-2\n"));
+    assert_eq!(
+        grid.get("evicted/out").as_deref(),
+        Some("stopped-1\nstopped-2\n")
+    );
     let attempts = &grid.task(id)["attempt_list"];
-    assert_eq!([0, 1].map(|at| text(&attempts[at], "cause")), ["preempted"; 2]);
-    let shown = grid.millgrid(["show", &format!("{id}.0"), "--attempts"]).ok().stdout;
+    assert_eq!(
+        [0, 1].map(|at| text(&attempts[at], "cause")),
+        ["preempted"; 2]
+    );
+    let shown = grid
+        .millgrid(["show", &format!("{id}.0"), "--attempts"])
+        .ok()
+        .stdout;
     assert!(shown.contains("evicted for queue `urgent`"), "{shown}");
-    assert_eq!(whole(&grid.millgrid(["queue", "show", "night", "-o", "json"]).ok().json(), "evictions"), 1);
+    assert_eq!(
+        whole(
+            &grid
+                .millgrid(["queue", "show", "night", "-o", "json"])
+                .ok()
+                .json(),
+            "evictions"
+        ),
+        1
+    );
 
-    grid.millgrid(["job", "requeue", &victim]).complains(&["is running", "millgrid retry"]);
-    grid.millgrid(["submit", "--queue", "night", "--at-most-once", "--", "true"]).complains(&["preemptible"]);
+    grid.millgrid(["job", "requeue", &victim])
+        .complains(&["is running", "millgrid retry"]);
+    grid.millgrid(["submit", "--queue", "night", "--at-most-once", "--", "true"])
+        .complains(&["preemptible"]);
 }

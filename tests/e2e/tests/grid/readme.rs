@@ -12,8 +12,14 @@ fn every_console_block_of_the_readme_and_the_quickstart_does_what_it_shows() {
 #[test]
 fn every_console_block_of_the_user_guide_does_what_it_shows() {
     let entries = fs::read_dir(repository().join("docs/guide")).unwrap();
-    let mut pages: Vec<String> =
-        entries.map(|entry| format!("docs/guide/{}", entry.unwrap().file_name().to_str().unwrap())).collect();
+    let mut pages: Vec<String> = entries
+        .map(|entry| {
+            format!(
+                "docs/guide/{}",
+                entry.unwrap().file_name().to_str().unwrap()
+            )
+        })
+        .collect();
     pages.retain(|page| !blocks(&fs::read_to_string(repository().join(page)).unwrap()).is_empty());
     pages.sort();
     check(&pages.iter().map(String::as_str).collect::<Vec<_>>());
@@ -31,13 +37,20 @@ fn every_console_block_about_the_history_does_what_it_shows() {
 
 #[test]
 fn the_local_part_of_the_tutorial_does_what_it_shows() {
-    let grid = Grid::start(Options { workers: 0, default_state: true, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 0,
+        default_state: true,
+        ..Options::default()
+    });
     follow_pages(&grid, &["docs/tutorial.md"], None);
 }
 
 /// Runs the `console` blocks of the pages, in order, on one grid.
 fn check(pages: &[&str]) {
-    let grid = Grid::start(Options { default_state: true, ..Options::default() });
+    let grid = Grid::start(Options {
+        default_state: true,
+        ..Options::default()
+    });
     follow_pages(&grid, pages, None);
     // The quickstart kills the leader; it is restarted, so that all three can be compared.
     for name in COORDINATORS {

@@ -17,13 +17,30 @@ fn submit(grid: &Test) -> (u64, &'static str) {
         go.display(),
         grid.file("ended").display()
     );
-    let id = grid.submit_shell(&["--in", "s3://dev/in", "--out", "out=s3://dev/copied/"], &script);
-    let has_it = |name: &&str| grid.state().join(name).join(format!("tasks/{id}.0.1")).is_dir();
-    (id, eventually("a worker takes the task", SHORT_TIMEOUT, || ["worker-1", "worker-2"].into_iter().find(has_it)))
+    let id = grid.submit_shell(
+        &["--in", "s3://dev/in", "--out", "out=s3://dev/copied/"],
+        &script,
+    );
+    let has_it = |name: &&str| {
+        grid.state()
+            .join(name)
+            .join(format!("tasks/{id}.0.1"))
+            .is_dir()
+    };
+    (
+        id,
+        eventually("a worker takes the task", SHORT_TIMEOUT, || {
+            ["worker-1", "worker-2"].into_iter().find(has_it)
+        }),
+    )
 }
 
 fn start() -> Test {
-    Grid::start(Options { workers: 2, cpus: 1, ..Options::default() })
+    Grid::start(Options {
+        workers: 2,
+        cpus: 1,
+        ..Options::default()
+    })
 }
 
 /// Returns when the task's program has written its output, which can't be uploaded.
@@ -43,7 +60,9 @@ fn finish(grid: &Test, id: u64) {
 
 fn wait_until_handed_on(grid: &Test, id: u64, from: &str) {
     until("another worker has the task", SHORT_TIMEOUT * 2, || {
-        grid.task(id)["worker"].as_str().is_some_and(|now| now != from)
+        grid.task(id)["worker"]
+            .as_str()
+            .is_some_and(|now| now != from)
     });
 }
 
@@ -74,7 +93,9 @@ fn a_long_notice_holds_the_machine_until_its_outputs_are_published() {
     let grid = start();
     let (id, worker) = hold_in_upload(&grid);
     grid.dev("spot", &[worker, "--notice", "1h"]).ok();
-    until("the worker drains", SHORT_TIMEOUT, || text(&grid.worker(worker), "state").starts_with("drain"));
+    until("the worker drains", SHORT_TIMEOUT, || {
+        text(&grid.worker(worker), "state").starts_with("drain")
+    });
     let done = grid.state().join(worker).join("spot-notice.done");
     assert!(!done.exists());
     finish(&grid, id);

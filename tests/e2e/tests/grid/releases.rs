@@ -20,14 +20,23 @@ fn programs_and_listings_show_version_and_commit() {
     let release = format!("{} ({})", env!("CARGO_PKG_VERSION"), text(&own, "commit"));
     for program in ["millgrid", "millgrid-coordinator", "millgrid-worker"] {
         let printed = bare(program).arg("--version").output().unwrap().stdout;
-        assert_eq!(String::from_utf8(printed).unwrap(), format!("{program} {release}\n"));
+        assert_eq!(
+            String::from_utf8(printed).unwrap(),
+            format!("{program} {release}\n")
+        );
     }
     for command in [&["cluster", "status"][..], &["worker", "ls"], &["doctor"]] {
         let printed = grid.millgrid(command).stdout;
         assert!(printed.contains(&release), "{printed}");
     }
-    for listed in [&grid.json(&["cluster", "status"])["members"][0], &grid.json(&["worker", "ls"])[0]] {
-        assert_eq!((&listed["release"], &listed["commit"]), (&own["version"], &own["commit"]));
+    for listed in [
+        &grid.json(&["cluster", "status"])["members"][0],
+        &grid.json(&["worker", "ls"])[0],
+    ] {
+        assert_eq!(
+            (&listed["release"], &listed["commit"]),
+            (&own["version"], &own["commit"])
+        );
     }
 }
 
@@ -49,11 +58,16 @@ fn the_data_of_rules_8_opens_with_its_multi_node_jobs_evictions_schedules_archiv
     let (held, schedules) = (list(&expected["multi_node"]), list(&expected["schedules"]));
     assert_eq!((held.len(), schedules.len()), (2, 3));
     for run in held {
-        cluster.millgrid(["job", "release", &run["job"].to_string()]).ok();
+        cluster
+            .millgrid(["job", "release", &run["job"].to_string()])
+            .ok();
         assert_eq!(output(&cluster, whole(run, "job")), words(&run["output"]));
     }
     for schedule in schedules {
-        let job = cluster.millgrid(["schedule", "run", text(schedule, "name")]).ok().id();
+        let job = cluster
+            .millgrid(["schedule", "run", text(schedule, "name")])
+            .ok()
+            .id();
         assert_eq!(output(&cluster, job), words(&schedule["output"]));
     }
 }
@@ -64,19 +78,36 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     let expected = unpack(commit, &cluster);
     // The logs of finished tasks are on S3.
     let s3 = Grid::shared();
-    cluster.set("c1", "MILLGRID_COORDINATOR_GRID_PREFIX", format!("s3://dev/fixture-{commit}/"));
-    let (archives, prefix) = (cluster.folder().join("archives"), s3.object(&format!("fixture-{commit}")));
+    cluster.set(
+        "c1",
+        "MILLGRID_COORDINATOR_GRID_PREFIX",
+        format!("s3://dev/fixture-{commit}/"),
+    );
+    let (archives, prefix) = (
+        cluster.folder().join("archives"),
+        s3.object(&format!("fixture-{commit}")),
+    );
     if archives.exists() {
         fs::create_dir_all(&prefix).unwrap();
         fs::rename(archives, prefix.join("archives")).unwrap();
     }
-    for (name, program) in [("c1", "COORDINATOR"), ("worker-1", "WORKER"), ("worker-2", "WORKER")] {
-        cluster.set(name, &format!("MILLGRID_{program}_S3_ENDPOINT"), s3.variable("AWS_ENDPOINT_URL_S3"));
+    for (name, program) in [
+        ("c1", "COORDINATOR"),
+        ("worker-1", "WORKER"),
+        ("worker-2", "WORKER"),
+    ] {
+        cluster.set(
+            name,
+            &format!("MILLGRID_{program}_S3_ENDPOINT"),
+            s3.variable("AWS_ENDPOINT_URL_S3"),
+        );
         for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
             cluster.set(name, variable, s3.variable(variable));
         }
     }
-    ["worker-1", "worker-2"].iter().for_each(|name| cluster.set(name, "MILLGRID_WORKER_MULTI_NODE", "true"));
+    ["worker-1", "worker-2"]
+        .iter()
+        .for_each(|name| cluster.set(name, "MILLGRID_WORKER_MULTI_NODE", "true"));
     // Each command causes a snapshot, so that the restart below reads one that this release wrote.
     cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
     cluster.start_one("c1");
@@ -86,7 +117,9 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     });
     let before = snapshots(&cluster);
     until("there is a new snapshot", SHORT_TIMEOUT, || {
-        cluster.millgrid(["license", "set", "solver", "--total", "2"]).ok();
+        cluster
+            .millgrid(["license", "set", "solver", "--total", "2"])
+            .ok();
         snapshots(&cluster) != before
     });
     cluster.kill("c1");
@@ -94,24 +127,45 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     cluster.start_one("c1");
     cluster.leader();
 
-    assert_eq!(list(&cluster.json(&["ls", "--all"])).len() as u64, whole(&expected, "jobs"));
+    assert_eq!(
+        list(&cluster.json(&["ls", "--all"])).len() as u64,
+        whole(&expected, "jobs")
+    );
     for recorded in list(&expected["answers"]) {
         let command = words(&recorded["command"]);
-        check_contains(&cluster.json(&command), &recorded["answer"], &command.join(" "));
+        check_contains(
+            &cluster.json(&command),
+            &recorded["answer"],
+            &command.join(" "),
+        );
     }
 
     cluster.start_one("worker-1");
-    cluster.millgrid(["job", "release", &expected["held"].to_string()]).ok();
-    cluster.millgrid(["retry", &expected["retried"].to_string()]).ok();
+    cluster
+        .millgrid(["job", "release", &expected["held"].to_string()])
+        .ok();
+    cluster
+        .millgrid(["retry", &expected["retried"].to_string()])
+        .ok();
     for run in list(&expected["runs"]) {
-        assert_eq!(output(&cluster, whole(run, "job")), words(&run["output"]), "{run}");
+        assert_eq!(
+            output(&cluster, whole(run, "job")),
+            words(&run["output"]),
+            "{run}"
+        );
     }
 
     // A job in the history means the same when it is exported and submitted again.
     let archived = &expected["archived"];
-    let exported = cluster.millgrid(["job", "export", &archived["job"].to_string()]).ok().stdout;
+    let exported = cluster
+        .millgrid(["job", "export", &archived["job"].to_string()])
+        .ok()
+        .stdout;
     fs::write(cluster.file("again.toml"), exported).unwrap();
-    assert_eq!(output(&cluster, cluster.submit(&["-f", "again.toml"])), words(&archived["output"]));
+    assert_eq!(
+        output(&cluster, cluster.submit(&["-f", "again.toml"])),
+        words(&archived["output"])
+    );
 
     let new = cluster.submit(&["--", "echo", "BEGIN {{print 1}}"]);
     assert_eq!(output(&cluster, new), ["BEGIN {{print 1}}"]);
@@ -122,7 +176,9 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
 fn unpack(commit: &str, cluster: &Cluster) -> Value {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{commit}.tar.gz"));
     let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzmf"]).arg(archive).current_dir(cluster.folder());
+    tar.args(["--no-same-owner", "-xzmf"])
+        .arg(archive)
+        .current_dir(cluster.folder());
     assert!(tar.status().unwrap().success());
     fs::rename(cluster.folder().join("data"), cluster.data("c1")).unwrap();
     serde_json::from_slice(&fs::read(cluster.folder().join("expected.json")).unwrap()).unwrap()
@@ -130,7 +186,9 @@ fn unpack(commit: &str, cluster: &Cluster) -> Value {
 
 /// The paths of the finished snapshots, sorted.
 fn snapshots(cluster: &Cluster) -> Vec<PathBuf> {
-    let files = fs::read_dir(cluster.data("c1").join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
+    let files = fs::read_dir(cluster.data("c1").join("snapshots"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let mut finished: Vec<PathBuf> = files.filter(|path| path.extension().is_none()).collect();
     finished.sort();
     finished
@@ -141,10 +199,20 @@ fn output(cluster: &Cluster, job: u64) -> Vec<String> {
     let shown = cluster.succeeds(job, SHORT_TIMEOUT);
     let tasks = list(&shown["task_list"]);
     let log = |task: &Value| {
-        let name = if tasks.len() > 1 { format!("{job}.{}", task["index"]) } else { job.to_string() };
+        let name = if tasks.len() > 1 {
+            format!("{job}.{}", task["index"])
+        } else {
+            job.to_string()
+        };
         cluster.millgrid(["logs", &name]).ok().stdout
     };
-    tasks.iter().map(log).collect::<String>().lines().map(str::to_owned).collect()
+    tasks
+        .iter()
+        .map(log)
+        .collect::<String>()
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Checks that `found` has every field of `recorded`, with the same value. A newer release may add fields.
@@ -152,12 +220,17 @@ fn check_contains(found: &Value, recorded: &Value, place: &str) {
     match (found, recorded) {
         (Value::Object(found), Value::Object(recorded)) => {
             for (key, value) in recorded {
-                let field = found.get(key).unwrap_or_else(|| panic!("{place}: `{key}` is missing"));
+                let field = found
+                    .get(key)
+                    .unwrap_or_else(|| panic!("{place}: `{key}` is missing"));
                 check_contains(field, value, &format!("{place}.{key}"));
             }
         }
         (Value::Array(found), Value::Array(recorded)) if found.len() == recorded.len() => {
-            found.iter().zip(recorded).for_each(|(found, recorded)| check_contains(found, recorded, place));
+            found
+                .iter()
+                .zip(recorded)
+                .for_each(|(found, recorded)| check_contains(found, recorded, place));
         }
         _ => assert_eq!(found, recorded, "{place}"),
     }
@@ -168,5 +241,8 @@ fn list(value: &Value) -> &[Value] {
 }
 
 fn words(value: &Value) -> Vec<&str> {
-    list(value).iter().map(|word| word.as_str().unwrap()).collect()
+    list(value)
+        .iter()
+        .map(|word| word.as_str().unwrap())
+        .collect()
 }

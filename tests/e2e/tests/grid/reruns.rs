@@ -13,34 +13,61 @@ mkdir results; echo $(($1 * $1)) > results/square";
 
 /// The command that a failed job's hint suggests.
 fn suggested(ended: &Finished) -> &str {
-    ended.stderr.lines().find(|line| line.starts_with("  millgrid retry")).expect(&ended.stderr).trim()
+    ended
+        .stderr
+        .lines()
+        .find(|line| line.starts_with("  millgrid retry"))
+        .expect(&ended.stderr)
+        .trim()
 }
 
 #[test]
 fn two_retries_complete_a_sweep_of_20_and_its_good_tasks_run_once() {
-    let Some(grid) = Grid::start_sandboxed(Options::default()) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options::default()) else {
+        return;
+    };
     let shell = shell_of(&grid, "ann");
     fs::create_dir_all(grid.file("ann/code")).unwrap();
     fs::write(grid.file("ann/code/fit.sh"), FIT).unwrap();
     let submit = "millgrid submit --ship code --sweep n=0..19 --mem 64M --out results/ --fetch out -- sh -e fit.sh {n}";
-    let first =
-        shell(submit).exits(137).complains(&["16 files", "3 failed (exit_code 3), 1 failed (out_of_memory)", "64M"]);
-    assert!(suggested(&first).starts_with("millgrid retry 1.12 --failed --mem "), "{first:?}");
+    let first = shell(submit).exits(137).complains(&[
+        "16 files",
+        "3 failed (exit_code 3), 1 failed (out_of_memory)",
+        "64M",
+    ]);
+    assert!(
+        suggested(&first).starts_with("millgrid retry 1.12 --failed --mem "),
+        "{first:?}"
+    );
 
-    shell(suggested(&first)).ok().complains(&["project as first submitted"]);
+    shell(suggested(&first))
+        .ok()
+        .complains(&["project as first submitted"]);
     shell("millgrid wait 1.12; sed -i /bug/d code/fit.sh; millgrid retry 1 --failed --ship code; millgrid wait 1").ok();
-    shell("millgrid job fetch 1 --to out").ok().complains(&["20 files"]);
+    shell("millgrid job fetch 1 --to out")
+        .ok()
+        .complains(&["20 files"]);
     let tasks = grid.tasks(1);
     assert_eq!(tasks.len(), 20);
     for (n, task) in tasks.iter().enumerate() {
-        assert_eq!(grid.lines(&format!("ann/out/{n}/results/square")), [(n * n).to_string()]);
-        assert_eq!(grid.lines("ann/out/tasks.csv")[n + 1], format!("{n},succeeded,{n}"));
+        assert_eq!(
+            grid.lines(&format!("ann/out/{n}/results/square")),
+            [(n * n).to_string()]
+        );
+        assert_eq!(
+            grid.lines("ann/out/tasks.csv")[n + 1],
+            format!("{n},succeeded,{n}")
+        );
         let expected = match n {
             12 => (2, 1),
             3 | 9 | 15 => (2, 2),
             _ => (1, 0),
         };
-        assert_eq!((whole(task, "attempt"), whole(task, "revision")), expected, "{n}");
+        assert_eq!(
+            (whole(task, "attempt"), whole(task, "revision")),
+            expected,
+            "{n}"
+        );
     }
     let revisions = &grid.job(1)["revisions"];
     assert_eq!(revisions[0]["project_hash"], revisions[1]["project_hash"]);
@@ -49,7 +76,11 @@ fn two_retries_complete_a_sweep_of_20_and_its_good_tasks_run_once() {
     // An owner's newest job stays in memory.
     shell("millgrid submit -- true").ok();
     grid.millgrid(["cluster", "history", "--keep", "0"]).ok();
-    until("the job is in the history", SHORT_TIMEOUT, || shell("millgrid retry 1 --failed").stderr.contains("history"));
+    until("the job is in the history", SHORT_TIMEOUT, || {
+        shell("millgrid retry 1 --failed")
+            .stderr
+            .contains("history")
+    });
     shell("millgrid job fetch 1 --to later; diff -r out later").ok();
     assert_eq!(grid.job(1)["revisions"], *revisions);
 }
@@ -58,17 +89,34 @@ fn two_retries_complete_a_sweep_of_20_and_its_good_tasks_run_once() {
 fn a_retry_takes_more_time_and_variables_and_its_dependents_follow() {
     let grid = Grid::shared();
     let shell = shell_of(&grid, "rerun-ann");
-    let slow = shell("millgrid submit --wait --time 500ms --env NAP=100 -- sh -c 'sleep $NAP'").exits(124);
+    let slow =
+        shell("millgrid submit --wait --time 500ms --env NAP=100 -- sh -c 'sleep $NAP'").exits(124);
     let id = slow.id();
-    assert_eq!(suggested(&slow), format!("millgrid retry {id} --failed --time 1s"));
-    shell("millgrid submit --after last -- true; millgrid submit --wait --after last -- true").exits(125);
+    assert_eq!(
+        suggested(&slow),
+        format!("millgrid retry {id} --failed --time 1s")
+    );
+    shell("millgrid submit --after last -- true; millgrid submit --wait --after last -- true")
+        .exits(125);
 
-    grid.shell(&format!("millgrid retry {id} --env NAP=0")).exits(4).complains(&["only `rerun-ann`"]);
-    shell(&format!("millgrid retry {id} --env NAP={{nap}}")).exits(2).complains(&["`{nap}` has no value"]);
-    shell(&format!("millgrid retry {id} --failed --time 1m --env NAP=1 --dependents; millgrid wait last")).ok();
+    grid.shell(&format!("millgrid retry {id} --env NAP=0"))
+        .exits(4)
+        .complains(&["only `rerun-ann`"]);
+    shell(&format!("millgrid retry {id} --env NAP={{nap}}"))
+        .exits(2)
+        .complains(&["`{nap}` has no value"]);
+    shell(&format!(
+        "millgrid retry {id} --failed --time 1m --env NAP=1 --dependents; millgrid wait last"
+    ))
+    .ok();
     let shown = shell(&format!("millgrid show {id}")).ok().stdout;
-    assert!(shown.contains("revision  1: cpus 1, time 1m, new NAP"), "{shown}");
-    shell("millgrid retry last --timeout 2h; millgrid wait last").ok().complains(&["limits only this command"]);
+    assert!(
+        shown.contains("revision  1: cpus 1, time 1m, new NAP"),
+        "{shown}"
+    );
+    shell("millgrid retry last --timeout 2h; millgrid wait last")
+        .ok()
+        .complains(&["limits only this command"]);
 }
 
 #[test]
@@ -76,12 +124,22 @@ fn run_says_why_it_waits_and_show_says_what_the_task_uses() {
     let grid = Grid::shared();
     let run = "millgrid run --hold --cpus 0.1 -- sleep 100";
     let shell = shell_of(&grid, "rerun-bob");
-    let in_terminal = format!("python3 -uc 'import pty, sys; pty.spawn(sys.argv[1:])' {run} > screen 2>&1 &");
+    let in_terminal =
+        format!("python3 -uc 'import pty, sys; pty.spawn(sys.argv[1:])' {run} > screen 2>&1 &");
     shell(&in_terminal).ok();
-    until("the status line", SHORT_TIMEOUT, || grid.lines("rerun-bob/screen").concat().contains("is queued: held"));
+    until("the status line", SHORT_TIMEOUT, || {
+        grid.lines("rerun-bob/screen")
+            .concat()
+            .contains("is queued: held")
+    });
     shell("millgrid job release last").ok();
     until("the task's usage", SHORT_TIMEOUT, || {
-        shell("millgrid show last last.0").ok().stdout.matches("  using  ").count() == 2
+        shell("millgrid show last last.0")
+            .ok()
+            .stdout
+            .matches("  using  ")
+            .count()
+            == 2
     });
     shell("millgrid cancel last").ok();
 }
@@ -96,10 +154,27 @@ async fn a_new_project_brings_its_script_and_requirements_but_no_other_input() {
          millgrid retry last --ship . --image s3://dev/new:1; millgrid cancel last",
     );
     let job_id = retried.ok().complains(&["`data` was sent apart"]).id();
-    let client = User::new(&grid, "rerun-cat", "submitter")
-        .connect(grid.variable("MILLGRID_ENDPOINT").split(',').next().unwrap());
-    let spec = client.jobs().get(GetJobRequest { job_id, last: false }).await.unwrap().spec.unwrap();
-    let sizes = Vec::from_iter(spec.files.iter().map(|file| (file.path.as_str(), file.blob.as_ref().unwrap().size)));
+    let client = User::new(&grid, "rerun-cat", "submitter").connect(
+        grid.variable("MILLGRID_ENDPOINT")
+            .split(',')
+            .next()
+            .unwrap(),
+    );
+    let spec = client
+        .jobs()
+        .get(GetJobRequest {
+            job_id,
+            last: false,
+        })
+        .await
+        .unwrap()
+        .spec
+        .unwrap();
+    let sizes = Vec::from_iter(
+        spec.files
+            .iter()
+            .map(|file| (file.path.as_str(), file.blob.as_ref().unwrap().size)),
+    );
     assert_eq!(spec.script, "numpy\n");
     assert_eq!(sizes, [("data", 2), ("needs.txt", 6)]);
     assert_eq!(spec.image.unwrap().reference, "s3://dev/new:1");

@@ -8,9 +8,15 @@ use crate::{SHORT_TIMEOUT, queues::most_at_once};
 fn retries_are_attempts_after_the_first() {
     let grid = Grid::shared();
     let file = grid.file("attempts").display().to_string();
-    let id = grid.submit_shell(&["--retries", "2"], &format!("echo $MILLGRID_ATTEMPT >> {file}; exit 3"));
+    let id = grid.submit_shell(
+        &["--retries", "2"],
+        &format!("echo $MILLGRID_ATTEMPT >> {file}; exit 3"),
+    );
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
-    assert_eq!((text(&job, "state"), &job["exit_code"]), ("failed", &3.into()));
+    assert_eq!(
+        (text(&job, "state"), &job["exit_code"]),
+        ("failed", &3.into())
+    );
     assert_eq!(grid.lines("attempts"), ["1", "2", "3"]);
 }
 
@@ -19,7 +25,9 @@ fn a_retry_waits_and_explain_says_so() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--retries", "3"], "exit 1");
     until("it waits for its next attempt", SHORT_TIMEOUT, || {
-        grid.reasons(id).iter().any(|reason| reason == "retry_backoff")
+        grid.reasons(id)
+            .iter()
+            .any(|reason| reason == "retry_backoff")
     });
     grid.millgrid(["cancel", &id.to_string()]).ok();
 }
@@ -48,7 +56,10 @@ fn what_can_never_work_is_not_retried() {
 #[test]
 fn a_signal_is_retried() {
     let grid = Grid::shared();
-    let id = grid.submit_shell(&["--retries", "1"], "test $MILLGRID_ATTEMPT = 2 || kill -KILL $$");
+    let id = grid.submit_shell(
+        &["--retries", "1"],
+        "test $MILLGRID_ATTEMPT = 2 || kill -KILL $$",
+    );
     grid.succeeds(id, SHORT_TIMEOUT);
     let task = grid.task(id);
     assert_eq!(text(&task["attempt_list"][0], "cause"), "signal", "{task}");
@@ -57,11 +68,26 @@ fn a_signal_is_retried() {
 #[test]
 fn too_many_failures_stop_an_array() {
     let grid = Grid::shared();
-    let id = grid.submit(&["--array", "0-199", "--max-failures", "5", "--max-running", "1", "--", "false"]);
+    let id = grid.submit(&[
+        "--array",
+        "0-199",
+        "--max-failures",
+        "5",
+        "--max-running",
+        "1",
+        "--",
+        "false",
+    ]);
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
-    let (failed, cancelled) = (whole(&job["tasks"], "failed"), whole(&job["tasks"], "cancelled"));
+    let (failed, cancelled) = (
+        whole(&job["tasks"], "failed"),
+        whole(&job["tasks"], "cancelled"),
+    );
     assert_eq!(text(&job, "state"), "failed");
-    assert!((5..=30).contains(&failed) && failed + cancelled == 200, "{job}");
+    assert!(
+        (5..=30).contains(&failed) && failed + cancelled == 200,
+        "{job}"
+    );
 }
 
 #[test]
@@ -69,7 +95,10 @@ fn max_running_bounds_what_runs_at_once() {
     let grid = Grid::shared();
     let file = grid.file("bounded").display().to_string();
     let script = format!("echo + >> {file}; sleep 0.1; echo - >> {file}");
-    for bound in [["--array", "0-11%2"].as_slice(), &["--array", "0-11", "--max-running", "2"]] {
+    for bound in [
+        ["--array", "0-11%2"].as_slice(),
+        &["--array", "0-11", "--max-running", "2"],
+    ] {
         std::fs::write(grid.file("bounded"), "").unwrap();
         let id = grid.submit_shell(&[&["--cpus", "0.1"], bound].concat(), &script);
         grid.wait_for_end(id, SHORT_TIMEOUT);
@@ -81,7 +110,10 @@ fn max_running_bounds_what_runs_at_once() {
 fn at_most_once_forbids_any_second_start() {
     let grid = Grid::shared();
     let file = grid.file("once").display().to_string();
-    let id = grid.submit_shell(&["--at-most-once"], &format!("echo started >> {file}; exit 1"));
+    let id = grid.submit_shell(
+        &["--at-most-once"],
+        &format!("echo started >> {file}; exit 1"),
+    );
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!(text(&job, "state"), "failed");
     assert_eq!(grid.lines("once"), ["started"]);
@@ -90,14 +122,35 @@ fn at_most_once_forbids_any_second_start() {
 #[test]
 fn only_the_exit_codes_that_were_named_are_retried() {
     let grid = Grid::shared();
-    let options = ["--retries", "5", "--backoff", "1s", "--retry-on", "exit_code=75,76"];
-    let id = grid.submit_shell(&options, "test {attempt} = 1 && exit 75; test {attempt} = 2 && exit 76; exit 3");
+    let options = [
+        "--retries",
+        "5",
+        "--backoff",
+        "1s",
+        "--retry-on",
+        "exit_code=75,76",
+    ];
+    let id = grid.submit_shell(
+        &options,
+        "test {attempt} = 1 && exit 75; test {attempt} = 2 && exit 76; exit 3",
+    );
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
-    assert_eq!((text(&job, "state"), &job["exit_code"]), ("failed", &3.into()), "{job}");
+    assert_eq!(
+        (text(&job, "state"), &job["exit_code"]),
+        ("failed", &3.into()),
+        "{job}"
+    );
     assert_eq!(whole(&grid.task(id), "attempt"), 3);
     let id = grid.submit_shell(&options, "kill -KILL $$");
-    assert_eq!(text(&grid.wait_for_end(id, SHORT_TIMEOUT), "cause"), "signal");
-    assert_eq!(whole(&grid.task(id), "attempt"), 1, "a signal was not named");
+    assert_eq!(
+        text(&grid.wait_for_end(id, SHORT_TIMEOUT), "cause"),
+        "signal"
+    );
+    assert_eq!(
+        whole(&grid.task(id), "attempt"),
+        1,
+        "a signal was not named"
+    );
 }
 
 #[test]
@@ -105,11 +158,21 @@ fn memory_grows_after_a_task_ran_out_of_it_and_no_further_than_it_may() {
     let grid = Grid::shared();
     let file = grid.file("memory").display().to_string();
     // Takes 100 MiB. If that is above its limit, it holds them until the worker notices.
-    let hold = "import signal; held = b'x' * (100 << 20); $MILLGRID_MEMORY_MIB > 100 or signal.pause()";
+    let hold =
+        "import signal; held = b'x' * (100 << 20); $MILLGRID_MEMORY_MIB > 100 or signal.pause()";
     let script = format!("echo $MILLGRID_MEMORY_MIB >> {file}; exec python3 -S -c \"{hold}\"");
     let growing = |growth: &str| {
         std::fs::write(grid.file("memory"), "").unwrap();
-        let options = ["--mem", "32M", "--retries", "2", "--backoff", "1s", "--mem-growth", growth];
+        let options = [
+            "--mem",
+            "32M",
+            "--retries",
+            "2",
+            "--backoff",
+            "1s",
+            "--mem-growth",
+            growth,
+        ];
         let id = grid.submit_shell(&options, &script);
         text(&grid.wait_for_end(id, 3 * SHORT_TIMEOUT), "state").to_owned()
     };

@@ -36,7 +36,8 @@ fn succeeds(grid: &Test, id: u64) -> String {
 /// and its directory below the worker's `state`.
 #[track_caller]
 fn start_waiting(grid: &Test, options: &[&str], first: &str, state: &Path) -> (u64, PathBuf) {
-    let script = format!("set -e; {first}; echo mine > secret; id -u; until [ -e go ]; do sleep 0.05; done");
+    let script =
+        format!("set -e; {first}; echo mine > secret; id -u; until [ -e go ]; do sleep 0.05; done");
     let id = grid.submit_shell(&[&["--cpus", "0.5"], options].concat(), &script);
     until("it waits", SHORT_TIMEOUT, || logs(grid, id).ends_with('\n'));
     (id, state.join(format!("tasks/{id}.0.1")))
@@ -45,14 +46,26 @@ fn start_waiting(grid: &Test, options: &[&str], first: &str, state: &Path) -> (u
 /// The process of such a task, as the machine numbers it.
 fn pid_in(directory: &Path) -> String {
     let leads_group = |pid: &&str| {
-        fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.split(' ').nth(4) == Some(*pid))
+        fs::read_to_string(format!("/proc/{pid}/stat"))
+            .is_ok_and(|stat| stat.split(' ').nth(4) == Some(*pid))
     };
-    processes_of(directory).iter().filter_map(|line| line.split(' ').next()).find(leads_group).unwrap().to_owned()
+    processes_of(directory)
+        .iter()
+        .filter_map(|line| line.split(' ').next())
+        .find(leads_group)
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
 fn a_task_reaches_neither_its_worker_nor_another_task() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        cpus: 2,
+        ..Options::default()
+    }) else {
+        return;
+    };
     let (other, directory) = start_waiting(&grid, &[], ":", &grid.state().join("worker-1"));
     let told = logs(&grid, other);
     let (other_user, pid) = (told.trim(), pid_in(&directory));
@@ -60,7 +73,9 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
     let (agent, keeper) = (process("worker-1"), process("worker-1-keeper"));
     let (state, other_task) = (grid.state().display(), directory.display());
     let connect = |socket: &str| {
-        format!("python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect(\"{state}/worker-1/{socket}\")'")
+        format!(
+            "python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect(\"{state}/worker-1/{socket}\")'"
+        )
     };
     let tries = [
         format!("cat {state}/ca/worker-1.key"),
@@ -92,7 +107,9 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
         assert!(output.status.success(), "{one}: {output:?}");
     }
     assert!(grid.state().join("worker-1/keeper.sock").exists());
-    let mut script = "id -u; touch own \"$HOME/own\" \"$TMPDIR/own\" || echo has nothing of its own\n".to_owned();
+    let mut script =
+        "id -u; touch own \"$HOME/own\" \"$TMPDIR/own\" || echo has nothing of its own\n"
+            .to_owned();
     for (number, one) in tries.iter().enumerate() {
         script += &format!("if {one} >/dev/null 2>&1; then echo could do number {number}; fi\n");
     }
@@ -101,28 +118,50 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
     let (user, rest) = log.split_once('\n').unwrap();
     assert_eq!(rest, "end\n", "{tries:#?}");
     let users = [user, other_user].map(|user| user.parse::<u32>().unwrap());
-    assert!(users[0] != users[1] && users.iter().all(|user| *user >= FIRST_USER), "{users:?}");
+    assert!(
+        users[0] != users[1] && users.iter().all(|user| *user >= FIRST_USER),
+        "{users:?}"
+    );
     fs::write(directory.join("work/go"), "").unwrap();
     succeeds(&grid, other);
 }
 
 #[test]
 fn staging_and_calls_of_its_own_work_as_elsewhere() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        cpus: 2,
+        ..Options::default()
+    }) else {
+        return;
+    };
     grid.put("in/words.txt", "one two\n");
     let out = "res/*=s3://dev/out/{job}/";
     let options = ["--in", "s3://dev/in/words.txt", "--out", out];
     // Inputs are private copies or read-only, so the next task gets the content on S3.
-    let script = "mkdir res; cp words.txt res/copy; (echo three >> words.txt) 2>/dev/null; echo done";
+    let script =
+        "mkdir res; cp words.txt res/copy; (echo three >> words.txt) 2>/dev/null; echo done";
     for _ in 0..2 {
         let id = grid.submit_shell(&options, script);
         succeeds(&grid, id);
-        assert_eq!(grid.get(&format!("out/{id}/copy")).as_deref(), Some("one two\n"));
+        assert_eq!(
+            grid.get(&format!("out/{id}/copy")).as_deref(),
+            Some("one two\n")
+        );
     }
     // The build folder may be closed to others, and the test's own folder is hidden by the private `/tmp`.
-    grid.put("in/millgrid", fs::read(grid.bare_command().get_program()).unwrap());
+    grid.put(
+        "in/millgrid",
+        fs::read(grid.bare_command().get_program()).unwrap(),
+    );
     let call = "install millgrid client; ./client run --cpus 0.5 -- echo inner";
-    assert!(succeeds(&grid, grid.submit_shell(&["--in", "s3://dev/in/millgrid"], call)).contains("inner\n"));
+    assert!(
+        succeeds(
+            &grid,
+            grid.submit_shell(&["--in", "s3://dev/in/millgrid"], call)
+        )
+        .contains("inner\n")
+    );
 }
 
 #[test]
@@ -131,7 +170,9 @@ fn where_tasks_can_have_no_users_or_no_way_to_their_files_it_is_refused() {
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o700)).unwrap();
     let state = home.path().join("state").display().to_string();
     let mut command = bare_millgrid(home.path());
-    let output = Running::start(command.args(["dev", "--sandbox", "--detach", "--state", &state])).output().exits(2);
+    let output = Running::start(command.args(["dev", "--sandbox", "--detach", "--state", &state]))
+        .output()
+        .exits(2);
     let expected = match rustix::process::geteuid().is_root() {
         true => format!("`{}` is closed", home.path().display()),
         false => "needs root".to_owned(),

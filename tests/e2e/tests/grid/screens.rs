@@ -25,7 +25,9 @@ struct Terminal<'g> {
 impl Terminal<'_> {
     fn tmux(&self, arguments: &str) -> String {
         self.grid
-            .shell(&format!("unset NO_COLOR; LC_ALL=C.UTF-8 TZ=UTC tmux -f /dev/null -S socket {arguments}"))
+            .shell(&format!(
+                "unset NO_COLOR; LC_ALL=C.UTF-8 TZ=UTC tmux -f /dev/null -S socket {arguments}"
+            ))
             .ok()
             .stdout
     }
@@ -35,7 +37,10 @@ impl Terminal<'_> {
         self.tmux(&format!("send-keys {keys}"));
         let mut last = String::new();
         until(&format!("the screen after {keys}"), SHORT_TIMEOUT, || {
-            let before = std::mem::replace(&mut last, self.tmux("capture-pane -p").trim_end().to_owned());
+            let before = std::mem::replace(
+                &mut last,
+                self.tmux("capture-pane -p").trim_end().to_owned(),
+            );
             before == last && ready(&last)
         });
         last
@@ -48,7 +53,9 @@ impl Terminal<'_> {
     /// Runs a command on an empty screen.
     fn run(&mut self, command: &str) {
         self.press("C-l", |screen| screen == "$");
-        self.keep(&format!("'{command}' Enter"), |screen| screen.ends_with("\n$"));
+        self.keep(&format!("'{command}' Enter"), |screen| {
+            screen.ends_with("\n$")
+        });
     }
 }
 
@@ -67,42 +74,71 @@ fn steady(screens: &str) -> Vec<String> {
             && (is_date || word.ends_with(['s', 'K', 'M', 'G', 'T', '%']))
     };
     let words = |line: &str| {
-        line.split_whitespace().map(|word| if varies(word) { "*" } else { word }).collect::<Vec<_>>().join(" ")
+        line.split_whitespace()
+            .map(|word| if varies(word) { "*" } else { word })
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     // The use of cpus is shown only if a task took a second.
-    screens.lines().filter(|line| !line.starts_with("  cpus ")).map(words).collect()
+    screens
+        .lines()
+        .filter(|line| !line.starts_with("  cpus "))
+        .map(words)
+        .collect()
 }
 
 fn check(columns: usize) {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     if grid.shell("command -v tmux").code != 0 {
         return skip("tmux", "install it with `apt-get install tmux`");
     }
     fs::write(grid.file("align.sh"), SCRIPT).unwrap();
-    let ann = grid.dev("env", &["--user", "ann", "--role", "admin"]).ok().stdout;
+    let ann = grid
+        .dev("env", &["--user", "ann", "--role", "admin"])
+        .ok()
+        .stdout;
     fs::write(grid.file("profile"), ann + "PS1='$ '; unset HISTFILE\n").unwrap();
     grid.shell(". ./profile; millgrid submit --name align --array 0-7%1 --mem 1G align.sh && millgrid submit --name merge --after 1 -- true").ok();
     grid.millgrid(["wait", "--any-outcome", "1", "2"]).ok();
 
-    let mut terminal = Terminal { grid: &grid, screens: String::new() };
-    terminal.tmux(&format!("new-session -d -x {columns} -y 28 bash --rcfile profile"));
+    let mut terminal = Terminal {
+        grid: &grid,
+        screens: String::new(),
+    };
+    terminal.tmux(&format!(
+        "new-session -d -x {columns} -y 28 bash --rcfile profile"
+    ));
     terminal.press("Enter", |screen| screen.ends_with('$'));
     terminal.run("millgrid show 1");
-    terminal.keep("'millgrid top' Enter", |screen| screen.contains("skipped") && screen.contains("q quit"));
+    terminal.keep("'millgrid top' Enter", |screen| {
+        screen.contains("skipped") && screen.contains("q quit")
+    });
     terminal.keep("Down Enter", |screen| screen.contains("Tasks (8)"));
-    terminal.keep("Down Down Down Down Down Down Enter", |screen| screen.contains("the task has ended"));
+    terminal.keep("Down Down Down Down Down Down Enter", |screen| {
+        screen.contains("the task has ended")
+    });
     terminal.keep("3", |screen| screen.contains("Workers (1)"));
     terminal.press("q", |screen| screen.ends_with("\n$"));
     terminal.run("millgrid retry 1 --failed --mem 2G");
-    grid.shell("millgrid wait 1 && millgrid retry 2 --skipped && millgrid wait 2").ok();
+    grid.shell("millgrid wait 1 && millgrid retry 2 --skipped && millgrid wait 2")
+        .ok();
     terminal.run("millgrid ls --all; millgrid show 1");
 
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("screens/{columns}.txt"));
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         fs::write(&file, &terminal.screens).unwrap();
     }
-    let (found, recorded) = (steady(&terminal.screens), steady(&fs::read_to_string(file).unwrap()));
-    let difference = found.iter().zip(&recorded).find(|(found, recorded)| found != recorded);
+    let (found, recorded) = (
+        steady(&terminal.screens),
+        steady(&fs::read_to_string(file).unwrap()),
+    );
+    let difference = found
+        .iter()
+        .zip(&recorded)
+        .find(|(found, recorded)| found != recorded);
     assert!(found == recorded, "{difference:?}\n{}", terminal.screens);
 }
 

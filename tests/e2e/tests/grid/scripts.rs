@@ -16,12 +16,36 @@ fn run(grid: &Test, name: &str, content: &str, options: &[&str]) -> e2e::Finishe
 #[test]
 fn what_is_written_arrives_as_it_was_written() {
     let grid = Grid::shared();
-    for text in [r#"{"a":{"b":1}}"#, "${X:-${HOME}}", "{{ x }} }} {{", "{}", "awk '{print $1}'"] {
-        assert_eq!(grid.millgrid(["run", "--", "printf", "%s", text]).ok().stdout, text);
-        let script = ["run", "--env", &format!("TEXT={text}"), "--", "sh", "-c", "printf %s \"$TEXT\""];
+    for text in [
+        r#"{"a":{"b":1}}"#,
+        "${X:-${HOME}}",
+        "{{ x }} }} {{",
+        "{}",
+        "awk '{print $1}'",
+    ] {
+        assert_eq!(
+            grid.millgrid(["run", "--", "printf", "%s", text])
+                .ok()
+                .stdout,
+            text
+        );
+        let script = [
+            "run",
+            "--env",
+            &format!("TEXT={text}"),
+            "--",
+            "sh",
+            "-c",
+            "printf %s \"$TEXT\"",
+        ];
         assert_eq!(grid.millgrid(script).ok().stdout, text);
     }
-    assert_eq!(grid.millgrid(["run", "--", "echo", "{{index}} {index}"]).ok().stdout, "{index} 0\n");
+    assert_eq!(
+        grid.millgrid(["run", "--", "echo", "{{index}} {index}"])
+            .ok()
+            .stdout,
+        "{index} 0\n"
+    );
 }
 
 #[test]
@@ -36,7 +60,11 @@ fn a_script_of_windows_runs_and_its_submitter_is_told() {
 fn an_interpreter_that_is_missing_is_named() {
     let grid = Grid::shared();
     let output = run(&grid, "odd.py", "#!/no/such/python3\nprint(1)\n", &[]).exits(127);
-    assert!(output.stderr.contains("`/no/such/python3` was not found"), "{}", output.stderr);
+    assert!(
+        output.stderr.contains("`/no/such/python3` was not found"),
+        "{}",
+        output.stderr
+    );
 }
 
 #[test]
@@ -45,11 +73,20 @@ fn a_script_of_slurm_is_the_array_that_it_was() {
     let script = "#!/bin/sh\n#SBATCH --array=1-5:2%2 --mem=100 -c 1\n#SBATCH -t 5 -J fit -p long\n\
                   echo \"$SLURM_ARRAY_TASK_ID $MILLGRID_MEMORY_MIB\"\n#SBATCH --mem=9999999G\n";
     fs::write(grid.file("fit.sh"), script).unwrap();
-    let output = grid.millgrid(["submit", grid.file("fit.sh").to_str().unwrap()]).ok();
-    assert!(output.stderr.contains("--partition=long` is ignored"), "{}", output.stderr);
+    let output = grid
+        .millgrid(["submit", grid.file("fit.sh").to_str().unwrap()])
+        .ok();
+    assert!(
+        output.stderr.contains("--partition=long` is ignored"),
+        "{}",
+        output.stderr
+    );
     let id = output.id();
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
-    assert_eq!((job["name"].as_str(), job["task_count"].as_u64()), (Some("fit"), Some(3)));
+    assert_eq!(
+        (job["name"].as_str(), job["task_count"].as_u64()),
+        (Some("fit"), Some(3))
+    );
     let logs = grid.logs(id);
     for index in [1, 3, 5] {
         assert!(logs.contains(&format!("{index} 100\n")), "{logs}");
@@ -60,25 +97,55 @@ fn a_script_of_slurm_is_the_array_that_it_was() {
 fn submit_says_that_no_task_reads_its_stdin() {
     let grid = Grid::shared();
     let told = |output: &e2e::Finished| output.stderr.contains("stdin");
-    assert!(told(&grid.millgrid_with_stdin("hello\n", ["submit", "--", "cat"]).ok()));
-    assert!(!told(&grid.millgrid_with_stdin("echo\n", ["submit", "-"]).ok()));
-    assert!(!told(&grid.millgrid_with_stdin("", ["submit", "--", "true"]).ok()));
+    assert!(told(
+        &grid
+            .millgrid_with_stdin("hello\n", ["submit", "--", "cat"])
+            .ok()
+    ));
+    assert!(!told(
+        &grid.millgrid_with_stdin("echo\n", ["submit", "-"]).ok()
+    ));
+    assert!(!told(
+        &grid.millgrid_with_stdin("", ["submit", "--", "true"]).ok()
+    ));
 
     // A pipe that says nothing and never ends, as many services have it.
     let mut command = grid.command(["submit", "--", "true"]);
     let (reader, mut writer) = std::io::pipe().unwrap();
-    let output = Running::start(command.stdin(reader.try_clone().unwrap())).output().ok();
+    let output = Running::start(command.stdin(reader.try_clone().unwrap()))
+        .output()
+        .ok();
     assert!(!told(&output), "{}", output.stderr);
     writer.write_all(b"hello\n").unwrap();
-    let output = Running::start(grid.command(["submit", "--", "true"]).stdin(reader)).output().ok();
+    let output = Running::start(grid.command(["submit", "--", "true"]).stdin(reader))
+        .output()
+        .ok();
     assert!(told(&output));
 
     // In a shell loop, the rest of the input belongs to the loop.
     let mut shell = std::process::Command::new("sh");
     let submit = grid.command(["submit", "--", "true"]);
-    shell.arg("-c").arg("printf '1\\n2\\n3\\n' | while read -r line; do \"$0\" submit -- echo \"$line\"; done");
+    shell.arg("-c").arg(
+        "printf '1\\n2\\n3\\n' | while read -r line; do \"$0\" submit -- echo \"$line\"; done",
+    );
     shell.arg(submit.get_program()).current_dir(grid.work());
-    shell.envs(submit.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    let output = Running::start(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())).output().ok();
-    assert!(output.stdout.lines().count() == 3 && !told(&output), "{} {}", output.stdout, output.stderr);
+    shell.envs(
+        submit
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    let output = Running::start(
+        shell
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped()),
+    )
+    .output()
+    .ok();
+    assert!(
+        output.stdout.lines().count() == 3 && !told(&output),
+        "{} {}",
+        output.stdout,
+        output.stderr
+    );
 }

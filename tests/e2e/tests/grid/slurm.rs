@@ -8,10 +8,17 @@ pub const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create m
 
 /// Checks that a new grid gives the answers of a transcript.
 pub fn replay(transcript: &str) -> Test {
-    let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 4,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/slurm");
-    grid.shell(&format!("bash '{folder}/replay.sh' '{folder}/{transcript}' | diff -u '{folder}/{transcript}' -")).ok();
+    grid.shell(&format!(
+        "bash '{folder}/replay.sh' '{folder}/{transcript}' | diff -u '{folder}/{transcript}' -"
+    ))
+    .ok();
     grid
 }
 
@@ -22,7 +29,10 @@ fn the_calls_of_nextflow_and_others_get_the_answers_of_the_real_slurm() {
 
 #[test]
 fn a_script_asks_for_the_same_by_submit_as_by_sbatch() {
-    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 0,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     grid.shell("millgrid license set solver --total 2 && millgrid pool create big --max 1 --cpus 8 --mem 8G --gpus 2 --scratch 9G --label zone=a").ok();
     let script = "#!/bin/sh\n#SBATCH -H -J fit -p main -a 1-5:2%2 -N 1-2 -n 2 -c 3 --mem-per-cpu=100 --gpus-per-task=1\n\
@@ -37,35 +47,72 @@ fn a_script_asks_for_the_same_by_submit_as_by_sbatch() {
 
 #[test]
 fn an_element_has_a_number_that_every_command_takes() {
-    let grid = Grid::start(Options { workers: 1, cpus: 2, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 2,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     let script = "#!/bin/sh\n#SBATCH -a 6-7\necho $((SLURM_JOB_ID + 0)) > ~/id-$SLURM_ARRAY_TASK_ID\nexec sleep 600\n";
-    fs::write(grid.file("job.sh"), script.replace('~', grid.file("").to_str().unwrap())).unwrap();
+    fs::write(
+        grid.file("job.sh"),
+        script.replace('~', grid.file("").to_str().unwrap()),
+    )
+    .unwrap();
     let output = grid.shell(
         r#"set -e; sbatch -Q job.sh; until [ -s id-6 ] && [ -s id-7 ]; do sleep 0.05; done; id=$(cat id-7)
         [ "$id" != "$(cat id-6)" ]; [ "$(squeue -h -j 1_7 -o %A)" = "$id" ]; [ -e slurm-1_7.out ]
         squeue -h -j "$id" -o %i; scontrol show job "$id" | grep -o "JobId=$id ArrayJobId=1" | wc -l
         scancel "$id"; millgrid wait 1.7 || true; sacct -X -n -P -j "$id" -o JobID,State; scancel 1"#,
     );
-    assert_eq!(output.ok().stdout.replace(" by 0", ""), "1_7\n1\n1_7|CANCELLED\n");
+    assert_eq!(
+        output.ok().stdout.replace(" by 0", ""),
+        "1_7\n1\n1_7|CANCELLED\n"
+    );
 }
 
 #[test]
 fn partitions_features_and_nodes_choose_the_worker() {
-    let grid = Grid::start(Options { workers: 2, cpus: 2, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 2,
+        cpus: 2,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
-    grid.shell("millgrid queue create closed && millgrid queue pause closed").ok();
-    let run = |options: &str| grid.shell(&format!("srun {options} sh -c 'echo $SLURM_JOB_PARTITION $MILLGRID_CPUS'"));
-    assert_eq!(run("-p nosuch,closed,main -C 'fpga|architecture' -x worker-1").ok().stdout, "main 1\n");
+    grid.shell("millgrid queue create closed && millgrid queue pause closed")
+        .ok();
+    let run = |options: &str| {
+        grid.shell(&format!(
+            "srun {options} sh -c 'echo $SLURM_JOB_PARTITION $MILLGRID_CPUS'"
+        ))
+    };
+    assert_eq!(
+        run("-p nosuch,closed,main -C 'fpga|architecture' -x worker-1")
+            .ok()
+            .stdout,
+        "main 1\n"
+    );
     assert_eq!(run("-w worker-1 --exclusive").ok().stdout, "default 2\n");
-    assert_eq!([1, 2].map(|job| grid.task(job)["worker"].clone()), ["worker-2", "worker-1"]);
-    let refused = grid.shell("sbatch --test-only -p nosuch --wrap true; [ $? = 1 ]").ok();
-    refused.complains(&["invalid partition specified: nosuch", "millgrid queue create nosuch"]);
+    assert_eq!(
+        [1, 2].map(|job| grid.task(job)["worker"].clone()),
+        ["worker-2", "worker-1"]
+    );
+    let refused = grid
+        .shell("sbatch --test-only -p nosuch --wrap true; [ $? = 1 ]")
+        .ok();
+    refused.complains(&[
+        "invalid partition specified: nosuch",
+        "millgrid queue create nosuch",
+    ]);
 }
 
 #[test]
 fn srun_starts_a_step_on_every_node_of_a_job() {
-    let grid = Grid::start(Options { workers: 2, cpus: 2, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 2,
+        cpus: 2,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     let script = r#"#!/bin/sh
 #SBATCH -N 2 --ntasks-per-node 2 -o out
@@ -78,13 +125,19 @@ srun -n 2 -o step sh -c 'echo $SLURM_PROCID; exit $((SLURM_PROCID * 3))'
     let output =
         grid.shell("sbatch -Q -W job.sh; echo $?; cat out; sacct -X -n -P -o JobID,NNodes,AllocCPUS,State,ExitCode");
     let ranks = "0: 0 0 0 kept read\n1: 0 0 1 kept read\n2: 1 1 0 kept read\n3: 1 1 1 kept read\n";
-    assert_eq!(output.ok().stdout, format!("3\n2 4 2(x2) 2\n{ranks}1|2|4|FAILED|3:0\n"));
+    assert_eq!(
+        output.ok().stdout,
+        format!("3\n2 4 2(x2) 2\n{ranks}1|2|4|FAILED|3:0\n")
+    );
     assert!(grid.shell("sort step").ok().stdout.starts_with("0\n1\n"));
 }
 
 #[test]
 fn a_job_begins_later_and_is_requeued_from_outside() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     let output = grid.shell(
         r#"set -e; sbatch -Q --begin=now+1day --wrap true; squeue -h -o '%i %t %r'; scontrol requeue 1 || echo pending
@@ -97,7 +150,11 @@ fn a_job_begins_later_and_is_requeued_from_outside() {
 
 #[test]
 fn a_job_that_has_requeued_itself_runs_again_after_its_time_limit_and_kill_needs_no_grace() {
-    let grid = Grid::start(Options { workers: 1, cpus: 2, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 2,
+        ..Options::default()
+    });
     grid.shell(SETUP).ok();
     // The second script ignores SIGTERM, as Lightning does.
     let output = grid.shell(

@@ -8,7 +8,10 @@ use crate::SHORT_TIMEOUT;
 
 /// A grid of one worker that keeps log proofs: it begins with older rules for a moment.
 fn grid() -> Test {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     until("the newest rules hold", SHORT_TIMEOUT, || {
         grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(3)
     });
@@ -24,7 +27,8 @@ fn a_log_that_was_changed_on_s3_is_refused() {
     let large = grid.submit(&["--", "seq", "1000000", "1300000"]);
     grid.wait_for_end(large, SHORT_TIMEOUT);
     until("both are stored", SHORT_TIMEOUT, || {
-        !grid.stored("logs", "what the task wrote").is_empty() && !grid.stored("logs", "1299999").is_empty()
+        !grid.stored("logs", "what the task wrote").is_empty()
+            && !grid.stored("logs", "1299999").is_empty()
     });
     grid.dev("kill", &["worker-1"]).ok();
     let logs = |id: u64, options: &[&str]| {
@@ -36,14 +40,21 @@ fn a_log_that_was_changed_on_s3_is_refused() {
 
     for path in grid.stored("logs", "what the task wrote") {
         let forged = fs::read(&path).unwrap();
-        let at = forged.windows(4).position(|window| window == b"what").unwrap();
+        let at = forged
+            .windows(4)
+            .position(|window| window == b"what")
+            .unwrap();
         fs::write(&path, [&forged[..at], b"WHAT", &forged[at + 4..]].concat()).unwrap();
     }
-    let refused = logs(small, &[]).exits(1).complains(&["is not what the task wrote"]);
+    let refused = logs(small, &[])
+        .exits(1)
+        .complains(&["is not what the task wrote"]);
     assert_eq!(refused.stdout, "");
 
     for path in grid.stored("logs", "1200000") {
-        let forged = String::from_utf8(fs::read(&path).unwrap()).unwrap().replace("1200000", "1200001");
+        let forged = String::from_utf8(fs::read(&path).unwrap())
+            .unwrap()
+            .replace("1200000", "1200001");
         fs::write(&path, forged).unwrap();
     }
     logs(large, &[]).exits(1);
@@ -61,15 +72,33 @@ fn the_grids_own_objects_are_no_input_and_no_output() {
         ["--in", "s3://dev/x/../.millgrid/logs/{index}/"],
         ["--out", "*=s3://dev/.millgrid/logs/1/"],
     ] {
-        let refused = grid.millgrid([&["submit"], &options[..], &["--", "true"]].concat()).exits(2);
-        assert!(refused.stderr.contains("the grid's own objects"), "{options:?}: {}", refused.stderr);
+        let refused = grid
+            .millgrid([&["submit"], &options[..], &["--", "true"]].concat())
+            .exits(2);
+        assert!(
+            refused.stderr.contains("the grid's own objects"),
+            "{options:?}: {}",
+            refused.stderr
+        );
     }
     // Only the worker can check a path that comes from a placeholder.
     fs::write(grid.file("folders.txt"), ".millgrid/logs/1/1\n").unwrap();
     let list = grid.file("folders.txt").display().to_string();
-    let id = grid.submit(&["--each-line", &list, "--in", "s3://dev/{line}:log", "--", "cat", "log"]);
+    let id = grid.submit(&[
+        "--each-line",
+        &list,
+        "--in",
+        "s3://dev/{line}:log",
+        "--",
+        "cat",
+        "log",
+    ]);
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
-    assert_eq!((&job["state"], &job["cause"]), (&"failed".into(), &"stage_in".into()), "{job}");
+    assert_eq!(
+        (&job["state"], &job["cause"]),
+        (&"failed".into(), &"stage_in".into()),
+        "{job}"
+    );
 }
 
 #[test]
@@ -78,7 +107,9 @@ fn trouble_with_s3_is_told() {
     grid.put("in/x", "x");
     let ended = grid.submit(&["--", "echo", "a log"]);
     grid.wait_for_end(ended, SHORT_TIMEOUT);
-    until("it is stored", SHORT_TIMEOUT, || !grid.stored("logs", "a log").is_empty());
+    until("it is stored", SHORT_TIMEOUT, || {
+        !grid.stored("logs", "a log").is_empty()
+    });
     grid.dev("pause", &["s3"]).ok();
     let waits = grid.submit(&["--in", "s3://dev/in/x", "--", "cat", "x"]);
     until("`explain` says what it waits for", SHORT_TIMEOUT, || {
@@ -86,18 +117,37 @@ fn trouble_with_s3_is_told() {
         said.contains("fetches its inputs for")
     });
     grid.dev("kill", &["worker-1"]).ok();
-    let output = grid.millgrid(["logs", &ended.to_string(), "--timeout", "15s"]).exits(5);
-    assert!(output.stderr.contains("the log can't be read yet; still trying"), "{}", output.stderr);
+    let output = grid
+        .millgrid(["logs", &ended.to_string(), "--timeout", "15s"])
+        .exits(5);
+    assert!(
+        output
+            .stderr
+            .contains("the log can't be read yet; still trying"),
+        "{}",
+        output.stderr
+    );
     grid.dev("resume", &["s3"]).ok();
-    assert_eq!(grid.millgrid(["logs", &ended.to_string(), "--timeout", "20s"]).ok().stdout, "a log\n");
+    assert_eq!(
+        grid.millgrid(["logs", &ended.to_string(), "--timeout", "20s"])
+            .ok()
+            .stdout,
+        "a log\n"
+    );
 }
 
 #[test]
 fn a_task_that_replaces_its_log_shows_nothing_and_stops_nothing() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     let secret = grid.state().join("s3-credentials");
     let key = fs::read_to_string(&secret).unwrap().trim().to_owned();
-    for trap in [format!("ln -s {} ../stdout", secret.display()), "mkfifo ../stdout".to_owned()] {
+    for trap in [
+        format!("ln -s {} ../stdout", secret.display()),
+        "mkfifo ../stdout".to_owned(),
+    ] {
         let id = grid.submit_shell(&[], &format!("rm ../stdout && {trap}"));
         let job = grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!(job["state"], "succeeded", "{trap}: {job}");

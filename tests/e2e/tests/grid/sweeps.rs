@@ -15,19 +15,42 @@ fn each_row_of_a_table_is_a_task() {
     fs::write(grid.file("table.csv"), table).unwrap();
     let script = "echo \"$1|$MILLGRID_ENTRY|$(cat copy)\"";
     let options = ["--each-csv", "table.csv", "--in", "{file}:copy"];
-    let id = grid.submit(&[&options[..], &["--", "sh", "-c", script, "-", "{index} {row.index} {name}"]].concat());
-    let row = |name: &str, index| format!(r#"{{"name":"{name}","index":"{index}","file":"s3://dev/in/a.txt"}}|of a"#);
+    let id = grid.submit(
+        &[
+            &options[..],
+            &["--", "sh", "-c", script, "-", "{index} {row.index} {name}"],
+        ]
+        .concat(),
+    );
+    let row = |name: &str, index| {
+        format!(r#"{{"name":"{name}","index":"{index}","file":"s3://dev/in/a.txt"}}|of a"#)
+    };
     assert_eq!(
         printed(&grid, id),
-        [format!("0 7 x, \"y\"|{}\n", row(r#"x, \"y\""#, 7)), format!("1 8 ü|{}\n", row("ü", 8))]
+        [
+            format!("0 7 x, \"y\"|{}\n", row(r#"x, \"y\""#, 7)),
+            format!("1 8 ü|{}\n", row("ü", 8))
+        ]
     );
 }
 
 #[test]
 fn a_sweep_crosses_its_values() {
     let grid = Grid::shared();
-    let options = ["--sweep", "lr=0.1,0.01", "--sweep", "seed=1..2", "--", "printf", "%s", "{lr}/{seed}"];
-    assert_eq!(printed(&grid, grid.submit(&options)), ["0.1/1", "0.1/2", "0.01/1", "0.01/2"]);
+    let options = [
+        "--sweep",
+        "lr=0.1,0.01",
+        "--sweep",
+        "seed=1..2",
+        "--",
+        "printf",
+        "%s",
+        "{lr}/{seed}",
+    ];
+    assert_eq!(
+        printed(&grid, grid.submit(&options)),
+        ["0.1/1", "0.1/2", "0.01/1", "0.01/2"]
+    );
 }
 
 #[test]
@@ -50,19 +73,42 @@ fn a_job_file_is_a_flow_and_what_is_exported_does_the_same() {
     fs::write(grid.file("flow.toml"), file).unwrap();
     fs::write(grid.file("part.txt"), "part\n").unwrap();
     fs::write(grid.file("rows.jsonl"), "{\"a\": 1.5}\n{\"a\": \"b c\"}\n").unwrap();
-    let arguments = ["submit", "-f", "flow.toml", "--set", "x=2", "--request-id", "flow-of-a-file"];
+    let arguments = [
+        "submit",
+        "-f",
+        "flow.toml",
+        "--set",
+        "x=2",
+        "--request-id",
+        "flow-of-a-file",
+    ];
     let output = grid.millgrid(arguments).ok().stdout;
-    assert_eq!(grid.millgrid(arguments).ok().stdout, output, "a repeat is the same submit");
+    assert_eq!(
+        grid.millgrid(arguments).ok().stdout,
+        output,
+        "a repeat is the same submit"
+    );
     let ids: Vec<u64> = output.lines().map(|line| line.parse().unwrap()).collect();
-    let [end, first] = ids[..] else { panic!("{output}") };
+    let [end, first] = ids[..] else {
+        panic!("{output}")
+    };
     assert_eq!(
         (printed(&grid, first), printed(&grid, end)),
-        (vec!["1.5".to_owned(), "b c".to_owned()], vec!["part\n2\n".to_owned()])
+        (
+            vec!["1.5".to_owned(), "b c".to_owned()],
+            vec!["part\n2\n".to_owned()]
+        )
     );
     assert_eq!(text(&grid.job(end), "name"), "flow-2/end");
     for (id, expected) in [(first, vec!["1.5", "b c"]), (end, vec!["part\n2\n"])] {
-        let exported = grid.millgrid(["job", "export", &id.to_string()]).ok().stdout;
-        let again = grid.millgrid_with_stdin(&exported, ["submit", "-f", "-"]).ok().id();
+        let exported = grid
+            .millgrid(["job", "export", &id.to_string()])
+            .ok()
+            .stdout;
+        let again = grid
+            .millgrid_with_stdin(&exported, ["submit", "-f", "-"])
+            .ok()
+            .id();
         assert_eq!(printed(&grid, again), expected, "{exported}");
     }
 }
@@ -70,15 +116,38 @@ fn a_job_file_is_a_flow_and_what_is_exported_does_the_same() {
 #[test]
 fn failures_show_their_rows_and_the_value_that_they_share() {
     let grid = Grid::shared();
-    let sweep = ["--sweep", "lr=[0.10, 1e-4]", "--sweep", "seed=02..03", "--", "test", "{seed}", "!=", "03"];
+    let sweep = [
+        "--sweep",
+        "lr=[0.10, 1e-4]",
+        "--sweep",
+        "seed=02..03",
+        "--",
+        "test",
+        "{seed}",
+        "!=",
+        "03",
+    ];
     let id = grid.submit(&sweep);
     grid.wait_for_end(id, crate::SHORT_TIMEOUT);
-    let (job, finding) = (id.to_string(), "all 2 failed tasks have seed=03; no task with it succeeded");
-    for command in [&["show", &job][..], &["explain", &job], &["job", "report", &job, "--html", "-"]] {
+    let (job, finding) = (
+        id.to_string(),
+        "all 2 failed tasks have seed=03; no task with it succeeded",
+    );
+    for command in [
+        &["show", &job][..],
+        &["explain", &job],
+        &["job", "report", &job, "--html", "-"],
+    ] {
         let shown = grid.millgrid(command).ok().stdout;
-        assert!(shown.contains(&format!("{id}.1 has lr=0.10 seed=03")) && shown.contains(finding), "{shown}");
+        assert!(
+            shown.contains(&format!("{id}.1 has lr=0.10 seed=03")) && shown.contains(finding),
+            "{shown}"
+        );
     }
-    let task = grid.millgrid(["show", &format!("{id}.3"), "-o", "json"]).ok().stdout;
+    let task = grid
+        .millgrid(["show", &format!("{id}.3"), "-o", "json"])
+        .ok()
+        .stdout;
     assert!(task.contains(r#""row":{"lr":1e-4,"seed":"03"}"#), "{task}");
 }
 
@@ -96,7 +165,14 @@ fn a_job_file_keeps_its_digits_and_describes_its_table() {
     "#;
     fs::write(grid.file("digits.toml"), file).unwrap();
     fs::write(grid.file("doses.txt"), "May\rid;dose\rA; 0,5\r;\r").unwrap();
-    let submitted = grid.millgrid(["submit", "-f", "digits.toml"]).ok().complains(&["write `{row.id}`"]).stdout;
-    let printed: Vec<_> = submitted.lines().map(|id| printed(&grid, id.parse().unwrap())).collect();
+    let submitted = grid
+        .millgrid(["submit", "-f", "digits.toml"])
+        .ok()
+        .complains(&["write `{row.id}`"])
+        .stdout;
+    let printed: Vec<_> = submitted
+        .lines()
+        .map(|id| printed(&grid, id.parse().unwrap()))
+        .collect();
     assert_eq!(printed, [vec!["3.9", "3.10"], vec!["x 0,5"]]);
 }

@@ -27,20 +27,29 @@ cluster audit";
 
 #[track_caller]
 fn assert_inert(what: &str, output: &str) {
-    let is_control =
-        |letter: char| (letter.is_control() && letter != '\n') || ['\u{202e}', '\u{2028}'].contains(&letter);
+    let is_control = |letter: char| {
+        (letter.is_control() && letter != '\n') || ['\u{202e}', '\u{2028}'].contains(&letter)
+    };
     assert!(!output.contains(is_control), "{what}: {output:?}");
 }
 
 #[track_caller]
 fn assert_no_forged_line(what: &str, output: &str) {
     assert_inert(what, output);
-    assert!(!output.lines().any(|line| line.trim_start().starts_with("FORGED")), "{what}: {output}");
+    assert!(
+        !output
+            .lines()
+            .any(|line| line.trim_start().starts_with("FORGED")),
+        "{what}: {output}"
+    );
 }
 
 #[test]
 fn hostile_text_in_any_field_is_inert_in_every_format() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     let run = |words: &[&str]| {
         let output = grid.millgrid(words).ok();
         assert_no_forged_line(&words.join(" "), &(output.stdout.clone() + &output.stderr));
@@ -50,16 +59,37 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
     let directory = format!("SLURM_SUBMIT_DIR={TEXT}");
     let program = format!("mg={}", grid.bare_command().get_program().to_str().unwrap());
     let submit = |rest: &[&str]| {
-        let hostile = ["--name", NAME, "--label", &label, "--env", &variable, "--env", &directory, "--env", &program];
+        let hostile = [
+            "--name", NAME, "--label", &label, "--env", &variable, "--env", &directory, "--env",
+            &program,
+        ];
         run(&[&["submit"], &hostile[..], rest].concat())
     };
-    submit(&["--hold", "--priority", "-3", "--request-id", TEXT, "--", "echo", TEXT]);
+    submit(&[
+        "--hold",
+        "--priority",
+        "-3",
+        "--request-id",
+        TEXT,
+        "--",
+        "echo",
+        TEXT,
+    ]);
     run(&["cancel", "1", "--reason", TEXT]);
     submit(&["--", &TEXT.replace('\r', "")]);
     submit(&["--", "sh", "-c", r#"$mg notify "$TEXT"; exec sleep 600"#]);
-    submit(&["--plan", "--in", &format!("s3://dev/{NAME}:x"), "--", "echo", TEXT]);
+    submit(&[
+        "--plan",
+        "--in",
+        &format!("s3://dev/{NAME}:x"),
+        "--",
+        "echo",
+        TEXT,
+    ]);
     grid.wait_for_end(2, SHORT_TIMEOUT);
-    until("job 3 reports", SHORT_TIMEOUT, || grid.job(3)["progress"]["message"].is_string());
+    until("job 3 reports", SHORT_TIMEOUT, || {
+        grid.job(3)["progress"]["message"].is_string()
+    });
     run(&["worker", "cordon", "worker-1", "--reason", TEXT]);
     run(&["token", "create", "--role", "viewer", "--description", NAME]);
     run(&["role", "grant", NAME, "viewer"]);
@@ -72,39 +102,81 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
         }
         let csv = grid.millgrid(words("csv")).ok().stdout;
         assert_inert(reader, &csv);
-        assert!(![",=", ",\"=", "\n=", "\n\"="].iter().any(|formula| csv.contains(formula)), "{reader}: {csv}");
+        assert!(
+            ![",=", ",\"=", "\n=", "\n\"="]
+                .iter()
+                .any(|formula| csv.contains(formula)),
+            "{reader}: {csv}"
+        );
     }
     let csv = run(&["show", "1", "-o", "csv"]);
     assert!(csv.contains("1,'=1+1|") && csv.contains(",-3,"), "{csv}");
-    assert!(grid.millgrid(["cluster", "audit", "-o", "csv"]).ok().stdout.contains("'=1+1|"));
+    assert!(
+        grid.millgrid(["cluster", "audit", "-o", "csv"])
+            .ok()
+            .stdout
+            .contains("'=1+1|")
+    );
     assert!(run(&["show", "1"]).contains("=1+1|<b>\u{fffd}FORGED"));
     let job = grid.job(1);
-    assert_eq!((job["name"].as_str(), job["spec"]["command"][1].as_str()), (Some(NAME), Some(TEXT)));
+    assert_eq!(
+        (job["name"].as_str(), job["spec"]["command"][1].as_str()),
+        (Some(NAME), Some(TEXT))
+    );
 
     run(&["top", "--once"]);
     run(&["support-bundle"]);
-    assert_eq!(run(&["completions", "zsh", "--", "millgrid", "show"]).lines().count(), 3);
-    let page = grid.millgrid(["job", "report", "1", "--html", "-"]).ok().stdout;
+    assert_eq!(
+        run(&["completions", "zsh", "--", "millgrid", "show"])
+            .lines()
+            .count(),
+        3
+    );
+    let page = grid
+        .millgrid(["job", "report", "1", "--html", "-"])
+        .ok()
+        .stdout;
     assert_inert("report", &page);
-    assert!(page.contains("&lt;b&gt;") && !page.contains("<b>"), "{page}");
+    assert!(
+        page.contains("&lt;b&gt;") && !page.contains("<b>"),
+        "{page}"
+    );
     for format in ["table", "json"] {
         let failed = grid.millgrid(["worker", "show", TEXT, "-o", format]);
-        assert!(failed.code != 0 && failed.stderr.contains("FORGED"), "{failed:?}");
+        assert!(
+            failed.code != 0 && failed.stderr.contains("FORGED"),
+            "{failed:?}"
+        );
         assert_no_forged_line("an error", &failed.stderr);
     }
-    let copy = grid.shell("millgrid job export 1 > copy.toml && millgrid submit -f copy.toml -o id").ok().id();
+    let copy = grid
+        .shell("millgrid job export 1 > copy.toml && millgrid submit -f copy.toml -o id")
+        .ok()
+        .id();
     assert_eq!(grid.job(copy)["spec"], job["spec"]);
 
     grid.shell("millgrid slurm install ~/bin").ok();
     for (command, delimiter, fields) in [
-        ("sacct -X -n -P -j 1 -o jobname,comment,workdir,state", '|', 4),
-        ("sacct -X -n -p -j 1 -o jobname,comment,workdir,state --delimiter +", '+', 5),
+        (
+            "sacct -X -n -P -j 1 -o jobname,comment,workdir,state",
+            '|',
+            4,
+        ),
+        (
+            "sacct -X -n -p -j 1 -o jobname,comment,workdir,state --delimiter +",
+            '+',
+            5,
+        ),
         ("squeue -h -j 3 -o '%j|%k|%Z|%T'", '|', 4),
         ("squeue -h -j 3 -o '%j %k %Z %T'", ' ', 4),
     ] {
         let output = grid.shell(command).ok().stdout;
         assert_inert(command, &output);
-        assert_eq!((output.lines().count(), output.split(delimiter).count()), (1, fields), "{command}: {output}");
+        assert_eq!(
+            (output.lines().count(), output.split(delimiter).count()),
+            (1, fields),
+            "{command}: {output}"
+        );
     }
     let shown = grid.shell("scontrol show job 3").ok().stdout;
     assert_no_forged_line("scontrol", &shown);

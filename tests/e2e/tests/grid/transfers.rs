@@ -40,11 +40,15 @@ impl Wire {
             while let Ok(length @ 1..) = from.read(&mut buffer) {
                 if self.holds(&buffer[..length]) {
                     self.held.fetch_add(1, Relaxed);
-                    until("the request is let go", EXPIRY, || !self.holds(&buffer[..length]));
+                    until("the request is let go", EXPIRY, || {
+                        !self.holds(&buffer[..length])
+                    });
                     let _ = from.shutdown(Shutdown::Both);
                     break;
                 }
-                if (1..self.bytes.fetch_add(length, Relaxed)).contains(&self.slow_after.load(Relaxed)) {
+                if (1..self.bytes.fetch_add(length, Relaxed))
+                    .contains(&self.slow_after.load(Relaxed))
+                {
                     thread::sleep(Duration::from_millis(100));
                 }
                 let _ = to.write_all(&buffer[..length]);
@@ -70,19 +74,34 @@ fn is_completion(request: &[u8]) -> bool {
 
 /// A grid of one worker that reaches S3 by a relay, and the wires up and down.
 fn relayed() -> (Test, [Arc<Wire>; 2]) {
-    let grid = Grid::start(Options { workers: 1, cpus: 8, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 8,
+        ..Options::default()
+    });
     let wires = relay(&grid);
     (grid, wires)
 }
 
 /// Puts a relay between `worker-1` and S3; the wires up and down.
 pub fn relay(grid: &Test) -> [Arc<Wire>; 2] {
-    let (listener, wires) = (TcpListener::bind("127.0.0.1:0").unwrap(), <[Arc<Wire>; 2]>::default());
-    grid.point_worker_at("worker-1", &format!("http://{}", listener.local_addr().unwrap()));
-    let (address, [up, down]) = (grid.variable("AWS_ENDPOINT_URL_S3").replace("http://", ""), wires.clone());
+    let (listener, wires) = (
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+        <[Arc<Wire>; 2]>::default(),
+    );
+    grid.point_worker_at(
+        "worker-1",
+        &format!("http://{}", listener.local_addr().unwrap()),
+    );
+    let (address, [up, down]) = (
+        grid.variable("AWS_ENDPOINT_URL_S3").replace("http://", ""),
+        wires.clone(),
+    );
     thread::spawn(move || {
         for worker in listener.incoming().flatten() {
-            let Ok(s3) = TcpStream::connect(&address) else { return };
+            let Ok(s3) = TcpStream::connect(&address) else {
+                return;
+            };
             Arc::clone(&up).carry(worker.try_clone().unwrap(), s3.try_clone().unwrap());
             Arc::clone(&down).carry(s3, worker);
         }
@@ -92,7 +111,9 @@ pub fn relay(grid: &Test) -> [Arc<Wire>; 2] {
 
 /// The number of multipart uploads that are neither completed nor aborted.
 pub fn open_uploads(grid: &Test) -> usize {
-    fs::read_dir(grid.state().join("s3/.millgrid-s3/uploads")).unwrap().count()
+    fs::read_dir(grid.state().join("s3/.millgrid-s3/uploads"))
+        .unwrap()
+        .count()
 }
 
 #[test]
@@ -100,16 +121,31 @@ fn an_input_of_a_thousand_tasks_shows_its_progress_and_crosses_the_wire_once() {
     let (grid, [_, down]) = relayed();
     grid.put("shared", vec![7; 256 * MIB]);
     down.slow_after.store(2 * MIB, Relaxed);
-    let id = grid.submit(&["--array", "1-1000", "--in", "s3://dev/shared", "--", "test", "-s", "shared"]);
+    let id = grid.submit(&[
+        "--array",
+        "1-1000",
+        "--in",
+        "s3://dev/shared",
+        "--",
+        "test",
+        "-s",
+        "shared",
+    ]);
     for selector in [id.to_string(), format!("{id}.1")] {
         until("`show` says how much has arrived", SHORT_TIMEOUT, || {
             let screen = grid.millgrid(["show", &selector]).ok().stdout;
             screen.contains("fetches its inputs (") && screen.contains("of 256 MiB)")
         });
     }
-    until("the task that fetches is among those shown", SHORT_TIMEOUT, || {
-        grid.job(id)["progress"]["staging"][0].as_str().is_some_and(|sentence| !sentence.contains("(0 of"))
-    });
+    until(
+        "the task that fetches is among those shown",
+        SHORT_TIMEOUT,
+        || {
+            grid.job(id)["progress"]["staging"][0]
+                .as_str()
+                .is_some_and(|sentence| !sentence.contains("(0 of"))
+        },
+    );
     down.slow_after.store(0, Relaxed);
     grid.succeeds(id, EXPIRY);
     assert_eq!(down.mib(), 256);
@@ -127,23 +163,46 @@ fn streamed_outputs_travel_while_the_task_runs_and_appear_as_it_left_them() {
         grid.file("gate").display()
     );
     // A second attempt aborts the uploads that it finds at its keys, and must spare its own.
-    let options = ["--out-stream", "res/*=s3://dev/{job}/", "--retries", "1", "--backoff", "10ms..10ms"];
+    let options = [
+        "--out-stream",
+        "res/*=s3://dev/{job}/",
+        "--retries",
+        "1",
+        "--backoff",
+        "10ms..10ms",
+    ];
     let id = grid.submit_shell(&options, &script);
-    until("all is uploaded", EXPIRY, || up.mib() >= 25 && open_uploads(&grid) == 5);
+    until("all is uploaded", EXPIRY, || {
+        up.mib() >= 25 && open_uploads(&grid) == 5
+    });
     assert!(!grid.object(&id.to_string()).exists());
     fs::write(grid.file("gate"), "").unwrap();
     grid.succeeds(id, EXPIRY);
-    let content = |name: &str| grid.get(&format!("{id}/{name}")).unwrap_or_else(|| "absent".to_owned());
+    let content = |name: &str| {
+        grid.get(&format!("{id}/{name}"))
+            .unwrap_or_else(|| "absent".to_owned())
+    };
     let small = ["same", "rewritten", "removed", "late", "shrinks"].map(content);
     assert_eq!(small, ["old\n", "new\n", "absent", "late\n", "\0\0\0"]);
     assert!(content("grows") == "\0".repeat(16 * MIB) + "more\n");
     assert_eq!(up.mib(), 25, "what hasn't changed travels once");
-    until("no upload is left", SHORT_TIMEOUT, || open_uploads(&grid) == 0);
+    until("no upload is left", SHORT_TIMEOUT, || {
+        open_uploads(&grid) == 0
+    });
 
-    let id = grid.submit_shell(&["--out", "x=s3://dev/never/", "--out-stream"], "echo x > x; sleep 600");
-    until("its process runs", SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
-    until("its upload has begun", SHORT_TIMEOUT, || open_uploads(&grid) == 1);
+    let id = grid.submit_shell(
+        &["--out", "x=s3://dev/never/", "--out-stream"],
+        "echo x > x; sleep 600",
+    );
+    until("its process runs", SHORT_TIMEOUT, || {
+        grid.task(id)["state"] == "running"
+    });
+    until("its upload has begun", SHORT_TIMEOUT, || {
+        open_uploads(&grid) == 1
+    });
     grid.millgrid(["cancel", &id.to_string()]).ok();
-    until("its upload is aborted", SHORT_TIMEOUT, || open_uploads(&grid) == 0);
+    until("its upload is aborted", SHORT_TIMEOUT, || {
+        open_uploads(&grid) == 0
+    });
     assert_eq!(grid.get("never/x"), None);
 }

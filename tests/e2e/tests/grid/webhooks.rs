@@ -14,14 +14,28 @@ const TOKEN: &str = "hunter2";
 
 #[test]
 fn messages_pass_broken_webhooks_and_survive_the_leader() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
     let _server = start_server(&grid);
     let ann = User::new(&grid, "ann", "submitter");
-    let submit = |name: &str| ann.millgrid(&["submit", "--webhook", &format!("file:{name}"), "--", "false"]);
-    submit("good").exits(4).complains(&["millgrid secret grant file:good ann"]);
+    let submit = |name: &str| {
+        ann.millgrid(&[
+            "submit",
+            "--webhook",
+            &format!("file:{name}"),
+            "--",
+            "false",
+        ])
+    };
+    submit("good")
+        .exits(4)
+        .complains(&["millgrid secret grant file:good ann"]);
     let notify = |name: &str, status: &str| {
         set_webhook(&grid, name, status);
-        grid.millgrid(["secret", "grant", &format!("file:{name}"), "ann"]).ok();
+        grid.millgrid(["secret", "grant", &format!("file:{name}"), "ann"])
+            .ok();
         submit(name).ok().id()
     };
     notify("hanging", "hang");
@@ -29,13 +43,17 @@ fn messages_pass_broken_webhooks_and_survive_the_leader() {
     wait_for_status(&grid, notify("gone", "410"), "failed", "410 Gone");
     let revoked = notify("revoked", "503");
     grid.wait_for_lines("revoked.503", 1, TIMEOUT);
-    grid.millgrid(["secret", "revoke", "file:revoked", "ann"]).ok();
+    grid.millgrid(["secret", "revoke", "file:revoked", "ann"])
+        .ok();
     wait_for_status(&grid, revoked, "failed", "grant");
     let good = notify("good", "200");
     wait_for_status(&grid, good, "delivered", "");
     let received = grid.lines("good.200");
     let body: Value = serde_json::from_str(&received[0]).unwrap();
-    assert!(text(&body, "text").starts_with(&format!("Job {good} `false` of `ann` failed")), "{body}");
+    assert!(
+        text(&body, "text").starts_with(&format!("Job {good} `false` of `ann` failed")),
+        "{body}"
+    );
     assert_eq!(whole(&body["detail"], "job"), good);
 
     let leader = grid.leader();
@@ -43,10 +61,22 @@ fn messages_pass_broken_webhooks_and_survive_the_leader() {
     set_webhook(&grid, "busy", "200");
     grid.wait_for_lines("busy.200", 1, TIMEOUT);
     assert_eq!(grid.lines("busy.200")[0], grid.lines("busy.429")[0]);
-    assert_eq!(grid.lines("good.200"), received, "a confirmed message was repeated");
-    assert!(ann.millgrid(&["show", &revoked.to_string()]).ok().stdout.contains("delivery  failed: "));
+    assert_eq!(
+        grid.lines("good.200"),
+        received,
+        "a confirmed message was repeated"
+    );
+    assert!(
+        ann.millgrid(&["show", &revoked.to_string()])
+            .ok()
+            .stdout
+            .contains("delivery  failed: ")
+    );
 
-    let found = grid.shell(&format!("grep -rls --exclude-dir=secrets {TOKEN} {:?}", grid.state()));
+    let found = grid.shell(&format!(
+        "grep -rls --exclude-dir=secrets {TOKEN} {:?}",
+        grid.state()
+    ));
     assert_eq!(found.stdout, "");
     grid.dev("restart", &[&leader]).ok();
 }
@@ -55,10 +85,25 @@ fn messages_pass_broken_webhooks_and_survive_the_leader() {
 fn a_url_in_place_of_a_reference_is_refused_and_not_repeated() {
     let grid = Grid::shared();
     let url = format!("https://127.0.0.1/{TOKEN}");
-    fs::write(grid.file("webhook.sh"), format!("#!/bin/sh\n#MILLGRID --webhook {url}\ntrue")).unwrap();
-    fs::write(grid.file("webhook.toml"), format!("[[job]]\ncommand = ['true']\nwebhook = '{url}'")).unwrap();
-    for arguments in [&["--webhook", &url, "--", "true"][..], &["webhook.sh"], &["-f", "webhook.toml"]] {
-        let refused = grid.millgrid([&["submit"], arguments].concat()).exits(2).complains(&["ssm:/PATH"]);
+    fs::write(
+        grid.file("webhook.sh"),
+        format!("#!/bin/sh\n#MILLGRID --webhook {url}\ntrue"),
+    )
+    .unwrap();
+    fs::write(
+        grid.file("webhook.toml"),
+        format!("[[job]]\ncommand = ['true']\nwebhook = '{url}'"),
+    )
+    .unwrap();
+    for arguments in [
+        &["--webhook", &url, "--", "true"][..],
+        &["webhook.sh"],
+        &["-f", "webhook.toml"],
+    ] {
+        let refused = grid
+            .millgrid([&["submit"], arguments].concat())
+            .exits(2)
+            .complains(&["ssm:/PATH"]);
         assert!(!refused.stderr.contains(TOKEN), "{}", refused.stderr);
     }
 }
@@ -69,12 +114,18 @@ fn start_server(grid: &Grid) -> Running {
     fs::write(grid.file("web.pem"), identity.cert.pem()).unwrap();
     fs::write(grid.file("web.key"), identity.signing_key.serialize_pem()).unwrap();
     let server = Running::start(
-        Command::new("python3").args(["-c", include_str!("webhooks/server.py")]).current_dir(grid.work()),
+        Command::new("python3")
+            .args(["-c", include_str!("webhooks/server.py")])
+            .current_dir(grid.work()),
     );
     for name in COORDINATORS {
         let mut restart = grid.bare_command();
-        restart.args(["dev", "restart", name, "--state"]).arg(grid.state());
-        Running::start(restart.env("SSL_CERT_FILE", grid.file("web.pem"))).output().ok();
+        restart
+            .args(["dev", "restart", name, "--state"])
+            .arg(grid.state());
+        Running::start(restart.env("SSL_CERT_FILE", grid.file("web.pem")))
+            .output()
+            .ok();
     }
     grid.wait_for_lines("port", 1, TIMEOUT);
     server
@@ -82,10 +133,14 @@ fn start_server(grid: &Grid) -> Running {
 
 /// Makes the secret `file:NAME` a URL that answers with `status`. Both files are replaced atomically.
 fn set_webhook(grid: &Grid, name: &str, status: &str) {
-    let url = format!("https://127.0.0.1:{}/{TOKEN}/{name}\n", grid.lines("port")[0]);
-    for (path, content) in
-        [(grid.file(&format!("{name}.status")), status), (grid.state().join("secrets").join(name), &url)]
-    {
+    let url = format!(
+        "https://127.0.0.1:{}/{TOKEN}/{name}\n",
+        grid.lines("port")[0]
+    );
+    for (path, content) in [
+        (grid.file(&format!("{name}.status")), status),
+        (grid.state().join("secrets").join(name), &url),
+    ] {
         fs::write(grid.file("next"), content).unwrap();
         fs::rename(grid.file("next"), path).unwrap();
     }
@@ -93,8 +148,16 @@ fn set_webhook(grid: &Grid, name: &str, status: &str) {
 
 #[track_caller]
 fn wait_for_status(grid: &Grid, id: u64, state: &str, detail: &str) {
-    until(&format!("the webhook of job {id} is {state} {detail}"), TIMEOUT, || {
-        let status = &grid.job(id)["webhook_status"];
-        status["state"] == state && status["detail"].as_str().unwrap_or_default().contains(detail)
-    });
+    until(
+        &format!("the webhook of job {id} is {state} {detail}"),
+        TIMEOUT,
+        || {
+            let status = &grid.job(id)["webhook_status"];
+            status["state"] == state
+                && status["detail"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .contains(detail)
+        },
+    );
 }

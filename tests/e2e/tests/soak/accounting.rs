@@ -10,26 +10,43 @@ use std::{
     time::{Duration, Instant},
 };
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, Running, Test, until, whole};
+use e2e::{
+    COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, Running, Test, until, whole,
+};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use rustix::process::Signal;
 
 use self::postgres::{PASSWORD, Postgres, TIMEOUT, delivery, manual_sql, wait_for_status};
 
 const COUNT: &str = "SELECT count(*) FROM millgrid_jobs";
-const DISCONNECT: &str = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'millgrid'";
+const DISCONNECT: &str =
+    "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'millgrid'";
 
 #[test]
 fn ten_thousand_jobs_give_ten_thousand_rows_although_the_database_stops_and_the_leader_dies() {
-    let Some(mut database) = Postgres::create("UTF8") else { return };
+    let Some(mut database) = Postgres::create("UTF8") else {
+        return;
+    };
     let grid = start(&database, "");
-    grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 8 --boot 1s --price dev=3.7").ok();
+    grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 8 --boot 1s --price dev=3.7")
+        .ok();
     grid.shell("millgrid cluster history --keep-jobs 1000").ok();
     let job = |number| format!("[[job]]\nid = 'job-{number}'\ncommand = ['true']\n");
-    fs::write(grid.file("jobs.toml"), (0..1_111).map(job).collect::<String>()).unwrap();
-    let submit = |files| (0..files).for_each(|_| drop(grid.shell("millgrid submit -f jobs.toml").ok()));
-    let drain =
-        || until("all jobs end", 10 * TIMEOUT, || grid.shell("millgrid ls --limit 1 -o id").ok().stdout.is_empty());
+    fs::write(
+        grid.file("jobs.toml"),
+        (0..1_111).map(job).collect::<String>(),
+    )
+    .unwrap();
+    let submit =
+        |files| (0..files).for_each(|_| drop(grid.shell("millgrid submit -f jobs.toml").ok()));
+    let drain = || {
+        until("all jobs end", 10 * TIMEOUT, || {
+            grid.shell("millgrid ls --limit 1 -o id")
+                .ok()
+                .stdout
+                .is_empty()
+        })
+    };
     let named = grid.submit(&["--name", "'; DROP TABLE", "--", "true"]);
     submit(3);
     database.wait_for("SELECT count(*) > 500 FROM millgrid_jobs", "t");
@@ -48,7 +65,12 @@ fn ten_thousand_jobs_give_ten_thousand_rows_although_the_database_stops_and_the_
     drain();
     database.check_against(&grid);
     assert_eq!(database.sql(COUNT), "10000");
-    assert_eq!(database.sql(&format!("SELECT name FROM millgrid_jobs WHERE job = {named}")), "'; DROP TABLE");
+    assert_eq!(
+        database.sql(&format!(
+            "SELECT name FROM millgrid_jobs WHERE job = {named}"
+        )),
+        "'; DROP TABLE"
+    );
 
     // A load gives the same rows from the history, although every coordinator dies in turn.
     let digest = "SELECT md5(string_agg((to_jsonb(j) - 'log_index')::text, '' ORDER BY job)) FROM millgrid_jobs j";
@@ -67,7 +89,9 @@ fn ten_thousand_jobs_give_ten_thousand_rows_although_the_database_stops_and_the_
 
 #[test]
 fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_grid() {
-    let Some(database) = Postgres::create("UTF8") else { return };
+    let Some(database) = Postgres::create("UTF8") else {
+        return;
+    };
     let grid = start(&database, "accounting_tasks = true");
     let script = "set -e
         millgrid pool create cpu --min 2 --max 2 --cpus 1 --boot 1s --price dev=3600
@@ -76,12 +100,18 @@ fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_gr
         for _ in 1 2; do millgrid submit --wait --reuse --out out=s3://dev/reused/ -- touch out; done
         millgrid cancel $(millgrid submit --hold --array 0-1199 -- true)";
     grid.shell(script).ok();
-    let victim = grid.submit_shell(&["--queue", "night", "--nodes", "2"], "[ {attempt} != 1 ] || exec sleep 600");
-    until("both nodes run", TIMEOUT, || grid.job(victim)["tasks"]["running"] == 2);
+    let victim = grid.submit_shell(
+        &["--queue", "night", "--nodes", "2"],
+        "[ {attempt} != 1 ] || exec sleep 600",
+    );
+    until("both nodes run", TIMEOUT, || {
+        grid.job(victim)["tasks"]["running"] == 2
+    });
     grid.succeeds(grid.submit_shell(&["--queue", "urgent"], "true"), TIMEOUT);
     grid.succeeds(victim, TIMEOUT);
     database.check_against(&grid);
-    let kinds = "SELECT sum(nodes), sum(reused_tasks), sum(evictions) > 0, sum(tasks) FROM millgrid_jobs";
+    let kinds =
+        "SELECT sum(nodes), sum(reused_tasks), sum(evictions) > 0, sum(tasks) FROM millgrid_jobs";
     assert_eq!(database.sql(kinds), "4|1|t|1207");
     let sums = database.sql("SELECT sum(tasks), sum(seconds) FROM millgrid_jobs");
     let task_sums = "SELECT count(*), sum(seconds) FROM millgrid_tasks";
@@ -106,51 +136,85 @@ fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_gr
 
 #[test]
 fn an_administrator_may_own_the_tables_and_choose_the_encoding_and_constraints() {
-    let Some(database) = Postgres::create("LATIN1") else { return };
-    database.sql("ALTER DATABASE grid OWNER TO postgres; REVOKE CREATE ON SCHEMA public FROM PUBLIC");
+    let Some(database) = Postgres::create("LATIN1") else {
+        return;
+    };
+    database
+        .sql("ALTER DATABASE grid OWNER TO postgres; REVOKE CREATE ON SCHEMA public FROM PUBLIC");
     let grid = start(&database, "accounting_grid = 'lab'");
-    wait_for_status(&*grid, "can't create the table millgrid_jobs: permission denied");
-    assert!(grid.shell("millgrid doctor").exits(1).stdout.contains("permission denied"));
+    wait_for_status(
+        &*grid,
+        "can't create the table millgrid_jobs: permission denied",
+    );
+    assert!(
+        grid.shell("millgrid doctor")
+            .exits(1)
+            .stdout
+            .contains("permission denied")
+    );
     for name in ["café", "refused", "日本", "last"] {
         finish_job(&*grid, name);
     }
 
-    let setup: String =
-        manual_sql().filter(|sql| sql.starts_with("CREATE TABLE") || sql.starts_with("GRANT")).collect();
-    let additions =
-        "ALTER TABLE millgrid_jobs ADD CONSTRAINT picky CHECK (name <> 'refused'), ADD invoice text NOT NULL";
+    let setup: String = manual_sql()
+        .filter(|sql| sql.starts_with("CREATE TABLE") || sql.starts_with("GRANT"))
+        .collect();
+    let additions = "ALTER TABLE millgrid_jobs ADD CONSTRAINT picky CHECK (name <> 'refused'), ADD invoice text NOT NULL";
     database.sql(&(setup + additions));
-    wait_for_status(&*grid, "4 waiting, failing: can't write to millgrid_jobs: null value");
+    wait_for_status(
+        &*grid,
+        "4 waiting, failing: can't write to millgrid_jobs: null value",
+    );
     database.sql("ALTER TABLE millgrid_jobs ALTER invoice DROP NOT NULL");
-    database
-        .wait_for("SELECT name FROM millgrid_jobs WHERE grid = 'lab' ORDER BY job", "café\n\\u{65e5}\\u{672c}\nlast");
+    database.wait_for(
+        "SELECT name FROM millgrid_jobs WHERE grid = 'lab' ORDER BY job",
+        "café\n\\u{65e5}\\u{672c}\nlast",
+    );
     wait_for_status(&*grid, "0 waiting, 1 given up (job 2: ");
-    grid.shell("millgrid accounting load").exits(6).complains(&["refused 1 row", "picky"]);
+    grid.shell("millgrid accounting load")
+        .exits(6)
+        .complains(&["refused 1 row", "picky"]);
 
     database.sql("ALTER TABLE millgrid_jobs DROP CONSTRAINT picky; UPDATE millgrid_jobs SET invoice = 'paid'");
     grid.shell("millgrid accounting load").ok();
-    assert_eq!(database.sql("SELECT count(*), count(invoice) FROM millgrid_jobs"), "4|3");
+    assert_eq!(
+        database.sql("SELECT count(*), count(invoice) FROM millgrid_jobs"),
+        "4|3"
+    );
 }
 
 #[test]
 fn rows_wait_through_a_changed_password_a_lock_and_a_hang() {
-    let Some(database) = Postgres::create("UTF8") else { return };
+    let Some(database) = Postgres::create("UTF8") else {
+        return;
+    };
     let grid = start(&database, "");
     database.wait_for(COUNT, "0");
     database.sql("ALTER ROLE millgrid PASSWORD 'second'");
     database.sql(DISCONNECT);
     let unsent = finish_job(&*grid, "rotated");
     wait_for_status(&*grid, "password authentication failed");
-    grid.millgrid(["job", "rm", &unsent.to_string()]).exits(6).complains(&["accounting"]);
+    grid.millgrid(["job", "rm", &unsent.to_string()])
+        .exits(6)
+        .complains(&["accounting"]);
     database.write("password", "second");
     database.wait_for(COUNT, "1");
 
     let hold = "LOCK millgrid_jobs; SELECT pg_sleep(600)";
-    let mut holder = database.command("psql").args(["-Xq", "grid", "-c", hold]).stderr(Stdio::null()).spawn().unwrap();
-    database.wait_for("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "1");
+    let mut holder = database
+        .command("psql")
+        .args(["-Xq", "grid", "-c", hold])
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    database.wait_for(
+        "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'",
+        "1",
+    );
     finish_job(&*grid, "locked out");
     wait_for_status(&*grid, "lock timeout");
-    database.sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+    database
+        .sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
     holder.wait().unwrap();
     database.wait_for(COUNT, "2");
 
@@ -160,7 +224,9 @@ fn rows_wait_through_a_changed_password_a_lock_and_a_hang() {
     wait_for_status(&*grid, "didn't answer");
     database.signal(Signal::CONT);
     database.wait_for(COUNT, "3");
-    until("the error is cleared", TIMEOUT, || delivery(&grid)["error"].is_null());
+    until("the error is cleared", TIMEOUT, || {
+        delivery(&grid)["error"].is_null()
+    });
     for name in COORDINATORS {
         let log = fs::read_to_string(grid.state().join(format!("log/{name}.log"))).unwrap();
         assert!(!log.contains(PASSWORD), "{log}");
@@ -169,20 +235,30 @@ fn rows_wait_through_a_changed_password_a_lock_and_a_hang() {
 
 #[test]
 fn the_certificate_must_be_trusted_and_name_the_host() {
-    let Some(mut database) = Postgres::create("UTF8") else { return };
+    let Some(mut database) = Postgres::create("UTF8") else {
+        return;
+    };
     let (grid, host) = (start(&database, ""), database.host.clone());
     let load = || grid.shell("millgrid accounting load");
     // The file now has another CA than the running server.
     database.certify("other.example");
-    load().exits(6).complains(&["invalid peer certificate", "accounting_ca"]);
+    load()
+        .exits(6)
+        .complains(&["invalid peer certificate", "accounting_ca"]);
     database.stop();
     database.start();
     load().exits(6).complains(&["not valid for name"]);
 
-    for (name, last_year, code) in [("other.example", 4_000, 6), (&*host, 2_000, 6), (&*host, 4_000, 0)] {
+    for (name, last_year, code) in [
+        ("other.example", 4_000, 6),
+        (&*host, 2_000, 6),
+        (&*host, 4_000, 0),
+    ] {
         let (mut self_signed, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
         self_signed.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        self_signed.distinguished_name.push(DnType::CommonName, name);
+        self_signed
+            .distinguished_name
+            .push(DnType::CommonName, name);
         self_signed.not_after = rcgen::date_time_ymd(last_year, 1, 1);
         let certificate = self_signed.self_signed(&key).unwrap().pem();
         database.stop();
@@ -196,15 +272,23 @@ fn the_certificate_must_be_trusted_and_name_the_host() {
 
 #[test]
 fn rows_wait_for_a_leader_that_has_the_settings_and_reads_the_password_from_parameter_store() {
-    let Some(database) = Postgres::create("UTF8") else { return };
+    let Some(database) = Postgres::create("UTF8") else {
+        return;
+    };
     let store = e2e::serve(|_, request| {
         assert_eq!(request, r#"{"Name":"/lab/password","WithDecryption":true}"#);
-        (200, serde_json::json!({"Parameter": {"Value": PASSWORD}}).to_string())
+        (
+            200,
+            serde_json::json!({"Parameter": {"Value": PASSWORD}}).to_string(),
+        )
     });
     let mut grid = Cluster::prepare(NetworkMode::Loopback);
     for (variable, value) in [
         ("MILLGRID_COORDINATOR_ACCOUNTING", &*database.url()),
-        ("MILLGRID_COORDINATOR_ACCOUNTING_PASSWORD", "ssm:/lab/password"),
+        (
+            "MILLGRID_COORDINATOR_ACCOUNTING_PASSWORD",
+            "ssm:/lab/password",
+        ),
         ("AWS_ENDPOINT_URL", &*store),
         ("AWS_REGION", "eu-west-1"),
         ("AWS_ACCESS_KEY_ID", "test"),
@@ -224,7 +308,11 @@ fn rows_wait_for_a_leader_that_has_the_settings_and_reads_the_password_from_para
 
 /// A grid without workers that writes to the database.
 fn start(database: &Postgres, keys: &str) -> Test {
-    let grid = Grid::start(Options { workers: 0, cpus: 8, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 8,
+        ..Options::default()
+    });
     database.attach(&grid, keys);
     grid
 }
@@ -239,13 +327,27 @@ fn finish_job(grid: &impl CommandLine, name: &str) -> u64 {
 /// Replaces the cluster by one that is restored from a new backup.
 fn restore(grid: &Grid) {
     let backup = grid.shell("millgrid cluster backup now").ok().stdout;
-    COORDINATORS.iter().for_each(|name| drop(grid.dev("lose", &[name]).ok()));
+    COORDINATORS
+        .iter()
+        .for_each(|name| drop(grid.dev("lose", &[name]).ok()));
     let mut command = e2e::bare("millgrid-coordinator");
-    command.args(["restore", "--from", backup.trim(), "--config"]).arg(grid.state().join("config/c1.toml"));
+    command
+        .args(["restore", "--from", backup.trim(), "--config"])
+        .arg(grid.state().join("config/c1.toml"));
     for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
         command.env(variable, grid.variable(variable));
     }
-    Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped())).output().ok();
-    COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name])));
-    until("all vote", TIMEOUT, || grid.members().iter().filter(|member| member["state"] == "voter").count() == 3);
+    Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
+        .output()
+        .ok();
+    COORDINATORS
+        .iter()
+        .for_each(|name| drop(grid.dev("restart", &[name])));
+    until("all vote", TIMEOUT, || {
+        grid.members()
+            .iter()
+            .filter(|member| member["state"] == "voter")
+            .count()
+            == 3
+    });
 }

@@ -23,14 +23,26 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_jupyter_kernel_answers_through_a_forwarded_port() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        ..Options::default()
+    }) else {
+        return;
+    };
     fs::write(grid.file("requirements.txt"), "jupyter-server\nipykernel\n").unwrap();
     fs::write(grid.file("client.py"), CLIENT).unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let line = format!(
         "run --requirements requirements.txt --forward 0:{port} -- jupyter server --port {port} --IdentityProvider.token=sesame"
     );
-    let mut run = Running::start(grid.command(line.split(' ')).stderr(fs::File::create(grid.file("log")).unwrap()));
+    let mut run = Running::start(
+        grid.command(line.split(' '))
+            .stderr(fs::File::create(grid.file("log")).unwrap()),
+    );
     let address = eventually("Jupyter listens", TIMEOUT, || {
         let log = fs::read_to_string(grid.file("log")).unwrap();
         assert!(run.is_running(), "{log}");
@@ -38,7 +50,10 @@ fn a_jupyter_kernel_answers_through_a_forwarded_port() {
         log.contains("Use Control-C").then(|| address.to_owned())
     });
     let client = "uv run --system-certs --no-project --python /usr/bin/python3 --with websocket-client client.py";
-    assert_eq!(grid.shell(&format!("{client} {address}")).ok().stdout, "(42, '1')\n");
+    assert_eq!(
+        grid.shell(&format!("{client} {address}")).ok().stdout,
+        "(42, '1')\n"
+    );
     grid.millgrid(["cancel", "1"]).ok();
     grid.wait_for_state(1, "cancelled", TIMEOUT);
 }

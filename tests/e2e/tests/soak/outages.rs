@@ -16,7 +16,10 @@ const RECOVERY: Duration = Duration::from_secs(240);
 fn every_task_runs_once_through_an_outage_of_each_kind() {
     thread::scope(|scope| {
         for outage in [Outage::Refused, Outage::Hanging, Outage::Unavailable] {
-            thread::Builder::new().name(format!("{outage:?}")).spawn_scoped(scope, move || run(outage)).unwrap();
+            thread::Builder::new()
+                .name(format!("{outage:?}"))
+                .spawn_scoped(scope, move || run(outage))
+                .unwrap();
         }
     });
 }
@@ -32,14 +35,30 @@ fn run(outage: Outage) {
         grid.put(&format!("in/{index}"), format!("input {index}"));
     }
     // Tasks 40 to 47 end during the outage; the other slots are busy with transfers when it begins.
-    let (ran, gate) = (grid.file("ran").display().to_string(), grid.file("gate").display().to_string());
+    let (ran, gate) = (
+        grid.file("ran").display().to_string(),
+        grid.file("gate").display().to_string(),
+    );
     let script = format!(
         "echo {{index}} >> {ran}; cp input output
         case {{index}} in 4[0-7]) until [ -e {gate} ]; do sleep 0.1; done;; esac"
     );
     let (array, cpus) = (format!("0-{}", TASKS - 1), (4.0 / SLOTS as f64).to_string());
-    let data = ["--in", "s3://dev/in/{index}:input", "--out", "output=s3://dev/out/{index}/"];
-    let options = ["--at-most-once", "--array", &array, "--cpus", &cpus, "--mem", "16M"];
+    let data = [
+        "--in",
+        "s3://dev/in/{index}:input",
+        "--out",
+        "output=s3://dev/out/{index}/",
+    ];
+    let options = [
+        "--at-most-once",
+        "--array",
+        &array,
+        "--cpus",
+        &cpus,
+        "--mem",
+        "16M",
+    ];
     let id = grid.submit_shell(&[&options[..], &data[..]].concat(), &script);
     grid.wait_for_lines("ran", 64, RECOVERY);
 
@@ -52,10 +71,17 @@ fn run(outage: Outage) {
     relay.set(None);
 
     grid.succeeds(id, RECOVERY);
-    let mut ran: Vec<usize> = grid.lines("ran").iter().map(|line| line.parse().unwrap()).collect();
+    let mut ran: Vec<usize> = grid
+        .lines("ran")
+        .iter()
+        .map(|line| line.parse().unwrap())
+        .collect();
     ran.sort_unstable();
     assert_eq!(ran, (0..TASKS).collect::<Vec<_>>());
     for index in 0..TASKS {
-        assert_eq!(grid.get(&format!("out/{index}/output")), Some(format!("input {index}")));
+        assert_eq!(
+            grid.get(&format!("out/{index}/output")),
+            Some(format!("input {index}"))
+        );
     }
 }

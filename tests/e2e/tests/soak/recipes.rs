@@ -32,6 +32,11 @@ fn follow_with_torch(recipe: &str, workers: u32) {
 }
 
 fn follow(recipe: &str, workers: u32, tools: Option<&Path>) {
-    let grid = Grid::start(Options { workers, cpus: 1, default_state: true, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers,
+        cpus: 1,
+        default_state: true,
+        ..Options::default()
+    });
     follow_pages(&grid, &[&format!("docs/recipes/{recipe}.md")], tools);
 }

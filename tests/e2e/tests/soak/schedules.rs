@@ -21,30 +21,52 @@ fn each_slot_runs_once_with_its_local_files_while_leaders_are_killed() {
          millgrid submit --wait -- true && millgrid cluster history --keep-jobs 0",
     )
     .ok();
-    until("the first run is in the history", TIMEOUT, || whole(&grid.json(&["cluster", "history"]), "moved_jobs") > 0);
+    until("the first run is in the history", TIMEOUT, || {
+        whole(&grid.json(&["cluster", "history"]), "moved_jobs") > 0
+    });
 
     // One leader dies just before a slot, and the next just after it has proposed one.
     for moment in [59_000..60_000, 0..1_000] {
-        until("the middle of a minute", TIMEOUT, || (20_000..50_000).contains(&millisecond_of_minute()));
+        until("the middle of a minute", TIMEOUT, || {
+            (20_000..50_000).contains(&millisecond_of_minute())
+        });
         let leader = grid.leader();
-        until("the slot is near", TIMEOUT, || moment.contains(&millisecond_of_minute()));
+        until("the slot is near", TIMEOUT, || {
+            moment.contains(&millisecond_of_minute())
+        });
         grid.dev("kill", &[&leader]).ok();
         grid.dev("restart", &[&leader]).ok();
     }
 
     let runs = eventually("the last slot has run", TIMEOUT, || {
-        let mut runs = grid.json(&["schedule", "show", "tick"])["runs"].as_array().unwrap().clone();
+        let mut runs = grid.json(&["schedule", "show", "tick"])["runs"]
+            .as_array()
+            .unwrap()
+            .clone();
         runs.retain(|run| run["trigger"] == "cron");
         (millisecond_of_minute() > 20_000 && runs.len() >= 2).then_some(runs)
     });
     let minute = |run: &serde_json::Value| text(run, "slot")[14..16].parse::<u32>().unwrap();
-    assert!(runs.windows(2).all(|pair| minute(&pair[0]) == (minute(&pair[1]) + 1) % 60), "{runs:?}");
+    assert!(
+        runs.windows(2)
+            .all(|pair| minute(&pair[0]) == (minute(&pair[1]) + 1) % 60),
+        "{runs:?}"
+    );
     for run in &runs {
         let job = whole(run, "job_id");
         grid.succeeds(job, TIMEOUT);
-        assert_eq!(grid.logs(job), format!("{} file directory\n", text(run, "slot").replace('Z', "+00:00")));
+        assert_eq!(
+            grid.logs(job),
+            format!(
+                "{} file directory\n",
+                text(run, "slot").replace('Z', "+00:00")
+            )
+        );
     }
     // Only the manual run and one ordinary job were submitted besides.
-    assert_eq!(runs.iter().map(|run| whole(run, "job_id")).max(), Some(runs.len() as u64 + 2));
+    assert_eq!(
+        runs.iter().map(|run| whole(run, "job_id")).max(),
+        Some(runs.len() as u64 + 2)
+    );
     grid.check_replicas();
 }

@@ -16,29 +16,57 @@ numbers = pandas.read_csv("data/numbers.csv", header=None, nrows=101)[0]
 print("result", numbers[int(sys.argv[1])] * lab.FACTOR, sys.prefix)
 END
     uv lock --system-certs --python /usr/bin/python3"#;
-const SWEEP: [&str; 9] = ["--ship", ".", "--uv", "--sweep", "row=1..100", "--", "python", "fit.py", "{row}"];
+const SWEEP: [&str; 9] = [
+    "--ship",
+    ".",
+    "--uv",
+    "--sweep",
+    "row=1..100",
+    "--",
+    "python",
+    "fit.py",
+    "{row}",
+];
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_sweep_of_a_uv_project_uploads_once_and_builds_one_environment() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 8, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        cpus: 8,
+        ..Options::default()
+    }) else {
+        return;
+    };
     grid.shell(PROJECT).ok();
-    assert_eq!(fs::metadata(grid.file("data/numbers.csv")).unwrap().len(), 50_000_000);
+    assert_eq!(
+        fs::metadata(grid.file("data/numbers.csv")).unwrap().len(),
+        50_000_000
+    );
     let submit = || grid.millgrid([&["submit"][..], &SWEEP].concat()).ok();
     let mut environments = BTreeSet::new();
     let mut check = |job: u64, factor: u64| {
         grid.succeeds(job, TIMEOUT);
         let logs = grid.logs(job);
-        let results = logs.lines().filter_map(|line| line.split_once("result ")?.1.split_once(' '));
-        let (values, prefixes): (BTreeSet<_>, Vec<_>) =
-            results.map(|(n, at)| (n.parse::<u64>().unwrap(), at.to_owned())).unzip();
-        assert_eq!(values, (1_000_001..=1_000_100).map(|number| number * factor).collect());
+        let results = logs
+            .lines()
+            .filter_map(|line| line.split_once("result ")?.1.split_once(' '));
+        let (values, prefixes): (BTreeSet<_>, Vec<_>) = results
+            .map(|(n, at)| (n.parse::<u64>().unwrap(), at.to_owned()))
+            .unzip();
+        assert_eq!(
+            values,
+            (1_000_001..=1_000_100)
+                .map(|number| number * factor)
+                .collect()
+        );
         environments.extend(prefixes);
     };
 
     let first = submit().complains(&["is being uploaded"]).id();
     until("`explain` shows the build", TIMEOUT, || {
-        text(&grid.json(&["explain", &first.to_string()]), "summary").contains("its Python environment")
+        text(&grid.json(&["explain", &first.to_string()]), "summary")
+            .contains("its Python environment")
     });
     check(first, 2);
     let second = submit();

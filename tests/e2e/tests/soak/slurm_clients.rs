@@ -40,7 +40,9 @@ fn run(grid: &Grid, command: &str) -> String {
     ))
     .ok();
     let read = |name: &str| fs::read_to_string(grid.file(name)).unwrap_or_default();
-    e2e::until("the client has ended", Duration::from_secs(600), || read("client.end").ends_with('\n'));
+    e2e::until("the client has ended", Duration::from_secs(600), || {
+        read("client.end").ends_with('\n')
+    });
     assert_eq!(read("client.end"), "0\n", "{}", read("client.err"));
     read("client.out")
 }
@@ -50,7 +52,11 @@ fn toil_runs_a_workflow() {
     let Ok(python) = env::var("MILLGRID_TEST_TOIL_PYTHON") else {
         return e2e::skip("Toil", "MILLGRID_TEST_TOIL_PYTHON is not set");
     };
-    let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 4,
+        ..Options::default()
+    });
     fs::write(grid.file("flow.py"), TOIL).unwrap();
     // Toil's real-time logger would listen on all addresses.
     let options = "--batchSystem slurm --realTimeLogging false --statePollingWait 1 --retryCount 0";
@@ -60,12 +66,24 @@ fn toil_runs_a_workflow() {
 
 #[test]
 fn rslurm_applies_a_function_and_waits_for_it() {
-    let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
-    if grid.shell("Rscript -e 'library(rslurm)' || echo missing").ok().stdout == "missing\n" {
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 4,
+        ..Options::default()
+    });
+    if grid
+        .shell("Rscript -e 'library(rslurm)' || echo missing")
+        .ok()
+        .stdout
+        == "missing\n"
+    {
         return e2e::skip("R with rslurm", "it is not installed");
     }
     fs::write(grid.file("apply.R"), RSLURM).unwrap();
     assert_eq!(run(&grid, "Rscript apply.R"), "total 210 TRUE \n");
     let last = grid.millgrid(["show", "last", "-o", "id"]).ok().id();
-    assert_eq!(grid.wait_for_end(last, Duration::from_secs(60))["state"], "cancelled");
+    assert_eq!(
+        grid.wait_for_end(last, Duration::from_secs(60))["state"],
+        "cancelled"
+    );
 }

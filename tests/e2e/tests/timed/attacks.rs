@@ -19,7 +19,10 @@ const ANSWERED: Duration = Duration::from_secs(10);
 
 /// The kind of a call's answer. Panics if there is no answer.
 #[track_caller]
-fn answered<T>(what: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> impl Future<Output = Code> {
+fn answered<T>(
+    what: &str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> impl Future<Output = Code> {
     let what = what.to_owned();
     async move {
         match tokio::time::timeout(ANSWERED, call).await {
@@ -32,8 +35,16 @@ fn answered<T>(what: &str, call: impl Future<Output = Result<Response<T>, Status
 
 #[test]
 fn nobody_is_held_up_by_what_one_certificate_can_send() {
-    let (_turn, grid) = start_alone(Options { workers: 2, cpus: 4, ..Options::default() });
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let (_turn, grid) = start_alone(Options {
+        workers: 2,
+        cpus: 4,
+        ..Options::default()
+    });
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let victim = Victim::new(&grid).await;
         let attacker = Attacker::new(&grid, &victim).await;

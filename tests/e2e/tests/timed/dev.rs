@@ -17,13 +17,23 @@ const DOWN: Duration = Duration::from_secs(3);
 
 #[test]
 fn a_grid_accepts_jobs_soon_after_its_start_and_leaves_nothing() {
-    let (_turn, grid) = start_alone(Options { workers: 1, ..Options::default() });
+    let (_turn, grid) = start_alone(Options {
+        workers: 1,
+        ..Options::default()
+    });
     let folder = grid.folder().join("ephemeral");
     fs::create_dir(&folder).unwrap();
     let state = folder.join("state").display().to_string();
     let start = Instant::now();
     let mut command = grid.bare_command();
-    command.args(["dev", "--ephemeral", "--state", &state, "--port-base", "16000"]);
+    command.args([
+        "dev",
+        "--ephemeral",
+        "--state",
+        &state,
+        "--port-base",
+        "16000",
+    ]);
     let mut dev = Running::start(&mut command);
     let environment = eventually("`dev env` knows the grid", SHORT_TIMEOUT, || {
         let mut command = grid.bare_command();
@@ -33,13 +43,21 @@ fn a_grid_accepts_jobs_soon_after_its_start_and_leaves_nothing() {
     let submit = || {
         let mut shell = std::process::Command::new("bash");
         let millgrid = grid.bare_command().get_program().to_owned();
-        shell.arg("-c").arg(format!("{environment}\nexec \"$0\" submit -- true")).arg(millgrid);
-        shell.env("HOME", grid.folder().join("home")).stdout(std::process::Stdio::piped());
+        shell
+            .arg("-c")
+            .arg(format!("{environment}\nexec \"$0\" submit -- true"))
+            .arg(millgrid);
+        shell
+            .env("HOME", grid.folder().join("home"))
+            .stdout(std::process::Stdio::piped());
         Running::start(shell.stderr(std::process::Stdio::piped())).output()
     };
     submit().ok();
     let elapsed = start.elapsed();
-    eprintln!("from the start of `millgrid dev` to an accepted job: {} ms", elapsed.as_millis());
+    eprintln!(
+        "from the start of `millgrid dev` to an accepted job: {} ms",
+        elapsed.as_millis()
+    );
     assert!(elapsed < START, "{elapsed:?}");
     assert!(dev.is_running());
     let asked = Instant::now();
@@ -47,14 +65,18 @@ fn a_grid_accepts_jobs_soon_after_its_start_and_leaves_nothing() {
     dev.ends_within(SHORT_TIMEOUT);
     assert!(asked.elapsed() < DOWN, "{:?}", asked.elapsed());
     assert_eq!(processes_of(&folder), Vec::<String>::new());
-    assert!(!folder.join("state").join("s3").exists(), "an ephemeral grid leaves no state");
+    assert!(
+        !folder.join("state").join("s3").exists(),
+        "an ephemeral grid leaves no state"
+    );
 }
 
 #[test]
 fn down_takes_tasks_along_and_is_quick() {
     let (_turn, grid) = start_alone(Options::default());
     let file = grid.file("tasks").display().to_string();
-    let script = format!("trap '' TERM; echo up >> {file}; sleep 4321 & while :; do sleep 0.1; done");
+    let script =
+        format!("trap '' TERM; echo up >> {file}; sleep 4321 & while :; do sleep 0.1; done");
     grid.submit_shell(&["--array", "0-3"], &script);
     grid.wait_for_lines("tasks", 4, SHORT_TIMEOUT);
     let down = grid.dev("down", &[]).ok();

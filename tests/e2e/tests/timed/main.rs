@@ -21,5 +21,8 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 #[track_caller]
 fn start_alone(options: Options) -> (MutexGuard<'static, ()>, Test) {
     static TURN: Mutex<()> = Mutex::new(());
-    (TURN.lock().unwrap_or_else(PoisonError::into_inner), Grid::start(options))
+    (
+        TURN.lock().unwrap_or_else(PoisonError::into_inner),
+        Grid::start(options),
+    )
 }

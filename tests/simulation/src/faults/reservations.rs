@@ -1,7 +1,9 @@
 //! Planted bugs in the handling of reserved room.
 
 use proto::{
-    internal::{ChangeReservations, CreateQueue, Reservation, SetQueue, StartMachines, command::Command},
+    internal::{
+        ChangeReservations, CreateQueue, Reservation, SetQueue, StartMachines, command::Command,
+    },
     v1::report_item::Item,
 };
 use scheduler::State;
@@ -11,38 +13,76 @@ use crate::{client::prost_duration, features::REQUEUE_EXIT, plant::Plant};
 /// Changes a proposed command, or returns one that is to follow it.
 pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Option<Command> {
     let reservations = state.reservations();
-    let holders =
-        |session| reservations.iter().filter(move |one| one.sessions.contains(&session)).map(|one| one.job_id);
+    let holders = |session| {
+        reservations
+            .iter()
+            .filter(move |one| one.sessions.contains(&session))
+            .map(|one| one.job_id)
+    };
     let tier = |job| Some(state.queue(state.whose(job)?.1)?.preemption?.tier);
     match (plant, command) {
         (Plant::ReservationUnyielding, Command::GrantTasks(grant)) => {
-            grant.runs.retain(|run| holders(run.session).all(|holder| tier(holder) >= tier(run.job_id)));
+            grant
+                .runs
+                .retain(|run| holders(run.session).all(|holder| tier(holder) >= tier(run.job_id)));
         }
         (Plant::ParentIgnored, Command::GrantTasks(grant)) => {
-            let is_nested = |job| state.spec(job).is_some_and(|spec| proto::parent::of(&spec).is_some());
-            grant.runs.retain(|run| !is_nested(run.job_id) || holders(run.session).all(|holder| holder == run.job_id));
+            let is_nested = |job| {
+                state
+                    .spec(job)
+                    .is_some_and(|spec| proto::parent::of(&spec).is_some())
+            };
+            grant.runs.retain(|run| {
+                !is_nested(run.job_id) || holders(run.session).all(|holder| holder == run.job_id)
+            });
         }
         (Plant::TurnKept, Command::WorkerReport(report)) => {
             let mut items = report.report.as_ref()?.items.iter();
             let end = items
                 .find(|one| matches!(&one.item, Some(Item::Ended(end)) if end.exit_code == REQUEUE_EXIT as i32))?;
-            let added = vec![Reservation { job_id: end.attempt?.job_id, ..Reservation::default() }];
-            return Some(Command::ChangeReservations(ChangeReservations { added, ..Default::default() }));
+            let added = vec![Reservation {
+                job_id: end.attempt?.job_id,
+                ..Reservation::default()
+            }];
+            return Some(Command::ChangeReservations(ChangeReservations {
+                added,
+                ..Default::default()
+            }));
         }
         (
             Plant::PatienceIgnored | Plant::PatienceLost,
-            Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }),
+            Command::CreateQueue(CreateQueue { settings, .. })
+            | Command::SetQueue(SetQueue { settings, .. }),
         ) => {
-            let patience_ms = if plant == Plant::PatienceLost { 0 } else { proto::limits::LONGEST_PATIENCE_MS };
+            let patience_ms = if plant == Plant::PatienceLost {
+                0
+            } else {
+                proto::limits::LONGEST_PATIENCE_MS
+            };
             settings.as_mut()?.patience = Some(prost_duration(patience_ms));
         }
         (Plant::PatienceLost, Command::ChangeReservations(change)) => {
-            let moved = change.added.iter().map(|one| Reservation { since_ms: u64::MAX, ..one.clone() }).collect();
-            return Some(Command::ChangeReservations(ChangeReservations { moved, ..Default::default() }));
+            let moved = change
+                .added
+                .iter()
+                .map(|one| Reservation {
+                    since_ms: u64::MAX,
+                    ..one.clone()
+                })
+                .collect();
+            return Some(Command::ChangeReservations(ChangeReservations {
+                moved,
+                ..Default::default()
+            }));
         }
         (Plant::MachinesReplaced, Command::ForgetMachine(_)) => {
             let (pool, first) = (state.pool_names().pop()?, state.next_machine());
-            return Some(Command::StartMachines(StartMachines { pool, first, count: 1, ..Default::default() }));
+            return Some(Command::StartMachines(StartMachines {
+                pool,
+                first,
+                count: 1,
+                ..Default::default()
+            }));
         }
         _ => {}
     }

@@ -1,7 +1,10 @@
 //! A member's disk: its creation, its loss, and its replacement from a snapshot of the leader's.
 
 use proto::{internal::SnapshotMetadata, v1};
-use replication::{Configuration, Crash, JoinState, MembershipError, MemoryLog, MemorySnapshots, MemoryVolume, Owner};
+use replication::{
+    Configuration, Crash, JoinState, MembershipError, MemoryLog, MemorySnapshots, MemoryVolume,
+    Owner,
+};
 
 use super::{CLUSTER, Member};
 use crate::random::Random;
@@ -21,7 +24,8 @@ impl Member {
             ..Configuration::default()
         };
         let founder = |(id, name): (u64, &'static str)| {
-            let log = MemoryLog::create(MemoryVolume::new(), &owner(id), &configuration).expect("memory takes it");
+            let log = MemoryLog::create(MemoryVolume::new(), &owner(id), &configuration)
+                .expect("memory takes it");
             Self {
                 id,
                 name,
@@ -57,7 +61,13 @@ impl Member {
             return;
         };
         for volume in [log, snapshots] {
-            volume.crash(if power { Crash::Power { seed: random.next() } } else { Crash::Process });
+            volume.crash(if power {
+                Crash::Power {
+                    seed: random.next(),
+                }
+            } else {
+                Crash::Process
+            });
         }
     }
 
@@ -80,16 +90,27 @@ impl Member {
     pub(crate) fn begin(&mut self, announced: &SnapshotMetadata, content: &[u8]) {
         let mut snapshots = MemorySnapshots::open(MemoryVolume::new()).expect("memory opens");
         let mut incoming = snapshots.receive(announced).expect("memory takes it");
-        snapshots.write(&mut incoming, content).expect("memory takes it");
-        snapshots.finish(incoming).expect("it is what was announced");
+        snapshots
+            .write(&mut incoming, content)
+            .expect("memory takes it");
+        snapshots
+            .finish(incoming)
+            .expect("it is what was announced");
         let log = MemoryLog::create_behind(MemoryVolume::new(), &self.owner(), announced);
         self.log = Some(log.expect("memory takes it"));
-        self.known_members = (announced.index, announced.configuration.clone().unwrap_or_default());
+        self.known_members = (
+            announced.index,
+            announced.configuration.clone().unwrap_or_default(),
+        );
         self.snapshots = Some(snapshots.into_volume());
     }
 
     /// Handles another coordinator's request to join; `None` if this process is down.
-    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<JoinState, MembershipError>> {
+    pub(crate) fn join(
+        &mut self,
+        asks: &v1::Member,
+        ready: bool,
+    ) -> Option<Result<JoinState, MembershipError>> {
         Some(self.process.as_mut()?.replica.join(asks, ready))
     }
 
@@ -97,10 +118,16 @@ impl Member {
     pub(crate) fn snapshot_for(&self, id: u64) -> Option<(SnapshotMetadata, Vec<u8>)> {
         let snapshots = &self.process.as_ref()?.snapshots;
         let counts = |metadata: &&SnapshotMetadata| {
-            metadata.configuration.as_ref().is_some_and(|members| members.learners.contains(&id))
+            metadata
+                .configuration
+                .as_ref()
+                .is_some_and(|members| members.learners.contains(&id))
         };
         let metadata = snapshots.list().iter().rfind(counts)?;
-        Some((metadata.clone(), snapshots.load(metadata).expect("what was stored is sound")))
+        Some((
+            metadata.clone(),
+            snapshots.load(metadata).expect("what was stored is sound"),
+        ))
     }
 
     /// This member's entry in the membership.
@@ -121,17 +148,23 @@ impl Member {
         self.process.as_ref().is_some_and(|process| {
             let (status, applied) = (process.replica.status(), process.core.applied_index());
             let segments = process.core.state().segments().len() as u32;
-            status.leader.is_some() && applied + CLOSE >= status.commit_index && self.holds(segments)
+            status.leader.is_some()
+                && applied + CLOSE >= status.commit_index
+                && self.holds(segments)
         })
     }
 
     /// The member's state as text, for reports of failures.
     pub(crate) fn describe(&self) -> String {
-        let Some(process) = &self.process else { return format!("{} with disk {} is down", self.name, self.id) };
+        let Some(process) = &self.process else {
+            return format!("{} with disk {} is down", self.name, self.id);
+        };
         let (status, members) = (process.replica.status(), process.replica.configuration());
         let (voters, leaving) = (&members.voters, &members.voters_outgoing);
         let (name, id, term, standing) = (self.name, self.id, status.term, status.standing);
-        format!("{name} with disk {id} is a {standing:?} in term {term}, for which {voters:?} vote, and {leaving:?}")
+        format!(
+            "{name} with disk {id} is a {standing:?} in term {term}, for which {voters:?} vote, and {leaving:?}"
+        )
     }
 
     /// Whether all segments of the history up to this one are on the member's disk.
@@ -141,9 +174,16 @@ impl Member {
 }
 
 fn record(id: u64, name: &str) -> v1::Member {
-    v1::Member { id, name: name.to_owned(), ..v1::Member::default() }
+    v1::Member {
+        id,
+        name: name.to_owned(),
+        ..v1::Member::default()
+    }
 }
 
 fn owner(id: u64) -> Owner {
-    Owner { cluster_id: CLUSTER.to_owned(), member_id: id }
+    Owner {
+        cluster_id: CLUSTER.to_owned(),
+        member_id: id,
+    }
 }

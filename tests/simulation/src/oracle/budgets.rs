@@ -36,17 +36,30 @@ impl Oracle {
     ) {
         let spent = self.spent_budgets(before, accepted);
         for event in events {
-            let Event::Granted { key, .. } = event else { continue };
+            let Event::Granted { key, .. } = event else {
+                continue;
+            };
             for budget in &spent {
                 let covers = |job: &v1::Job| {
-                    ["", &*job.owner].contains(&&*budget.owner) && ["", &*job.queue].contains(&&*budget.queue)
+                    ["", &*job.owner].contains(&&*budget.owner)
+                        && ["", &*job.queue].contains(&&*budget.queue)
                 };
-                let Some(job) = self.state.job(key.job_id).filter(covers) else { continue };
-                let runs = |parent: &String| self.ledger.attempts.keys().any(|key| key.to_string() == *parent);
+                let Some(job) = self.state.job(key.job_id).filter(covers) else {
+                    continue;
+                };
+                let runs = |parent: &String| {
+                    self.ledger
+                        .attempts
+                        .keys()
+                        .any(|key| key.to_string() == *parent)
+                };
                 if job.labels.get(PARENT_LABEL).is_some_and(runs) {
                     figures.exempt_grants += 1;
                 } else {
-                    self.violated("B2", format!("a task of job {} starts in spite of {budget:?}", job.id));
+                    self.violated(
+                        "B2",
+                        format!("a task of job {} starts in spite of {budget:?}", job.id),
+                    );
                 }
             }
         }
@@ -56,14 +69,25 @@ impl Oracle {
     fn spent_budgets(&mut self, before: &State, accepted: &[&Command]) -> Vec<v1::Budget> {
         let is_spent = |budget: &v1::Budget| budget.spent_nanos >= budget.limit_nanos;
         let mut spent = self.ledger.charged.as_ref().unwrap_or(before).budgets();
-        spent.retain(|budget| is_spent(budget) && !accepted.iter().any(|command| changes(command, &budget.name)));
+        spent.retain(|budget| {
+            is_spent(budget)
+                && !accepted
+                    .iter()
+                    .any(|command| changes(command, &budget.name))
+        });
         let since_ms = &mut self.limits.spent_since_ms;
         since_ms.retain(|name, _| spent.iter().any(|budget| budget.name == *name));
         // A late report may show that an attempt ran for less time than the log has seen.
-        let may_shrink = accepted.iter().any(|command| matches!(command, Command::WorkerReport(_)));
+        let may_shrink = accepted
+            .iter()
+            .any(|command| matches!(command, Command::WorkerReport(_)));
         spent.retain(|budget| {
-            let due_ms = *since_ms.entry(budget.name.clone()).or_insert(before.time_ms()) + LAG_MS;
-            (due_ms < self.state.time_ms() && !may_shrink) || before.budget(&budget.name).as_ref().is_some_and(is_spent)
+            let due_ms = *since_ms
+                .entry(budget.name.clone())
+                .or_insert(before.time_ms())
+                + LAG_MS;
+            (due_ms < self.state.time_ms() && !may_shrink)
+                || before.budget(&budget.name).as_ref().is_some_and(is_spent)
         });
         spent
     }
@@ -72,27 +96,47 @@ impl Oracle {
     pub(super) fn check_limits(&mut self, accepted: &[&Command]) {
         for command in accepted {
             match command {
-                Command::SetJob(set) => self.limits.max_costs.extend(set.max_cost_nanos.map(|most| (set.job_id, most))),
+                Command::SetJob(set) => self
+                    .limits
+                    .max_costs
+                    .extend(set.max_cost_nanos.map(|most| (set.job_id, most))),
                 Command::StartMachines(start) => {
-                    let cpu_milli = self.state.pool(&start.pool).map_or(0, |pool| pool.shared_cpu_milli);
-                    if cpu_milli > u64::from(SHARED_CPUS) * 1_000 && self.state.next_machine() > start.first {
+                    let cpu_milli = self
+                        .state
+                        .pool(&start.pool)
+                        .map_or(0, |pool| pool.shared_cpu_milli);
+                    if cpu_milli > u64::from(SHARED_CPUS) * 1_000
+                        && self.state.next_machine() > start.first
+                    {
                         self.violated(
                             "B4",
-                            format!("pool {} has grown to {cpu_milli} thousandths of a CPU", start.pool),
+                            format!(
+                                "pool {} has grown to {cpu_milli} thousandths of a CPU",
+                                start.pool
+                            ),
                         );
                     }
                 }
                 _ => {}
             }
         }
-        let running = self.ledger.attempts.keys().filter(|key| !self.stopping.contains(key));
-        let costly = running.filter_map(|key| self.state.job(key.job)).find(|job| {
-            let asked = || job.labels.get(MAX_COST_LABEL)?.parse().ok();
-            let limit = self.limits.max_costs.get(&job.id).copied().or_else(asked);
-            limit > Some(0) && job.cost_nanos >= limit
-        });
+        let running = self
+            .ledger
+            .attempts
+            .keys()
+            .filter(|key| !self.stopping.contains(key));
+        let costly = running
+            .filter_map(|key| self.state.job(key.job))
+            .find(|job| {
+                let asked = || job.labels.get(MAX_COST_LABEL)?.parse().ok();
+                let limit = self.limits.max_costs.get(&job.id).copied().or_else(asked);
+                limit > Some(0) && job.cost_nanos >= limit
+            });
         if let Some(job) = costly {
-            self.violated("B3", format!("job {} runs on at a cost of {:?}", job.id, job.cost_nanos));
+            self.violated(
+                "B3",
+                format!("job {} runs on at a cost of {:?}", job.id, job.cost_nanos),
+            );
         }
     }
 }

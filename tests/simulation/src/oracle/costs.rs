@@ -56,31 +56,75 @@ impl Growth {
 
 impl Oracle {
     /// Checks the spending of an entry that has been applied. `accepted` has its commands, without repeats.
-    pub(super) fn check_costs(&mut self, accepted: &[&Command], events: &[Event], figures: &mut Figures) {
+    pub(super) fn check_costs(
+        &mut self,
+        accepted: &[&Command],
+        events: &[Event],
+        figures: &mut Figures,
+    ) {
         let before = self.ledger.charged.take();
-        let span_ms = before.as_ref().map_or(0, |before| self.state.time_ms() - before.time_ms()) as f64;
-        let machines = before.as_ref().map(|before| self.ledger.cost_of_machines(before, span_ms));
+        let span_ms = before
+            .as_ref()
+            .map_or(0, |before| self.state.time_ms() - before.time_ms())
+            as f64;
+        let machines = before
+            .as_ref()
+            .map(|before| self.ledger.cost_of_machines(before, span_ms));
         let jobs = self.ledger.advance(&self.state, span_ms, accepted, events);
         let is_metered = self.state.has(Feature::Budgets) && !self.ledger.prices.is_empty();
         self.ledger.charged = is_metered.then(|| charged_up(&self.state));
-        let (Some(before), Some(machines), Some(now)) = (before, machines, self.ledger.charged.clone()) else { return };
+        let (Some(before), Some(machines), Some(now)) =
+            (before, machines, self.ledger.charged.clone())
+        else {
+            return;
+        };
         let cost = |state: &State, id| Some(state.job(id)?.cost_nanos.unwrap_or(0));
         for (&id, growth) in &jobs {
-            if let Some((old, new)) =
-                cost(&before, id).zip(cost(&now, id)).filter(|(old, new)| !growth.allows(*old, *new))
+            if let Some((old, new)) = cost(&before, id)
+                .zip(cost(&now, id))
+                .filter(|(old, new)| !growth.allows(*old, *new))
             {
-                self.violated("B1", format!("job {id} went from {old} to {new} in {span_ms} ms, not by {growth:?}"));
+                self.violated(
+                    "B1",
+                    format!("job {id} went from {old} to {new} in {span_ms} ms, not by {growth:?}"),
+                );
             }
         }
-        let budgets = before.budgets().into_iter().filter(|budget| budget.name != PROBE);
-        for v1::Budget { name, owner, queue, spent_nanos, reset_time, .. } in budgets {
+        let budgets = before
+            .budgets()
+            .into_iter()
+            .filter(|budget| budget.name != PROBE);
+        for v1::Budget {
+            name,
+            owner,
+            queue,
+            spent_nanos,
+            reset_time,
+            ..
+        } in budgets
+        {
             let is_deleted = |command: &&Command| matches!(command, Command::DeleteBudget(delete) if delete.name == name && delete.request.is_some());
             let reset_ms = reset_time.unwrap_or_default().seconds * 1_000;
             let is_reset = |command: &&Command| matches!(command, Command::EndDelays(end) if end.until_ms >= reset_ms);
-            let Some(budget) = now.budget(&name).filter(|_| !accepted.iter().any(is_deleted)) else { continue };
-            let mut growth = if owner.is_empty() && queue.is_empty() { machines } else { Growth::default() };
-            let pays = |id: u64| before.whose(id).is_some_and(|(by, within)| by == owner || within == queue);
-            jobs.iter().filter(|(id, _)| pays(**id)).for_each(|(_, job)| growth.add(job.0, job.1));
+            let Some(budget) = now
+                .budget(&name)
+                .filter(|_| !accepted.iter().any(is_deleted))
+            else {
+                continue;
+            };
+            let mut growth = if owner.is_empty() && queue.is_empty() {
+                machines
+            } else {
+                Growth::default()
+            };
+            let pays = |id: u64| {
+                before
+                    .whose(id)
+                    .is_some_and(|(by, within)| by == owner || within == queue)
+            };
+            jobs.iter()
+                .filter(|(id, _)| pays(**id))
+                .for_each(|(_, job)| growth.add(job.0, job.1));
             if accepted.iter().any(is_reset) {
                 figures.resets += 1;
                 // The entry may also have ended attempts or changed the period, before or after the reset.
@@ -88,7 +132,12 @@ impl Oracle {
                     self.violated("B1", format!("{budget:?} wasn't reset"));
                 }
             } else if !growth.allows(spent_nanos, budget.spent_nanos) {
-                self.violated("B1", format!("{budget:?} grew from {spent_nanos} in {span_ms} ms, not by {growth:?}"));
+                self.violated(
+                    "B1",
+                    format!(
+                        "{budget:?} grew from {spent_nanos} in {span_ms} ms, not by {growth:?}"
+                    ),
+                );
             }
         }
     }
@@ -98,9 +147,16 @@ impl Ledger {
     fn cost_of_machines(&self, state: &State, span_ms: f64) -> Growth {
         let mut growth = Growth::default();
         for (name, price) in &self.prices {
-            let workers = state.sessions().filter_map(|session| state.worker(&session.worker));
+            let workers = state
+                .sessions()
+                .filter_map(|session| state.worker(&session.worker));
             let joined = workers.filter(|worker| worker.pool == *name).count() as f64;
-            let all = joined + state.machines(name).iter().filter(|machine| machine.session.is_none()).count() as f64;
+            let all = joined
+                + state
+                    .machines(name)
+                    .iter()
+                    .filter(|machine| machine.session.is_none())
+                    .count() as f64;
             growth.add(all * price * span_ms, all * price * span_ms);
         }
         growth
@@ -119,43 +175,87 @@ impl Ledger {
             prices.get(&attempt.pool).unwrap_or(&0.0) * attempt.share
         };
         for (key, attempt) in &self.attempts {
-            let cost = attempt.started_ms.map_or(0.0, |_| rate(&self.prices, attempt) * span_ms);
+            let cost = attempt
+                .started_ms
+                .map_or(0.0, |_| rate(&self.prices, attempt) * span_ms);
             jobs.entry(key.job).or_default().add(cost, cost);
         }
         let old_prices = self.prices.clone();
-        self.prices.extend(accepted.iter().filter_map(|command| price_set_by(command)));
+        self.prices
+            .extend(accepted.iter().filter_map(|command| price_set_by(command)));
         events.iter().for_each(|event| self.note(state, event));
-        let is_leased = |session: u64, key| state.holds(session, &key) && state.publication(session, &key).is_none();
-        let is_over = |key: &Key| !state.sessions_of(key.job).iter().any(|session| is_leased(*session, (*key).into()));
-        for key in self.attempts.keys().copied().filter(is_over).collect::<Vec<_>>() {
+        let is_leased = |session: u64, key| {
+            state.holds(session, &key) && state.publication(session, &key).is_none()
+        };
+        let is_over = |key: &Key| {
+            !state
+                .sessions_of(key.job)
+                .iter()
+                .any(|session| is_leased(*session, (*key).into()))
+        };
+        for key in self
+            .attempts
+            .keys()
+            .copied()
+            .filter(is_over)
+            .collect::<Vec<_>>()
+        {
             let attempt = self.attempts.remove(&key).expect("it was listed");
-            let (age_ms, seen_ms) = (now_ms - attempt.granted_ms, attempt.started_ms.map_or(0, |at_ms| now_ms - at_ms));
+            let (age_ms, seen_ms) = (
+                now_ms - attempt.granted_ms,
+                attempt.started_ms.map_or(0, |at_ms| now_ms - at_ms),
+            );
             // The worker's run time replaces the time that the log has seen, but what was charged is never refunded.
-            let (least_ms, most_ms) =
-                reported_run_ms(accepted, key).map_or((0, age_ms), |ms| (ms.min(age_ms), ms.max(seen_ms)));
+            let (least_ms, most_ms) = reported_run_ms(accepted, key)
+                .map_or((0, age_ms), |ms| (ms.min(age_ms), ms.max(seen_ms)));
             let rates = [&old_prices, &self.prices].map(|prices| rate(prices, &attempt));
-            let [least, most] = [least_ms, most_ms].map(|ms| rates.map(|rate| rate * (ms as f64 - seen_ms as f64)));
-            jobs.entry(key.job).or_default().add(least[0].min(least[1]), most[0].max(most[1]));
+            let [least, most] =
+                [least_ms, most_ms].map(|ms| rates.map(|rate| rate * (ms as f64 - seen_ms as f64)));
+            jobs.entry(key.job)
+                .or_default()
+                .add(least[0].min(least[1]), most[0].max(most[1]));
         }
         jobs
     }
 
     fn note(&mut self, state: &State, event: &Event) {
         match event {
-            Event::Granted { session, key, resources, .. } => {
-                let Some(worker) = state.session(*session).and_then(|session| state.worker(&session.worker)) else {
+            Event::Granted {
+                session,
+                key,
+                resources,
+                ..
+            } => {
+                let Some(worker) = state
+                    .session(*session)
+                    .and_then(|session| state.worker(&session.worker))
+                else {
                     return;
                 };
-                let resources = resources.or(state.needs(key.job_id).map(|(resources, _)| resources));
-                let share = share_of(resources.unwrap_or_default(), worker.capacity.unwrap_or_default());
-                let attempt = Attempt { pool: worker.pool, share, granted_ms: state.time_ms(), started_ms: None };
+                let resources =
+                    resources.or(state.needs(key.job_id).map(|(resources, _)| resources));
+                let share = share_of(
+                    resources.unwrap_or_default(),
+                    worker.capacity.unwrap_or_default(),
+                );
+                let attempt = Attempt {
+                    pool: worker.pool,
+                    share,
+                    granted_ms: state.time_ms(),
+                    started_ms: None,
+                };
                 self.attempts.insert((*key).into(), attempt);
             }
             Event::AttemptStarted { key, .. } => {
-                let Some(attempt) = self.attempts.get_mut(&Key::from(*key)) else { return };
+                let Some(attempt) = self.attempts.get_mut(&Key::from(*key)) else {
+                    return;
+                };
                 // Older rules don't record the log time of a start, so such an attempt is metered from its grant.
-                attempt.started_ms =
-                    Some(if state.has(Feature::Budgets) { state.time_ms() } else { attempt.granted_ms });
+                attempt.started_ms = Some(if state.has(Feature::Budgets) {
+                    state.time_ms()
+                } else {
+                    attempt.granted_ms
+                });
             }
             _ => {}
         }
@@ -164,13 +264,16 @@ impl Ledger {
 
 /// The pool and the price per millisecond that an operator has asked for.
 fn price_set_by(command: &Command) -> Option<(String, f64)> {
-    let Command::SetPool(set) = command else { return None };
+    let Command::SetPool(set) = command else {
+        return None;
+    };
     let price = set.request.as_ref().and(set.prices.first())?;
     Some((set.name.clone(), price.micros_an_hour as f64 / 3_600.0))
 }
 
 fn share_of(task: Resources, worker: Capacity) -> f64 {
-    (task.cpu_milli as f64 / worker.cpu_milli as f64).max(task.memory_mib as f64 / worker.memory_mib as f64)
+    (task.cpu_milli as f64 / worker.cpu_milli as f64)
+        .max(task.memory_mib as f64 / worker.memory_mib as f64)
 }
 
 fn reported_run_ms(commands: &[&Command], key: Key) -> Option<u64> {
@@ -178,19 +281,38 @@ fn reported_run_ms(commands: &[&Command], key: Key) -> Option<u64> {
         Command::WorkerReport(report) => report.report.as_ref(),
         _ => None,
     });
-    let items = reports.flat_map(|report| &report.items).filter(|item| item.attempt == Some(key.into()));
-    items.filter_map(|item| item.item.as_ref()).find_map(|item| match item {
-        Item::Ended(ended) if ended.start_time_ms > 0 => (ended.end_time_ms - ended.start_time_ms).try_into().ok(),
-        _ => None,
-    })
+    let items = reports
+        .flat_map(|report| &report.items)
+        .filter(|item| item.attempt == Some(key.into()));
+    items
+        .filter_map(|item| item.item.as_ref())
+        .find_map(|item| match item {
+            Item::Ended(ended) if ended.start_time_ms > 0 => {
+                (ended.end_time_ms - ended.start_time_ms).try_into().ok()
+            }
+            _ => None,
+        })
 }
 
 /// A copy of a state in which everything has been charged up to now, which setting any budget brings about.
 fn charged_up(state: &State) -> State {
     let (name, owner) = (PROBE.to_owned(), "nobody".to_owned());
-    let probe = Command::SetBudget(SetBudget { name, owner, limit_nanos: Some(1), ..SetBudget::default() });
-    let commands = vec![internal::Command { command: Some(probe) }];
+    let probe = Command::SetBudget(SetBudget {
+        name,
+        owner,
+        limit_nanos: Some(1),
+        ..SetBudget::default()
+    });
+    let commands = vec![internal::Command {
+        command: Some(probe),
+    }];
     let mut copy = state.clone();
-    copy.apply(state.applied_index() + 1, &Entry { commands, ..Entry::default() });
+    copy.apply(
+        state.applied_index() + 1,
+        &Entry {
+            commands,
+            ..Entry::default()
+        },
+    );
     copy
 }

@@ -14,15 +14,19 @@ impl Oracle {
             else {
                 continue;
             };
-            if let Some(first) = self.definitions.insert(register.body.clone(), id.clone()).filter(|first| first != id)
+            if let Some(first) = self
+                .definitions
+                .insert(register.body.clone(), id.clone())
+                .filter(|first| first != id)
             {
                 self.violated("D1", format!("one request made {first:?} and {id:?}"));
             }
             // The clients register too little for an inactive revision to be deleted.
-            let lost = self
-                .definitions
-                .iter()
-                .find(|(body, id)| self.state.definition(id).is_none_or(|one| one.body != **body));
+            let lost = self.definitions.iter().find(|(body, id)| {
+                self.state
+                    .definition(id)
+                    .is_none_or(|one| one.body != **body)
+            });
             if let Some((_, id)) = lost {
                 self.violated("D1", format!("{id:?} has lost its body"));
             }

@@ -84,7 +84,12 @@ impl Fairness {
         for account in &mut self.accounts {
             account.used += account.held * account.cpu_milli * passed_ms;
         }
-        if self.over || self.looks.back().is_some_and(|look| self.counted_ms < look.at_ms + STEP_MS) {
+        if self.over
+            || self
+                .looks
+                .back()
+                .is_some_and(|look| self.counted_ms < look.at_ms + STEP_MS)
+        {
             return Verdict::Unknown;
         }
         self.look(now_us)
@@ -99,7 +104,9 @@ impl Fairness {
 
     /// Notes that an attempt has released its capacity.
     pub(crate) fn released(&mut self, key: Key, now_us: u64) {
-        let Some((at, since_us)) = self.leases.remove(&key) else { return };
+        let Some((at, since_us)) = self.leases.remove(&key) else {
+            return;
+        };
         self.accounts[at].held -= 1;
         self.accounts[at].ends += 1;
         if now_us > since_us + STUCK_US {
@@ -113,7 +120,11 @@ impl Fairness {
     }
 
     fn look(&mut self, now_us: u64) -> Verdict {
-        if self.leases.values().any(|(_, since_us)| now_us > since_us + STUCK_US) {
+        if self
+            .leases
+            .values()
+            .any(|(_, since_us)| now_us > since_us + STUCK_US)
+        {
             self.looks.clear();
             return Verdict::Unknown;
         }
@@ -125,7 +136,11 @@ impl Fairness {
         while self.looks.len() > 1 && self.looks[1].at_ms + WINDOW_MS <= now.at_ms {
             self.looks.pop_front();
         }
-        let verdict = match self.looks.front().filter(|then| then.at_ms + WINDOW_MS <= now.at_ms) {
+        let verdict = match self
+            .looks
+            .front()
+            .filter(|then| then.at_ms + WINDOW_MS <= now.at_ms)
+        {
             None => Verdict::Unknown,
             Some(then) => self.compare(then, &now),
         };
@@ -141,7 +156,12 @@ impl Fairness {
             return Verdict::Unknown;
         }
         // The fair usage of a queue of weight 1.
-        let due = total / self.accounts.iter().map(|account| account.weight).sum::<u64>();
+        let due = total
+            / self
+                .accounts
+                .iter()
+                .map(|account| account.weight)
+                .sum::<u64>();
         let (before, after) = (self.debt(&then.used), self.debt(&now.used));
         if before > due / 50 {
             return match after <= before.max(due / 20) {
@@ -169,7 +189,11 @@ impl Fairness {
 
     /// The gap between the highest and the lowest usage per weight.
     fn debt(&self, used: &[u64]) -> u64 {
-        let parts = || used.iter().zip(&self.accounts).map(|(used, account)| used / account.weight);
+        let parts = || {
+            used.iter()
+                .zip(&self.accounts)
+                .map(|(used, account)| used / account.weight)
+        };
         parts().max().unwrap_or_default() - parts().min().unwrap_or_default()
     }
 }

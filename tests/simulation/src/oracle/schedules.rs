@@ -12,8 +12,18 @@ const EARLY_MS: i64 = 2_000;
 
 impl Oracle {
     /// Checks the firings of an entry that has been applied. Runs are counted by the jobs that users would see.
-    pub(super) fn check_slots(&mut self, now_us: u64, entry: &Entry, events: &[Event], figures: &mut Figures) {
-        for command in entry.commands.iter().filter_map(|command| command.command.as_ref()) {
+    pub(super) fn check_slots(
+        &mut self,
+        now_us: u64,
+        entry: &Entry,
+        events: &[Event],
+        figures: &mut Figures,
+    ) {
+        for command in entry
+            .commands
+            .iter()
+            .filter_map(|command| command.command.as_ref())
+        {
             let due_ms = match command {
                 Command::FireSchedule(fire) if fire.trigger() == RunTrigger::Cron => {
                     fire.slot.as_ref().map(|slot| slot.time_ms)
@@ -21,16 +31,29 @@ impl Oracle {
                 Command::EndDelays(delays) => Some(delays.until_ms),
                 _ => None,
             };
-            if let Some(early_ms) = due_ms.map(|due_ms| due_ms - wall(now_us)).filter(|early_ms| *early_ms > EARLY_MS) {
-                self.violated("S2", format!("{} comes {early_ms} ms early", scheduler::name_of(command)));
+            if let Some(early_ms) = due_ms
+                .map(|due_ms| due_ms - wall(now_us))
+                .filter(|early_ms| *early_ms > EARLY_MS)
+            {
+                self.violated(
+                    "S2",
+                    format!("{} comes {early_ms} ms early", scheduler::name_of(command)),
+                );
             }
         }
         let newest = self.newest_job;
         for event in events {
-            let Event::JobChanged { job } = *event else { continue };
+            let Event::JobChanged { job } = *event else {
+                continue;
+            };
             self.newest_job = self.newest_job.max(job);
-            let name = (job > newest).then(|| self.state.job(job)).flatten().map(|job| job.name);
-            let Some(name) = name.filter(|name| name.starts_with(SLOT_PREFIX)) else { continue };
+            let name = (job > newest)
+                .then(|| self.state.job(job))
+                .flatten()
+                .map(|job| job.name);
+            let Some(name) = name.filter(|name| name.starts_with(SLOT_PREFIX)) else {
+                continue;
+            };
             figures.slots += 1;
             if let Some(first) = self.slots.insert(name.clone(), job) {
                 self.violated("S1", format!("the {name} has the jobs {first} and {job}"));

@@ -7,8 +7,8 @@ mod work;
 use proto::{
     internal::call_request::Request,
     v1::{
-        CancelJobRequest, Constraint, CordonWorkerRequest, DeleteScheduleRequest, Job, JobSpec, PoolSettings,
-        QueueSettings, SetPoolRequest, SetQueueRequest, UncordonWorkerRequest,
+        CancelJobRequest, Constraint, CordonWorkerRequest, DeleteScheduleRequest, Job, JobSpec,
+        PoolSettings, QueueSettings, SetPoolRequest, SetQueueRequest, UncordonWorkerRequest,
     },
 };
 use scheduler::JobFilter;
@@ -34,7 +34,10 @@ struct Grid<'w> {
 
 pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
     world.is_audited = true;
-    let mut grid = Grid { world, audit: Audit::default() };
+    let mut grid = Grid {
+        world,
+        audit: Audit::default(),
+    };
     grid.set_up()?;
     grid.mixed_work()?;
     grid.endless_stream()?;
@@ -42,19 +45,58 @@ pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
 }
 
 fn open_jobs(world: &World) -> Vec<Job> {
-    world.oracle.state.jobs(&JobFilter::default(), None, 1_000).jobs
+    world
+        .oracle
+        .state
+        .jobs(&JobFilter::default(), None, 1_000)
+        .jobs
 }
 
 impl Grid<'_> {
     fn set_up(&mut self) -> Result<(), Stopped> {
         let world = &mut *self.world;
-        let plain = QueueSettings { patience: Some(prost_duration(PATIENCE_MS)), ..QueueSettings::default() };
+        let plain = QueueSettings {
+            patience: Some(prost_duration(PATIENCE_MS)),
+            ..QueueSettings::default()
+        };
         let (name, settings) = ("default".to_owned(), Some(plain));
-        world.call(Request::SetQueue(SetQueueRequest { name, settings, ..SetQueueRequest::default() }))?;
-        create_queue(world, "low", QueueSettings { patience: plain.patience, ..preemptible(-1) })?;
-        create_queue(world, "high", QueueSettings { tier: Some(1), ..plain })?;
-        create_queue(world, "assured", QueueSettings { guaranteed_running: Some(2), ..plain })?;
-        create_queue(world, LIMITED, QueueSettings { max_running: Some(4), ..plain })?;
+        world.call(Request::SetQueue(SetQueueRequest {
+            name,
+            settings,
+            ..SetQueueRequest::default()
+        }))?;
+        create_queue(
+            world,
+            "low",
+            QueueSettings {
+                patience: plain.patience,
+                ..preemptible(-1)
+            },
+        )?;
+        create_queue(
+            world,
+            "high",
+            QueueSettings {
+                tier: Some(1),
+                ..plain
+            },
+        )?;
+        create_queue(
+            world,
+            "assured",
+            QueueSettings {
+                guaranteed_running: Some(2),
+                ..plain
+            },
+        )?;
+        create_queue(
+            world,
+            LIMITED,
+            QueueSettings {
+                max_running: Some(4),
+                ..plain
+            },
+        )?;
         let (machine, time) = (Some(world.workers[0].capacity), Some(prost_duration(5_000)));
         let settings = Some(PoolSettings {
             max: Some(3),
@@ -65,8 +107,17 @@ impl Grid<'_> {
             ..PoolSettings::default()
         });
         let (request_id, name) = (POOL.to_owned(), POOL.to_owned());
-        world.call(Request::SetPool(SetPoolRequest { request_id, name, settings, create: true }))?;
-        world.call(Request::SetSchedule(every_minute(&world.clients[0].name, "minutes", 5)))
+        world.call(Request::SetPool(SetPoolRequest {
+            request_id,
+            name,
+            settings,
+            create: true,
+        }))?;
+        world.call(Request::SetSchedule(every_minute(
+            &world.clients[0].name,
+            "minutes",
+            5,
+        )))
     }
 
     fn pass(&mut self, seconds: u64) -> Result<(), Stopped> {
@@ -78,7 +129,9 @@ impl Grid<'_> {
     }
 
     fn mixed_work(&mut self) -> Result<(), Stopped> {
-        let service = self.world.submit(task("service", "default", 1_000, ENDLESS_SECONDS))?;
+        let service = self
+            .world
+            .submit(task("service", "default", 1_000, ENDLESS_SECONDS))?;
         for number in 0..40 {
             let spec = work::job(number, &mut self.world.random);
             self.world.submit(spec)?;
@@ -101,27 +154,48 @@ impl Grid<'_> {
         for queue in ["default", LIMITED] {
             let spec = task(&format!("stream {queue}"), queue, 500, 0);
             let command = ["sleep", "30", "at-most"].map(str::to_owned).into();
-            streams.push(self.world.submit(JobSpec { command, priority: -1, array: array(100_000), ..spec })?);
+            streams.push(self.world.submit(JobSpec {
+                command,
+                priority: -1,
+                array: array(100_000),
+                ..spec
+            })?);
         }
         self.drain(|job| job.queue != "low" && !streams.contains(&job.id))?;
         streams.into_iter().try_for_each(|job| self.cancel(job))?;
         let (request_id, name) = ("no more".to_owned(), "minutes".to_owned());
-        self.world.call(Request::DeleteSchedule(DeleteScheduleRequest { request_id, name, owner: String::new() }))?;
+        self.world
+            .call(Request::DeleteSchedule(DeleteScheduleRequest {
+                request_id,
+                name,
+                owner: String::new(),
+            }))?;
         self.drain(|_| true)
     }
 
     /// Waits for the end of some jobs. The wait for the next end is bounded, since their sum depends on the seed.
     fn drain(&mut self, selects: impl Fn(&Job) -> bool) -> Result<(), Stopped> {
-        let mut left: Vec<u64> = open_jobs(self.world).iter().filter(|job| selects(job)).map(|job| job.id).collect();
+        let mut left: Vec<u64> = open_jobs(self.world)
+            .iter()
+            .filter(|job| selects(job))
+            .map(|job| job.id)
+            .collect();
         let mut progress_us = self.world.now_us;
         while let Some(&oldest) = left.last() {
             if self.world.now_us > progress_us + 600 * SECOND_US {
-                let detail = format!("jobs {left:?} starve: {}", self.world.oracle.why_not_ended(oldest));
+                let detail = format!(
+                    "jobs {left:?} starve: {}",
+                    self.world.oracle.why_not_ended(oldest)
+                );
                 self.world.oracle.violated("R5", detail);
             }
             self.uncordon_all();
             self.pass(1)?;
-            if left.extract_if(.., |job| self.world.oracle.state.job_has_ended(*job)).count() > 0 {
+            if left
+                .extract_if(.., |job| self.world.oracle.state.job_has_ended(*job))
+                .count()
+                > 0
+            {
                 progress_us = self.world.now_us;
             }
         }
@@ -130,10 +204,17 @@ impl Grid<'_> {
 
     /// R6: with tasks that never end, evictions and launches stop.
     fn fixed_demand(&mut self) -> Result<(), Stopped> {
-        self.world.submit(JobSpec { array: array(6), ..task("filler", "low", 1_000, ENDLESS_SECONDS) })?;
+        self.world.submit(JobSpec {
+            array: array(6),
+            ..task("filler", "low", 1_000, ENDLESS_SECONDS)
+        })?;
         let mut choosy = task("no machine", "default", 1_000, ENDLESS_SECONDS);
         make_gang(&mut choosy, 2);
-        choosy.constraints.push(Constraint { label: "machine".to_owned(), negated: true, ..Constraint::default() });
+        choosy.constraints.push(Constraint {
+            label: "machine".to_owned(),
+            negated: true,
+            ..Constraint::default()
+        });
         choosy.constraints.push(Constraint {
             label: "pool".to_owned(),
             values: vec![POOL.to_owned()],
@@ -142,8 +223,14 @@ impl Grid<'_> {
         self.world.submit(choosy)?;
         for number in 100..100 + self.world.random.below(6) {
             let spec = work::job(number, &mut self.world.random);
-            let JobSpec { name, command, .. } = task(&format!("endless {number}"), "", 0, ENDLESS_SECONDS);
-            self.world.submit(JobSpec { name, command, time_limit: None, ..spec })?;
+            let JobSpec { name, command, .. } =
+                task(&format!("endless {number}"), "", 0, ENDLESS_SECONDS);
+            self.world.submit(JobSpec {
+                name,
+                command,
+                time_limit: None,
+                ..spec
+            })?;
             self.restart_agent();
             self.pass(3)?;
         }
@@ -159,15 +246,23 @@ impl Grid<'_> {
                 return Ok(());
             }
         }
-        let detail = format!("evictions and launches go on, from {first:?} to {:?}", counts(self.world));
+        let detail = format!(
+            "evictions and launches go on, from {first:?} to {:?}",
+            counts(self.world)
+        );
         self.world.oracle.violated("R6", detail);
         Err(Stopped)
     }
 
     fn any_worker(&mut self) -> usize {
         let workers = &self.world.workers;
-        let running: Vec<usize> = (0..workers.len()).filter(|at| workers[*at].agent.is_some()).collect();
-        running.get(self.world.random.below(running.len().max(1) as u64) as usize).copied().unwrap_or_default()
+        let running: Vec<usize> = (0..workers.len())
+            .filter(|at| workers[*at].agent.is_some())
+            .collect();
+        running
+            .get(self.world.random.below(running.len().max(1) as u64) as usize)
+            .copied()
+            .unwrap_or_default()
     }
 
     fn restart_agent(&mut self) {
@@ -181,17 +276,37 @@ impl Grid<'_> {
         let worker = self.any_worker();
         let name = self.world.workers[worker].name.clone();
         self.world.count("cordon");
-        self.world.send(None, Request::CordonWorker(CordonWorkerRequest { name, ..CordonWorkerRequest::default() }));
+        self.world.send(
+            None,
+            Request::CordonWorker(CordonWorkerRequest {
+                name,
+                ..CordonWorkerRequest::default()
+            }),
+        );
     }
 
     fn uncordon_all(&mut self) {
-        let closed = self.world.oracle.state.sessions().filter(|session| session.draining);
+        let closed = self
+            .world
+            .oracle
+            .state
+            .sessions()
+            .filter(|session| session.draining);
         for name in closed.map(|session| session.worker).collect::<Vec<_>>() {
-            self.world.send(None, Request::UncordonWorker(UncordonWorkerRequest { name, ..Default::default() }));
+            self.world.send(
+                None,
+                Request::UncordonWorker(UncordonWorkerRequest {
+                    name,
+                    ..Default::default()
+                }),
+            );
         }
     }
 
     fn cancel(&mut self, job_id: u64) -> Result<(), Stopped> {
-        self.world.call(Request::CancelJob(CancelJobRequest { job_id, ..CancelJobRequest::default() }))
+        self.world.call(Request::CancelJob(CancelJobRequest {
+            job_id,
+            ..CancelJobRequest::default()
+        }))
     }
 }

@@ -46,10 +46,15 @@ impl World {
 
     /// Sends a message towards the leader; a lost message breaks the connection.
     pub(super) fn send_up(&mut self, id: CallId, up: ToLeader) {
-        let Some(call) = self.calls.by_id.get_mut(&id) else { return };
+        let Some(call) = self.calls.by_id.get_mut(&id) else {
+            return;
+        };
         let origin = place(call.origin);
         let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
-        if call.broken || !self.network.reaches(origin, front) || !self.network.reaches(front, leader) {
+        if call.broken
+            || !self.network.reaches(origin, front)
+            || !self.network.reaches(front, leader)
+        {
             call.broken = true;
             return;
         }
@@ -60,10 +65,15 @@ impl World {
     }
 
     pub(super) fn send_down(&mut self, id: CallId, down: ToCaller) {
-        let Some(call) = self.calls.by_id.get_mut(&id) else { return };
+        let Some(call) = self.calls.by_id.get_mut(&id) else {
+            return;
+        };
         let origin = place(call.origin);
         let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
-        if call.broken || !self.network.reaches(leader, front) || !self.network.reaches(front, origin) {
+        if call.broken
+            || !self.network.reaches(leader, front)
+            || !self.network.reaches(front, origin)
+        {
             call.broken = true;
             return;
         }
@@ -74,13 +84,21 @@ impl World {
     }
 
     pub(super) fn arrives_above(&mut self, id: CallId, up: ToLeader) {
-        let Some(call) = self.calls.by_id.get_mut(&id) else { return };
+        let Some(call) = self.calls.by_id.get_mut(&id) else {
+            return;
+        };
         let (leader, boot) = (call.leader, call.leader_boot);
-        if let ToLeader::Worker(WorkerMessage { message: Some(worker_message::Message::Renew(renew)) }) = &up {
+        if let ToLeader::Worker(WorkerMessage {
+            message: Some(worker_message::Message::Renew(renew)),
+        }) = &up
+        {
             call.renewals.insert(renew.nonce, self.now_us);
         }
         let renews = |message: &worker_message::Message| {
-            matches!(message, worker_message::Message::Renew(_) | worker_message::Message::Open(_))
+            matches!(
+                message,
+                worker_message::Message::Renew(_) | worker_message::Message::Open(_)
+            )
         };
         if let (ToLeader::Worker(message), Origin::Worker { worker, .. }) = (&up, call.origin)
             && message.message.as_ref().is_some_and(renews)
@@ -94,7 +112,11 @@ impl World {
         let input = match up {
             ToLeader::Hangup => Input::Hangup { call: id },
             _ if broken => return,
-            ToLeader::Open { caller, request } => Input::Open { call: id, caller, request },
+            ToLeader::Open { caller, request } => Input::Open {
+                call: id,
+                caller,
+                request,
+            },
             ToLeader::Worker(message) => Input::Worker { call: id, message },
         };
         self.members[leader].tell_core(input, self.now_us);
@@ -102,15 +124,26 @@ impl World {
     }
 
     pub(super) fn arrives_below(&mut self, id: CallId, down: ToCaller) {
-        let Some(call) = self.calls.by_id.get(&id) else { return };
+        let Some(call) = self.calls.by_id.get(&id) else {
+            return;
+        };
         if call.broken || self.members[call.front].boot != call.front_boot {
             return;
         }
         let origin = call.origin;
         let over = matches!(down, ToCaller::Finish(_));
         match (origin, down) {
-            (Origin::Client { client, operation }, down) => self.client_hears(client, operation, id, down),
-            (Origin::Worker { worker, incarnation, .. }, _) if self.workers[worker].incarnation != incarnation => {}
+            (Origin::Client { client, operation }, down) => {
+                self.client_hears(client, operation, id, down)
+            }
+            (
+                Origin::Worker {
+                    worker,
+                    incarnation,
+                    ..
+                },
+                _,
+            ) if self.workers[worker].incarnation != incarnation => {}
             (
                 Origin::Worker { worker, stream, .. },
                 ToCaller::Response(call_response::Response::Coordinator(message)),
@@ -119,7 +152,13 @@ impl World {
             }
             (Origin::Worker { .. }, ToCaller::Response(_)) => {}
             (Origin::Worker { worker, stream, .. }, ToCaller::Finish(_)) => {
-                self.tell_worker(worker, worker_core::Input::StreamClosed { stream, elsewhere: true });
+                self.tell_worker(
+                    worker,
+                    worker_core::Input::StreamClosed {
+                        stream,
+                        elsewhere: true,
+                    },
+                );
             }
         }
         if over {
@@ -129,13 +168,31 @@ impl World {
 
     /// The connection is gone; whoever opened the call may learn of it.
     pub(super) fn break_call(&mut self, id: CallId, told: bool) {
-        let Some(call) = self.calls.by_id.get_mut(&id) else { return };
+        let Some(call) = self.calls.by_id.get_mut(&id) else {
+            return;
+        };
         call.broken = true;
         let origin = call.origin;
-        if told && let Origin::Worker { worker, incarnation, stream } = origin {
+        if told
+            && let Origin::Worker {
+                worker,
+                incarnation,
+                stream,
+            } = origin
+        {
             let delay_us = self.random.below(200_000);
-            let input = Box::new(worker_core::Input::StreamClosed { stream, elsewhere: true });
-            self.after(delay_us, Event::Tell { worker, incarnation, input });
+            let input = Box::new(worker_core::Input::StreamClosed {
+                stream,
+                elsewhere: true,
+            });
+            self.after(
+                delay_us,
+                Event::Tell {
+                    worker,
+                    incarnation,
+                    input,
+                },
+            );
         }
     }
 

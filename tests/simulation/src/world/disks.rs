@@ -23,7 +23,12 @@ pub(crate) enum Renewal {
     /// A coordinator that has no vote asks for one, with this disk.
     Asks { member: usize, id: u64 },
     /// The snapshot that initializes the new disk has arrived.
-    Begins { member: usize, boot: u64, metadata: SnapshotMetadata, content: Vec<u8> },
+    Begins {
+        member: usize,
+        boot: u64,
+        metadata: SnapshotMetadata,
+        content: Vec<u8>,
+    },
     /// The leader crashes during a change of membership.
     LeaderDies { member: usize, boot: u64 },
 }
@@ -42,10 +47,17 @@ impl World {
     pub(super) fn renewal(&mut self, event: Renewal) {
         match event {
             Renewal::Lost { member } => self.lose_disk(member),
-            Renewal::Asks { member, id } if self.members[member].id == id => self.ask_for_vote(member),
+            Renewal::Asks { member, id } if self.members[member].id == id => {
+                self.ask_for_vote(member)
+            }
             // That disk has been replaced too, and its successor sends its own requests.
             Renewal::Asks { .. } => {}
-            Renewal::Begins { member, boot, metadata, content } => {
+            Renewal::Begins {
+                member,
+                boot,
+                metadata,
+                content,
+            } => {
                 if self.members[member].boot == boot && !self.members[member].has_begun() {
                     self.members[member].begin(&metadata, &content);
                     self.restart(member);
@@ -83,8 +95,15 @@ impl World {
     /// one is gone.
     fn bears_loss_of(&self, member: usize) -> bool {
         let (disks, settled) = (self.disks(), self.oracle.state.settled_segments());
-        let others = || self.members.iter().enumerate().filter(|(other, _)| *other != member).map(|(_, other)| other);
-        let is_missed = self.members[member].awaits_vote && others().all(|other| !other.awaits_vote);
+        let others = || {
+            self.members
+                .iter()
+                .enumerate()
+                .filter(|(other, _)| *other != member)
+                .map(|(_, other)| other)
+        };
+        let is_missed =
+            self.members[member].awaits_vote && others().all(|other| !other.awaits_vote);
         (is_missed || others().all(|other| are_all(&other.known_members.1, &disks)))
             && others().all(|other| other.holds(settled))
     }
@@ -92,7 +111,10 @@ impl World {
     /// Whether some running member has applied a membership in which exactly the present disks vote.
     pub(super) fn is_whole(&self) -> bool {
         let disks = self.disks();
-        let mut running = self.members.iter().filter_map(|member| member.process.as_ref());
+        let mut running = self
+            .members
+            .iter()
+            .filter_map(|member| member.process.as_ref());
         running.any(|process| are_all(process.replica.configuration(), &disks))
     }
 
@@ -109,12 +131,18 @@ impl World {
         // A member that is down asks again after its restart.
         let asks = self.members[member].process.is_some() || !self.members[member].has_begun();
         let transfer_us = if asks { self.ask_others(member) } else { None };
-        self.after(transfer_us.unwrap_or(0) + JOIN_INTERVAL_US, Event::Renewal(Renewal::Asks { member, id }));
+        self.after(
+            transfer_us.unwrap_or(0) + JOIN_INTERVAL_US,
+            Event::Renewal(Renewal::Asks { member, id }),
+        );
     }
 
     /// Asks the reachable members to join. Returns the transfer time in microseconds if a snapshot is sent.
     fn ask_others(&mut self, member: usize) -> Option<u64> {
-        let (record, ready) = (self.members[member].record(), self.members[member].has_all());
+        let (record, ready) = (
+            self.members[member].record(),
+            self.members[member].has_all(),
+        );
         for other in (0..3).filter(|other| *other != member) {
             let (here, there) = (Node::Member(member), Node::Member(other));
             let reached = self.network.reaches(here, there) && self.network.reaches(there, here);
@@ -122,17 +150,30 @@ impl World {
             if !reached || lost || self.members[other].paused_until_us > self.now_us {
                 continue;
             }
-            let Some(answer) = self.members[other].join(&record, ready) else { continue };
+            let Some(answer) = self.members[other].join(&record, ready) else {
+                continue;
+            };
             let begins = answer == Ok(JoinState::Learner) && !self.members[member].has_begun();
             match answer {
                 Ok(_)
-                | Err(MembershipError::NotLeading | MembershipError::Busy | MembershipError::NameInUse { .. }) => {}
+                | Err(
+                    MembershipError::NotLeading
+                    | MembershipError::Busy
+                    | MembershipError::NameInUse { .. },
+                ) => {}
                 Err(refused) => {
-                    let detail = format!("{} with disk {} can't take part: {refused}", record.name, record.id);
+                    let detail = format!(
+                        "{} with disk {} can't take part: {refused}",
+                        record.name, record.id
+                    );
                     self.oracle.violated("L5", detail);
                 }
             }
-            let snapshot = if begins { self.members[other].snapshot_for(record.id) } else { None };
+            let snapshot = if begins {
+                self.members[other].snapshot_for(record.id)
+            } else {
+                None
+            };
             if begins && snapshot.is_none() {
                 self.members[other].tell_core(Input::SnapshotWanted, self.now_us);
             }
@@ -140,7 +181,15 @@ impl World {
             if let Some((metadata, content)) = snapshot {
                 let boot = self.members[member].boot;
                 let transfer_us = 10_000 + self.random.skewed(2_000_000);
-                self.after(transfer_us, Event::Renewal(Renewal::Begins { member, boot, metadata, content }));
+                self.after(
+                    transfer_us,
+                    Event::Renewal(Renewal::Begins {
+                        member,
+                        boot,
+                        metadata,
+                        content,
+                    }),
+                );
                 return Some(transfer_us);
             }
         }
@@ -151,11 +200,15 @@ impl World {
     pub(super) fn members_changed(&mut self, member: usize, members: &Configuration) {
         let id = self.members[member].id;
         if members.removed.contains(&id) {
-            self.oracle.violated("L5", format!("disk {id} was taken out, though it is no other's place"));
+            self.oracle.violated(
+                "L5",
+                format!("disk {id} was taken out, though it is no other's place"),
+            );
         }
         let changing = !members.learners.is_empty() || !members.voters_outgoing.is_empty();
         let process = self.members[member].process.as_ref();
-        let leads = process.is_some_and(|process| process.replica.status().standing == RaftRole::Leader);
+        let leads =
+            process.is_some_and(|process| process.replica.status().standing == RaftRole::Leader);
         if leads && changing && !self.peaceful && self.random.chance(250) {
             let boot = self.members[member].boot;
             self.after(0, Event::Renewal(Renewal::LeaderDies { member, boot }));
@@ -165,5 +218,6 @@ impl World {
 
 /// Whether these disks vote, no others, and no change is under way.
 fn are_all(members: &Configuration, disks: &BTreeSet<u64>) -> bool {
-    members.voters_outgoing.is_empty() && members.voters.iter().copied().collect::<BTreeSet<_>>() == *disks
+    members.voters_outgoing.is_empty()
+        && members.voters.iter().copied().collect::<BTreeSet<_>>() == *disks
 }

@@ -10,7 +10,10 @@ const ZONES: [&str; 2] = ["a", "b"];
 impl World {
     pub(super) fn order_fleet(&mut self, member: usize, orders: Vec<FleetOrder>) {
         let done = orders.into_iter().map(|order| {
-            let known = self.workers.iter().position(|worker| worker.name == order.machine);
+            let known = self
+                .workers
+                .iter()
+                .position(|worker| worker.name == order.machine);
             match (order.task, known) {
                 (FleetTask::Start, None) => self.launch(&order),
                 (FleetTask::Stop, Some(worker)) => {
@@ -19,18 +22,43 @@ impl World {
                 }
                 _ => {}
             }
-            FleetDone { order, result: Ok(Vec::new()), hint: None, zones: ZONES.map(str::to_owned).into() }
+            FleetDone {
+                order,
+                result: Ok(Vec::new()),
+                hint: None,
+                zones: ZONES.map(str::to_owned).into(),
+            }
         });
         let input = Box::new(Input::Fleet(done.collect()));
         let (boot, delay_us) = (self.members[member].boot, self.random.skewed(500_000));
-        self.after(delay_us, Event::Answer { member, boot, input });
+        self.after(
+            delay_us,
+            Event::Answer {
+                member,
+                boot,
+                input,
+            },
+        );
     }
 
     fn launch(&mut self, order: &FleetOrder) {
         let worker = self.workers.len();
-        let zone = ZONES.into_iter().find(|zone| *zone == order.zone).or(Some(ZONES[worker % 2]));
-        let (name, pool, capacity) = (order.machine.clone(), Some(order.pool.clone()), order.capacity);
-        self.workers.push(Worker { name, pool, capacity, zone, ..Worker::new(worker, 0, 0) });
+        let zone = ZONES
+            .into_iter()
+            .find(|zone| *zone == order.zone)
+            .or(Some(ZONES[worker % 2]));
+        let (name, pool, capacity) = (
+            order.machine.clone(),
+            Some(order.pool.clone()),
+            order.capacity,
+        );
+        self.workers.push(Worker {
+            name,
+            pool,
+            capacity,
+            zone,
+            ..Worker::new(worker, 0, 0)
+        });
         self.watch.add_worker();
         self.figures.launches += 1;
         let boot_us = self.random.between(3_000_000, 6_000_000);

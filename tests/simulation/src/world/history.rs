@@ -13,17 +13,34 @@ use crate::{member::Member, network::Node, plant::Plant};
 #[derive(Debug)]
 pub(crate) enum SegmentEvent {
     /// A segment has reached the disk.
-    Stored { member: usize, boot: u64, number: u32, data: Bytes },
+    Stored {
+        member: usize,
+        boot: u64,
+        number: u32,
+        data: Bytes,
+    },
     /// A member fetches a missing segment from another member.
-    Fetch { member: usize, boot: u64, number: u32, segment: Segment },
+    Fetch {
+        member: usize,
+        boot: u64,
+        number: u32,
+        segment: Segment,
+    },
     /// A member reads segments.
-    Read { member: usize, boot: u64, ticket: u64, segments: Vec<(u32, Segment)> },
+    Read {
+        member: usize,
+        boot: u64,
+        ticket: u64,
+        segments: Vec<(u32, Segment)>,
+    },
 }
 
 impl SegmentEvent {
     pub(super) fn member(&self) -> usize {
         match self {
-            Self::Stored { member, .. } | Self::Fetch { member, .. } | Self::Read { member, .. } => *member,
+            Self::Stored { member, .. }
+            | Self::Fetch { member, .. }
+            | Self::Read { member, .. } => *member,
         }
     }
 }
@@ -35,9 +52,21 @@ impl World {
             self.hold(member, number);
         }
         // With this planted bug the disk is slow, which widens the window in which the segment can be lost.
-        let slow = if self.plant == Some(Plant::SegmentsUnstored) { 20 } else { 1 };
+        let slow = if self.plant == Some(Plant::SegmentsUnstored) {
+            20
+        } else {
+            1
+        };
         let delay_us = slow * (100 + self.random.skewed(4 * self.members[member].sync_us));
-        self.after(delay_us, Event::Segmental(SegmentEvent::Stored { member, boot, number, data }));
+        self.after(
+            delay_us,
+            Event::Segmental(SegmentEvent::Stored {
+                member,
+                boot,
+                number,
+                data,
+            }),
+        );
     }
 
     /// Tells the core which segments are on the disk, and fetches the others.
@@ -47,25 +76,53 @@ impl World {
             if self.members[member].segments.contains_key(&number) {
                 self.hold(member, number);
             } else {
-                let fetch = SegmentEvent::Fetch { member, boot, number, segment: segment.clone() };
+                let fetch = SegmentEvent::Fetch {
+                    member,
+                    boot,
+                    number,
+                    segment: segment.clone(),
+                };
                 let delay_us = self.random.skewed(500_000);
                 self.after(delay_us, Event::Segmental(fetch));
             }
         }
     }
 
-    pub(super) fn read_history(&mut self, member: usize, ticket: u64, segments: Vec<(u32, Segment)>) {
+    pub(super) fn read_history(
+        &mut self,
+        member: usize,
+        ticket: u64,
+        segments: Vec<(u32, Segment)>,
+    ) {
         let boot = self.members[member].boot;
         let delay_us = self.random.skewed(20_000);
-        self.after(delay_us, Event::Segmental(SegmentEvent::Read { member, boot, ticket, segments }));
+        self.after(
+            delay_us,
+            Event::Segmental(SegmentEvent::Read {
+                member,
+                boot,
+                ticket,
+                segments,
+            }),
+        );
     }
 
     pub(super) fn segmental(&mut self, event: SegmentEvent) {
         match event {
             SegmentEvent::Stored { member, boot, .. } | SegmentEvent::Read { member, boot, .. }
                 if !self.runs(member, boot) => {}
-            SegmentEvent::Stored { member, number, data, .. } => self.stored(member, number, data),
-            SegmentEvent::Fetch { member, boot, number, segment } => {
+            SegmentEvent::Stored {
+                member,
+                number,
+                data,
+                ..
+            } => self.stored(member, number, data),
+            SegmentEvent::Fetch {
+                member,
+                boot,
+                number,
+                segment,
+            } => {
                 if !self.runs(member, boot) || self.members[member].segments.contains_key(&number) {
                     return;
                 }
@@ -76,21 +133,34 @@ impl World {
                         self.stored(member, number, data);
                     }
                     None => {
-                        let fetch = SegmentEvent::Fetch { member, boot, number, segment };
+                        let fetch = SegmentEvent::Fetch {
+                            member,
+                            boot,
+                            number,
+                            segment,
+                        };
                         self.after(300_000, Event::Segmental(fetch));
                     }
                 }
             }
-            SegmentEvent::Read { member, ticket, segments, .. } => {
+            SegmentEvent::Read {
+                member,
+                ticket,
+                segments,
+                ..
+            } => {
                 let read = |(number, segment): &(u32, Segment)| {
                     let own = self.members[member].segments.get(number).cloned();
                     let data = own.or_else(|| self.of_another(member, *number))?;
                     let sound = *blake3::hash(&data).as_bytes() == segment.checksum;
-                    sound.then(|| Arc::new(Archive::read(*number, &data).expect("what was cut can be read")))
+                    sound.then(|| {
+                        Arc::new(Archive::read(*number, &data).expect("what was cut can be read"))
+                    })
                 };
                 let archives: Option<Vec<_>> = segments.iter().map(read).collect();
                 self.figures.history_reads += u64::from(archives.is_some());
-                self.members[member].tell_core(Input::HistoryRead { ticket, archives }, self.now_us);
+                self.members[member]
+                    .tell_core(Input::HistoryRead { ticket, archives }, self.now_us);
                 self.drive_member(member);
             }
         }
@@ -103,7 +173,13 @@ impl World {
     }
 
     fn hold(&mut self, member: usize, number: u32) {
-        self.members[member].tell_core(Input::SegmentsHeld { first: number, last: number }, self.now_us);
+        self.members[member].tell_core(
+            Input::SegmentsHeld {
+                first: number,
+                last: number,
+            },
+            self.now_us,
+        );
     }
 
     /// A segment, as another member that can be reached has it.
@@ -111,14 +187,16 @@ impl World {
         (0..3).filter(|other| *other != member).find_map(|other| {
             let (here, there) = (Node::Member(member), Node::Member(other));
             let reached = self.network.reaches(here, there) && self.network.reaches(there, here);
-            let runs = self.members[other].process.is_some() && self.members[other].paused_until_us <= self.now_us;
+            let runs = self.members[other].process.is_some()
+                && self.members[other].paused_until_us <= self.now_us;
             (reached && runs).then(|| self.members[other].segments.get(&number).cloned())?
         })
     }
 
     fn compare(&mut self, member: usize, number: u32, segment: &Segment, data: &Bytes) {
         if *blake3::hash(data).as_bytes() != segment.checksum {
-            let detail = format!("segment {number} that member {member} fetched isn't the one that was cut");
+            let detail =
+                format!("segment {number} that member {member} fetched isn't the one that was cut");
             self.oracle.violated("I8", detail);
         }
     }
@@ -135,12 +213,16 @@ impl World {
         let settled = self.oracle.state.settled_segments();
         for (number, segment) in (1..=settled).zip(self.oracle.state.segments().clone()) {
             let sound = |member: &&Member| {
-                let data = member.segments.get(&number).or_else(|| member.lost_segments.get(&number));
+                let data = member
+                    .segments
+                    .get(&number)
+                    .or_else(|| member.lost_segments.get(&number));
                 data.is_some_and(|data| *blake3::hash(data).as_bytes() == segment.checksum)
             };
             let holders = self.members.iter().filter(sound).count();
             if holders < 2 {
-                let detail = format!("segment {number} is settled, but {holders} of 3 members have it");
+                let detail =
+                    format!("segment {number} is settled, but {holders} of 3 members have it");
                 self.oracle.violated("I1", detail);
             }
         }

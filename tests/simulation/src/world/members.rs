@@ -30,15 +30,24 @@ impl World {
         if self.members[member].process.is_some() || !self.members[member].has_begun() {
             return;
         }
-        if let Err(failure) = self.members[member].start(self.plant, self.has_extras, &mut self.random, self.now_us) {
-            let detail = format!("member {} can't start after a crash: {failure}", self.members[member].id);
+        if let Err(failure) =
+            self.members[member].start(self.plant, self.has_extras, &mut self.random, self.now_us)
+        {
+            let detail = format!(
+                "member {} can't start after a crash: {failure}",
+                self.members[member].id
+            );
             return self.oracle.violated("durability", detail);
         }
         // Two leaders in one term are too rare a consequence to wait for.
-        let (sent, recovered) = (self.members[member].sent_vote, self.members[member].recovered_vote);
+        let (sent, recovered) = (
+            self.members[member].sent_vote,
+            self.members[member].recovered_vote,
+        );
         if recovered.0 <= sent.0 && recovered != sent {
-            let detail =
-                format!("a member has sent the vote {sent:?} (term, candidate), and starts with {recovered:?}");
+            let detail = format!(
+                "a member has sent the vote {sent:?} (term, candidate), and starts with {recovered:?}"
+            );
             return self.oracle.violated("durability", detail);
         }
         let boot = self.members[member].boot;
@@ -51,7 +60,11 @@ impl World {
     pub(super) fn voter_dies(&mut self, member: usize) {
         self.count("voter died");
         self.crash_member(member, false);
-        let longest_us = if self.random.chance(700) { 2_000 } else { 200_000 };
+        let longest_us = if self.random.chance(700) {
+            2_000
+        } else {
+            200_000
+        };
         let back_us = 100 + self.random.skewed(longest_us);
         self.after(back_us, Event::Restart { member });
     }
@@ -70,7 +83,10 @@ impl World {
     pub(crate) fn crash_member(&mut self, member: usize, power: bool) {
         self.members[member].crash(power, &mut self.random);
         // A process that dies closes its connections; a machine that does leaves them hanging.
-        for call in self.calls.matching(|call| call.front == member || call.leader == member) {
+        for call in self
+            .calls
+            .matching(|call| call.front == member || call.leader == member)
+        {
             self.break_call(call, !power);
         }
     }
@@ -95,20 +111,36 @@ impl World {
                         self.members[member].sent_vote = (message.term, message.to);
                     }
                     self.send_peer(member, message);
-                    if votes && !self.peaceful && self.workload.faults().of_coordinators() && self.random.chance(500) {
+                    if votes
+                        && !self.peaceful
+                        && self.workload.faults().of_coordinators()
+                        && self.random.chance(500)
+                    {
                         self.after(0, Event::VoterDies { member, boot });
                     }
                 }
                 ProcessEffect::SendSnapshot { message, content } => {
                     let delay_us = 10_000 + self.random.skewed(500_000);
-                    self.after(delay_us, Event::SnapshotArrives { from: member, boot, message, content });
+                    self.after(
+                        delay_us,
+                        Event::SnapshotArrives {
+                            from: member,
+                            boot,
+                            message,
+                            content,
+                        },
+                    );
                 }
                 ProcessEffect::Sync => {
                     let sync_us = 20 + self.random.skewed(self.members[member].sync_us);
                     self.after(sync_us, Event::Synced { member, boot });
                 }
                 ProcessEffect::Members(members) => self.members_changed(member, &members),
-                ProcessEffect::Role { term, leading, leader } => self.role_changed(member, term, leading, leader),
+                ProcessEffect::Role {
+                    term,
+                    leading,
+                    leader,
+                } => self.role_changed(member, term, leading, leader),
                 ProcessEffect::Committed { index, term, data } => {
                     self.oracle_sees(index, term, &data);
                     if self.is_ambushed(&data, true) {
@@ -131,7 +163,8 @@ impl World {
     /// Checks a digest against the oracle's, except under `DifferingRecord`, which the replicas must find themselves.
     fn oracle_compares(&mut self, member: u64, index: u64, digest: [u8; 32]) {
         if self.plant != Some(Plant::DifferingRecord) {
-            self.oracle.digest_of_all(member, index, digest, &mut self.figures);
+            self.oracle
+                .digest_of_all(member, index, digest, &mut self.figures);
         }
     }
 
@@ -140,7 +173,13 @@ impl World {
             let reaches = self.network.reaches(Node::Member(from), Node::Member(to));
             if reaches && !self.random.chance(self.network.loss_permille) {
                 let delay_us = self.network.delay(&mut self.random);
-                self.after(delay_us, Event::Report { to, report: Box::new(report.clone()) });
+                self.after(
+                    delay_us,
+                    Event::Report {
+                        to,
+                        report: Box::new(report.clone()),
+                    },
+                );
             }
         }
     }
@@ -148,8 +187,16 @@ impl World {
     fn oracle_sees(&mut self, index: u64, term: u64, data: &bytes::Bytes) {
         let held = self.oracle.leases_about_to_end(data);
         let settled = self.oracle.state.settled_segments();
-        for session in self.oracle.committed(self.now_us, index, term, data, &mut self.figures) {
-            let of = |worker: &Worker| worker.keeper.standing().is_some_and(|standing| standing.session == session);
+        for session in self
+            .oracle
+            .committed(self.now_us, index, term, data, &mut self.figures)
+        {
+            let of = |worker: &Worker| {
+                worker
+                    .keeper
+                    .standing()
+                    .is_some_and(|standing| standing.session == session)
+            };
             if let Some(worker) = self.workers.iter().position(of) {
                 self.watch.granted(worker, self.now_us);
             }
@@ -175,7 +222,9 @@ impl World {
         // A front closes what it relays to a leader that isn't one any more.
         let leader = leader.and_then(|leader| self.member_of(leader));
         if let Some(leader) = leader {
-            let is_stale = |call: &Call| call.front == member && call.leader != member && call.leader != leader;
+            let is_stale = |call: &Call| {
+                call.front == member && call.leader != member && call.leader != leader
+            };
             for call in self.calls.matching(|call| is_stale(call) && !call.broken) {
                 self.hang_up(call);
                 self.break_call(call, true);
@@ -184,8 +233,11 @@ impl World {
     }
 
     fn send_peer(&mut self, from: usize, message: PeerMessage) {
-        let Some(to) = self.member_of(message.to) else { return };
-        if !self.network.reaches(Node::Member(from), Node::Member(to)) || self.random.chance(self.network.loss_permille)
+        let Some(to) = self.member_of(message.to) else {
+            return;
+        };
+        if !self.network.reaches(Node::Member(from), Node::Member(to))
+            || self.random.chance(self.network.loss_permille)
         {
             let unreachable = replication::Input::Unreachable { to: message.to };
             if self.random.chance(300) {
@@ -197,7 +249,13 @@ impl World {
         let at_us = (self.now_us + self.network.delay(&mut self.random)).max(order + 1);
         self.peer_order.insert((from, to), at_us);
         if self.random.chance(self.network.repeat_permille) {
-            self.at(at_us, Event::Peer { to, message: message.clone() });
+            self.at(
+                at_us,
+                Event::Peer {
+                    to,
+                    message: message.clone(),
+                },
+            );
         }
         self.at(at_us, Event::Peer { to, message });
     }
@@ -207,7 +265,16 @@ impl World {
         match output {
             Effect::Snapshot { index, term, state } => {
                 let delay_us = 1_000 + self.random.skewed(500_000);
-                self.after(delay_us, Event::Stored { member, boot, index, term, state });
+                self.after(
+                    delay_us,
+                    Event::Stored {
+                        member,
+                        boot,
+                        index,
+                        term,
+                        state,
+                    },
+                );
             }
             Effect::StoreSegment { number, data } => self.store_segment(member, number, data),
             Effect::KeepSegments { segments } => self.keep_segments(member, &segments),
@@ -216,13 +283,29 @@ impl World {
                 let digest = state.digest_of_all(|| {});
                 self.oracle_compares(id, index, digest);
                 let took_ms = 1 + self.random.skewed(200);
-                self.after(took_ms * 1_000, Event::Digested { member, boot, index, digest, took_ms });
+                self.after(
+                    took_ms * 1_000,
+                    Event::Digested {
+                        member,
+                        boot,
+                        index,
+                        digest,
+                        took_ms,
+                    },
+                );
             }
             Effect::AskCalendar { ticket, question } => {
-                let (answer, delay_us) = (coordinator_core::calendar::answer(&question), self.random.skewed(100_000));
+                let (answer, delay_us) = (
+                    coordinator_core::calendar::answer(&question),
+                    self.random.skewed(100_000),
+                );
                 self.after(
                     delay_us,
-                    Event::Answer { member, boot, input: Box::new(Input::Calendar { ticket, answer }) },
+                    Event::Answer {
+                        member,
+                        boot,
+                        input: Box::new(Input::Calendar { ticket, answer }),
+                    },
                 );
             }
             Effect::Fleet(orders) => self.order_fleet(member, orders),
@@ -233,30 +316,49 @@ impl World {
                 self.send_down(call, ToCaller::Response(response));
             }
             Effect::Finish { call, result } => self.send_down(call, ToCaller::Finish(result)),
-            Effect::Halt { reason } => self.oracle.violated("I8", format!("a replica stopped: {reason}")),
+            Effect::Halt { reason } => self
+                .oracle
+                .violated("I8", format!("a replica stopped: {reason}")),
             _ => {}
         }
     }
 
     /// A read sees all that was committed anywhere when it was asked for.
     fn check_read(&mut self, member: usize, call: CallId, applied: u64) {
-        let Some(committed) = self.calls.by_id.get(&call).and_then(|call| call.sees) else { return };
+        let Some(committed) = self.calls.by_id.get(&call).and_then(|call| call.sees) else {
+            return;
+        };
         if applied < committed {
             let id = self.members[member].id;
-            let detail = format!("member {id} answered a read at index {applied}, asked for after {committed}");
+            let detail = format!(
+                "member {id} answered a read at index {applied}, asked for after {committed}"
+            );
             self.oracle.violated("I7", detail);
         }
     }
 
     /// A renewal may be answered only by a leader that nobody had replaced when it arrived.
     fn check_renewal(&mut self, member: usize, call: CallId, response: &call_response::Response) {
-        let call_response::Response::Coordinator(message) = response else { return };
-        let Some(coordinator_message::Message::Renewed(renewed)) = &message.message else { return };
-        let Some(arrived_us) = self.calls.by_id.get_mut(&call).and_then(|call| call.renewals.remove(&renewed.nonce))
+        let call_response::Response::Coordinator(message) = response else {
+            return;
+        };
+        let Some(coordinator_message::Message::Renewed(renewed)) = &message.message else {
+            return;
+        };
+        let Some(arrived_us) = self
+            .calls
+            .by_id
+            .get_mut(&call)
+            .and_then(|call| call.renewals.remove(&renewed.nonce))
         else {
             return;
         };
-        let term = |member: &Member| member.process.as_ref().map(|process| process.replica.status().term);
+        let term = |member: &Member| {
+            member
+                .process
+                .as_ref()
+                .map(|process| process.replica.status().term)
+        };
         let mine = term(&self.members[member]);
         let newer = self.members.iter().find(|other| {
             other.process.as_ref().is_some_and(|process| {

@@ -44,24 +44,40 @@ impl World {
     pub(crate) fn pass(&mut self, span_us: u64) -> Result<(), Stopped> {
         let end_us = self.now_us + span_us;
         while self.oracle.violation.is_none()
-            && let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end_us)
+            && let Some(next) = self
+                .queue
+                .first_entry()
+                .filter(|next| next.key().0 <= end_us)
         {
             let (key, event) = next.remove_entry();
             self.now_us = self.now_us.max(key.0);
             self.record(key, event);
         }
         self.now_us = end_us;
-        if self.oracle.violation.is_none() { Ok(()) } else { Err(Stopped) }
+        if self.oracle.violation.is_none() {
+            Ok(())
+        } else {
+            Err(Stopped)
+        }
     }
 
     /// Lets time pass until a condition holds, which it must within `limit_us`.
-    pub(crate) fn until(&mut self, what: &str, limit_us: u64, holds: impl Fn(&Self) -> bool) -> Result<(), Stopped> {
+    pub(crate) fn until(
+        &mut self,
+        what: &str,
+        limit_us: u64,
+        holds: impl Fn(&Self) -> bool,
+    ) -> Result<(), Stopped> {
         let end_us = self.now_us + limit_us;
         while !holds(self) {
             if self.now_us >= end_us {
                 return self.expect(
                     false,
-                    format!("waited {} s in vain until {what}: {}", limit_us / 1_000_000, self.describe()),
+                    format!(
+                        "waited {} s in vain until {what}: {}",
+                        limit_us / 1_000_000,
+                        self.describe()
+                    ),
                 );
             }
             self.pass(POLL_INTERVAL_US)?;
@@ -81,22 +97,40 @@ impl World {
     pub(crate) fn call(&mut self, request: Request) -> Result<(), Stopped> {
         self.clients[0].insist(request, self.now_us);
         self.ask(0);
-        self.until("a call is answered", TIMEOUT_US, |world| world.clients[0].operation.is_none())
+        self.until("a call is answered", TIMEOUT_US, |world| {
+            world.clients[0].operation.is_none()
+        })
     }
 
     /// Makes a call as a worker or else as the first client, and doesn't wait for the answer.
     pub(crate) fn send(&mut self, worker: Option<usize>, request: Request) {
-        let (role, name) =
-            worker.map_or((Role::Client, &self.clients[0].name), |at| (Role::Worker, &self.workers[at].name));
-        let caller = Caller { role: role.into(), name: name.clone(), ..Caller::default() };
+        let (role, name) = worker.map_or((Role::Client, &self.clients[0].name), |at| {
+            (Role::Worker, &self.workers[at].name)
+        });
+        let caller = Caller {
+            role: role.into(),
+            name: name.clone(),
+            ..Caller::default()
+        };
         let front = self.random.below(3) as usize;
-        self.open_call(Origin::Client { client: 0, operation: u64::MAX }, front, caller, request);
+        self.open_call(
+            Origin::Client {
+                client: 0,
+                operation: u64::MAX,
+            },
+            front,
+            caller,
+            request,
+        );
     }
 
     /// Submits a job with a unique name, and returns its id.
     pub(crate) fn submit(&mut self, spec: JobSpec) -> Result<u64, Stopped> {
         let request_id = spec.name.clone();
-        self.call(Request::SubmitJob(SubmitJobRequest { spec: Some(spec.into()), request_id: request_id.clone() }))?;
+        self.call(Request::SubmitJob(SubmitJobRequest {
+            spec: Some(spec.into()),
+            request_id: request_id.clone(),
+        }))?;
         Ok(self.oracle.acknowledged[&request_id])
     }
 
@@ -115,24 +149,36 @@ impl World {
             }
             self.pass(1_000_000)?;
         }
-        self.expect(self.members[member].leads(), format!("member {member} can't be made the leader"))
+        self.expect(
+            self.members[member].leads(),
+            format!("member {member} can't be made the leader"),
+        )
     }
 
     /// Whether a member dies now, because it is the first to propose a slot or to learn of its commit.
     pub(super) fn is_ambushed(&mut self, data: &Bytes, is_committed: bool) -> bool {
-        let Some(LeaderKills { before, after }) = &mut self.ambush else { return false };
-        let commands = proto::entry::decode(data).map(|entry| entry.commands).unwrap_or_default();
-        let slot = commands.into_iter().find_map(|command| match command.command? {
-            Command::FireSchedule(fire) => fire.slot,
-            _ => None,
-        });
+        let Some(LeaderKills { before, after }) = &mut self.ambush else {
+            return false;
+        };
+        let commands = proto::entry::decode(data)
+            .map(|entry| entry.commands)
+            .unwrap_or_default();
+        let slot = commands
+            .into_iter()
+            .find_map(|command| match command.command? {
+                Command::FireSchedule(fire) => fire.slot,
+                _ => None,
+            });
         let killed = if is_committed { after } else { before };
         slot.is_some_and(|slot| killed.insert(slot.time_ms))
     }
 
     pub(super) fn kill_briefly(&mut self, member: usize) {
         self.count("leader killed");
-        let (power, down_us) = (self.random.chance(300), 100_000 + self.random.skewed(3_000_000));
+        let (power, down_us) = (
+            self.random.chance(300),
+            100_000 + self.random.skewed(3_000_000),
+        );
         self.crash_member(member, power);
         self.after(down_us, Event::Restart { member });
     }

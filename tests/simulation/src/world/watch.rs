@@ -39,7 +39,10 @@ struct Observed {
 
 impl Watch {
     pub(super) fn new(workers: usize) -> Self {
-        Self { workers: vec![Observed::default(); workers], ..Self::default() }
+        Self {
+            workers: vec![Observed::default(); workers],
+            ..Self::default()
+        }
     }
 
     pub(super) fn add_worker(&mut self) {
@@ -79,20 +82,36 @@ impl World {
 
     /// Whether there is a leader that hears every worker in service.
     pub(crate) fn is_calm(&self) -> bool {
-        let Some((leader, ..)) = self.watch.leader else { return false };
-        let mut serving = self.oracle.state.sessions().filter(|session| !session.draining);
+        let Some((leader, ..)) = self.watch.leader else {
+            return false;
+        };
+        let mut serving = self
+            .oracle
+            .state
+            .sessions()
+            .filter(|session| !session.draining);
         serving.all(|session| {
-            (0..self.workers.len()).any(|at| self.workers[at].name == session.worker && self.is_well(at, leader))
+            (0..self.workers.len())
+                .any(|at| self.workers[at].name == session.worker && self.is_well(at, leader))
         })
     }
 
     /// I4: no process outlives its session's deadline; the task's next attempt relies on that.
     fn check_deadlines(&mut self) {
-        for one in self.workers.iter().filter(|one| one.machine_paused_until_us < self.now_us) {
-            let Some(standing) = one.keeper.standing() else { continue };
+        for one in self
+            .workers
+            .iter()
+            .filter(|one| one.machine_paused_until_us < self.now_us)
+        {
+            let Some(standing) = one.keeper.standing() else {
+                continue;
+            };
             let late_ms = one.now_ms(self.now_us).saturating_sub(standing.deadline_ms);
             if let Some(key) = one.processes.keys().next().filter(|_| late_ms > LATE_MS) {
-                let detail = format!("{key} runs on {}, {late_ms} ms after its session's deadline", one.name);
+                let detail = format!(
+                    "{key} runs on {}, {late_ms} ms after its session's deadline",
+                    one.name
+                );
                 return self.oracle.violated("I4", detail);
             }
         }
@@ -101,13 +120,24 @@ impl World {
     /// The leader, if no fault affects any coordinator.
     fn calm_leader(&self) -> Option<(usize, u64, u64)> {
         let calm = |member: &Member| {
-            member.process.is_some() && member.paused_until_us <= self.now_us && member.sync_us <= 1_000
+            member.process.is_some()
+                && member.paused_until_us <= self.now_us
+                && member.sync_us <= 1_000
         };
         if !self.members.iter().all(calm) || !self.network.is_calm_among_members() {
             return None;
         }
-        let term = |member: &Member| member.process.as_ref().map_or(0, |process| process.replica.status().term);
-        let leading = self.members.iter().enumerate().filter(|(_, member)| member.leads());
+        let term = |member: &Member| {
+            member
+                .process
+                .as_ref()
+                .map_or(0, |process| process.replica.status().term)
+        };
+        let leading = self
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(_, member)| member.leads());
         let (leader, member) = leading.max_by_key(|(_, member)| term(member))?;
         Some((leader, member.boot, term(member)))
     }
@@ -118,9 +148,17 @@ impl World {
         let paused = one.agent_paused_until_us.max(one.machine_paused_until_us) > self.now_us;
         let call = one.stream.and_then(|(_, call)| self.calls.by_id.get(&call));
         let connected = call.is_some_and(|call| call.leader == leader && !call.broken);
-        let session = one.keeper.standing().and_then(|standing| self.oracle.state.session(standing.session));
-        let accepts = session.is_some_and(|session| !session.draining && session.silent_since_ms.is_none());
-        one.agent.is_some() && !paused && connected && accepts && self.network.reaches_all_members(worker)
+        let session = one
+            .keeper
+            .standing()
+            .and_then(|standing| self.oracle.state.session(standing.session));
+        let accepts =
+            session.is_some_and(|session| !session.draining && session.silent_since_ms.is_none());
+        one.agent.is_some()
+            && !paused
+            && connected
+            && accepts
+            && self.network.reaches_all_members(worker)
     }
 
     /// L3: every session that holds leases has renewed in time.
@@ -130,8 +168,11 @@ impl World {
         }
         let late = self.oracle.state.sessions().find_map(|session| {
             // Two machines may have the name, of which one has the session.
-            let named =
-                self.workers.iter().zip(&self.watch.workers).filter(|(worker, _)| worker.name == session.worker);
+            let named = self
+                .workers
+                .iter()
+                .zip(&self.watch.workers)
+                .filter(|(worker, _)| worker.name == session.worker);
             let silence_us = self.now_us - named.map(|(_, standing)| standing.renewed_us).max()?;
             (silence_us > EXPIRY_US).then_some((session, silence_us / 1_000))
         });
@@ -151,7 +192,11 @@ impl World {
         for worker in 0..self.workers.len() {
             let standing = self.watch.workers[worker];
             let settled_us = standing.well_since_us.max(self.watch.calm_since_us) + SETTLED_US;
-            let waits = if self.now_us < settled_us { None } else { self.what_might_start(worker) };
+            let waits = if self.now_us < settled_us {
+                None
+            } else {
+                self.what_might_start(worker)
+            };
             let Some(job) = waits else {
                 self.watch.workers[worker].idle_since_us = self.now_us;
                 continue;
@@ -160,8 +205,15 @@ impl World {
                 let idle_ms = (self.now_us - standing.idle_since_us) / 1_000;
                 let name = &self.workers[worker].name;
                 let why = self.oracle.why_not_ended(job);
-                let heard = self.oracle.state.sessions().map(|session| session.id).collect();
-                let grants = scheduler::plan(&self.oracle.state, &heard, &Cursor::default(), usize::MAX).grants;
+                let heard = self
+                    .oracle
+                    .state
+                    .sessions()
+                    .map(|session| session.id)
+                    .collect();
+                let grants =
+                    scheduler::plan(&self.oracle.state, &heard, &Cursor::default(), usize::MAX)
+                        .grants;
                 let detail = format!(
                     "{name} has been idle for {idle_ms} ms, and nothing is said against a start of {why}; a plan for \
                      all workers has {grants:?}"
@@ -176,25 +228,42 @@ impl World {
         let one = &self.workers[worker];
         let state = &self.oracle.state;
         let granted = |instruction: &Instruction| matches!(instruction, Instruction::Grant { .. });
-        if state.instructions_of(one.keeper.standing()?.session).iter().any(granted) {
+        if state
+            .instructions_of(one.keeper.standing()?.session)
+            .iter()
+            .any(granted)
+        {
             return None;
         }
-        let filter = JobFilter { states: vec![JobState::Queued, JobState::Running], ..JobFilter::default() };
+        let filter = JobFilter {
+            states: vec![JobState::Queued, JobState::Running],
+            ..JobFilter::default()
+        };
         let jobs = state.jobs(&filter, None, 1_000).jobs;
         let fits = |job: u64| {
             let asked = state.submission(job);
             asked.is_some_and(|asked| {
-                let mut shapes = asked.terms.alternatives.iter().chain(&asked.terms.resources);
+                let mut shapes = asked
+                    .terms
+                    .alternatives
+                    .iter()
+                    .chain(&asked.terms.resources);
                 shapes.any(|shape| {
-                    shape.cpu_milli <= one.capacity.cpu_milli && shape.memory_mib <= one.capacity.memory_mib
+                    shape.cpu_milli <= one.capacity.cpu_milli
+                        && shape.memory_mib <= one.capacity.memory_mib
                 })
             })
         };
-        let queued = jobs.iter().filter(|job| job.tasks.is_some_and(|tasks| tasks.queued > 0));
-        queued.map(|job| job.id).filter(|job| fits(*job)).find(|job| {
-            let explained = state.explain(*job, None, &[]);
-            explained.is_some_and(|explained| !explained.reasons.iter().any(holds_up))
-        })
+        let queued = jobs
+            .iter()
+            .filter(|job| job.tasks.is_some_and(|tasks| tasks.queued > 0));
+        queued
+            .map(|job| job.id)
+            .filter(|job| fits(*job))
+            .find(|job| {
+                let explained = state.explain(*job, None, &[]);
+                explained.is_some_and(|explained| !explained.reasons.iter().any(holds_up))
+            })
     }
 }
 

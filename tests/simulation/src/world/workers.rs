@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
 use proto::v1::{
-    AttemptKey, Ended, Launch, Manifest, ManifestEntry, NodeReady, Report, ReportItem, Role, report_item::Item,
+    AttemptKey, Ended, Launch, Manifest, ManifestEntry, NodeReady, Report, ReportItem, Role,
+    report_item::Item,
 };
 use worker_core::{
     End, Exit, Input, KeptSession, Key, Task,
@@ -41,13 +42,28 @@ impl World {
         self.kill_agent(worker);
         self.start_agent(worker);
         self.kill_agent(worker);
-        let Worker { machine, processes, gone_until_us, .. } = &mut self.workers[worker];
+        let Worker {
+            machine,
+            processes,
+            gone_until_us,
+            ..
+        } = &mut self.workers[worker];
         *gone_until_us = until_us.max(*gone_until_us);
         let machine = *machine;
         let keys: Vec<Key> = processes.keys().copied().collect();
-        processes.values_mut().for_each(|process| process.lasts_until_us = until_us);
+        processes
+            .values_mut()
+            .for_each(|process| process.lasts_until_us = until_us);
         for key in keys {
-            self.at(until_us, Event::ProcessEnds { worker, machine, key, signalled: false });
+            self.at(
+                until_us,
+                Event::ProcessEnds {
+                    worker,
+                    machine,
+                    key,
+                    signalled: false,
+                },
+            );
         }
         self.at(until_us, Event::RestartAgent { worker });
     }
@@ -78,7 +94,13 @@ impl World {
         }
         self.workers[worker].start_agent(self.now_us);
         let incarnation = self.workers[worker].incarnation;
-        self.after(0, Event::WorkerTick { worker, incarnation });
+        self.after(
+            0,
+            Event::WorkerTick {
+                worker,
+                incarnation,
+            },
+        );
     }
 
     /// Turns on a second machine with a worker's certificate, if the rules know by now on which machine the first is.
@@ -86,13 +108,17 @@ impl World {
     pub(super) fn turn_on(&mut self, worker: usize) {
         let name = self.workers[worker].name.clone();
         let known = |(_, machine): (u64, Option<&proto::v1::Machine>)| machine.is_some();
-        let ready =
-            self.oracle.state.session_of(&name).is_some_and(known) || self.plant == Some(Plant::MachinesIgnored);
+        let ready = self.oracle.state.session_of(&name).is_some_and(known)
+            || self.plant == Some(Plant::MachinesIgnored);
         if !ready {
             return self.after(5_000_000, Event::TurnOn { worker });
         }
         self.count("second machine");
-        let first = self.workers.iter().position(|other| other.name == name).filter(|first| *first != worker);
+        let first = self
+            .workers
+            .iter()
+            .position(|other| other.name == name)
+            .filter(|first| *first != worker);
         if let Some(first) = first.filter(|_| !self.peaceful) {
             self.workers[first].agent_paused_until_us = self.now_us + 25_000_000;
         }
@@ -220,7 +246,14 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
 
     fn tell_after(&mut self, delay_us: u64, worker: usize, input: Input) {
         let incarnation = self.workers[worker].incarnation;
-        self.after(delay_us, Event::Tell { worker, incarnation, input: Box::new(input) });
+        self.after(
+            delay_us,
+            Event::Tell {
+                worker,
+                incarnation,
+                input: Box::new(input),
+            },
+        );
     }
 
     pub(super) fn connect(&mut self, worker: usize, stream: u64, elsewhere: bool) {
@@ -229,24 +262,46 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         }
         let front = self.workers[worker].coordinator;
         let incarnation = self.workers[worker].incarnation;
-        let origin = Origin::Worker { worker, incarnation, stream };
-        let caller = Caller { role: Role::Worker as i32, name: self.workers[worker].name.clone(), ..Caller::default() };
-        let request = call_request::Request::WorkerConnect(proto::internal::WorkerConnect::default());
-        let reached = self.network.reaches(Node::Worker(worker), Node::Member(front));
-        let call = if reached { self.open_call(origin, front, caller, request) } else { None };
+        let origin = Origin::Worker {
+            worker,
+            incarnation,
+            stream,
+        };
+        let caller = Caller {
+            role: Role::Worker as i32,
+            name: self.workers[worker].name.clone(),
+            ..Caller::default()
+        };
+        let request =
+            call_request::Request::WorkerConnect(proto::internal::WorkerConnect::default());
+        let reached = self
+            .network
+            .reaches(Node::Worker(worker), Node::Member(front));
+        let call = if reached {
+            self.open_call(origin, front, caller, request)
+        } else {
+            None
+        };
         let input = match call {
             Some(call) => {
                 self.workers[worker].stream = Some((stream, call));
                 Input::StreamOpened { stream }
             }
-            None => Input::StreamClosed { stream, elsewhere: true },
+            None => Input::StreamClosed {
+                stream,
+                elsewhere: true,
+            },
         };
         let delay_us = self.network.delay(&mut self.random);
         self.tell_after(delay_us, worker, input);
     }
 
     /// Gives a worker's keeper an event, carries out its deeds, and sets its timer.
-    pub(super) fn tell_keeper(&mut self, worker: usize, happened: impl FnOnce(&mut Table<Arc<Task>>, Now)) {
+    pub(super) fn tell_keeper(
+        &mut self,
+        worker: usize,
+        happened: impl FnOnce(&mut Table<Arc<Task>>, Now),
+    ) {
         let now = self.workers[worker].now(self.now_us);
         happened(&mut self.workers[worker].keeper, now);
         loop {
@@ -271,14 +326,30 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
     fn keeper_deed(&mut self, worker: usize, deed: Effect) {
         match deed {
             Effect::Signal { key, signal, .. } => {
-                let delay_us = if signal == Signal::Kill { 0 } else { self.random.skewed(3_000_000) };
+                let delay_us = if signal == Signal::Kill {
+                    0
+                } else {
+                    self.random.skewed(3_000_000)
+                };
                 let machine = self.workers[worker].machine;
-                self.after(delay_us, Event::ProcessEnds { worker, machine, key, signalled: true });
+                self.after(
+                    delay_us,
+                    Event::ProcessEnds {
+                        worker,
+                        machine,
+                        key,
+                        signalled: true,
+                    },
+                );
             }
-            Effect::Started { key, start_time_ms, .. } => {
+            Effect::Started {
+                key, start_time_ms, ..
+            } => {
                 self.tell_after(SOCKET_US, worker, Input::Started { key, start_time_ms });
             }
-            Effect::Exited(key, exit) => self.tell_after(SOCKET_US, worker, Input::Exited { key, exit }),
+            Effect::Exited(key, exit) => {
+                self.tell_after(SOCKET_US, worker, Input::Exited { key, exit })
+            }
             Effect::Expired => self.tell_after(SOCKET_US, worker, Input::Expired),
         }
     }
@@ -289,60 +360,120 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         self.check_slots(worker, &task);
         let elsewhere = self.workers.iter().enumerate().find(|(number, other)| {
             let same_task = |other: &Key| (other.job, other.ordinal) == (key.job, key.ordinal);
-            *number != worker && other.processes.keys().any(same_task) && other.machine_paused_until_us <= self.now_us
+            *number != worker
+                && other.processes.keys().any(same_task)
+                && other.machine_paused_until_us <= self.now_us
         });
         if let Some((_, other)) = elsewhere {
-            let detail = format!("{key} was started while another attempt still ran on {}", other.name);
+            let detail = format!(
+                "{key} was started while another attempt still ran on {}",
+                other.name
+            );
             self.oracle.violated("I4", detail);
         }
         self.check_other_nodes(key);
         let at_most_once = task.job.spec.as_ref().is_some_and(|spec| spec.at_most_once);
         let retried = self.known.get(&key.job).is_some_and(|facts| facts.retried);
         if at_most_once && !retried && self.oracle.starts(key.job, key.ordinal) > 1 {
-            self.oracle.violated("at most once", format!("{key} must be started at most once and was started again"));
+            self.oracle.violated(
+                "at most once",
+                format!("{key} must be started at most once and was started again"),
+            );
         }
-        let queue = task.job.spec.as_ref().map_or("", |spec| spec.queue.as_str());
-        let load = self.workload.saturation().and_then(|saturation| saturation.loads.get(queue));
-        let sleep_us =
-            task.job.spec.as_ref().and_then(|spec| spec.command.get(1)?.parse::<u64>().ok()).map(|s| s * 1_000_000);
+        let queue = task
+            .job
+            .spec
+            .as_ref()
+            .map_or("", |spec| spec.queue.as_str());
+        let load = self
+            .workload
+            .saturation()
+            .and_then(|saturation| saturation.loads.get(queue));
+        let sleep_us = task
+            .job
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.command.get(1)?.parse::<u64>().ok())
+            .map(|s| s * 1_000_000);
         let (exit_code, run_us) = match (load, sleep_us) {
             (_, Some(sleep_us)) => {
-                match task.job.spec.as_ref().and_then(|spec| spec.command.get(2)).map(String::as_str) {
-                    Some("requeue") if key.attempt < 3 => (crate::features::REQUEUE_EXIT as i32, sleep_us),
+                match task
+                    .job
+                    .spec
+                    .as_ref()
+                    .and_then(|spec| spec.command.get(2))
+                    .map(String::as_str)
+                {
+                    Some("requeue") if key.attempt < 3 => {
+                        (crate::features::REQUEUE_EXIT as i32, sleep_us)
+                    }
                     Some("at-most") => (0, self.random.between(sleep_us / 2, sleep_us)),
                     _ => (0, sleep_us),
                 }
             }
-            (Some(load), None) => {
-                (i32::from(self.random.chance(10)), self.random.between(load.run_us.0, load.run_us.1))
-            }
+            (Some(load), None) => (
+                i32::from(self.random.chance(10)),
+                self.random.between(load.run_us.0, load.run_us.1),
+            ),
             (None, None) => {
-                let exit_code = if self.random.chance(150) { self.random.between(1, 5) as i32 } else { 0 };
+                let exit_code = if self.random.chance(150) {
+                    self.random.between(1, 5) as i32
+                } else {
+                    0
+                };
                 // A few processes run longer than a session lasts, so that the keeper must enforce the deadline.
                 let long = self.random.chance(5);
-                let run_us =
-                    if long { self.random.between(40_000_000, 90_000_000) } else { self.random.skewed(6_000_000) };
+                let run_us = if long {
+                    self.random.between(40_000_000, 90_000_000)
+                } else {
+                    self.random.skewed(6_000_000)
+                };
                 (exit_code, 1_000 + run_us)
             }
         };
         // Where only node 0 runs the command, the others wait until they are stopped.
-        let waits = key.ordinal > 0 && task.job.spec.as_ref().is_some_and(|spec| spec.launch() == Launch::First);
+        let waits = key.ordinal > 0
+            && task
+                .job
+                .spec
+                .as_ref()
+                .is_some_and(|spec| spec.launch() == Launch::First);
         let one = &mut self.workers[worker];
-        one.processes.insert(key, Process { task, exit_code, lasts_until_us: 0, started_us: self.now_us });
+        one.processes.insert(
+            key,
+            Process {
+                task,
+                exit_code,
+                lasts_until_us: 0,
+                started_us: self.now_us,
+            },
+        );
         one.keeper.made(key, 0, true, one.now(self.now_us));
         let machine = one.machine;
         if !waits {
-            self.after(run_us, Event::ProcessEnds { worker, machine, key, signalled: false });
+            self.after(
+                run_us,
+                Event::ProcessEnds {
+                    worker,
+                    machine,
+                    key,
+                    signalled: false,
+                },
+            );
         }
     }
 
     /// G3: no node starts while one of another attempt of its job runs.
     fn check_other_nodes(&mut self, key: Key) {
-        let awake = self.workers.iter().filter(|worker| worker.machine_paused_until_us <= self.now_us);
+        let awake = self
+            .workers
+            .iter()
+            .filter(|worker| worker.machine_paused_until_us <= self.now_us);
         let mut running = awake.flat_map(|worker| worker.processes.keys());
         let other = running.find(|other| other.job == key.job && other.attempt != key.attempt);
         if let Some(other) = other.filter(|_| self.oracle.nodes(key.job) > 0) {
-            self.oracle.violated("G3", format!("{key} was started while {other} still ran"));
+            self.oracle
+                .violated("G3", format!("{key} was started while {other} still ran"));
         }
     }
 
@@ -350,8 +481,10 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
     fn check_slots(&mut self, worker: usize, task: &Task) {
         let one = &self.workers[worker];
         let alive = || one.processes.values().map(|process| process.task.resources);
-        let cpu_milli = alive().map(|taken| taken.cpu_milli).sum::<u64>() + task.resources.cpu_milli;
-        let memory_mib = alive().map(|taken| taken.memory_mib).sum::<u64>() + task.resources.memory_mib;
+        let cpu_milli =
+            alive().map(|taken| taken.cpu_milli).sum::<u64>() + task.resources.cpu_milli;
+        let memory_mib =
+            alive().map(|taken| taken.memory_mib).sum::<u64>() + task.resources.memory_mib;
         if cpu_milli > one.capacity.cpu_milli || memory_mib > one.capacity.memory_mib {
             let detail = format!(
                 "{} takes {cpu_milli} thousandths of a cpu and {memory_mib} MiB with {}, it has {:?}",
@@ -363,19 +496,42 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
 
     pub(crate) fn process_ends(&mut self, worker: usize, key: Key, signalled: bool) {
         let processes = &mut self.workers[worker].processes;
-        if processes.get(&key).is_some_and(|process| !signalled && self.now_us < process.lasts_until_us) {
+        if processes
+            .get(&key)
+            .is_some_and(|process| !signalled && self.now_us < process.lasts_until_us)
+        {
             return;
         }
-        let Some(Process { task, exit_code, .. }) = processes.remove(&key) else { return };
+        let Some(Process {
+            task, exit_code, ..
+        }) = processes.remove(&key)
+        else {
+            return;
+        };
         let exit = if signalled {
             // Only after SIGTERM is a checkpoint saved.
-            let has_checkpoint = task.job.spec.as_ref().is_some_and(|spec| spec.checkpoint.is_some());
-            Exit { end: End::Signal, signal: if has_checkpoint { 15 } else { 9 }, ..Exit::default() }
+            let has_checkpoint = task
+                .job
+                .spec
+                .as_ref()
+                .is_some_and(|spec| spec.checkpoint.is_some());
+            Exit {
+                end: End::Signal,
+                signal: if has_checkpoint { 15 } else { 9 },
+                ..Exit::default()
+            }
         } else {
             self.oracle.exited(key, exit_code);
-            Exit { exit_code, ..Exit::default() }
+            Exit {
+                exit_code,
+                ..Exit::default()
+            }
         };
-        let exit = Exit { cpu_ms: 500, max_memory_kib: 1_000, ..exit };
+        let exit = Exit {
+            cpu_ms: 500,
+            max_memory_kib: 1_000,
+            ..exit
+        };
         self.tell_keeper(worker, |keeper, now| {
             keeper.leave(&key);
             keeper.ended(key, exit, now);
@@ -384,21 +540,49 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
 
     /// Reports the end of an attempt from a session that is over.
     pub(super) fn ghost(&mut self, session: u64, key: AttemptKey) {
-        let Some(leader) = self.members.iter().position(Member::leads) else { return };
+        let Some(leader) = self.members.iter().position(Member::leads) else {
+            return;
+        };
         self.ghosts += 1;
         self.figures.fenced += 1;
-        let ended = Ended { cause: proto::v1::Cause::ExitCode as i32, exit_code: 99, ..Ended::default() };
-        let items = vec![ReportItem { attempt: Some(key), item: Some(Item::Ended(ended)) }];
-        let report = WorkerReport { session, report: Some(Report { first_sequence: 1, items }) };
-        let command = proto::internal::Command { command: Some(command::Command::WorkerReport(report)) };
+        let ended = Ended {
+            cause: proto::v1::Cause::ExitCode as i32,
+            exit_code: 99,
+            ..Ended::default()
+        };
+        let items = vec![ReportItem {
+            attempt: Some(key),
+            item: Some(Item::Ended(ended)),
+        }];
+        let report = WorkerReport {
+            session,
+            report: Some(Report {
+                first_sequence: 1,
+                items,
+            }),
+        };
+        let command = proto::internal::Command {
+            command: Some(command::Command::WorkerReport(report)),
+        };
         let time_ms = self.oracle.state.time_ms();
-        let entry = Entry { proposer: u64::MAX, sequence: self.ghosts, time_ms, wall_ms: 0, commands: vec![command] };
+        let entry = Entry {
+            proposer: u64::MAX,
+            sequence: self.ghosts,
+            time_ms,
+            wall_ms: 0,
+            commands: vec![command],
+        };
         let data = proto::entry::encode(&entry);
         let data = match &self.members[leader].process {
-            Some(process) => crate::faults::tamper(self.plant, &data, process.core.state()).unwrap_or(data),
+            Some(process) => {
+                crate::faults::tamper(self.plant, &data, process.core.state()).unwrap_or(data)
+            }
             None => data,
         };
-        let proposal = replication::Proposal { id: u64::MAX - self.ghosts, data };
+        let proposal = replication::Proposal {
+            id: u64::MAX - self.ghosts,
+            data,
+        };
         self.members[leader].send_to_replica(replication::Input::Propose(proposal));
         self.drive_member(leader);
     }

@@ -76,7 +76,10 @@ struct Spare {
 impl Spare {
     /// Whether the spare still has the name of an attempt.
     fn is_used(&self) -> bool {
-        !self.path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(SPARE.as_bytes()))
+        !self
+            .path
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(SPARE.as_bytes()))
     }
 }
 
@@ -92,7 +95,9 @@ enum Garbage {
 impl Garbage {
     fn clear(&self, tasks: &Path, spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
         match self {
-            Self::Directory(directory) if directory.parent() == Some(tasks) => sweep(directory, spares),
+            Self::Directory(directory) if directory.parent() == Some(tasks) => {
+                sweep(directory, spares)
+            }
             // A scratch directory belongs to its task, which can make it look like a spare.
             Self::Directory(directory) => remove(directory),
             Self::Files(folder) => empty_folder(folder),
@@ -107,39 +112,44 @@ impl Sweeper {
         let (dirt, received) = mpsc::channel::<Garbage>();
         let spares: Arc<Mutex<Vec<Spare>>> = Arc::default();
         let kept = Arc::clone(&spares);
-        thread::Builder::new().name("sweeper".to_owned()).spawn(move || {
-            // On Linux this affects only the calling thread, so starting and ending tasks take precedence.
-            let _ = rustix::process::nice(BACKGROUND);
-            let mut maker = Some(DirectoryMaker::new(tasks.clone()));
-            loop {
-                let patience = match (&maker, lock(&kept).iter().any(Spare::is_used)) {
-                    (Some(_), _) => REFILL_DELAY,
-                    (None, true) => ANONYMIZE_DELAY,
-                    (None, false) => Duration::MAX,
-                };
-                let first = match received.recv_timeout(patience) {
-                    Ok(first) => first,
-                    Err(RecvTimeoutError::Timeout) if maker.is_none() => {
-                        if let Err(error) = refresh(&kept) {
-                            tracing::warn!("can't delete a spare directory in {}: {error}", tasks.display());
+        thread::Builder::new()
+            .name("sweeper".to_owned())
+            .spawn(move || {
+                // On Linux this affects only the calling thread, so starting and ending tasks take precedence.
+                let _ = rustix::process::nice(BACKGROUND);
+                let mut maker = Some(DirectoryMaker::new(tasks.clone()));
+                loop {
+                    let patience = match (&maker, lock(&kept).iter().any(Spare::is_used)) {
+                        (Some(_), _) => REFILL_DELAY,
+                        (None, true) => ANONYMIZE_DELAY,
+                        (None, false) => Duration::MAX,
+                    };
+                    let first = match received.recv_timeout(patience) {
+                        Ok(first) => first,
+                        Err(RecvTimeoutError::Timeout) if maker.is_none() => {
+                            if let Err(error) = refresh(&kept) {
+                                tracing::warn!(
+                                    "can't delete a spare directory in {}: {error}",
+                                    tasks.display()
+                                );
+                            }
+                            continue;
                         }
-                        continue;
-                    }
-                    Err(RecvTimeoutError::Timeout) => {
-                        maker = maker.and_then(|maker| maker.make_some(&kept));
-                        continue;
-                    }
-                    Err(RecvTimeoutError::Disconnected) => return,
-                };
-                // The sleep batches work: one wake-up serves many directories.
-                thread::sleep(MIN_WAKE_INTERVAL);
-                for dirt in std::iter::once(first).chain(received.try_iter()) {
-                    if let Err(error) = dirt.clear(&tasks, &kept) {
-                        tracing::warn!("can't delete {dirt:?}: {error}");
+                        Err(RecvTimeoutError::Timeout) => {
+                            maker = maker.and_then(|maker| maker.make_some(&kept));
+                            continue;
+                        }
+                        Err(RecvTimeoutError::Disconnected) => return,
+                    };
+                    // The sleep batches work: one wake-up serves many directories.
+                    thread::sleep(MIN_WAKE_INTERVAL);
+                    for dirt in std::iter::once(first).chain(received.try_iter()) {
+                        if let Err(error) = dirt.clear(&tasks, &kept) {
+                            tracing::warn!("can't delete {dirt:?}: {error}");
+                        }
                     }
                 }
-            }
-        })?;
+            })?;
         Ok(Self { dirt, spares })
     }
 
@@ -172,7 +182,9 @@ impl Sweeper {
     /// Other jobs get new folders: a descriptor of the old ones, sent to a process that lives on, would list their files.
     pub fn inherit(&self, directory: &Path) -> bool {
         // A directory's name is `JOB.ORDINAL.ATTEMPT`.
-        let is_of_job = |spare: &mut Spare| spare.is_handed_over && spare.path.file_prefix() == directory.file_prefix();
+        let is_of_job = |spare: &mut Spare| {
+            spare.is_handed_over && spare.path.file_prefix() == directory.file_prefix()
+        };
         let spare = lock(&self.spares).pop_if(is_of_job);
         spare.is_some_and(|spare| fs::rename(spare.path, directory).is_ok())
     }
@@ -188,7 +200,9 @@ impl Sweeper {
         }
         fs::create_dir(directory).or_else(|error| match error.kind() {
             // The directory was left by an agent that died while it prepared the same attempt: begin anew.
-            io::ErrorKind::AlreadyExists => remove(directory).and_then(|()| fs::create_dir(directory)),
+            io::ErrorKind::AlreadyExists => {
+                remove(directory).and_then(|()| fs::create_dir(directory))
+            }
             _ => Err(error),
         })?;
         fs::create_dir(directory.join(WORK))
@@ -217,9 +231,15 @@ impl DirectoryMaker {
                 return None;
             }
             match self.make() {
-                Ok(path) => lock(spares).push(Spare { path, is_handed_over: false }),
+                Ok(path) => lock(spares).push(Spare {
+                    path,
+                    is_handed_over: false,
+                }),
                 Err(error) => {
-                    tracing::warn!("can't make directories ahead in {}: {error}", self.tasks.display());
+                    tracing::warn!(
+                        "can't make directories ahead in {}: {error}",
+                        self.tasks.display()
+                    );
                     return None;
                 }
             }
@@ -236,7 +256,11 @@ impl DirectoryMaker {
         }
         fs::create_dir_all(directory.join(WORK))?;
         for spool in [STDOUT, STDERR] {
-            fs::OpenOptions::new().write(true).create_new(true).mode(SPOOL_MODE).open(directory.join(spool))?;
+            fs::OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(SPOOL_MODE)
+                .open(directory.join(spool))?;
         }
         Ok(directory)
     }
@@ -246,11 +270,23 @@ impl DirectoryMaker {
 fn refresh(spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
     let mut numbers = 0..SPARES;
     let next_used = || lock(spares).extract_if(.., |spare| spare.is_used()).next();
-    for Spare { path: used, is_handed_over } in std::iter::from_fn(next_used) {
-        let mut names = numbers.by_ref().map(|number| used.with_file_name(format!("{SPARE}{number}")));
+    for Spare {
+        path: used,
+        is_handed_over,
+    } in std::iter::from_fn(next_used)
+    {
+        let mut names = numbers
+            .by_ref()
+            .map(|number| used.with_file_name(format!("{SPARE}{number}")));
         let is_ours = !is_handed_over || task_user::take_back(&used).is_ok();
-        match names.find(|name| !name.exists()).filter(|name| is_ours && fs::rename(&used, name).is_ok()) {
-            Some(path) => lock(spares).push(Spare { path, is_handed_over: false }),
+        match names
+            .find(|name| !name.exists())
+            .filter(|name| is_ours && fs::rename(&used, name).is_ok())
+        {
+            Some(path) => lock(spares).push(Spare {
+                path,
+                is_handed_over: false,
+            }),
             None => remove(&used)?,
         }
     }
@@ -267,7 +303,11 @@ fn sweep(directory: &Path, spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
 }
 
 fn empty_folder(folder: &Path) -> io::Result<()> {
-    if remove_files(folder).unwrap_or(false) { Ok(()) } else { remove(folder) }
+    if remove_files(folder).unwrap_or(false) {
+        Ok(())
+    } else {
+        remove(folder)
+    }
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
@@ -279,11 +319,15 @@ fn remove(directory: &Path) -> io::Result<()> {
 /// folder that is writable for us, and empty spools.
 fn clean(directory: &Path) -> io::Result<Option<Spare>> {
     let work = directory.join(WORK);
-    let (outer, inner) = (fs::symlink_metadata(directory)?, fs::symlink_metadata(&work)?);
+    let (outer, inner) = (
+        fs::symlink_metadata(directory)?,
+        fs::symlink_metadata(&work)?,
+    );
     let has_own_user = inner.uid() != outer.uid();
     let is_handed_over = has_own_user && task_user::is_unused(directory);
     if !has_own_user {
-        let unchanged = inner.is_dir() && inner.mode() == outer.mode() && inner.mode() & 0o700 == 0o700;
+        let unchanged =
+            inner.is_dir() && inner.mode() == outer.mode() && inner.mode() & 0o700 == 0o700;
         if !unchanged || !remove_files(&work)? {
             return Ok(None);
         }
@@ -296,7 +340,10 @@ fn clean(directory: &Path) -> io::Result<Option<Spare>> {
             Some(WORK) => {}
             Some(HOME) if is_handed_over => {}
             // Tasks write through pipes, so the keeper never opened a spool that is empty.
-            Some(STDOUT | STDERR) if entry.metadata().is_ok_and(|spool| spool.len() == 0 && is_intact(&spool)) => {}
+            Some(STDOUT | STDERR)
+                if entry
+                    .metadata()
+                    .is_ok_and(|spool| spool.len() == 0 && is_intact(&spool)) => {}
             Some(STDOUT | STDERR) => {
                 if !empty(&entry.path())? {
                     fs::remove_file(entry.path())?;
@@ -305,7 +352,10 @@ fn clean(directory: &Path) -> io::Result<Option<Spare>> {
             _ => return Ok(None),
         }
     }
-    Ok(Some(Spare { path: directory.to_owned(), is_handed_over }))
+    Ok(Some(Spare {
+        path: directory.to_owned(),
+        is_handed_over,
+    }))
 }
 
 /// Empties a folder that has at most [`FILES`] files and no subfolders; returns whether it is empty now.
@@ -313,7 +363,9 @@ fn remove_files(folder: &Path) -> io::Result<bool> {
     // A task may have put a link in its place, to a folder of somebody else's files.
     let mut opened = Dir::new(files::directory(folder)?)?;
     let is_dots = |entry: &DirEntry| matches!(entry.file_name().to_bytes(), b"." | b"..");
-    let entries = opened.by_ref().filter(|entry| !entry.as_ref().is_ok_and(is_dots));
+    let entries = opened
+        .by_ref()
+        .filter(|entry| !entry.as_ref().is_ok_and(is_dots));
     let entries: Vec<DirEntry> = entries.take(FILES + 1).collect::<Result<_, _>>()?;
     let opened = opened.fd()?;
     let remove = |entry: &DirEntry| unlinkat(opened, entry.file_name(), AtFlags::empty()).is_ok();
@@ -322,12 +374,19 @@ fn remove_files(folder: &Path) -> io::Result<bool> {
 
 /// Whether a spool is a file with one name, and with the mode that it was made with.
 fn is_intact(spool: &fs::Metadata) -> bool {
-    spool.is_file() && spool.nlink() == 1 && spool.mode() & 0o7777 & !SPOOL_MODE == 0 && spool.mode() & 0o600 == 0o600
+    spool.is_file()
+        && spool.nlink() == 1
+        && spool.mode() & 0o7777 & !SPOOL_MODE == 0
+        && spool.mode() & 0o600 == 0o600
 }
 
 /// Truncates a spool; returns false if it has another link or a changed mode, or is open elsewhere.
 fn empty(spool: &Path) -> io::Result<bool> {
-    let file = match fs::OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(spool) {
+    let file = match fs::OpenOptions::new()
+        .write(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
+        .open(spool)
+    {
         // Only root can open a spool that its task has made read-only.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(false),
         opened => opened?,
@@ -338,7 +397,9 @@ fn empty(spool: &Path) -> io::Result<bool> {
     }
     // SAFETY: a descriptor that we own, and plain numbers.
     #[allow(unsafe_code)]
-    let control = |command, argument: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, argument) == 0 };
+    let control = |command, argument: libc::c_int| unsafe {
+        libc::fcntl(file.as_raw_fd(), command, argument) == 0
+    };
     // A write lease is granted only if nobody else has the file open. A concurrent open then blocks and sends this
     // process SIGURG, which is ignored by default.
     if !(control(F_SETSIG, libc::SIGURG) && control(libc::F_SETLEASE, libc::F_WRLCK)) {
@@ -367,7 +428,10 @@ mod tests {
             ("script", vec![SCRIPT], false),
         ] {
             let directory = folder.path().join(name);
-            let sweeper = Sweeper { dirt: dirt.clone(), spares: Arc::default() };
+            let sweeper = Sweeper {
+                dirt: dirt.clone(),
+                spares: Arc::default(),
+            };
             sweeper.make(&directory).unwrap();
             fs::write(directory.join(STDOUT), "x").unwrap();
             for file in files {
@@ -375,18 +439,30 @@ mod tests {
                 fs::write(directory.join(file), "y").unwrap();
             }
             sweep(&directory, &spares).unwrap();
-            assert_eq!((lock(&spares).pop().is_some(), directory.exists()), (again, again), "{name}");
+            assert_eq!(
+                (lock(&spares).pop().is_some(), directory.exists()),
+                (again, again),
+                "{name}"
+            );
             sweep(&folder.path().join("absent"), &spares).unwrap();
         }
         let spare = folder.path().join("plain");
-        let sweeper =
-            Sweeper { dirt, spares: Arc::new(Mutex::new(vec![Spare { path: spare.clone(), is_handed_over: false }])) };
+        let sweeper = Sweeper {
+            dirt,
+            spares: Arc::new(Mutex::new(vec![Spare {
+                path: spare.clone(),
+                is_handed_over: false,
+            }])),
+        };
         sweeper.make(&folder.path().join("next")).unwrap();
         assert!(!spare.exists() && folder.path().join("next/work").is_dir());
         let left = folder.path().join("next").join(WORK).join("left");
         fs::write(&left, "").unwrap();
         sweeper.make(&folder.path().join("next")).unwrap();
-        assert!(!left.exists(), "what a dead agent left isn't found by a task");
+        assert!(
+            !left.exists(),
+            "what a dead agent left isn't found by a task"
+        );
     }
 
     #[test]
@@ -410,7 +486,12 @@ mod tests {
         sweeper.sweep(second.clone());
         await_gone(&first.join("home/large"));
         await_gone(&second);
-        assert!(first.exists() && lock(&sweeper.spares).iter().all(|spare| spare.path.join(WORK).is_dir()));
+        assert!(
+            first.exists()
+                && lock(&sweeper.spares)
+                    .iter()
+                    .all(|spare| spare.path.join(WORK).is_dir())
+        );
     }
 
     #[test]
@@ -422,15 +503,26 @@ mod tests {
         let check = |next: &str, task: fn(&Path), is_inherited: bool| {
             let tasks = tempfile::tempdir().unwrap();
             let (first, next) = (tasks.path().join("1.0.1"), tasks.path().join(next));
-            let sweeper = Sweeper { dirt: mpsc::channel().0, spares: Arc::default() };
+            let sweeper = Sweeper {
+                dirt: mpsc::channel().0,
+                spares: Arc::default(),
+            };
             sweeper.make(&first).unwrap();
-            task_user::TaskUser::of_task(70_001, &first).hand_over(&first, None).unwrap();
+            task_user::TaskUser::of_task(70_001, &first)
+                .hand_over(&first, None)
+                .unwrap();
             task(&first);
             sweep(&first, &sweeper.spares).unwrap();
             assert_eq!(sweeper.inherit(&next), is_inherited);
-            let group = |name| fs::metadata(next.join(name)).ok().map(|folder| folder.gid());
+            let group = |name| {
+                fs::metadata(next.join(name))
+                    .ok()
+                    .map(|folder| folder.gid())
+            };
             if is_inherited {
-                task_user::TaskUser::of_task(70_002, &next).pass_on(&next).unwrap();
+                task_user::TaskUser::of_task(70_002, &next)
+                    .pass_on(&next)
+                    .unwrap();
                 assert_eq!(["", WORK, HOME].map(group), [Some(70_002); 3]);
             } else {
                 sweeper.make(&next).unwrap();
@@ -439,8 +531,16 @@ mod tests {
         };
         check("1.1.1", |_| (), true);
         check("11.0.1", |_| (), false);
-        check("1.1.1", |task| fs::write(task.join("home/.left"), "").unwrap(), false);
-        check("1.1.1", |task| fs::set_permissions(task.join(WORK), fs::Permissions::from_mode(0o777)).unwrap(), false);
+        check(
+            "1.1.1",
+            |task| fs::write(task.join("home/.left"), "").unwrap(),
+            false,
+        );
+        check(
+            "1.1.1",
+            |task| fs::set_permissions(task.join(WORK), fs::Permissions::from_mode(0o777)).unwrap(),
+            false,
+        );
     }
 
     #[test]
@@ -449,8 +549,14 @@ mod tests {
         for (name, again) in [("tasks/1.0.1", true), ("scratch/1.0.1", false)] {
             let (directory, spares) = (state.path().join(name), Mutex::default());
             fs::create_dir_all(directory.join(WORK)).unwrap();
-            Garbage::Directory(directory.clone()).clear(&state.path().join("tasks"), &spares).unwrap();
-            assert_eq!((lock(&spares).pop().is_some(), directory.exists()), (again, again), "{name}");
+            Garbage::Directory(directory.clone())
+                .clear(&state.path().join("tasks"), &spares)
+                .unwrap();
+            assert_eq!(
+                (lock(&spares).pop().is_some(), directory.exists()),
+                (again, again),
+                "{name}"
+            );
         }
     }
 
@@ -458,12 +564,19 @@ mod tests {
     fn a_late_sweep_of_a_leftover_spares_the_attempt_that_was_granted_again() {
         let tasks = tempfile::tempdir().unwrap();
         let (directory, (dirt, received)) = (tasks.path().join("1.0.1"), mpsc::channel());
-        let sweeper = Sweeper { dirt, spares: Arc::default() };
+        let sweeper = Sweeper {
+            dirt,
+            spares: Arc::default(),
+        };
         sweeper.make(&directory).unwrap();
         sweeper.sweep_leftover(directory.clone());
         sweeper.make(&directory).unwrap();
         fs::write(directory.join("work/input"), "").unwrap();
-        received.recv().unwrap().clear(tasks.path(), &sweeper.spares).unwrap();
+        received
+            .recv()
+            .unwrap()
+            .clear(tasks.path(), &sweeper.spares)
+            .unwrap();
         sweeper.make(&tasks.path().join("2.0.1")).unwrap();
         assert!(directory.join("work/input").exists());
         assert_eq!(fs::read_dir(tasks.path()).unwrap().count(), 2);
@@ -480,11 +593,21 @@ mod tests {
             maker = more.make_some(&spares);
         }
         let made = std::mem::take(&mut *lock(&spares));
-        assert_eq!((made.len(), fs::read_dir(tasks.path()).unwrap().count()), (SPARES, SPARES));
+        assert_eq!(
+            (made.len(), fs::read_dir(tasks.path()).unwrap().count()),
+            (SPARES, SPARES)
+        );
         // A fresh spare is in the same state as a swept directory.
-        for Spare { path: directory, .. } in &made {
+        for Spare {
+            path: directory, ..
+        } in &made
+        {
             assert!(clean(directory).unwrap().is_some());
-            assert!(fs::read_dir(directory.join(WORK)).unwrap().next().is_none(), "{}", directory.display());
+            assert!(
+                fs::read_dir(directory.join(WORK)).unwrap().next().is_none(),
+                "{}",
+                directory.display()
+            );
             assert!(directory.join(STDOUT).exists() && directory.join(STDERR).exists());
         }
     }
@@ -552,6 +675,9 @@ mod tests {
         std::os::unix::fs::symlink(elsewhere.path().join("link"), &spool).unwrap();
         sweep(folder.path(), &spares).unwrap();
         assert!(!folder.path().exists(), "it leads elsewhere");
-        assert_eq!(fs::read(elsewhere.path().join("link")).unwrap(), b"of the task");
+        assert_eq!(
+            fs::read(elsewhere.path().join("link")).unwrap(),
+            b"of the task"
+        );
     }
 }

@@ -39,12 +39,20 @@ pub struct Destinations {
 impl Destinations {
     /// Makes no request yet.
     pub fn new(stage: Stage, grid: Arc<Coordinators>) -> Self {
-        Self { stage, grid, quotas: Recent::new(ANSWER_LIFE), probes: Recent::new(ANSWER_LIFE) }
+        Self {
+            stage,
+            grid,
+            quotas: Recent::new(ANSWER_LIFE),
+            probes: Recent::new(ANSWER_LIFE),
+        }
     }
 
     /// Whether the tasks of a job need [`Self::check`].
     pub fn are_checked(plan: &Plan) -> bool {
-        plan.spec().outputs.iter().any(|output| !output.optional || output.to_grid || plan.spec().nodes > 0)
+        plan.spec()
+            .outputs
+            .iter()
+            .any(|output| !output.optional || output.to_grid || plan.spec().nodes > 0)
     }
 
     /// Fails if the task's outputs would be refused. Returns the owner's quota, if the task's end will need it.
@@ -54,18 +62,35 @@ impl Destinations {
         plan: &Plan,
         grounds: &SessionRecord,
     ) -> Result<Option<ResultQuota>, AttemptError> {
-        let (key, owner, outputs) = (task.key, &task.job.owner, plan.outputs(&Values::new(task)?)?);
+        let (key, owner, outputs) = (
+            task.key,
+            &task.job.owner,
+            plan.outputs(&Values::new(task)?)?,
+        );
         // A task may never write an optional output, and then succeeds whatever its destination is.
-        for (position, output) in outputs.iter().enumerate().filter(|(_, output)| !output.optional) {
+        for (position, output) in outputs
+            .iter()
+            .enumerate()
+            .filter(|(_, output)| !output.optional)
+        {
             let output = ResolvedOutput::new(output, plan.spec().current_staging);
             let bucket = output.prefix.split('/').nth(2).unwrap_or_default();
             let name = format!("{} {} {position} {bucket}", grounds.cluster_id, key.job);
             // The cached refusal may be that of another task's prefix.
-            if self.probes.get(&name, self.probe(key, &output, grounds)).await.is_err() {
-                self.probe(key, &output, grounds).await.map_err(|failure| staging(Cause::StageOut, failure))?;
+            if self
+                .probes
+                .get(&name, self.probe(key, &output, grounds))
+                .await
+                .is_err()
+            {
+                self.probe(key, &output, grounds)
+                    .await
+                    .map_err(|failure| staging(Cause::StageOut, failure))?;
             }
         }
-        let counts = outputs.iter().any(|output| output.to_grid && output.prefix.starts_with(&grounds.grid_prefix));
+        let counts = outputs
+            .iter()
+            .any(|output| output.to_grid && output.prefix.starts_with(&grounds.grid_prefix));
         if !counts && plan.spec().nodes == 0 {
             return Ok(None);
         }
@@ -74,29 +99,53 @@ impl Destinations {
         if quota.as_ref().is_some_and(is_full) {
             quota = self.ask_quota(key).await;
         }
-        let Some(ResultQuota { used_bytes, limit_bytes, .. }) = quota.filter(is_full) else { return Ok(quota) };
+        let Some(ResultQuota {
+            used_bytes,
+            limit_bytes,
+            ..
+        }) = quota.filter(is_full)
+        else {
+            return Ok(quota);
+        };
         let detail = format!(
             "not started: its owner's results take {} MiB, and the quota is {} MiB; delete some with `millgrid job clean \
              JOB`, or name a destination with `--out GLOB=s3://BUCKET/PREFIX/`",
             used_bytes >> 20,
             limit_bytes >> 20
         );
-        Err(AttemptError { cause: Cause::StageOut, detail, retryable: false })
+        Err(AttemptError {
+            cause: Cause::StageOut,
+            detail,
+            retryable: false,
+        })
     }
 
     /// The quota of an attempt's owner; `None` if the grid doesn't answer, or has no place for results.
     pub async fn quota(&self, key: Key, owner: &str) -> Option<ResultQuota> {
-        self.quotas.get(owner, async { self.ask_quota(key).await.ok_or(()) }).await.ok()
+        self.quotas
+            .get(owner, async { self.ask_quota(key).await.ok_or(()) })
+            .await
+            .ok()
     }
 
     async fn ask_quota(&self, key: Key) -> Option<ResultQuota> {
         let call = self.grid.call(|channel| async move {
-            JobServiceClient::new(channel).get_result_quota(request_of(key, GetResultQuotaRequest {})).await
+            JobServiceClient::new(channel)
+                .get_result_quota(request_of(key, GetResultQuotaRequest {}))
+                .await
         });
-        timeout(QUOTA_TIMEOUT, Limit::none().apply(Box::pin(call))).await.ok()?.ok()
+        timeout(QUOTA_TIMEOUT, Limit::none().apply(Box::pin(call)))
+            .await
+            .ok()?
+            .ok()
     }
 
-    async fn probe(&self, key: Key, output: &ResolvedOutput, grounds: &SessionRecord) -> Result<(), StageFailure> {
+    async fn probe(
+        &self,
+        key: Key,
+        output: &ResolvedOutput,
+        grounds: &SessionRecord,
+    ) -> Result<(), StageFailure> {
         let probe = Box::pin(async {
             let stage = self.stage.for_owner(&self.grid, grounds, key).await?;
             stage.probe(output, key.job, &grounds.grid_prefix).await
@@ -104,9 +153,10 @@ impl Destinations {
         let once = Limit::none();
         once.give_up();
         match timeout(PROBE_TIMEOUT, once.apply(probe)).await {
-            Ok(Err(failure)) if !failure.retryable => {
-                Err(StageFailure { detail: format!("not started: {failure}"), ..failure })
-            }
+            Ok(Err(failure)) if !failure.retryable => Err(StageFailure {
+                detail: format!("not started: {failure}"),
+                ..failure
+            }),
             _ => Ok(()),
         }
     }

@@ -19,8 +19,8 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use proto::v1::{
-    ExecAnswer, ExecOrder, ExecStart, ExecTaskResponse, WorkerMessage, exec_answer, exec_task_request::Step,
-    worker_message::Message,
+    ExecAnswer, ExecOrder, ExecStart, ExecTaskResponse, WorkerMessage, exec_answer,
+    exec_task_request::Step, worker_message::Message,
 };
 use tokio::{
     sync::mpsc,
@@ -85,7 +85,11 @@ struct Command {
 impl Execs {
     /// Commands are started by the keeper of this directory.
     pub fn new(state_dir: &Path) -> Self {
-        Self { state_dir: state_dir.to_owned(), commands: HashMap::new(), closed: VecDeque::new() }
+        Self {
+            state_dir: state_dir.to_owned(),
+            commands: HashMap::new(),
+            closed: VecDeque::new(),
+        }
     }
 
     /// Takes a step. The future does it and sends the answer, within [`HOLD`].
@@ -94,14 +98,19 @@ impl Execs {
         order: ExecOrder,
         answers: mpsc::UnboundedSender<WorkerMessage>,
     ) -> impl Future<Output = ()> + use<> {
-        let (key, request) = (Key::from(order.attempt.unwrap_or_default()), order.request.unwrap_or_default());
+        let (key, request) = (
+            Key::from(order.attempt.unwrap_or_default()),
+            order.request.unwrap_or_default(),
+        );
         let name = (order.caller, request.exec_id);
         let found = match &request.step {
             Some(Step::Close(_)) => {
                 self.close(name);
                 Ok(None)
             }
-            Some(Step::Start(start)) if !self.commands.contains_key(&name) && !self.closed.contains(&name) => {
+            Some(Step::Start(start))
+                if !self.commands.contains_key(&name) && !self.closed.contains(&name) =>
+            {
                 self.start(name, key, start.clone()).map(Some)
             }
             _ => self.find(&name, key).map(Some),
@@ -109,7 +118,10 @@ impl Execs {
         async move {
             let done = timeout(HOLD, async { carry_out(found?, request.step).await }).await;
             let result = match done.unwrap_or_else(|_| Ok(pending())) {
-                Ok(response) => exec_answer::Result::Response(ExecTaskResponse { attempt: key.attempt, ..response }),
+                Ok(response) => exec_answer::Result::Response(ExecTaskResponse {
+                    attempt: key.attempt,
+                    ..response
+                }),
                 Err(error) => exec_answer::Result::Refusal(error.to_string()),
             };
             answer(&answers, order.call, result);
@@ -118,7 +130,10 @@ impl Execs {
 
     /// Kills the commands whose callers are gone.
     pub fn expire(&mut self) {
-        let silent = self.commands.iter().filter(|(_, command)| command.heard.elapsed() >= CALLER_TIMEOUT);
+        let silent = self
+            .commands
+            .iter()
+            .filter(|(_, command)| command.heard.elapsed() >= CALLER_TIMEOUT);
         let names: Vec<Name> = silent.map(|(name, _)| name.clone()).collect();
         for name in names {
             self.close(name);
@@ -137,25 +152,51 @@ impl Execs {
             Kind::OfPerson => {
                 tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
             }
-            Kind::Connection => tracing::debug!(attempt = %key, caller = name.0, "forwarding a connection"),
+            Kind::Connection => {
+                tracing::debug!(attempt = %key, caller = name.0, "forwarding a connection")
+            }
         }
         let state_dir = self.state_dir.clone();
         let started = async move {
             match start.forward_port {
-                0 => Process::start(state_dir, key, start).await.map(Box::new).map(Target::Process),
-                port => Connection::open(state_dir, key, port).await.map(Box::new).map(Target::Connection),
+                0 => Process::start(state_dir, key, start)
+                    .await
+                    .map(Box::new)
+                    .map(Target::Process),
+                port => Connection::open(state_dir, key, port)
+                    .await
+                    .map(Box::new)
+                    .map(Target::Connection),
             }
         };
-        let started = started.map(|result| result.map(Arc::new).map_err(Arc::new)).boxed().shared();
-        self.commands.insert(name, Command { key, kind, started: started.clone(), heard: Instant::now() });
+        let started = started
+            .map(|result| result.map(Arc::new).map_err(Arc::new))
+            .boxed()
+            .shared();
+        self.commands.insert(
+            name,
+            Command {
+                key,
+                kind,
+                started: started.clone(),
+                heard: Instant::now(),
+            },
+        );
         Ok(started)
     }
 
     fn check_room(&self, caller: &str, key: Key, kind: Kind) -> io::Result<()> {
-        let alike = self.commands.iter().filter(|(_, command)| command.kind == kind);
-        let own = alike
-            .clone()
-            .filter(|(name, command)| if kind == Kind::OfPerson { name.0 == caller } else { command.key == key });
+        let alike = self
+            .commands
+            .iter()
+            .filter(|(_, command)| command.kind == kind);
+        let own = alike.clone().filter(|(name, command)| {
+            if kind == Kind::OfPerson {
+                name.0 == caller
+            } else {
+                command.key == key
+            }
+        });
         match (kind, alike.count(), own.count()) {
             (Kind::OfNode, NODE_COMMANDS.., _) | (Kind::OfNode, _, COMMANDS_IN_NODE..) => {
                 Err(io::Error::other(format!(
@@ -193,13 +234,21 @@ impl Execs {
     }
 
     fn close(&mut self, name: Name) {
-        if let Some(Command { key, kind, started, .. }) = self.commands.remove(&name) {
+        if let Some(Command {
+            key, kind, started, ..
+        }) = self.commands.remove(&name)
+        {
             match started.peek().and_then(|started| started.as_deref().ok()) {
                 Some(Target::Process(process)) => process.kill(),
                 Some(Target::Connection(connection)) => connection.close(),
                 None => {}
             }
-            if kind == Kind::OfNode && !self.commands.values().any(|other| other.kind == kind && other.key == key) {
+            if kind == Kind::OfNode
+                && !self
+                    .commands
+                    .values()
+                    .any(|other| other.kind == kind && other.key == key)
+            {
                 node::set_entered(&self.directory(key), false);
             }
         }
@@ -211,34 +260,54 @@ impl Execs {
 /// Has the caller repeat a start soon, because the node that it wants to enter has no process yet.
 pub async fn put_off(order: ExecOrder, answers: mpsc::UnboundedSender<WorkerMessage>) {
     sleep(EARLY_START_RETRY_DELAY).await;
-    answer(&answers, order.call, exec_answer::Result::Response(pending()));
+    answer(
+        &answers,
+        order.call,
+        exec_answer::Result::Response(pending()),
+    );
 }
 
 fn pending() -> ExecTaskResponse {
-    ExecTaskResponse { pending: true, ..ExecTaskResponse::default() }
+    ExecTaskResponse {
+        pending: true,
+        ..ExecTaskResponse::default()
+    }
 }
 
 fn answer(answers: &mpsc::UnboundedSender<WorkerMessage>, call: u64, result: exec_answer::Result) {
     // If the stream has broken, the caller repeats the step.
-    let _ = answers.send(WorkerMessage { message: Some(Message::Exec(ExecAnswer { call, result: Some(result) })) });
+    let _ = answers.send(WorkerMessage {
+        message: Some(Message::Exec(ExecAnswer {
+            call,
+            result: Some(result),
+        })),
+    });
 }
 
 async fn carry_out(started: Option<Started>, step: Option<Step>) -> io::Result<ExecTaskResponse> {
-    let Some(started) = started else { return Ok(ExecTaskResponse::default()) };
+    let Some(started) = started else {
+        return Ok(ExecTaskResponse::default());
+    };
     if matches!(step, Some(Step::Start(_))) {
         return Ok(ExecTaskResponse::default());
     }
     let done = |()| ExecTaskResponse::default();
     match (&*started.await.map_err(io::Error::other)?, step) {
         (Target::Process(process), Some(Step::Read(read))) => process.read(read.number).await,
-        (Target::Process(process), Some(Step::Write(write))) => process.write(write.number, &write.data).await,
-        (Target::Process(process), Some(Step::Resize(size))) => process.resize(size).map(done),
-        (Target::Process(process), Some(Step::Signal(signal))) => process.signal(signal).await.map(done),
-        (Target::Connection(socket), Some(Step::Read(read))) => socket.read(read.number).await,
-        (Target::Connection(socket), Some(Step::Write(write))) => socket.write(write.number, &write.data).await,
-        (Target::Connection(_), Some(Step::Resize(_) | Step::Signal(_))) => {
-            Err(io::Error::other("a forwarded connection has no terminal and takes no signals"))
+        (Target::Process(process), Some(Step::Write(write))) => {
+            process.write(write.number, &write.data).await
         }
+        (Target::Process(process), Some(Step::Resize(size))) => process.resize(size).map(done),
+        (Target::Process(process), Some(Step::Signal(signal))) => {
+            process.signal(signal).await.map(done)
+        }
+        (Target::Connection(socket), Some(Step::Read(read))) => socket.read(read.number).await,
+        (Target::Connection(socket), Some(Step::Write(write))) => {
+            socket.write(write.number, &write.data).await
+        }
+        (Target::Connection(_), Some(Step::Resize(_) | Step::Signal(_))) => Err(io::Error::other(
+            "a forwarded connection has no terminal and takes no signals",
+        )),
         (_, Some(Step::Start(_) | Step::Close(_)) | None) => Ok(ExecTaskResponse::default()),
     }
 }
@@ -252,11 +321,25 @@ mod tests {
     use super::*;
 
     async fn refusal(execs: &mut Execs, step: Option<Step>) -> Option<String> {
-        let request = Some(ExecTaskRequest { step, ..ExecTaskRequest::default() });
+        let request = Some(ExecTaskRequest {
+            step,
+            ..ExecTaskRequest::default()
+        });
         let (answers, mut answered) = mpsc::unbounded_channel();
-        execs.step(ExecOrder { request, ..ExecOrder::default() }, answers).await;
+        execs
+            .step(
+                ExecOrder {
+                    request,
+                    ..ExecOrder::default()
+                },
+                answers,
+            )
+            .await;
         match answered.recv().await.unwrap().message {
-            Some(Message::Exec(ExecAnswer { result: Some(exec_answer::Result::Refusal(why)), .. })) => Some(why),
+            Some(Message::Exec(ExecAnswer {
+                result: Some(exec_answer::Result::Refusal(why)),
+                ..
+            })) => Some(why),
             _ => None,
         }
     }
@@ -267,9 +350,22 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let [mut first, mut second, mut third] = [directory.path(); 3].map(Execs::new);
         for agent in [&mut first, &mut second] {
-            assert_eq!(refusal(agent, Some(Step::Start(ExecStart::default()))).await, None);
+            assert_eq!(
+                refusal(agent, Some(Step::Start(ExecStart::default()))).await,
+                None
+            );
         }
-        assert!(refusal(&mut second, None).await.unwrap().contains("keeper is gone"));
-        assert!(refusal(&mut third, None).await.unwrap().contains("agent was restarted"));
+        assert!(
+            refusal(&mut second, None)
+                .await
+                .unwrap()
+                .contains("keeper is gone")
+        );
+        assert!(
+            refusal(&mut third, None)
+                .await
+                .unwrap()
+                .contains("agent was restarted")
+        );
     }
 }

@@ -53,12 +53,24 @@ impl ForkServer {
     ) -> Option<Self> {
         let wanted = spec.fork_server.as_ref()?;
         let file = |path: &String| spec.files.iter().find(|file| file.path == *path).cloned();
-        let files = wanted.files.iter().map(file).collect::<Option<Vec<LocalFile>>>()?;
-        let env: Vec<Bytes> =
-            env.into_iter().filter(|entry| !PER_TASK_VARIABLES.iter().any(|name| entry.starts_with(name))).collect();
+        let files = wanted
+            .files
+            .iter()
+            .map(file)
+            .collect::<Option<Vec<LocalFile>>>()?;
+        let env: Vec<Bytes> = env
+            .into_iter()
+            .filter(|entry| {
+                !PER_TASK_VARIABLES
+                    .iter()
+                    .any(|name| entry.starts_with(name))
+            })
+            .collect();
         let mut hasher = blake3::Hasher::new();
         let mut add = |part: &[u8]| {
-            hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+            hasher
+                .update(&(part.len() as u64).to_le_bytes())
+                .update(part);
         };
         for group in [argv, &env] {
             add(&(group.len() as u64).to_le_bytes());
@@ -70,19 +82,44 @@ impl ForkServer {
         }
         let id = Bytes::copy_from_slice(&hasher.finalize().as_bytes()[..16]);
         // Reuse needs equal resources: what a process has loaded was sized for one task and counts against the next.
-        let Resources { cpu_milli, memory_mib, gpus, .. } = resources;
+        let Resources {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            ..
+        } = resources;
         // It needs the same project too, which a retry can change: the process keeps the modules that it has imported.
-        let project = spec.project().map(|project| hex::encode(&project.hash)).unwrap_or_default();
+        let project = spec
+            .project()
+            .map(|project| hex::encode(&project.hash))
+            .unwrap_or_default();
         let group = match &*wanted.group {
             "" => String::new(),
-            group => format!("{cpu_milli} {memory_mib} {gpus} {project} {} {owner}{group}", owner.len()),
+            group => format!(
+                "{cpu_milli} {memory_mib} {gpus} {project} {} {owner}{group}",
+                owner.len()
+            ),
         };
-        Some(Self { folder_id: id.clone(), id, group: group.into(), argv: argv.to_vec(), env, files, user })
+        Some(Self {
+            folder_id: id.clone(),
+            id,
+            group: group.into(),
+            argv: argv.to_vec(),
+            env,
+            files,
+            user,
+        })
     }
 
     /// Changes the server's environment for an image: `stays` says which entries are kept.
     pub fn adapt(&mut self, stays: impl Fn(&Bytes) -> bool, variables: &[Bytes]) {
-        self.env = last_of_each(self.env.drain(..).filter(stays).chain(variables.iter().cloned()).collect());
+        self.env = last_of_each(
+            self.env
+                .drain(..)
+                .filter(stays)
+                .chain(variables.iter().cloned())
+                .collect(),
+        );
     }
 
     /// Makes this the server of the tasks in this room, which has an image or GPUs, once its environment is adapted. The
@@ -106,13 +143,16 @@ impl ForkServer {
         // Two tasks may race here: each fills its own folder, and the first rename wins.
         static MADE: AtomicU64 = AtomicU64::new(0);
         let making = folder.with_extension(MADE.fetch_add(1, Ordering::Relaxed).to_string());
-        let failed = |error| crate::attempt::prepare::system("create a directory for a fork server", &error);
+        let failed =
+            |error| crate::attempt::prepare::system("create a directory for a fork server", &error);
         fs::create_dir_all(&making).map_err(failed)?;
         for file in &self.files {
             blobs.place(&making, file).await?;
             let mode = if file.executable { 0o500 } else { 0o400 };
             let placed = files::open(&making.join(&file.path)).map_err(failed)?;
-            placed.set_permissions(Permissions::from_mode(mode)).map_err(failed)?;
+            placed
+                .set_permissions(Permissions::from_mode(mode))
+                .map_err(failed)?;
         }
         if self.user != 0 {
             task_user::show(&making, self.user).map_err(failed)?;
@@ -129,9 +169,15 @@ impl ForkServer {
         if !self.files.contains(file) || file.path.contains('/') {
             return false;
         }
-        let (ours, theirs) = (self.folder(state_dir).join(&file.path), work.join(&file.path));
+        let (ours, theirs) = (
+            self.folder(state_dir).join(&file.path),
+            work.join(&file.path),
+        );
         let shared = fs::hard_link(ours, &theirs);
-        if shared.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
+        if shared
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+        {
             // The caller writes the file next, and must not write through a link to the server's copy.
             let _ = fs::remove_file(theirs);
         }
@@ -170,13 +216,27 @@ mod tests {
     use super::*;
 
     fn wanted(file: &str) -> Wanted {
-        Wanted { files: vec![file.into()], group: String::new() }
+        Wanted {
+            files: vec![file.into()],
+            group: String::new(),
+        }
     }
 
     fn spec(file: &'static [u8]) -> JobSpec {
-        let blob = Some(Blob { size: 1, chunk_hashes: vec![Bytes::from_static(file)] });
-        let files = vec![LocalFile { path: "serve.py".into(), blob, executable: false }];
-        JobSpec { files, fork_server: Some(wanted("serve.py")), ..JobSpec::default() }
+        let blob = Some(Blob {
+            size: 1,
+            chunk_hashes: vec![Bytes::from_static(file)],
+        });
+        let files = vec![LocalFile {
+            path: "serve.py".into(),
+            blob,
+            executable: false,
+        }];
+        JobSpec {
+            files,
+            fork_server: Some(wanted("serve.py")),
+            ..JobSpec::default()
+        }
     }
 
     #[test]
@@ -196,7 +256,11 @@ mod tests {
         let (one, other) = (spec(b"1"), spec(b"2"));
         let first = id(&one, "python", "A=1");
         assert_eq!(first, id(&one, "python", "A=1"));
-        for different in [id(&other, "python", "A=1"), id(&one, "pypy", "A=1"), id(&one, "python", "A=2")] {
+        for different in [
+            id(&other, "python", "A=1"),
+            id(&one, "pypy", "A=1"),
+            id(&one, "python", "A=2"),
+        ] {
             assert_ne!(first, different);
         }
         let mut named = one.clone();
@@ -208,19 +272,50 @@ mod tests {
     fn a_group_is_of_one_owner_and_of_the_same_resources() {
         let of = |owner, group: &str, memory_mib| {
             let mut spec = spec(b"1");
-            spec.fork_server = Some(Wanted { group: group.into(), ..wanted("serve.py") });
-            ForkServer::of(&spec, owner, Resources { memory_mib, ..Resources::default() }, &[], Vec::new(), 0).unwrap()
+            spec.fork_server = Some(Wanted {
+                group: group.into(),
+                ..wanted("serve.py")
+            });
+            ForkServer::of(
+                &spec,
+                owner,
+                Resources {
+                    memory_mib,
+                    ..Resources::default()
+                },
+                &[],
+                Vec::new(),
+                0,
+            )
+            .unwrap()
         };
         assert_eq!(of("me", "a", 1), of("me", "a", 1));
-        for other in [of("you", "a", 1), of("me", "b", 1), of("me", "a", 2), of("m", "ea", 1)] {
+        for other in [
+            of("you", "a", 1),
+            of("me", "b", 1),
+            of("me", "a", 2),
+            of("m", "ea", 1),
+        ] {
             assert_ne!(of("me", "a", 1).group, other.group);
             assert_eq!(of("me", "a", 1).id, other.id);
         }
         assert!(of("me", "", 1).group.is_empty());
-        let mut shipped = JobSpec { fork_server: Some(Wanted { group: "a".into(), files: Vec::new() }), ..spec(b"1") };
+        let mut shipped = JobSpec {
+            fork_server: Some(Wanted {
+                group: "a".into(),
+                files: Vec::new(),
+            }),
+            ..spec(b"1")
+        };
         let [first, fixed] = ["first", "fixed"].map(|hash| {
-            shipped.archives = vec![Archive { path: ".".into(), hash: hash.into(), ..Archive::default() }];
-            ForkServer::of(&shipped, "me", Resources::default(), &[], Vec::new(), 0).unwrap().group
+            shipped.archives = vec![Archive {
+                path: ".".into(),
+                hash: hash.into(),
+                ..Archive::default()
+            }];
+            ForkServer::of(&shipped, "me", Resources::default(), &[], Vec::new(), 0)
+                .unwrap()
+                .group
         });
         assert_ne!(first, fixed);
     }
@@ -237,16 +332,28 @@ mod tests {
         assert!(share(&spec.files[0]));
         assert_eq!(fs::read(work.path().join("serve.py")).unwrap(), b"text");
         assert!(!share(&spec.files[0]), "another file stands there");
-        assert!(!work.path().join("serve.py").exists(), "writing there would write into the server's");
-        assert!(!share(&LocalFile { path: "other.py".into(), ..spec.files[0].clone() }));
+        assert!(
+            !work.path().join("serve.py").exists(),
+            "writing there would write into the server's"
+        );
+        assert!(!share(&LocalFile {
+            path: "other.py".into(),
+            ..spec.files[0].clone()
+        }));
     }
 
     #[test]
     fn a_file_that_the_job_has_not_makes_no_server() {
         let mut spec = spec(b"1");
         spec.fork_server = Some(wanted("other.py"));
-        assert_eq!(ForkServer::of(&spec, "me", Resources::default(), &[], Vec::new(), 0), None);
+        assert_eq!(
+            ForkServer::of(&spec, "me", Resources::default(), &[], Vec::new(), 0),
+            None
+        );
         spec.fork_server = None;
-        assert_eq!(ForkServer::of(&spec, "me", Resources::default(), &[], Vec::new(), 0), None);
+        assert_eq!(
+            ForkServer::of(&spec, "me", Resources::default(), &[], Vec::new(), 0),
+            None
+        );
     }
 }

@@ -2,7 +2,8 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::{
-    Cause, GetJobRequest, IndexRange, Input, ListOutputsRequest, OutputObject, job_service_client::JobServiceClient,
+    Cause, GetJobRequest, IndexRange, Input, ListOutputsRequest, OutputObject,
+    job_service_client::JobServiceClient,
 };
 use worker_core::{AttemptError, Key};
 
@@ -35,9 +36,15 @@ pub async fn resolve(
     let mut resolved = Vec::with_capacity(inputs.len());
     for Input { source, path, .. } in inputs {
         match source.strip_prefix("job:") {
-            None => resolved.push(ResolvedInput { source, path, etag: None, job: None }),
+            None => resolved.push(ResolvedInput {
+                source,
+                path,
+                etag: None,
+                job: None,
+            }),
             Some(text) => {
-                let wanted = parse(text).ok_or_else(|| missing(&source, "write it as `job:41.7/PATH`"))?;
+                let wanted =
+                    parse(text).ok_or_else(|| missing(&source, "write it as `job:41.7/PATH`"))?;
                 let objects = list((grid, task), stage, &source, &wanted).await?;
                 let is_whole = wanted.index.is_none() && wanted.path.is_empty();
                 let by_index = is_whole && is_array((grid, task), &source, wanted.job).await?;
@@ -53,7 +60,11 @@ pub async fn resolve(
 }
 
 fn missing(source: &str, problem: &str) -> AttemptError {
-    AttemptError { cause: Cause::StageIn, detail: format!("{source}: {problem}"), retryable: false }
+    AttemptError {
+        cause: Cause::StageIn,
+        detail: format!("{source}: {problem}"),
+        retryable: false,
+    }
 }
 
 fn parse(text: &str) -> Option<Source<'_>> {
@@ -62,7 +73,11 @@ fn parse(text: &str) -> Option<Source<'_>> {
         Some((job, index)) => (job, Some(index.parse().ok()?)),
         None => (task, None),
     };
-    Some(Source { job: job.parse().ok()?, index, path })
+    Some(Source {
+        job: job.parse().ok()?,
+        index,
+        path,
+    })
 }
 
 async fn list(
@@ -74,7 +89,15 @@ async fn list(
     let mut objects = Vec::new();
     let mut request = ListOutputsRequest {
         job_id: wanted.job,
-        ranges: wanted.index.map(|index| IndexRange { first: index, last: index, step: 1 }).into_iter().collect(),
+        ranges: wanted
+            .index
+            .map(|index| IndexRange {
+                first: index,
+                last: index,
+                step: 1,
+            })
+            .into_iter()
+            .collect(),
         page_size: 0,
         page_token: String::new(),
     };
@@ -89,7 +112,11 @@ async fn list(
             .map(|stored| async move { stage.stored_outputs(&stored).await })
             .buffered(MAX_CONCURRENT_MANIFESTS)
             .try_concat();
-        objects.extend(stored.await.map_err(|failure| staging(Cause::StageIn, failure))?);
+        objects.extend(
+            stored
+                .await
+                .map_err(|failure| staging(Cause::StageIn, failure))?,
+        );
         if page.next_page_token.is_empty() {
             return Ok(objects);
         }
@@ -97,17 +124,38 @@ async fn list(
     }
 }
 
-async fn is_array((grid, task): (&Coordinators, Key), source: &str, job_id: u64) -> Result<bool, AttemptError> {
+async fn is_array(
+    (grid, task): (&Coordinators, Key),
+    source: &str,
+    job_id: u64,
+) -> Result<bool, AttemptError> {
     let job = grid.call(|channel| async move {
-        JobServiceClient::new(channel).get_job(request_of(task, GetJobRequest { job_id, last: false })).await
+        JobServiceClient::new(channel)
+            .get_job(request_of(
+                task,
+                GetJobRequest {
+                    job_id,
+                    last: false,
+                },
+            ))
+            .await
     });
-    let job = Box::pin(job).await.map_err(|status| status.failure(source))?;
-    Ok(job.spec.map_or(job.task_count > 1, |spec| spec.array.is_some()))
+    let job = Box::pin(job)
+        .await
+        .map_err(|status| status.failure(source))?;
+    Ok(job
+        .spec
+        .map_or(job.task_count > 1, |spec| spec.array.is_some()))
 }
 
 /// The objects that a source means, and where they go: a file to `path` itself; a folder's files below `path`, and
 /// those of several tasks, or with `by_index` of any task, each below the task's index.
-fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>, by_index: bool) -> Vec<ResolvedInput> {
+fn select(
+    wanted: &Source<'_>,
+    path: &str,
+    objects: Vec<OutputObject>,
+    by_index: bool,
+) -> Vec<ResolvedInput> {
     let folder = wanted.path.is_empty() || wanted.path.ends_with('/');
     let mut found: Vec<(u64, String, OutputObject)> = Vec::new();
     for object in objects {
@@ -130,7 +178,10 @@ fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>, by_index:
         if !below.is_empty() {
             place = format!("{place}/{below}");
         } else if several {
-            place = format!("{place}/{}", wanted.path.rsplit('/').next().unwrap_or(wanted.path));
+            place = format!(
+                "{place}/{}",
+                wanted.path.rsplit('/').next().unwrap_or(wanted.path)
+            );
         }
         place.trim_start_matches('/').to_owned()
     };
@@ -150,19 +201,29 @@ mod tests {
     use super::*;
 
     fn check(source: &str, path: &str, expected: &[(&str, &str)]) {
-        let objects = [(0, "a.txt"), (0, "res/b.txt"), (1, "a.txt"), (1, "res/b.txt")]
-            .map(|(index, path)| OutputObject {
-                index,
-                path: path.into(),
-                url: format!("s3://b/{index}/{path}"),
-                etag: "e".into(),
-                ..Default::default()
-            })
-            .to_vec();
+        let objects = [
+            (0, "a.txt"),
+            (0, "res/b.txt"),
+            (1, "a.txt"),
+            (1, "res/b.txt"),
+        ]
+        .map(|(index, path)| OutputObject {
+            index,
+            path: path.into(),
+            url: format!("s3://b/{index}/{path}"),
+            etag: "e".into(),
+            ..Default::default()
+        })
+        .to_vec();
         let wanted = parse(source).expect("a source");
-        let chosen = objects.into_iter().filter(|object| wanted.index.is_none_or(|index| index == object.index));
+        let chosen = objects
+            .into_iter()
+            .filter(|object| wanted.index.is_none_or(|index| index == object.index));
         let found = select(&wanted, path, chosen.collect(), false);
-        let found: Vec<_> = found.iter().map(|input| (input.source.as_str(), input.path.as_str())).collect();
+        let found: Vec<_> = found
+            .iter()
+            .map(|input| (input.source.as_str(), input.path.as_str()))
+            .collect();
         assert_eq!(found, expected, "{source} to {path}");
     }
 
@@ -170,9 +231,30 @@ mod tests {
     fn a_source_is_a_file_or_a_folder_of_one_task_or_of_all() {
         check("41.1/a.txt", "in/x", &[("s3://b/1/a.txt", "in/x")]);
         check("41.1/res/", "in", &[("s3://b/1/res/b.txt", "in/b.txt")]);
-        check("41.0", "", &[("s3://b/0/a.txt", "a.txt"), ("s3://b/0/res/b.txt", "res/b.txt")]);
-        check("41/a.txt", "in", &[("s3://b/0/a.txt", "in/0/a.txt"), ("s3://b/1/a.txt", "in/1/a.txt")]);
-        check("41/res/", "in/", &[("s3://b/0/res/b.txt", "in/0/b.txt"), ("s3://b/1/res/b.txt", "in/1/b.txt")]);
+        check(
+            "41.0",
+            "",
+            &[
+                ("s3://b/0/a.txt", "a.txt"),
+                ("s3://b/0/res/b.txt", "res/b.txt"),
+            ],
+        );
+        check(
+            "41/a.txt",
+            "in",
+            &[
+                ("s3://b/0/a.txt", "in/0/a.txt"),
+                ("s3://b/1/a.txt", "in/1/a.txt"),
+            ],
+        );
+        check(
+            "41/res/",
+            "in/",
+            &[
+                ("s3://b/0/res/b.txt", "in/0/b.txt"),
+                ("s3://b/1/res/b.txt", "in/1/b.txt"),
+            ],
+        );
         check("41.1/res", "in", &[("s3://b/1/res/b.txt", "in/b.txt")]);
         check("41/re", "in", &[]);
         check("41/nosuch", "in", &[]);

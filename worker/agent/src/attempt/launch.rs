@@ -33,7 +33,11 @@ use crate::{
 /// Variables of the agent's own that tasks get.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "MILLGRID_DEV"];
 /// Variables that tasks get with `s3_share_credentials`.
-const S3_INHERITED: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+const S3_INHERITED: [&str; 3] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+];
 /// The time between SIGTERM and SIGKILL, unless the job says otherwise.
 const GRACE_MS: u64 = 30_000;
 /// The most cached plans, and the most bytes of their specs; beyond either the cache is cleared.
@@ -124,18 +128,39 @@ impl Launcher {
         let has_home = config.task_users == TaskUsers::Worker;
         let names = INHERITED.iter().filter(|name| has_home || **name != "HOME");
         let mut inherited: Vec<Bytes> = names.filter_map(|name| own(name)).collect();
-        inherited.push(entry(ENDPOINT_VARIABLE, task_proxy::endpoint(config).as_bytes()));
+        inherited.push(entry(
+            ENDPOINT_VARIABLE,
+            task_proxy::endpoint(config).as_bytes(),
+        ));
         if let Some(endpoint) = &config.s3_endpoint {
             inherited.push(entry("AWS_ENDPOINT_URL_S3", endpoint.as_bytes()));
-            inherited.extend(S3_INHERITED.iter().filter(|_| config.s3_share_credentials).filter_map(|name| own(name)));
+            inherited.extend(
+                S3_INHERITED
+                    .iter()
+                    .filter(|_| config.s3_share_credentials)
+                    .filter_map(|name| own(name)),
+            );
             match &config.s3_region {
                 Some(region) => inherited.push(entry("AWS_REGION", region.as_bytes())),
                 None => inherited.extend(own("AWS_REGION")),
             }
         }
-        let of_container = if config.is_container { container::environment::for_tasks(config) } else { Vec::new() };
-        let of_container = of_container.iter().map(|(name, value)| entry(name, value.as_bytes())).collect();
-        Self { inherited, of_container, secrets, plans: HashMap::new(), planned_bytes: 0 }
+        let of_container = if config.is_container {
+            container::environment::for_tasks(config)
+        } else {
+            Vec::new()
+        };
+        let of_container = of_container
+            .iter()
+            .map(|(name, value)| entry(name, value.as_bytes()))
+            .collect();
+        Self {
+            inherited,
+            of_container,
+            secrets,
+            plans: HashMap::new(),
+            planned_bytes: 0,
+        }
     }
 
     /// The plan of a task's job.
@@ -163,7 +188,11 @@ impl Plan {
     fn new(job: Arc<GrantedJob>, inherited: &[Bytes], secrets: Secrets) -> Self {
         let default = JobSpec::default();
         let spec = job.spec.as_ref().unwrap_or(&default);
-        let environment = spec.env.iter().map(|(name, value)| Text::new(format!("{name}={value}"))).collect();
+        let environment = spec
+            .env
+            .iter()
+            .map(|(name, value)| Text::new(format!("{name}={value}")))
+            .collect();
         Self {
             argv: spec.command.iter().cloned().map(Text::new).collect(),
             environment,
@@ -202,20 +231,43 @@ impl Plan {
             return Err(GrantError::NoCommand);
         }
         let task = values.task;
-        let Resources { cpu_milli, memory_mib, gpus, .. } = task.resources;
-        let own = self.environment.iter().map(expand).collect::<Result<Vec<Bytes>, GrantError>>()?;
+        let Resources {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            ..
+        } = task.resources;
+        let own = self
+            .environment
+            .iter()
+            .map(expand)
+            .collect::<Result<Vec<Bytes>, GrantError>>()?;
         let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 16);
         env.extend(self.inherited.iter().cloned());
         env.extend(room.map(TaskUser::environment).unwrap_or_default());
-        let shared = if self.spec().fork_server.is_some() { [&env[..], &own].concat() } else { Vec::new() };
+        let shared = if self.spec().fork_server.is_some() {
+            [&env[..], &own].concat()
+        } else {
+            Vec::new()
+        };
         let user = room.map_or(0, TaskUser::user);
-        let fork_server = ForkServer::of(self.spec(), &self.job.owner, task.resources, &argv, shared, user);
+        let fork_server = ForkServer::of(
+            self.spec(),
+            &self.job.owner,
+            task.resources,
+            &argv,
+            shared,
+            user,
+        );
         env.extend([
             entry("MILLGRID_JOB_ID", self.job.job_id.to_string().as_bytes()),
             entry("MILLGRID_CPUS", cpus(cpu_milli).as_bytes()),
             entry("MILLGRID_MEMORY_MIB", memory_mib.to_string().as_bytes()),
             entry("MILLGRID_GPUS", gpus.to_string().as_bytes()),
-            entry("OMP_NUM_THREADS", (cpu_milli / 1000).max(1).to_string().as_bytes()),
+            entry(
+                "OMP_NUM_THREADS",
+                (cpu_milli / 1000).max(1).to_string().as_bytes(),
+            ),
             // Python buffers what it prints to a pipe, and loses that when it is stopped.
             Bytes::from_static(b"PYTHONUNBUFFERED=1"),
             entry("MILLGRID_TASK_INDEX", task.index.to_string().as_bytes()),
@@ -227,7 +279,10 @@ impl Plan {
             env.push(entry("MILLGRID_ENTRY", task.row.as_bytes()));
         }
         if let Some(checkpoint) = &self.spec().checkpoint {
-            env.push(entry("MILLGRID_CHECKPOINT", work.join(&checkpoint.path).as_os_str().as_bytes()));
+            env.push(entry(
+                "MILLGRID_CHECKPOINT",
+                work.join(&checkpoint.path).as_os_str().as_bytes(),
+            ));
         }
         if self.spec().project().is_some() {
             env.push(entry(PROJECT_VARIABLE, work.as_os_str().as_bytes()));
@@ -235,9 +290,20 @@ impl Plan {
         // The user's variables come last, so that they win.
         env.extend(own);
         let chdir = &self.spec().chdir;
-        let directory = if chdir.is_empty() { work.to_string_lossy().into_owned() } else { chdir.clone() };
+        let directory = if chdir.is_empty() {
+            work.to_string_lossy().into_owned()
+        } else {
+            chdir.clone()
+        };
         let (grace_ms, resources) = (self.grace_ms, task.resources);
-        Ok(Launch { argv, env: last_of_each(env), directory, grace_ms, resources, fork_server })
+        Ok(Launch {
+            argv,
+            env: last_of_each(env),
+            directory,
+            grace_ms,
+            resources,
+            fork_server,
+        })
     }
 
     /// The job's outputs with this task's values.
@@ -261,7 +327,13 @@ impl Plan {
         if task.key.attempt < 2 || self.spec().outputs.is_empty() {
             return Ok(Vec::new());
         }
-        let former = Task { key: Key { attempt: task.key.attempt - 1, ..task.key }, ..task.clone() };
+        let former = Task {
+            key: Key {
+                attempt: task.key.attempt - 1,
+                ..task.key
+            },
+            ..task.clone()
+        };
         let values = Values::new(&former)?;
         let former = |Output { prefix, .. }: &Output| match self.names_task(prefix) {
             true => values.expand(prefix),
@@ -272,7 +344,11 @@ impl Plan {
 
     /// For each output, whether it is streamed to a prefix that is unique to the task.
     pub fn streams_alone(&self) -> Vec<bool> {
-        self.spec().outputs.iter().map(|output| output.stream && self.names_task(&output.prefix)).collect()
+        self.spec()
+            .outputs
+            .iter()
+            .map(|output| output.stream && self.names_task(&output.prefix))
+            .collect()
     }
 
     fn names_task(&self, prefix: &str) -> bool {
@@ -290,7 +366,11 @@ impl Plan {
     /// The job's inputs with this task's values.
     pub fn inputs(&self, values: &Values<'_>) -> Result<Vec<Input>, GrantError> {
         let expand = |input: &Input| {
-            Ok(Input { source: values.expand(&input.source)?, path: values.expand(&input.path)?, jobs_back: 0 })
+            Ok(Input {
+                source: values.expand(&input.source)?,
+                path: values.expand(&input.path)?,
+                jobs_back: 0,
+            })
         };
         self.spec().inputs.iter().map(expand).collect()
     }
@@ -310,7 +390,9 @@ impl Launch {
 
     /// The value of a variable.
     pub fn variable(&self, name: &str) -> Option<&[u8]> {
-        self.env.iter().find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+        self.env
+            .iter()
+            .find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     }
 
     /// Takes the environment at the moment of the start: a task with a time limit learns when it is over, in seconds since
@@ -338,8 +420,14 @@ pub struct Values<'a> {
 impl<'a> Values<'a> {
     /// Reads the task's row.
     pub fn new(task: &'a Task) -> Result<Self, GrantError> {
-        let row = client::row::Row::parse(&task.row).map_err(|error| GrantError::Row(error.to_string()))?;
-        Ok(Self { task, row, main_address: "", inserted_bytes: AtomicUsize::new(0) })
+        let row = client::row::Row::parse(&task.row)
+            .map_err(|error| GrantError::Row(error.to_string()))?;
+        Ok(Self {
+            task,
+            row,
+            main_address: "",
+            inserted_bytes: AtomicUsize::new(0),
+        })
     }
 
     /// Replaces the placeholders of a text.
@@ -356,18 +444,32 @@ impl<'a> Values<'a> {
         self.expand_by(glob, |name| self.value(name).map(|value| escaped(&value)))
     }
 
-    fn expand_by(&self, text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, GrantError> {
+    fn expand_by(
+        &self,
+        text: &str,
+        value_of: impl Fn(&str) -> Option<String>,
+    ) -> Result<String, GrantError> {
         let mut fits = true;
         let value = |name: &str| {
             let value = value_of(name)?;
-            fits = self.inserted_bytes.fetch_add(value.len(), Ordering::Relaxed) + value.len() <= INSERTED_BYTES;
+            fits = self
+                .inserted_bytes
+                .fetch_add(value.len(), Ordering::Relaxed)
+                + value.len()
+                <= INSERTED_BYTES;
             fits.then_some(value)
         };
         let expanded = match self.task.job.legacy_syntax {
             true => template::expand_halving(text, value),
             false => template::expand(text, value),
         };
-        expanded.map_err(|name| if fits { GrantError::Placeholder(name) } else { GrantError::TooLong })
+        expanded.map_err(|name| {
+            if fits {
+                GrantError::Placeholder(name)
+            } else {
+                GrantError::TooLong
+            }
+        })
     }
 
     fn value(&self, name: &str) -> Option<String> {
@@ -375,8 +477,12 @@ impl<'a> Values<'a> {
             "index" => Some(self.task.index.to_string()),
             "job" => Some(self.task.key.job.to_string()),
             "attempt" => Some(self.task.key.attempt.to_string()),
-            proto::task_id::PLACEHOLDER => Some(proto::task_id::text(self.task.key.job, self.task.index)),
-            proto::gang::MAIN_ADDRESS => Some(self.row.get(name).unwrap_or(self.main_address).to_owned()),
+            proto::task_id::PLACEHOLDER => {
+                Some(proto::task_id::text(self.task.key.job, self.task.index))
+            }
+            proto::gang::MAIN_ADDRESS => {
+                Some(self.row.get(name).unwrap_or(self.main_address).to_owned())
+            }
             _ => self.row.get(name).map(str::to_owned),
         }
     }
@@ -384,14 +490,20 @@ impl<'a> Values<'a> {
 
 /// Keeps the last of entries with the same name, as the user's own come last.
 pub fn last_of_each(entries: Vec<Bytes>) -> Vec<Bytes> {
-    let names = entries.iter().map(|entry| entry.split(|byte| *byte == b'=').next());
+    let names = entries
+        .iter()
+        .map(|entry| entry.split(|byte| *byte == b'=').next());
     let mut names: Vec<_> = names.zip(0_usize..).collect();
     names.sort_unstable();
     let mut is_last = vec![true; entries.len()];
     for pair in names.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
         is_last[pair[0].1] = false;
     }
-    entries.into_iter().zip(is_last).filter_map(|(entry, is_last)| is_last.then_some(entry)).collect()
+    entries
+        .into_iter()
+        .zip(is_last)
+        .filter_map(|(entry, is_last)| is_last.then_some(entry))
+        .collect()
 }
 
 fn entry(name: &str, value: &[u8]) -> Bytes {
@@ -409,7 +521,10 @@ fn cpus(milli: u64) -> String {
 }
 
 fn milliseconds(duration: &prost_types::Duration) -> u64 {
-    let milliseconds = duration.seconds.saturating_mul(1000).saturating_add(i64::from(duration.nanos) / 1_000_000);
+    let milliseconds = duration
+        .seconds
+        .saturating_mul(1000)
+        .saturating_add(i64::from(duration.nanos) / 1_000_000);
     u64::try_from(milliseconds).unwrap_or(0)
 }
 
@@ -422,36 +537,83 @@ mod tests {
 
     fn task(spec: JobSpec, row: &str) -> Task {
         let resources = spec.resources.unwrap_or_default();
-        let job = GrantedJob { job_id: 41, spec: Some(spec), owner: "me".into(), ..GrantedJob::default() };
-        Task { key: Key { job: 41, ordinal: 3, attempt: 2 }, index: 7, row: row.into(), resources, job: Arc::new(job) }
+        let job = GrantedJob {
+            job_id: 41,
+            spec: Some(spec),
+            owner: "me".into(),
+            ..GrantedJob::default()
+        };
+        Task {
+            key: Key {
+                job: 41,
+                ordinal: 3,
+                attempt: 2,
+            },
+            index: 7,
+            row: row.into(),
+            resources,
+            job: Arc::new(job),
+        }
     }
 
     fn plan(task: &Task) -> Arc<Plan> {
         let secrets = Secrets::of(tempfile::tempdir().unwrap().path()).unwrap();
         let inherited = vec![entry("PATH", b"/bin")];
-        Launcher { inherited, of_container: Vec::new(), secrets, plans: HashMap::new(), planned_bytes: 0 }
-            .plan(&task.job)
+        Launcher {
+            inherited,
+            of_container: Vec::new(),
+            secrets,
+            plans: HashMap::new(),
+            planned_bytes: 0,
+        }
+        .plan(&task.job)
     }
 
     fn launch(task: &Task, script: Option<&Path>) -> Result<Launch, GrantError> {
-        plan(task).launch(&Values::new(task)?, Path::new("/t/work"), Path::new("/t/scratch"), script, None)
+        plan(task).launch(
+            &Values::new(task)?,
+            Path::new("/t/work"),
+            Path::new("/t/scratch"),
+            script,
+            None,
+        )
     }
 
     fn words(bytes: &[Bytes]) -> Vec<&str> {
-        bytes.iter().map(|bytes| std::str::from_utf8(bytes).unwrap()).collect()
+        bytes
+            .iter()
+            .map(|bytes| std::str::from_utf8(bytes).unwrap())
+            .collect()
     }
 
     #[test]
     fn a_job_of_rules_2_keeps_its_syntax() {
         let command = ["{{print 1}}", "{{{index}}}"].map(String::from).to_vec();
-        let outputs = vec![Output { glob: "{line}".into(), ..Output::default() }];
-        let mut task = task(JobSpec { command, outputs, ..JobSpec::default() }, r#""*.txt""#);
-        for (legacy_syntax, argv, glob) in
-            [(false, ["{{print 1}}", "{{index}}"], r"\*.txt"), (true, ["{print 1}", "{7}"], "*.txt")]
-        {
-            task.job = Arc::new(GrantedJob { legacy_syntax, ..GrantedJob::clone(&task.job) });
+        let outputs = vec![Output {
+            glob: "{line}".into(),
+            ..Output::default()
+        }];
+        let mut task = task(
+            JobSpec {
+                command,
+                outputs,
+                ..JobSpec::default()
+            },
+            r#""*.txt""#,
+        );
+        for (legacy_syntax, argv, glob) in [
+            (false, ["{{print 1}}", "{{index}}"], r"\*.txt"),
+            (true, ["{print 1}", "{7}"], "*.txt"),
+        ] {
+            task.job = Arc::new(GrantedJob {
+                legacy_syntax,
+                ..GrantedJob::clone(&task.job)
+            });
             assert_eq!(words(&launch(&task, None).unwrap().argv), argv);
-            assert_eq!(plan(&task).outputs(&Values::new(&task).unwrap()).unwrap()[0].glob, glob);
+            assert_eq!(
+                plan(&task).outputs(&Values::new(&task).unwrap()).unwrap()[0].glob,
+                glob
+            );
         }
     }
 
@@ -465,15 +627,29 @@ mod tests {
                 "{row.lr} {lr} {name} {index} {row.index}",
                 Ok("0.1 0.1 x 7 own"),
             ),
-            (r#"{"v":3.10,"id":123456789012345678901234}"#, "{v} {id}", Ok("3.10 123456789012345678901234")),
+            (
+                r#"{"v":3.10,"id":123456789012345678901234}"#,
+                "{v} {id}",
+                Ok("3.10 123456789012345678901234"),
+            ),
             ("", "{task.id}", Ok("1000000410015546")),
-            (r#"{"lr":0.1}"#, "{seed}", Err(GrantError::Placeholder("seed".into()))),
+            (
+                r#"{"lr":0.1}"#,
+                "{seed}",
+                Err(GrantError::Placeholder("seed".into())),
+            ),
             ("", "{line}", Err(GrantError::Placeholder("line".into()))),
             ("", "{{index}} ${index}", Ok("{index} ${index}")),
             ("", r#"{"a":{"b":1}}"#, Ok(r#"{"a":{"b":1}}"#)),
             ("", "${X:-${HOME}}", Ok("${X:-${HOME}}")),
         ] {
-            let task = task(JobSpec { command: vec![text.into()], ..Default::default() }, row);
+            let task = task(
+                JobSpec {
+                    command: vec![text.into()],
+                    ..Default::default()
+                },
+                row,
+            );
             let argv = launch(&task, None).map(|launch| words(&launch.argv)[0].to_owned());
             assert_eq!(argv, expected.map(str::to_owned), "{text}");
         }
@@ -482,10 +658,15 @@ mod tests {
     #[test]
     fn a_long_row_is_not_multiplied_without_bound() {
         let row = format!("\"{}\"", "x".repeat(100_000));
-        for (count, repeats, expected) in
-            [(4, 4, None), (1, 100, Some(GrantError::TooLong)), (100, 1, Some(GrantError::TooLong))]
-        {
-            let spec = JobSpec { command: vec!["{line}".repeat(repeats); count], ..JobSpec::default() };
+        for (count, repeats, expected) in [
+            (4, 4, None),
+            (1, 100, Some(GrantError::TooLong)),
+            (100, 1, Some(GrantError::TooLong)),
+        ] {
+            let spec = JobSpec {
+                command: vec!["{line}".repeat(repeats); count],
+                ..JobSpec::default()
+            };
             assert_eq!(launch(&task(spec, &row), None).err(), expected);
         }
     }
@@ -500,9 +681,23 @@ mod tests {
             ("s3://b/{job}/{index}-", "s3://b/41/7-", "s3://b/41/7-"),
         ] {
             for (array, expected) in [(None, alone), (Some(TaskArray::default()), in_array)] {
-                let outputs = vec![Output { prefix: prefix.into(), ..Output::default() }];
-                let task = task(JobSpec { outputs, array, ..JobSpec::default() }, r#""x""#);
-                assert_eq!(plan(&task).former_prefixes(&task).unwrap(), [expected], "{prefix}");
+                let outputs = vec![Output {
+                    prefix: prefix.into(),
+                    ..Output::default()
+                }];
+                let task = task(
+                    JobSpec {
+                        outputs,
+                        array,
+                        ..JobSpec::default()
+                    },
+                    r#""x""#,
+                );
+                assert_eq!(
+                    plan(&task).former_prefixes(&task).unwrap(),
+                    [expected],
+                    "{prefix}"
+                );
             }
         }
     }
@@ -513,7 +708,11 @@ mod tests {
         let spec = JobSpec {
             command: vec!["true".into()],
             env: env.map(|(name, value)| (name.into(), value.into())).into(),
-            resources: Some(Resources { cpu_milli: 2500, memory_mib: 64, ..Default::default() }),
+            resources: Some(Resources {
+                cpu_milli: 2500,
+                memory_mib: 64,
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let launch = launch(&task(spec, r#"{"a":1}"#), None).unwrap();
@@ -532,18 +731,31 @@ mod tests {
         ] {
             assert!(env.contains(&expected), "{expected} in {env:?}");
         }
-        assert_eq!(env.iter().filter(|entry| entry.starts_with("OMP_NUM_THREADS=")).count(), 1);
+        assert_eq!(
+            env.iter()
+                .filter(|entry| entry.starts_with("OMP_NUM_THREADS="))
+                .count(),
+            1
+        );
     }
 
     #[test]
     fn a_script_is_run_by_its_first_line_or_by_the_shell() {
-        for (script, expected) in
-            [("echo {index}", vec!["/bin/sh", "/t/script", "7"]), ("#!/usr/bin/python3\n", vec!["/t/script", "7"])]
-        {
-            let spec = JobSpec { command: vec!["{index}".into()], script: script.into(), ..Default::default() };
+        for (script, expected) in [
+            ("echo {index}", vec!["/bin/sh", "/t/script", "7"]),
+            ("#!/usr/bin/python3\n", vec!["/t/script", "7"]),
+        ] {
+            let spec = JobSpec {
+                command: vec!["{index}".into()],
+                script: script.into(),
+                ..Default::default()
+            };
             let launch = launch(&task(spec, ""), Some(Path::new("/t/script"))).unwrap();
             assert_eq!(words(&launch.argv), expected);
         }
-        assert_eq!(launch(&task(JobSpec::default(), ""), None), Err(GrantError::NoCommand));
+        assert_eq!(
+            launch(&task(JobSpec::default(), ""), None),
+            Err(GrantError::NoCommand)
+        );
     }
 }

@@ -68,7 +68,11 @@ pub struct Ready {
 
 impl From<GrantError> for AttemptError {
     fn from(malformed: GrantError) -> Self {
-        Self { cause: Cause::StageIn, detail: malformed.to_string(), retryable: false }
+        Self {
+            cause: Cause::StageIn,
+            detail: malformed.to_string(),
+            retryable: false,
+        }
     }
 }
 
@@ -89,21 +93,37 @@ impl AttemptPaths {
     /// Gives the task what was made for it, once that is complete.
     fn hand_over(&self, task: &Task) -> Result<(), AttemptError> {
         let scratch = (task.resources.scratch_gib > 0).then_some(self.scratch.as_path());
-        let done = self.room.as_ref().map_or(Ok(()), |room| room.hand_over(&self.directory, scratch));
+        let done = self
+            .room
+            .as_ref()
+            .map_or(Ok(()), |room| room.hand_over(&self.directory, scratch));
         done.map_err(|error| system("give the task its directory", &error))
     }
 }
 
 /// Makes the directory and the script, and says how to start the task.
-pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) -> Result<Ready, AttemptError> {
+pub fn make(
+    task: &Task,
+    plan: &Plan,
+    places: &AttemptPaths,
+    sweeper: &Sweeper,
+) -> Result<Ready, AttemptError> {
     let values = Values::new(task)?;
     let work = places.directory.join(WORK);
-    let is_bare = is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
-    let heir = places.room.as_ref().filter(|_| is_bare && sweeper.inherit(&places.directory));
-    let made = heir.map_or_else(|| sweeper.make(&places.directory), |room| room.pass_on(&places.directory));
+    let is_bare =
+        is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
+    let heir = places
+        .room
+        .as_ref()
+        .filter(|_| is_bare && sweeper.inherit(&places.directory));
+    let made = heir.map_or_else(
+        || sweeper.make(&places.directory),
+        |room| room.pass_on(&places.directory),
+    );
     made.map_err(|error| system("make the task's directory", &error))?;
     let scratch = if task.resources.scratch_gib > 0 {
-        fs::create_dir_all(&places.scratch).map_err(|error| system("make the task's scratch directory", &error))?;
+        fs::create_dir_all(&places.scratch)
+            .map_err(|error| system("make the task's scratch directory", &error))?;
         places.scratch.as_path()
     } else {
         work.as_path()
@@ -112,11 +132,18 @@ pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) 
         true => None,
         false => {
             let path = places.directory.join(SCRIPT);
-            files::write(&path, &plan.spec().script, 0o700).map_err(|error| system("write the script", &error))?;
+            files::write(&path, &plan.spec().script, 0o700)
+                .map_err(|error| system("write the script", &error))?;
             Some(path)
         }
     };
-    let launch = plan.launch(&values, &work, scratch, script.as_deref(), places.room.as_ref())?;
+    let launch = plan.launch(
+        &values,
+        &work,
+        scratch,
+        script.as_deref(),
+        places.room.as_ref(),
+    )?;
     if is_plain(plan) && heir.is_none() {
         places.hand_over(task)?;
     }
@@ -150,7 +177,10 @@ pub async fn fetch(
     }
     let (grid_prefix, owner) = (&places.grounds.grid_prefix, &task.job.owner);
     if let Some(project) = plan.spec().project() {
-        stage.unpack(&work, project, grid_prefix, owner).await.map_err(|failure| staging(Cause::StageIn, failure))?;
+        stage
+            .unpack(&work, project, grid_prefix, owner)
+            .await
+            .map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     for file in &plan.spec().files {
         if !plan.spec().archives.is_empty() {
@@ -160,10 +190,19 @@ pub async fn fetch(
             blobs.place(&work, file).await?;
         }
     }
-    for archive in plan.spec().archives.iter().filter(|archive| archive.path != PROJECT_PATH) {
-        stage.unpack(&work, archive, grid_prefix, owner).await.map_err(|failure| staging(Cause::StageIn, failure))?;
+    for archive in plan
+        .spec()
+        .archives
+        .iter()
+        .filter(|archive| archive.path != PROJECT_PATH)
+    {
+        stage
+            .unpack(&work, archive, grid_prefix, owner)
+            .await
+            .map_err(|failure| staging(Cause::StageIn, failure))?;
     }
-    let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
+    let inputs =
+        job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
     if !inputs.is_empty() {
         let stage = stage.for_owner(grid, &places.grounds, task.key).await;
         let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
@@ -172,18 +211,30 @@ pub async fn fetch(
     }
     if let Some(checkpoint) = &plan.spec().checkpoint {
         // All nodes get the checkpoint of node 0, since their own could be of different steps.
-        let key = if plan.is_later_node(task.key) { Key { ordinal: 0, ..task.key } } else { task.key };
-        let restored = stage.checkpoints(&places.grounds, key).restore(&work, &checkpoint.path).await;
+        let key = if plan.is_later_node(task.key) {
+            Key {
+                ordinal: 0,
+                ..task.key
+            }
+        } else {
+            task.key
+        };
+        let restored = stage
+            .checkpoints(&places.grounds, key)
+            .restore(&work, &checkpoint.path)
+            .await;
         restored.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
-    let is_small = inputs.is_empty() && plan.spec().archives.is_empty() && plan.spec().checkpoint.is_none();
+    let is_small =
+        inputs.is_empty() && plan.spec().archives.is_empty() && plan.spec().checkpoint.is_none();
     if is_small || places.room.is_none() {
         return places.hand_over(task);
     }
     // Inputs may be any number of files, so their owner is changed on a blocking thread.
     let (places, task) = (places.clone(), task.clone());
     let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
-    handed_over.map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
+    handed_over
+        .map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
 }
 
 /// Removes the project's own file or link at a path, if there is one. What can't be removed fails the write that follows.
@@ -205,18 +256,36 @@ pub async fn environment(
     ready: &mut Ready,
 ) -> Result<(), AttemptError> {
     let (spec, image) = (plan.spec(), ready.image.as_deref());
-    let Some(wanted) = &crate::environment::wanted(spec) else { return Ok(()) };
-    let request = Request { task, spec, wanted, places, image, stage, blobs };
+    let Some(wanted) = &crate::environment::wanted(spec) else {
+        return Ok(());
+    };
+    let request = Request {
+        task,
+        spec,
+        wanted,
+        places,
+        image,
+        stage,
+        blobs,
+    };
     ready.environment = Some(Box::pin(environments.provide(request, &mut ready.launch)).await?);
     Ok(())
 }
 
 /// A failure of staging as the cause of an attempt's end.
 pub fn staging(cause: Cause, failure: StageFailure) -> AttemptError {
-    AttemptError { cause, detail: failure.detail, retryable: failure.retryable }
+    AttemptError {
+        cause,
+        detail: failure.detail,
+        retryable: failure.retryable,
+    }
 }
 
 /// A retryable failure of this machine; another worker may do better.
 pub fn system(what: &str, error: &io::Error) -> AttemptError {
-    AttemptError { cause: Cause::StageIn, detail: format!("the worker can't {what}: {error}"), retryable: true }
+    AttemptError {
+        cause: Cause::StageIn,
+        detail: format!("the worker can't {what}: {error}"),
+        retryable: true,
+    }
 }

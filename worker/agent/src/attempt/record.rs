@@ -68,7 +68,9 @@ pub enum Calls {
 impl Record {
     /// A record for an attempt that is not prepared yet.
     pub fn new(directory: PathBuf, memo: AttemptMemo) -> Self {
-        let scratch = memo.resources.is_some_and(|resources| resources.scratch_gib > 0);
+        let scratch = memo
+            .resources
+            .is_some_and(|resources| resources.scratch_gib > 0);
         Self {
             directory,
             memo,
@@ -204,7 +206,10 @@ impl AttemptMemo {
         for (position, (former, output)) in self.former.iter_mut().zip(&self.outputs).enumerate() {
             if has_exited && *former == output.prefix {
                 former.clear();
-            } else if !has_exited && former.is_empty() && self.streams_alone.get(position) == Some(&true) {
+            } else if !has_exited
+                && former.is_empty()
+                && self.streams_alone.get(position) == Some(&true)
+            {
                 former.clone_from(&output.prefix);
             }
         }
@@ -227,12 +232,19 @@ mod tests {
             (Some("earlier/"), true, true, "earlier/"),
         ] {
             let memo = AttemptMemo {
-                outputs: vec![v1::Output { prefix: "own/".into(), ..v1::Output::default() }],
+                outputs: vec![v1::Output {
+                    prefix: "own/".into(),
+                    ..v1::Output::default()
+                }],
                 former: former.into_iter().map(str::to_owned).collect(),
                 streams_alone: vec![streams_alone],
                 ..AttemptMemo::default()
             };
-            assert_eq!(memo.taken_over(has_exited).former, [aborted], "{former:?} {streams_alone} {has_exited}");
+            assert_eq!(
+                memo.taken_over(has_exited).former,
+                [aborted],
+                "{former:?} {streams_alone} {has_exited}"
+            );
         }
     }
 }

@@ -28,7 +28,12 @@ use crate::{
 
 /// Variables that the command line sets for a Slurm script. Like `MILLGRID_JOB_ID` and `MILLGRID_CPUS`, they describe the
 /// job and its resources, which may differ.
-const NOT_IN_KEY: [&str; 4] = ["SLURM_JOB_ID", "SLURM_JOBID", "SLURM_ARRAY_JOB_ID", "SLURM_CPUS_PER_TASK"];
+const NOT_IN_KEY: [&str; 4] = [
+    "SLURM_JOB_ID",
+    "SLURM_JOBID",
+    "SLURM_ARRAY_JOB_ID",
+    "SLURM_CPUS_PER_TASK",
+];
 
 /// The inputs of one attempt's look-up.
 pub struct Lookup {
@@ -64,7 +69,10 @@ impl Lookup {
     /// The look-up itself fails no task: a missing input is the preparation's to report.
     pub async fn or_prepare(mut self, preparation: impl Future<Output = Event>) -> Event {
         let attempt = self.task.key;
-        let of_owner = self.stage.for_owner(&self.grid, &self.grounds, attempt).await;
+        let of_owner = self
+            .stage
+            .for_owner(&self.grid, &self.grounds, attempt)
+            .await;
         let known = match of_owner {
             Ok(stage) => {
                 self.stage = stage;
@@ -72,16 +80,25 @@ impl Lookup {
             }
             Err(failure) => Err(staging(Cause::StageIn, failure)),
         };
-        let known = known.and_then(|versions| Ok((key(&self.labels.cluster, &self.task, &versions)?, versions)));
+        let known = known
+            .and_then(|versions| Ok((key(&self.labels.cluster, &self.task, &versions)?, versions)));
         let (key, versions) = match known {
             Ok(known) => known,
             Err(failure) => {
                 tracing::warn!(%attempt, why = failure.detail, "the reuse lookup failed; the task runs and its outputs aren't recorded");
-                return with_reason(preparation.await, format!("the lookup failed: {}", failure.detail));
+                return with_reason(
+                    preparation.await,
+                    format!("the lookup failed: {}", failure.detail),
+                );
             }
         };
         let obstacle = match self.recall(&key).await {
-            Ok(Some(manifest)) => return Event::Input(Input::Reused { key: attempt, manifest }),
+            Ok(Some(manifest)) => {
+                return Event::Input(Input::Reused {
+                    key: attempt,
+                    manifest,
+                });
+            }
             Ok(None) => None,
             Err(failure) => Some(failure.detail),
         };
@@ -106,22 +123,46 @@ impl Lookup {
     }
 
     async fn versions(&self) -> Result<Versions, AttemptError> {
-        let Self { task, plan, stage, grid, vault, grounds: SessionRecord { grid_prefix, .. }, .. } = self;
-        let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
-        let inputs = stage.versions(inputs, grid_prefix).await.map_err(|failure| staging(Cause::StageIn, failure))?;
+        let Self {
+            task,
+            plan,
+            stage,
+            grid,
+            vault,
+            grounds: SessionRecord { grid_prefix, .. },
+            ..
+        } = self;
+        let inputs =
+            job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
+        let inputs = stage
+            .versions(inputs, grid_prefix)
+            .await
+            .map_err(|failure| staging(Cause::StageIn, failure))?;
         let opened = vault.open(grid, task.key, plan.spec()).await?;
         let image = match &self.image {
             Some(image) => image.behind_tag(opened.registry.as_deref()).await?,
             None => None,
         };
-        Ok(Versions { inputs, secrets: opened.variables, image })
+        Ok(Versions {
+            inputs,
+            secrets: opened.variables,
+            image,
+        })
     }
 
     async fn recall(&self, key: &[u8]) -> Result<Option<Manifest>, AttemptError> {
-        let (outputs, current_staging) =
-            (self.plan.outputs(&Values::new(&self.task)?)?, self.plan.spec().current_staging);
-        let outputs: Vec<_> = outputs.iter().map(|output| ResolvedOutput::new(output, current_staging)).collect();
-        let recalled = self.stage.recall(key, &outputs, &self.labels, &self.grounds.grid_prefix).await;
+        let (outputs, current_staging) = (
+            self.plan.outputs(&Values::new(&self.task)?)?,
+            self.plan.spec().current_staging,
+        );
+        let outputs: Vec<_> = outputs
+            .iter()
+            .map(|output| ResolvedOutput::new(output, current_staging))
+            .collect();
+        let recalled = self
+            .stage
+            .recall(key, &outputs, &self.labels, &self.grounds.grid_prefix)
+            .await;
         recalled.map_err(|failure| staging(Cause::StageOut, failure))
     }
 }
@@ -136,8 +177,18 @@ fn with_reason(mut prepared: Event, mut reason: String) -> Event {
 
 fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantError> {
     let mut hasher = blake3::Hasher::new_derive_key("millgrid 2026-12-25 key of a task with reuse");
-    let mut add = |part: &[u8]| _ = hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
-    for text in [cluster, &task.job.owner, std::env::consts::ARCH, &task.index.to_string(), &task.row] {
+    let mut add = |part: &[u8]| {
+        _ = hasher
+            .update(&(part.len() as u64).to_le_bytes())
+            .update(part)
+    };
+    for text in [
+        cluster,
+        &task.job.owner,
+        std::env::consts::ARCH,
+        &task.index.to_string(),
+        &task.row,
+    ] {
         add(text.as_bytes());
     }
     let mut spec = significant_spec(task)?;
@@ -147,8 +198,17 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantEr
     // The spec says how many secrets follow.
     add(&spec.encode_to_vec());
     versions.secrets.iter().for_each(|secret| add(secret));
-    for InputVersion { path, source, etag, executable, .. } in &versions.inputs {
-        [path, source, etag].iter().for_each(|text| add(text.as_bytes()));
+    for InputVersion {
+        path,
+        source,
+        etag,
+        executable,
+        ..
+    } in &versions.inputs
+    {
+        [path, source, etag]
+            .iter()
+            .for_each(|text| add(text.as_bytes()));
         if *executable {
             add(b"\0executable");
         }
@@ -159,21 +219,63 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantEr
 /// The spec without what can't change a successful task's outputs. A field that isn't named here is part of the key, so a new
 /// one is safe by default, unless it is a name for something that changes: that belongs in [`Versions`] too.
 fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
-    let (mut spec, values) = (task.job.spec.clone().unwrap_or_default(), Values::new(task)?);
-    (spec.name, spec.labels, spec.priority, spec.parent, spec.grant, spec.script_path) = Default::default();
-    (spec.resources, spec.alternatives, spec.licenses, spec.max_running, spec.max_failures) = Default::default();
-    (spec.time_limit, spec.queue_time_limit, spec.total_time_limit, spec.grace) = Default::default();
-    (spec.retry, spec.at_most_once, spec.array, spec.after, spec.hold) = Default::default();
-    (spec.shm_mib, spec.max_cost_nanos, spec.annotation, spec.webhook) = Default::default();
+    let (mut spec, values) = (
+        task.job.spec.clone().unwrap_or_default(),
+        Values::new(task)?,
+    );
+    (
+        spec.name,
+        spec.labels,
+        spec.priority,
+        spec.parent,
+        spec.grant,
+        spec.script_path,
+    ) = Default::default();
+    (
+        spec.resources,
+        spec.alternatives,
+        spec.licenses,
+        spec.max_running,
+        spec.max_failures,
+    ) = Default::default();
+    (
+        spec.time_limit,
+        spec.queue_time_limit,
+        spec.total_time_limit,
+        spec.grace,
+    ) = Default::default();
+    (
+        spec.retry,
+        spec.at_most_once,
+        spec.array,
+        spec.after,
+        spec.hold,
+    ) = Default::default();
+    (
+        spec.shm_mib,
+        spec.max_cost_nanos,
+        spec.annotation,
+        spec.webhook,
+    ) = Default::default();
     spec.reveal_reuse();
     if spec.current_staging {
-        spec.env.retain(|name, _| !NOT_IN_KEY.contains(&name.as_str()));
+        spec.env
+            .retain(|name, _| !NOT_IN_KEY.contains(&name.as_str()));
     }
     // Inputs count by their versions, and outputs are copied to whatever prefix.
-    spec.inputs.iter_mut().for_each(|input| input.source.clear());
-    spec.outputs.iter_mut().for_each(|output| output.prefix.clear());
+    spec.inputs
+        .iter_mut()
+        .for_each(|input| input.source.clear());
+    spec.outputs
+        .iter_mut()
+        .for_each(|output| output.prefix.clear());
     let globs = spec.outputs.iter_mut().map(|output| &mut output.glob);
-    for text in spec.command.iter_mut().chain(spec.env.values_mut()).chain(globs) {
+    for text in spec
+        .command
+        .iter_mut()
+        .chain(spec.env.values_mut())
+        .chain(globs)
+    {
         *text = values.expand(text)?;
     }
     Ok(spec)
@@ -191,12 +293,37 @@ mod tests {
     type Change = fn(&mut JobSpec, &mut Task, &mut Versions);
 
     fn key_of(job: u64, owner: &str, change: Change) -> Bytes {
-        let mut spec = JobSpec { command: vec!["x".into()], outputs: vec![Output::default()], ..JobSpec::default() };
-        let (attempt, resources) = (Key { job, ordinal: 0, attempt: 1 }, Resources::default());
-        let mut task = Task { key: attempt, index: 0, row: String::new(), resources, job: Arc::default() };
-        let mut versions = Versions { inputs: vec![InputVersion::default()], secrets: vec!["A=1".into()], image: None };
+        let mut spec = JobSpec {
+            command: vec!["x".into()],
+            outputs: vec![Output::default()],
+            ..JobSpec::default()
+        };
+        let (attempt, resources) = (
+            Key {
+                job,
+                ordinal: 0,
+                attempt: 1,
+            },
+            Resources::default(),
+        );
+        let mut task = Task {
+            key: attempt,
+            index: 0,
+            row: String::new(),
+            resources,
+            job: Arc::default(),
+        };
+        let mut versions = Versions {
+            inputs: vec![InputVersion::default()],
+            secrets: vec!["A=1".into()],
+            image: None,
+        };
         change(&mut spec, &mut task, &mut versions);
-        task.job = Arc::new(GrantedJob { spec: Some(spec), owner: owner.into(), ..GrantedJob::default() });
+        task.job = Arc::new(GrantedJob {
+            spec: Some(spec),
+            owner: owner.into(),
+            ..GrantedJob::default()
+        });
         key("grid", &task, &versions).unwrap()
     }
 
@@ -204,13 +331,21 @@ mod tests {
     fn the_key_holds_all_that_a_task_reads_and_nothing_else() {
         let first = key_of(1, "ann", |_, _, _| {});
         let cases: [(bool, Change); 18] = [
-            (true, |spec, _, _| (spec.shm_mib, spec.max_cost_nanos, spec.annotation) = (1, 1, "a".into())),
-            (true, |spec, _, _| (spec.name, spec.priority) = ("other".into(), 5)),
-            (true, |spec, _, _| spec.outputs[0].prefix = "s3://b/{job}/".into()),
+            (true, |spec, _, _| {
+                (spec.shm_mib, spec.max_cost_nanos, spec.annotation) = (1, 1, "a".into())
+            }),
+            (true, |spec, _, _| {
+                (spec.name, spec.priority) = ("other".into(), 5)
+            }),
+            (true, |spec, _, _| {
+                spec.outputs[0].prefix = "s3://b/{job}/".into()
+            }),
             (true, |_, task, _| task.key.attempt = 2),
             (false, |spec, _, _| spec.command.push(String::new())),
             (false, |spec, _, _| spec.script = "x".into()),
-            (false, |spec, _, _| spec.env = [("A".into(), "1".into())].into()),
+            (false, |spec, _, _| {
+                spec.env = [("A".into(), "1".into())].into()
+            }),
             (false, |spec, _, _| spec.chdir = "/".into()),
             (false, |spec, _, _| spec.files.push(LocalFile::default())),
             (false, |spec, _, _| spec.outputs[0].glob = "*".into()),
@@ -220,7 +355,9 @@ mod tests {
             (false, |_, task, _| task.row = "1".into()),
             (false, |_, _, versions| versions.inputs[0].etag = "1".into()),
             (false, |_, _, versions| versions.inputs[0].path = "1".into()),
-            (false, |_, _, versions| versions.inputs[0].source = "1".into()),
+            (false, |_, _, versions| {
+                versions.inputs[0].source = "1".into()
+            }),
             (false, |_, _, versions| versions.secrets[0] = "A=2".into()),
         ];
         for (number, (same, change)) in cases.into_iter().enumerate() {
@@ -230,7 +367,8 @@ mod tests {
         let by_job: Change = |spec, _, _| spec.command.push("{job}".into());
         assert_ne!(key_of(1, "ann", by_job), key_of(2, "ann", by_job));
         let of_slurm: Change = |spec, _, _| {
-            (spec.current_staging, spec.env) = (true, [("SLURM_JOB_ID".into(), "{job}".into())].into());
+            (spec.current_staging, spec.env) =
+                (true, [("SLURM_JOB_ID".into(), "{job}".into())].into());
         };
         assert_eq!(key_of(1, "ann", of_slurm), key_of(2, "ann", of_slurm));
     }

@@ -60,7 +60,11 @@ impl Saver {
                 tell.send_replace(known);
             }
         });
-        Self { work: work.abort_handle(), hurry, saved }
+        Self {
+            work: work.abort_handle(),
+            hurry,
+            saved,
+        }
     }
 
     /// Saves now, or right after the save that is under way.

@@ -8,11 +8,16 @@ use std::{path::PathBuf, sync::Arc};
 use bytes::Bytes;
 use proto::{
     secrets::Source,
-    v1::{Cause, CheckSecretsRequest, JobSpec, worker_session_service_client::WorkerSessionServiceClient},
+    v1::{
+        Cause, CheckSecretsRequest, JobSpec,
+        worker_session_service_client::WorkerSessionServiceClient,
+    },
 };
 use worker_core::{AttemptError, Key};
 
-use crate::{config::Config, files, outage, parameters::Parameters, session::connection::Coordinators};
+use crate::{
+    config::Config, files, outage, parameters::Parameters, session::connection::Coordinators,
+};
 
 /// The most bytes of a value; the kernel limits the size of a process's environment.
 const MAX_BYTES: usize = 64 << 10;
@@ -36,22 +41,43 @@ pub struct Opened {
 impl SecretSources {
     /// A vault with the configured sources.
     pub fn new(config: &Config) -> Self {
-        Self { directory: config.secrets_dir.clone(), parameters: Arc::clone(&config.parameters) }
+        Self {
+            directory: config.secrets_dir.clone(),
+            parameters: Arc::clone(&config.parameters),
+        }
     }
 
     /// The secrets of a task, if the grid says that it may have them.
-    pub async fn open(&self, grid: &Coordinators, task: Key, spec: &JobSpec) -> Result<Opened, AttemptError> {
+    pub async fn open(
+        &self,
+        grid: &Coordinators,
+        task: Key,
+        spec: &JobSpec,
+    ) -> Result<Opened, AttemptError> {
         let mut opened = Opened::default();
-        let of_image = spec.image.as_ref().map(|image| &image.secret).filter(|source| !source.is_empty());
+        let of_image = spec
+            .image
+            .as_ref()
+            .map(|image| &image.secret)
+            .filter(|source| !source.is_empty());
         if spec.secrets.is_empty() && of_image.is_none() {
             return Ok(opened);
         }
-        let request = CheckSecretsRequest { attempt: Some(task.into()) };
-        let allowed =
-            grid.call(|channel| async move { WorkerSessionServiceClient::new(channel).check_secrets(request).await });
-        allowed.await.map_err(|status| status.failure("its secrets"))?;
+        let request = CheckSecretsRequest {
+            attempt: Some(task.into()),
+        };
+        let allowed = grid.call(|channel| async move {
+            WorkerSessionServiceClient::new(channel)
+                .check_secrets(request)
+                .await
+        });
+        allowed
+            .await
+            .map_err(|status| status.failure("its secrets"))?;
         for (name, source) in &spec.secrets {
-            opened.variables.push(format!("{name}={}", self.value(source).await?).into());
+            opened
+                .variables
+                .push(format!("{name}={}", self.value(source).await?).into());
         }
         if let Some(source) = of_image {
             opened.registry = Some(self.value(source).await?);
@@ -68,13 +94,19 @@ impl SecretSources {
         let value = match Source::parse(source) {
             Some(Source::File(name)) => self.read(name).map_err(|why| (why, false)),
             Some(Source::Parameter(name)) => {
-                let is_outage =
-                    |(why, passes): &(String, bool)| passes.then(|| format!("the secret `{source}`: {why}"));
+                let is_outage = |(why, passes): &(String, bool)| {
+                    passes.then(|| format!("the secret `{source}`: {why}"))
+                };
                 outage::retry(|| self.parameters.get(name), is_outage).await
             }
-            None => Err(("this worker doesn't support the source; upgrade the worker".to_owned(), false)),
+            None => Err((
+                "this worker doesn't support the source; upgrade the worker".to_owned(),
+                false,
+            )),
         };
-        value.and_then(|value| checked(value).map_err(|why| (why, false))).map_err(problem)
+        value
+            .and_then(|value| checked(value).map_err(|why| (why, false)))
+            .map_err(problem)
     }
 
     fn read(&self, name: &str) -> Result<String, String> {
@@ -88,10 +120,15 @@ impl SecretSources {
 
 fn checked(value: String) -> Result<String, String> {
     if value.len() > MAX_BYTES {
-        return Err(format!("the value has {} bytes, and the limit is {MAX_BYTES}", value.len()));
+        return Err(format!(
+            "the value has {} bytes, and the limit is {MAX_BYTES}",
+            value.len()
+        ));
     }
     if value.contains('\0') {
-        return Err("the value contains a zero byte, which an environment variable can't hold".to_owned());
+        return Err(
+            "the value contains a zero byte, which an environment variable can't hold".to_owned(),
+        );
     }
     Ok(value)
 }

@@ -31,7 +31,10 @@ use tonic::{
 use tonic_types::{ErrorDetails, StatusExt};
 use worker_core::Key;
 
-use crate::{config::Config, core_loop::Event, isolation::users::TaskUsers, session::connection::Coordinators};
+use crate::{
+    config::Config, core_loop::Event, isolation::users::TaskUsers,
+    session::connection::Coordinators,
+};
 
 pub use secrets::Secrets;
 pub use socket::FOLDER;
@@ -64,7 +67,10 @@ struct ProxyState {
 
 /// The endpoint at which this worker's tasks reach the grid.
 pub fn endpoint(config: &Config) -> String {
-    format!("unix:{}", socket::path(&config.state_dir, config.task_users != TaskUsers::Worker).display())
+    format!(
+        "unix:{}",
+        socket::path(&config.state_dir, config.task_users != TaskUsers::Worker).display()
+    )
 }
 
 /// Serves tasks from now on, on `runtime`; asks for admissions through `events`.
@@ -78,10 +84,19 @@ pub fn serve(
     let listener = socket::listen(&config.state_dir, config.task_users != TaskUsers::Worker)?;
     let grid = Coordinators::new(config, spread)?.with_window(WINDOW, ALL_WINDOWS);
     let _context = runtime.enter();
-    let connections = CONNECTIONS + if config.multi_node { proto::limits::NODES as usize } else { 0 };
+    let connections = CONNECTIONS
+        + if config.multi_node {
+            proto::limits::NODES as usize
+        } else {
+            0
+        };
     runtime.spawn(accept(
         UnixListener::from_std(listener)?,
-        Arc::new(ProxyState { secrets, grid, events }),
+        Arc::new(ProxyState {
+            secrets,
+            grid,
+            events,
+        }),
         connections,
     ));
     Ok(())
@@ -110,7 +125,14 @@ async fn carry(stream: UnixStream, inside: Arc<ProxyState>, _permit: OwnedSemaph
     let counted = Arc::clone(&open);
     let service = service_fn(move |request| {
         let (inside, open) = (Arc::clone(&inside), Arc::clone(&counted));
-        async move { Ok::<_, Infallible>(inside.answer(request, open).await.unwrap_or_else(Status::into_http)) }
+        async move {
+            Ok::<_, Infallible>(
+                inside
+                    .answer(request, open)
+                    .await
+                    .unwrap_or_else(Status::into_http),
+            )
+        }
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -137,12 +159,19 @@ async fn carry(stream: UnixStream, inside: Arc<ProxyState>, _permit: OwnedSemaph
 
 impl ProxyState {
     /// Authenticates one call and forwards it to a coordinator.
-    async fn answer(&self, request: http::Request<Incoming>, open: Arc<()>) -> Result<http::Response<Body>, Status> {
+    async fn answer(
+        &self,
+        request: http::Request<Incoming>,
+        open: Arc<()>,
+    ) -> Result<http::Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let shown = head.headers.remove(TOKEN_HEADER);
-        let key = shown.and_then(|text| self.secrets.attempt_of(text.to_str().ok()?)).ok_or_else(stranger)?;
+        let key = shown
+            .and_then(|text| self.secrets.attempt_of(text.to_str().ok()?))
+            .ok_or_else(stranger)?;
         let mut over = self.admit(key).await?;
-        let name = http::HeaderValue::from_str(&attempt_text(&key.into())).map_err(|_| stranger())?;
+        let name =
+            http::HeaderValue::from_str(&attempt_text(&key.into())).map_err(|_| stranger())?;
         head.headers.insert(ATTEMPT_HEADER, name);
         // The request's extensions describe the local connection.
         head.extensions = http::Extensions::new();
@@ -156,7 +185,9 @@ impl ProxyState {
     async fn admit(&self, key: Key) -> Result<watch::Receiver<()>, Status> {
         let (answer, admitted) = oneshot::channel();
         // The channel is closed only when this process is exiting.
-        self.events.send(Event::TaskCalls(key, answer)).map_err(|_| task_is_over())?;
+        self.events
+            .send(Event::TaskCalls(key, answer))
+            .map_err(|_| task_is_over())?;
         let full = || {
             let message = format!("this task has reached its limit of {CALLS} open calls");
             refused(
@@ -173,7 +204,12 @@ impl ProxyState {
         let unreachable = |why: &dyn std::fmt::Display| {
             self.grid.discard();
             let message = format!("this worker can't reach a coordinator: {why}");
-            refused(Code::Unavailable, ErrorReason::NoCoordinator, &message, "call again")
+            refused(
+                Code::Unavailable,
+                ErrorReason::NoCoordinator,
+                &message,
+                "call again",
+            )
         };
         let mut channel = match timeout(CONNECT_TIMEOUT, self.grid.channel()).await {
             Ok(connected) => connected.map_err(|failure| unreachable(&failure))?,
@@ -198,7 +234,12 @@ impl ProxyState {
 fn stranger() -> Status {
     let message = "this call has no valid task token for this worker";
     let hint = "a task's token is in MILLGRID_TASK_TOKEN; other callers need a certificate";
-    refused(Code::Unauthenticated, ErrorReason::UnknownTask, message, hint)
+    refused(
+        Code::Unauthenticated,
+        ErrorReason::UnknownTask,
+        message,
+        hint,
+    )
 }
 
 fn task_is_over() -> Status {
@@ -214,5 +255,9 @@ fn task_is_over() -> Status {
 /// Builds an error status in the format that coordinators use.
 fn refused(code: Code, reason: ErrorReason, message: &str, hint: &str) -> Status {
     let metadata = [("hint".to_owned(), hint.to_owned())];
-    Status::with_error_details(code, message, ErrorDetails::with_error_info(reason.as_str(), "millgrid", metadata))
+    Status::with_error_details(
+        code,
+        message,
+        ErrorDetails::with_error_info(reason.as_str(), "millgrid", metadata),
+    )
 }

@@ -24,12 +24,19 @@ pub async fn report(state_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
     loop {
         sleep(pause).await;
         let (directory, began) = (state_dir.clone(), Instant::now());
-        let readings = task::spawn_blocking(move || worker_keeper::exec::measure(&directory).ok()).await.ok().flatten();
-        pause = readings.as_ref().map_or(MIN_INTERVAL, |_| MIN_INTERVAL.max(began.elapsed() * PAUSE_FACTOR));
+        let readings = task::spawn_blocking(move || worker_keeper::exec::measure(&directory).ok())
+            .await
+            .ok()
+            .flatten();
+        pause = readings.as_ref().map_or(MIN_INTERVAL, |_| {
+            MIN_INTERVAL.max(began.elapsed() * PAUSE_FACTOR)
+        });
         let interval_ms = (began - std::mem::replace(&mut previous, began)).as_millis() as u64;
         let (before, mut usage) = (std::mem::take(&mut cpu_ms), Vec::new());
         for reading in readings.unwrap_or_default().tasks {
-            let Some(key) = keeper::core_key(reading.key) else { continue };
+            let Some(key) = keeper::core_key(reading.key) else {
+                continue;
+            };
             cpu_ms.insert(key, reading.cpu_ms);
             usage.extend(before.get(&key).map(|before_ms| AttemptUsage {
                 attempt: Some(key.into()),

@@ -12,7 +12,8 @@ use proto::{sizes, v1::Capacity};
 
 use crate::{
     config::{
-        Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers, closed_above, container, downloads,
+        Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers, closed_above,
+        container, downloads,
         keys::{Identity, Keys},
         log_group,
     },
@@ -73,14 +74,26 @@ fn check_sandbox(keys: &Keys) -> Result<SandboxSettings, Problem> {
         writable: shared_paths("sandbox_writable", &keys.sandbox_writable)?,
         readable: shared_paths("sandbox_readable", &keys.sandbox_readable)?,
         processes: keys.task_processes.unwrap_or(TASK_PROCESSES),
-        log_mib: mib("task_log_size", keys.task_log_size.as_deref().unwrap_or("8G"))?,
+        log_mib: mib(
+            "task_log_size",
+            keys.task_log_size.as_deref().unwrap_or("8G"),
+        )?,
     };
     let (key, problem) = if !(1..=MAX_TASK_PROCESSES).contains(&wanted.processes) {
-        ("task_processes", format!("{} is not between 1 and {MAX_TASK_PROCESSES}", wanted.processes))
+        (
+            "task_processes",
+            format!(
+                "{} is not between 1 and {MAX_TASK_PROCESSES}",
+                wanted.processes
+            ),
+        )
     } else if wanted.log_mib == 0 {
         ("task_log_size", "it must be `1M` or more".to_owned())
     } else if wanted.mode == SandboxMode::Off && wanted.is_required() {
-        ("sandbox_network", "it needs a sandbox, and `sandbox` is `off`; leave one of them out".to_owned())
+        (
+            "sandbox_network",
+            "it needs a sandbox, and `sandbox` is `off`; leave one of them out".to_owned(),
+        )
     } else {
         return Ok(wanted);
     };
@@ -94,25 +107,43 @@ fn come_in(keys: &mut Keys) -> Result<Option<joining::JoinCredentials>, Problem>
         (None, Some(path)) => Some(read_text(path)?),
         (Some(_), Some(_)) => {
             let problem = "`token_file` is set too; set only one of them".to_owned();
-            return Err(Problem::Value { key: "token", problem });
+            return Err(Problem::Value {
+                key: "token",
+                problem,
+            });
         }
         (None, None) => None,
     };
     let grounds = match (text, keys.identity) {
         (Some(text), _) => {
-            let wrong = |error: client::NoToken| Problem::Value { key: "token", problem: error.to_string() };
+            let wrong = |error: client::NoToken| Problem::Value {
+                key: "token",
+                problem: error.to_string(),
+            };
             let token = JoinToken::read(&text).map_err(wrong)?;
-            keys.endpoints.get_or_insert_with(|| token.endpoints().to_vec());
+            keys.endpoints
+                .get_or_insert_with(|| token.endpoints().to_vec());
             joining::JoinCredentials::Token(token)
         }
         (None, Some(Identity::Aws)) => {
-            let endpoints = keys.endpoints.clone().ok_or(Problem::Missing("endpoints"))?;
-            joining::JoinCredentials::Aws { endpoints, ca_pem: authority(keys)? }
+            let endpoints = keys
+                .endpoints
+                .clone()
+                .ok_or(Problem::Missing("endpoints"))?;
+            joining::JoinCredentials::Aws {
+                endpoints,
+                ca_pem: authority(keys)?,
+            }
         }
         (None, None) if keys.container => return Err(Problem::NoCredentials),
         (None, None) => return Ok(None),
     };
-    let state_dir = make("state_dir", keys.state_dir.clone().ok_or(Problem::Missing("state_dir"))?)?;
+    let state_dir = make(
+        "state_dir",
+        keys.state_dir
+            .clone()
+            .ok_or(Problem::Missing("state_dir"))?,
+    )?;
     let joining::Files { ca, cert, key } = joining::identity(&state_dir, &grounds)?;
     (keys.ca, keys.cert, keys.key) = (Some(ca), Some(cert), Some(key));
     // The worker's name comes from its key or from AWS.
@@ -127,22 +158,37 @@ fn authority(keys: &Keys) -> Result<String, Problem> {
         (Some(_), Some(_)) => "`ca` is set too; set only one of them".to_owned(),
         (Some(text), None) => match Certificate::read(text) {
             Ok(_) => return Ok(text.clone()),
-            Err(problem) => format!("{problem}; set it to the content of the CA's file, with its line breaks"),
+            Err(problem) => {
+                format!("{problem}; set it to the content of the CA's file, with its line breaks")
+            }
         },
     };
-    Err(Problem::Value { key: "ca_pem", problem })
+    Err(Problem::Value {
+        key: "ca_pem",
+        problem,
+    })
 }
 
 fn read_text(path: &Path) -> Result<String, Problem> {
-    files::read_named(path).and_then(files::text).map_err(|error| Problem::NoFile { path: path.to_owned(), error })
+    files::read_named(path)
+        .and_then(files::text)
+        .map_err(|error| Problem::NoFile {
+            path: path.to_owned(),
+            error,
+        })
 }
 
 fn bucket_names(names: Vec<String>) -> Result<Vec<String>, Problem> {
-    match names.iter().find(|name| name.is_empty() || name.contains(['/', ':', '*'])) {
+    match names
+        .iter()
+        .find(|name| name.is_empty() || name.contains(['/', ':', '*']))
+    {
         None => Ok(names),
         Some(name) => Err(Problem::Value {
             key: "s3_requester_pays",
-            problem: format!("`{name}` is not a bucket's name; write it without `s3://`, a prefix or a wildcard"),
+            problem: format!(
+                "`{name}` is not a bucket's name; write it without `s3://`, a prefix or a wildcard"
+            ),
         }),
     }
 }
@@ -157,57 +203,106 @@ pub fn read(flags: &Keys) -> Result<(Config, Option<joining::JoinCredentials>), 
 pub fn read_with<T>(flags: &Keys, check: fn(Keys) -> Result<T, Problem>) -> Result<T, Problem> {
     let file = flags.config.as_deref().map(read_text).transpose()?;
     let sources = flags.sources(file)?;
-    container::with_defaults(flags, flags.merged(&sources)?).and_then(check).map_err(|problem| match problem {
-        Problem::Value { key, problem } => sources.invalid(key, problem).into(),
-        other => other,
-    })
+    container::with_defaults(flags, flags.merged(&sources)?)
+        .and_then(check)
+        .map_err(|problem| match problem {
+            Problem::Value { key, problem } => sources.invalid(key, problem).into(),
+            other => other,
+        })
 }
 
 fn check_all(mut written: Keys) -> Result<(Config, Option<joining::JoinCredentials>), Problem> {
-    let grounds = if written.cert.is_none() && written.key.is_none() { come_in(&mut written)? } else { None };
+    let grounds = if written.cert.is_none() && written.key.is_none() {
+        come_in(&mut written)?
+    } else {
+        None
+    };
     Ok((check(written)?, grounds))
 }
 
 fn outage_timeout(text: Option<&str>) -> Result<Duration, Problem> {
-    let Some(text) = text else { return Ok(OUTAGE_TIMEOUT) };
-    humantime::parse_duration(text).ok().filter(|timeout| *timeout <= MAX_OUTAGE_TIMEOUT).ok_or_else(|| {
-        Problem::Value {
+    let Some(text) = text else {
+        return Ok(OUTAGE_TIMEOUT);
+    };
+    humantime::parse_duration(text)
+        .ok()
+        .filter(|timeout| *timeout <= MAX_OUTAGE_TIMEOUT)
+        .ok_or_else(|| Problem::Value {
             key: "outage_timeout",
             problem: format!("`{text}` is not a duration from `0s` to `24h`; write e.g. `10m`"),
-        }
-    })
+        })
 }
 
 fn check(written: Keys) -> Result<Config, Problem> {
     let sandbox = check_sandbox(&written)?;
-    let store_mib = written.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?;
-    let (images, input_servers) = (downloads::images(&written, store_mib)?, downloads::inputs(&written)?);
+    let store_mib = written
+        .image_store_size
+        .as_deref()
+        .map(|text| mib("image_store_size", text))
+        .transpose()?;
+    let (images, input_servers) = (
+        downloads::images(&written, store_mib)?,
+        downloads::inputs(&written)?,
+    );
     let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
-    let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
+    let endpoints = written
+        .endpoints
+        .filter(|all| !all.is_empty())
+        .ok_or(Problem::Missing("endpoints"))?;
     if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
         let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
-        return Err(Problem::Value { key: "endpoints", problem });
+        return Err(Problem::Value {
+            key: "endpoints",
+            problem,
+        });
     }
-    if let Some(address) = written.address.filter(|address| address.is_unspecified() || address.is_multicast()) {
-        let problem = format!("other workers can't connect to `{address}`; write one of this machine's addresses");
-        return Err(Problem::Value { key: "address", problem });
+    if let Some(address) = written
+        .address
+        .filter(|address| address.is_unspecified() || address.is_multicast())
+    {
+        let problem = format!(
+            "other workers can't connect to `{address}`; write one of this machine's addresses"
+        );
+        return Err(Problem::Value {
+            key: "address",
+            problem,
+        });
     }
-    let state_dir = make("state_dir", written.state_dir.ok_or(Problem::Missing("state_dir"))?)?;
-    let scratch = make("scratch", written.scratch.unwrap_or_else(|| state_dir.join("scratch")))?;
-    let task_users = TaskUsers::read(written.task_users.as_deref())
-        .map_err(|problem| Problem::Value { key: "task_users", problem })?;
+    let state_dir = make(
+        "state_dir",
+        written.state_dir.ok_or(Problem::Missing("state_dir"))?,
+    )?;
+    let scratch = make(
+        "scratch",
+        written.scratch.unwrap_or_else(|| state_dir.join("scratch")),
+    )?;
+    let task_users =
+        TaskUsers::read(written.task_users.as_deref()).map_err(|problem| Problem::Value {
+            key: "task_users",
+            problem,
+        })?;
     let secrets_dir = written.secrets_dir.unwrap_or_else(|| SECRETS.into());
     if task_users != TaskUsers::Worker {
         check_mounts(&images.mounts, [&state_dir, &secrets_dir])?;
         check_ways(&state_dir, &scratch)?;
     } else if sandbox.is_required() {
-        let key = if sandbox.mode == SandboxMode::Required { "sandbox" } else { "sandbox_network" };
+        let key = if sandbox.mode == SandboxMode::Required {
+            "sandbox"
+        } else {
+            "sandbox_network"
+        };
         let problem = "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
-        return Err(Problem::Value { key, problem: problem.to_owned() });
+        return Err(Problem::Value {
+            key,
+            problem: problem.to_owned(),
+        });
     }
     let cpus = written.cpus.unwrap_or_else(machine::cpus);
     if !(0.001..=1e6).contains(&cpus) {
-        return Err(Problem::Value { key: "cpus", problem: format!("{cpus} is not between 0.001 and 1000000") });
+        return Err(Problem::Value {
+            key: "cpus",
+            problem: format!("{cpus} is not between 0.001 and 1000000"),
+        });
     }
     let memory_mib = match written.memory {
         Some(text) => mib("memory", &text)?,
@@ -219,19 +314,33 @@ fn check(written: Keys) -> Result<Config, Problem> {
     };
     let cert_pem = pem("cert", written.cert.clone())?;
     let certified = Certificate::read(&cert_pem)
-        .map_err(|problem| Problem::Value { key: "cert", problem: problem.to_owned() })?
+        .map_err(|problem| Problem::Value {
+            key: "cert",
+            problem: problem.to_owned(),
+        })?
         .name;
     if let Some(name) = written.name.filter(|name| *name != certified) {
         let problem = format!(
             "it is `{name}`, but the certificate belongs to `{certified}`; remove `name`, or issue \
                                a certificate with `millgrid cluster issue-cert`"
         );
-        return Err(Problem::Value { key: "name", problem });
+        return Err(Problem::Value {
+            key: "name",
+            problem,
+        });
     }
     let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
-    let files = joining::Files { ca: file(&written.ca), cert: file(&written.cert), key: file(&written.key) };
+    let files = joining::Files {
+        ca: file(&written.ca),
+        cert: file(&written.cert),
+        key: file(&written.key),
+    };
     // Before the GPUs are counted, since this creates their device nodes.
-    let gpu_model = if written.gpus == Some(0) { None } else { gpus::initialize() };
+    let gpu_model = if written.gpus == Some(0) {
+        None
+    } else {
+        gpus::initialize()
+    };
     Ok(Config {
         files,
         name: certified,
@@ -254,15 +363,19 @@ fn check(written: Keys) -> Result<Config, Problem> {
         capacity: Capacity {
             cpu_milli: (cpus * 1000.0).round() as u64,
             memory_mib,
-            gpus: written.gpus.unwrap_or_else(|| worker_keeper::count_gpus("/dev".as_ref())),
+            gpus: written
+                .gpus
+                .unwrap_or_else(|| worker_keeper::count_gpus("/dev".as_ref())),
             scratch_gib,
         },
         labels: with_known(written.labels, gpu_model),
         s3_endpoint: written.s3_endpoint,
         s3_region: written.s3_region,
         s3_requester_pays: bucket_names(written.s3_requester_pays.unwrap_or_default())?,
-        task_log_group: log_group(written.task_log_group)
-            .map_err(|problem| Problem::Value { key: "task_log_group", problem })?,
+        task_log_group: log_group(written.task_log_group).map_err(|problem| Problem::Value {
+            key: "task_log_group",
+            problem,
+        })?,
         s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
         task_credentials: written.task_credentials.unwrap_or_default(),
         outage_timeout,
@@ -271,9 +384,17 @@ fn check(written: Keys) -> Result<Config, Problem> {
 }
 
 /// The labels given, and those that every worker knows of itself.
-fn with_known(mut labels: BTreeMap<String, String>, gpu_model: Option<String>) -> BTreeMap<String, String> {
-    labels.entry("architecture".to_owned()).or_insert_with(|| std::env::consts::ARCH.to_owned());
-    if let Some(versions) = std::env::var_os("PATH").as_deref().and_then(pythons::on_path) {
+fn with_known(
+    mut labels: BTreeMap<String, String>,
+    gpu_model: Option<String>,
+) -> BTreeMap<String, String> {
+    labels
+        .entry("architecture".to_owned())
+        .or_insert_with(|| std::env::consts::ARCH.to_owned());
+    if let Some(versions) = std::env::var_os("PATH")
+        .as_deref()
+        .and_then(pythons::on_path)
+    {
         labels.entry("python".to_owned()).or_insert(versions);
     }
     if let Some(model) = gpu_model {
@@ -286,21 +407,34 @@ fn with_known(mut labels: BTreeMap<String, String>, gpu_model: Option<String>) -
 pub(super) fn make(key: &'static str, path: PathBuf) -> Result<PathBuf, Problem> {
     std::fs::create_dir_all(&path)
         .and_then(|()| std::fs::canonicalize(&path))
-        .map_err(|error| Problem::Value { key, problem: format!("can't create `{}`: {error}", path.display()) })
+        .map_err(|error| Problem::Value {
+            key,
+            problem: format!("can't create `{}`: {error}", path.display()),
+        })
 }
 
 /// Paths of the machine that are mounted into sandboxes, by their own names.
 fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<PathBuf>, Problem> {
     let check = |path: &String| match std::fs::canonicalize(path) {
         _ if !path.starts_with('/') => Err(format!("`{path}` is not an absolute path")),
-        Ok(found) if found == Path::new("/") || found == Path::new("/dev") || found.starts_with("/proc") => {
+        Ok(found)
+            if found == Path::new("/")
+                || found == Path::new("/dev")
+                || found.starts_with("/proc") =>
+        {
             Err(format!(
                 "a sandbox has its own `{path}`; list individual directories or devices, or set `sandbox` to `off`"
             ))
         }
-        found => found.map_err(|error| format!("can't find `{path}`: {error}; create or mount it first")),
+        found => {
+            found.map_err(|error| format!("can't find `{path}`: {error}; create or mount it first"))
+        }
     };
-    written.iter().flatten().map(|path| check(path).map_err(|problem| Problem::Value { key, problem })).collect()
+    written
+        .iter()
+        .flatten()
+        .map(|path| check(path).map_err(|problem| Problem::Value { key, problem }))
+        .collect()
 }
 
 /// Refuses a mount that would show a directory which the sandbox hides.
@@ -308,15 +442,24 @@ fn check_mounts(rules: &[MountRule], hidden: [&Path; 2]) -> Result<(), Problem> 
     let mut hidden = hidden.into_iter().flat_map(std::fs::canonicalize);
     let shown = hidden.find(|path| rules.iter().any(|rule| path.starts_with(&rule.directory)));
     let Some(shown) = shown else { return Ok(()) };
-    let problem = format!("an entry contains the worker's own `{}`; list a directory beside it", shown.display());
-    Err(Problem::Value { key: "mounts", problem })
+    let problem = format!(
+        "an entry contains the worker's own `{}`; list a directory beside it",
+        shown.display()
+    );
+    Err(Problem::Value {
+        key: "mounts",
+        problem,
+    })
 }
 
 /// Checks that tasks of other users can reach their directories.
 fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
     // Paths below the state directory are opened later; another place is the operator's.
     let apart = (!scratch.starts_with(state_dir)).then(|| ("scratch", scratch.join("task")));
-    for (key, place) in [("state_dir", state_dir.to_owned())].into_iter().chain(apart) {
+    for (key, place) in [("state_dir", state_dir.to_owned())]
+        .into_iter()
+        .chain(apart)
+    {
         if let Some(closed) = closed_above(&place) {
             let problem = format!(
                 "tasks run as separate users, who can't enter `{0}`; choose another directory, run `chmod o+x {0}`, or \
@@ -332,7 +475,10 @@ fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
 fn pem(key: &'static str, path: Option<PathBuf>) -> Result<String, Problem> {
     let path = path.ok_or(Problem::Missing(key))?;
     let text = files::read_named(&path).and_then(files::text);
-    text.map_err(|error| Problem::Value { key, problem: format!("can't read `{}`: {error}", path.display()) })
+    text.map_err(|error| Problem::Value {
+        key,
+        problem: format!("can't read `{}`: {error}", path.display()),
+    })
 }
 
 /// A size such as `8G` or `1.5 TiB`, in MiB, rounded down.
@@ -341,7 +487,10 @@ fn mib(key: &'static str, text: &str) -> Result<u64, Problem> {
     let unit = &text[number.len()..];
     sizes::bytes(&[number.trim_end(), unit].concat())
         .map(|bytes| bytes >> 20)
-        .map_err(|problem| Problem::Value { key, problem: format!("`{text}`: {problem}; write e.g. `8G`") })
+        .map_err(|problem| Problem::Value {
+            key,
+            problem: format!("`{text}`: {problem}; write e.g. `8G`"),
+        })
 }
 
 #[cfg(test)]
@@ -356,8 +505,12 @@ mod tests {
             std::fs::write(folder.path().join(name), name).unwrap();
         }
         let mut parameters = rcgen::CertificateParams::new(Vec::new()).unwrap();
-        parameters.distinguished_name.push(rcgen::DnType::CommonName, "w1");
-        let certificate = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        parameters
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "w1");
+        let certificate = parameters
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap();
         std::fs::write(folder.path().join("w.pem"), certificate.pem()).unwrap();
         folder
     }
@@ -370,37 +523,78 @@ mod tests {
              key = '{at}/w.key'\nstate_dir = '{at}/state'\ntask_users = 'none'\n{extra}"
         );
         std::fs::write(&path, text).unwrap();
-        super::read(&Keys { config: Some(path), ..flags })
-            .map(|(config, _)| config)
-            .map_err(|problem| problem.to_string())
+        super::read(&Keys {
+            config: Some(path),
+            ..flags
+        })
+        .map(|(config, _)| config)
+        .map_err(|problem| problem.to_string())
     }
 
     #[test]
     fn a_file_is_read_and_flags_go_before_it() {
         let folder = folder();
-        let flags = Keys { cpus: Some(1.5), ..Keys::default() };
-        let config = read(folder.path(), "cpus = 4\nmemory = '1.5G'\nlabels = { zone = 'a' }", flags).unwrap();
-        assert_eq!((config.capacity.cpu_milli, config.capacity.memory_mib), (1500, 1536));
+        let flags = Keys {
+            cpus: Some(1.5),
+            ..Keys::default()
+        };
+        let config = read(
+            folder.path(),
+            "cpus = 4\nmemory = '1.5G'\nlabels = { zone = 'a' }",
+            flags,
+        )
+        .unwrap();
+        assert_eq!(
+            (config.capacity.cpu_milli, config.capacity.memory_mib),
+            (1500, 1536)
+        );
         assert_eq!(config.labels["zone"], "a");
         assert_eq!(config.labels["architecture"], std::env::consts::ARCH);
-        assert!(!config.redacted().contains("w.key"), "the key is never printed");
+        assert!(
+            !config.redacted().contains("w.key"),
+            "the key is never printed"
+        );
         // Lists come as comma-separated text, as in an environment variable.
         let keys: Keys =
-            serde_json::from_value(serde_json::json!({ "endpoints": "https://a:1, https://b:2" })).unwrap();
+            serde_json::from_value(serde_json::json!({ "endpoints": "https://a:1, https://b:2" }))
+                .unwrap();
         assert_eq!(keys.endpoints.unwrap(), ["https://a:1", "https://b:2"]);
     }
 
     #[test]
     fn no_sandbox_goes_before_the_file() {
-        let (folder, flags) = (folder(), Keys { no_sandbox: true, ..Keys::default() });
-        assert_eq!(read(folder.path(), "sandbox = 'required'", flags).unwrap().sandbox.mode, SandboxMode::Off);
+        let (folder, flags) = (
+            folder(),
+            Keys {
+                no_sandbox: true,
+                ..Keys::default()
+            },
+        );
+        assert_eq!(
+            read(folder.path(), "sandbox = 'required'", flags)
+                .unwrap()
+                .sandbox
+                .mode,
+            SandboxMode::Off
+        );
     }
 
     #[test]
     fn sizes_are_those_of_the_command_line() {
         let folder = folder();
-        for (text, expected) in [("2GB", 2048), ("2GiB", 2048), ("2 G", 2048), ("2g", 2048), ("1025K", 1)] {
-            let config = read(folder.path(), &format!("memory = '{text}'"), Keys::default()).unwrap();
+        for (text, expected) in [
+            ("2GB", 2048),
+            ("2GiB", 2048),
+            ("2 G", 2048),
+            ("2g", 2048),
+            ("1025K", 1),
+        ] {
+            let config = read(
+                folder.path(),
+                &format!("memory = '{text}'"),
+                Keys::default(),
+            )
+            .unwrap();
             assert_eq!(config.capacity.memory_mib, expected, "{text}");
         }
     }
@@ -421,7 +615,16 @@ mod tests {
         let path = folder.path().join("worker.toml");
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, format!("\u{feff}{text}")).unwrap();
-        assert_eq!(super::read(&Keys { config: Some(path), ..Keys::default() }).unwrap().0.name, "w1");
+        assert_eq!(
+            super::read(&Keys {
+                config: Some(path),
+                ..Keys::default()
+            })
+            .unwrap()
+            .0
+            .name,
+            "w1"
+        );
     }
 
     #[test]
@@ -453,19 +656,32 @@ mod tests {
         if rustix::process::geteuid().is_root() {
             let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
             std::fs::set_permissions(folder.path(), closed).unwrap();
-            let flags = Keys { task_users: Some("200000-265535".to_owned()), ..Keys::default() };
+            let flags = Keys {
+                task_users: Some("200000-265535".to_owned()),
+                ..Keys::default()
+            };
             let problem = read(folder.path(), "", flags).unwrap_err();
             assert!(
-                problem.contains("`state_dir`") && problem.contains(&*folder.path().to_string_lossy()),
+                problem.contains("`state_dir`")
+                    && problem.contains(&*folder.path().to_string_lossy()),
                 "{problem}"
             );
         } else {
             eprintln!("SKIPPED in part: only root can give tasks other users");
         }
-        let flags = Keys { name: Some("w2".to_owned()), ..Keys::default() };
+        let flags = Keys {
+            name: Some("w2".to_owned()),
+            ..Keys::default()
+        };
         let problem = read(folder.path(), "", flags).unwrap_err();
-        assert!(problem.contains("`w2`") && problem.contains("`w1`"), "{problem}");
+        assert!(
+            problem.contains("`w2`") && problem.contains("`w1`"),
+            "{problem}"
+        );
         let problem = super::read(&Keys::default()).unwrap_err().to_string();
-        assert!(problem.contains("endpoints") && problem.contains("MILLGRID_WORKER_ENDPOINTS"), "{problem}");
+        assert!(
+            problem.contains("endpoints") && problem.contains("MILLGRID_WORKER_ENDPOINTS"),
+            "{problem}"
+        );
     }
 }

@@ -19,10 +19,22 @@ const PRIVATE_PREFIXES: [&str; 4] = ["MILLGRID_WORKER_", "AWS_", "ECS_", "KUBERN
 /// The exceptions to these prefixes.
 const PUBLIC: [&str; 3] = ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_CA_BUNDLE"];
 /// Variables that describe the worker's process, and would be wrong in a task.
-const OF_PROCESS: [&str; 8] = ["HOME", "USER", "LOGNAME", "PWD", "OLDPWD", "SHLVL", "TERM", "NOTIFY_SOCKET"];
+const OF_PROCESS: [&str; 8] = [
+    "HOME",
+    "USER",
+    "LOGNAME",
+    "PWD",
+    "OLDPWD",
+    "SHLVL",
+    "TERM",
+    "NOTIFY_SOCKET",
+];
 /// The CA certificates of Debian, Red Hat and SUSE, and of their derivatives.
-const SYSTEM_CAS: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+const SYSTEM_CAS: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+];
 /// The CA certificates that come with the programs, beside their directory.
 const BUNDLED_CAS: &str = "share/ca-certificates.crt";
 
@@ -38,24 +50,37 @@ pub fn for_agent(program: &Path) -> Vec<(&'static str, OsString)> {
     if !env::split_paths(&path).any(|entry| entry == directory) {
         path.extend([":".as_ref(), directory.as_os_str()]);
     }
-    let has_cas = ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().any(|name| env::var_os(name).is_some())
+    let has_cas = ["SSL_CERT_FILE", "SSL_CERT_DIR"]
+        .iter()
+        .any(|name| env::var_os(name).is_some())
         || SYSTEM_CAS.iter().any(|file| Path::new(file).exists());
-    let bundled = Some(directory.with_file_name(BUNDLED_CAS)).filter(|file| !has_cas && file.exists());
-    [("PATH", path)].into_iter().chain(bundled.map(|file| ("SSL_CERT_FILE", file.into()))).collect()
+    let bundled =
+        Some(directory.with_file_name(BUNDLED_CAS)).filter(|file| !has_cas && file.exists());
+    [("PATH", path)]
+        .into_iter()
+        .chain(bundled.map(|file| ("SSL_CERT_FILE", file.into())))
+        .collect()
 }
 
 /// The variables that tasks inherit, since the image's programs rely on its `ENV`.
 pub fn for_tasks(config: &Config) -> Vec<(String, OsString)> {
     let all = env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
     let is_for_tasks = |name: &str| !name.starts_with("MILLGRID_") && !OF_PROCESS.contains(&name);
-    let shared = all.filter(|(name, value)| !is_private(name, &value.to_string_lossy()) && is_for_tasks(name));
-    shared.chain(substitute_home(config).map(|home| ("HOME".to_owned(), home.into()))).collect()
+    let shared = all
+        .filter(|(name, value)| !is_private(name, &value.to_string_lossy()) && is_for_tasks(name));
+    shared
+        .chain(substitute_home(config).map(|home| ("HOME".to_owned(), home.into())))
+        .collect()
 }
 
 /// Whether a variable must stay with the agent.
 pub fn is_private(name: &str, value: &str) -> bool {
     let is_proxy_login = name.to_ascii_uppercase().ends_with("_PROXY") && value.contains('@');
-    is_proxy_login || (PRIVATE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !PUBLIC.contains(&name))
+    is_proxy_login
+        || (PRIVATE_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+            && !PUBLIC.contains(&name))
 }
 
 /// A home for tasks that run as the worker, if it can't write to its own.
@@ -71,8 +96,16 @@ mod tests {
 
     #[test]
     fn credentials_are_private_and_the_variables_of_an_image_are_not() {
-        assert!(is_private("MILLGRID_WORKER_TOKEN", "x") && is_private("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/x"));
-        assert!(is_private("https_proxy", "http://ann:secret@proxy") && !is_private("https_proxy", "http://proxy"));
-        assert!(!is_private("LD_LIBRARY_PATH", "/opt/lib") && !is_private("EMAIL", "ann@example.org"));
+        assert!(
+            is_private("MILLGRID_WORKER_TOKEN", "x")
+                && is_private("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/x")
+        );
+        assert!(
+            is_private("https_proxy", "http://ann:secret@proxy")
+                && !is_private("https_proxy", "http://proxy")
+        );
+        assert!(
+            !is_private("LD_LIBRARY_PATH", "/opt/lib") && !is_private("EMAIL", "ann@example.org")
+        );
     }
 }

@@ -36,8 +36,16 @@ struct Init {
 pub fn run(settings: InitSettings) -> anyhow::Result<ExitCode> {
     // A container that was killed may have left its notice on a volume.
     spot::remove(&settings.state_dir);
-    let mut init = Init { settings, agent: None, last_session: (None, Instant::now()), end: None };
-    let code = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(init.supervise());
+    let mut init = Init {
+        settings,
+        agent: None,
+        last_session: (None, Instant::now()),
+        end: None,
+    };
+    let code = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(init.supervise());
     if let Some(agent) = init.agent {
         kill_process(agent, Signal::KILL)?;
     }
@@ -46,7 +54,10 @@ pub fn run(settings: InitSettings) -> anyhow::Result<ExitCode> {
 
 impl Init {
     async fn supervise(&mut self) -> anyhow::Result<ExitCode> {
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let (mut terminate, mut interrupt) = (
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::interrupt())?,
+        );
         let (mut child, _hangup) = (signal(SignalKind::child())?, signal(SignalKind::hangup())?);
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         loop {
@@ -76,9 +87,17 @@ impl Init {
         if self.end.is_some() {
             return;
         }
-        let InitSettings { state_dir, stop_grace, .. } = &self.settings;
+        let InitSettings {
+            state_dir,
+            stop_grace,
+            ..
+        } = &self.settings;
         // An agent that still waits for its certificate has no tasks, and reads no notice.
-        let grace = if state_dir::has_keeper(state_dir) { *stop_grace } else { Duration::ZERO };
+        let grace = if state_dir::has_keeper(state_dir) {
+            *stop_grace
+        } else {
+            Duration::ZERO
+        };
         if let Err(error) = spot::announce(state_dir, SystemTime::now() + grace) {
             tracing::error!("can't tell the agent that the container is stopping: {error}");
         }
@@ -90,7 +109,9 @@ impl Init {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if self.agent.take_if(|agent| *agent == pid).is_some() {
                 match status.exit_status() {
-                    None | Some(EXIT_PANIC) => tracing::error!(?status, "the agent has crashed; restarting it"),
+                    None | Some(EXIT_PANIC) => {
+                        tracing::error!(?status, "the agent has crashed; restarting it")
+                    }
                     Some(code) => return Some(ExitCode::from(code as u8)),
                 }
             }
@@ -99,7 +120,10 @@ impl Init {
     }
 
     fn check_session(&mut self) {
-        let (sign, limit) = (state_dir::last_session_time(&self.settings.state_dir), self.settings.leave_after);
+        let (sign, limit) = (
+            state_dir::last_session_time(&self.settings.state_dir),
+            self.settings.leave_after,
+        );
         if sign != self.last_session.0 {
             self.last_session = (sign, Instant::now());
         } else if self.end.is_none() && !limit.is_zero() && self.last_session.1.elapsed() >= limit {
@@ -113,7 +137,13 @@ impl Init {
 fn start_agent() -> io::Result<Pid> {
     let program = env::current_exe()?;
     let mut agent = Command::new(&program);
-    agent.args(env::args_os().skip(1)).arg(AGENT_COMMAND).envs(environment::for_agent(&program));
+    agent
+        .args(env::args_os().skip(1))
+        .arg(AGENT_COMMAND)
+        .envs(environment::for_agent(&program));
     // In a group of its own, the agent doesn't get the terminal's Ctrl-C.
-    agent.process_group(0).spawn().map(|child| Pid::from_child(&child))
+    agent
+        .process_group(0)
+        .spawn()
+        .map(|child| Pid::from_child(&child))
 }

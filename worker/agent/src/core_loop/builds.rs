@@ -21,19 +21,42 @@ pub(super) fn is_build(key: Key) -> bool {
 }
 
 impl Agent {
-    pub(super) fn start_build(&mut self, Step { attempt, folder, spawn, done }: Step) {
+    pub(super) fn start_build(
+        &mut self,
+        Step {
+            attempt,
+            folder,
+            spawn,
+            done,
+        }: Step,
+    ) {
         // The key is random, so that it differs from those of an earlier agent's builds, which the keeper may still have.
-        let (Some(_), Ok(random)) = (&self.keeper, getrandom::u32()) else { return };
-        let key = Key { attempt: random | BUILD_BIT, ..attempt };
+        let (Some(_), Ok(random)) = (&self.keeper, getrandom::u32()) else {
+            return;
+        };
+        let key = Key {
+            attempt: random | BUILD_BIT,
+            ..attempt
+        };
         let user = spawn.room.as_ref().map_or(0, |room| room.user);
-        let disk = self.sandbox.is_some().then(|| sandbox::disk(&self.config, key, &folder, user, 0));
-        let spawn = protocol::Spawn { key: Some(keeper::key(key)), session: self.grounds.session, disk, ..spawn };
+        let disk = self
+            .sandbox
+            .is_some()
+            .then(|| sandbox::disk(&self.config, key, &folder, user, 0));
+        let spawn = protocol::Spawn {
+            key: Some(keeper::key(key)),
+            session: self.grounds.session,
+            disk,
+            ..spawn
+        };
         self.builds.insert(key, done);
         self.tell_keeper(from_agent::Message::Spawn(spawn));
     }
 
     pub(super) fn build_exited(&mut self, key: Key, exit: Exit) {
-        self.tell_keeper(from_agent::Message::Forget(protocol::Forget { keys: vec![keeper::key(key)] }));
+        self.tell_keeper(from_agent::Message::Forget(protocol::Forget {
+            keys: vec![keeper::key(key)],
+        }));
         if let Some(done) = self.builds.remove(&key) {
             // The attempt may have been cancelled.
             let _ = done.send(exit);
@@ -42,15 +65,23 @@ impl Agent {
 
     /// Stops the builds whose attempts have ended. Another task that needs the environment begins again.
     pub(super) fn stop_abandoned_builds(&mut self) {
-        let abandoned: Vec<Key> = self.builds.extract_if(|_, done| done.is_closed()).map(|(key, _)| key).collect();
+        let abandoned: Vec<Key> = self
+            .builds
+            .extract_if(|_, done| done.is_closed())
+            .map(|(key, _)| key)
+            .collect();
         abandoned.into_iter().for_each(|key| self.stop_build(key));
     }
 
     /// Takes the builds out of a keeper's welcome, and ends them: nobody is left to finish their environments.
     pub(super) fn drop_former_builds(&mut self, processes: &mut Vec<protocol::Process>) {
         self.builds.clear();
-        for process in processes.extract_if(.., |process| keeper::core_key(process.key).is_some_and(is_build)) {
-            let Some(key) = keeper::core_key(process.key) else { continue };
+        for process in processes.extract_if(.., |process| {
+            keeper::core_key(process.key).is_some_and(is_build)
+        }) {
+            let Some(key) = keeper::core_key(process.key) else {
+                continue;
+            };
             match process.exited {
                 Some(exited) => self.build_exited(key, exited.into()),
                 None => self.stop_build(key),
@@ -60,10 +91,15 @@ impl Agent {
 
     /// Whether a failed build has left its output as the standard error of an attempt that has no process.
     pub(super) fn has_build_output(&self, key: Key) -> bool {
-        self.core.holds(&key) && files::length(&self.spools.directory(key).join(STDERR)).is_some_and(|bytes| bytes > 0)
+        self.core.holds(&key)
+            && files::length(&self.spools.directory(key).join(STDERR))
+                .is_some_and(|bytes| bytes > 0)
     }
 
     fn stop_build(&mut self, key: Key) {
-        self.tell_keeper(from_agent::Message::Stop(protocol::Stop { key: Some(keeper::key(key)), immediately: true }));
+        self.tell_keeper(from_agent::Message::Stop(protocol::Stop {
+            key: Some(keeper::key(key)),
+            immediately: true,
+        }));
     }
 }

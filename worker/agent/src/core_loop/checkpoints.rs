@@ -24,11 +24,33 @@ const LAST_SAVE: Duration = Duration::from_secs(90);
 impl Agent {
     /// Begins the saves of an attempt whose process runs, if its job has a checkpoint. A repeat changes nothing.
     pub(super) fn begin_saves(&mut self, key: Key) {
-        let Some(record) = self.records.get_mut(&key).filter(|record| record.saver.is_none()) else { return };
-        let Some(folder) = folder(record).filter(|_| !record.memo.is_later_node(key)) else { return };
-        let asked = record.memo.checkpoint.as_ref().and_then(|checkpoint| checkpoint.interval?.try_into().ok());
-        let (checkpoints, interval) = (self.stage.checkpoints(&self.grounds, key), asked.unwrap_or(INTERVAL));
-        let saver = Saver::start(&self.staging, self.works.clone(), key, checkpoints, folder, interval);
+        let Some(record) = self
+            .records
+            .get_mut(&key)
+            .filter(|record| record.saver.is_none())
+        else {
+            return;
+        };
+        let Some(folder) = folder(record).filter(|_| !record.memo.is_later_node(key)) else {
+            return;
+        };
+        let asked = record
+            .memo
+            .checkpoint
+            .as_ref()
+            .and_then(|checkpoint| checkpoint.interval?.try_into().ok());
+        let (checkpoints, interval) = (
+            self.stage.checkpoints(&self.grounds, key),
+            asked.unwrap_or(INTERVAL),
+        );
+        let saver = Saver::start(
+            &self.staging,
+            self.works.clone(),
+            key,
+            checkpoints,
+            folder,
+            interval,
+        );
         if self.reclaim_ms.is_some() {
             saver.hurry();
         }
@@ -37,11 +59,16 @@ impl Agent {
 
     /// Saves the checkpoints of all running tasks now: the time after their SIGTERM may be too short.
     pub(super) fn save_checkpoints_now(&self) {
-        self.records.values().filter_map(|record| record.saver.as_ref()).for_each(Saver::hurry);
+        self.records
+            .values()
+            .filter_map(|record| record.saver.as_ref())
+            .for_each(Saver::hurry);
     }
 
     pub(super) fn save_last_checkpoint(&mut self, key: Key) {
-        let Some(record) = self.records.get(&key) else { return };
+        let Some(record) = self.records.get(&key) else {
+            return;
+        };
         let Some(folder) = folder(record) else { return };
         let known = record.saver.as_ref().and_then(Saver::saved);
         let checkpoints = self.stage.checkpoints(&self.grounds, key);
@@ -55,11 +82,15 @@ impl Agent {
 
     pub(super) fn delete_checkpoints(&self, key: Key) {
         let checkpoints = self.stage.checkpoints(&self.grounds, key);
-        self.staging.spawn(async move { checkpoints.delete().await });
+        self.staging
+            .spawn(async move { checkpoints.delete().await });
     }
 }
 
 fn folder(record: &Record) -> Option<Folder> {
     let path = &record.memo.checkpoint.as_ref()?.path;
-    Some(Folder { path: record.directory.join(WORK).join(path), user: record.memo.user })
+    Some(Folder {
+        path: record.directory.join(WORK).join(path),
+        user: record.memo.user,
+    })
 }

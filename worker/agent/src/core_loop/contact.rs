@@ -46,7 +46,9 @@ impl Agent {
     /// Stops taking tasks until the keeper is replaced, if it is outdated.
     pub(super) fn pause_for_old_keeper(&mut self) {
         if self.old_keeper == OldKeeper::InUse {
-            tracing::info!("taking no new tasks until those under the keeper of the previous release have ended");
+            tracing::info!(
+                "taking no new tasks until those under the keeper of the previous release have ended"
+            );
             self.old_keeper = OldKeeper::Paused(Instant::now());
             self.check_disk_space();
         }
@@ -59,13 +61,19 @@ impl Agent {
             OldKeeper::InUse => true,
             OldKeeper::Paused(since) => since.elapsed() >= PAUSE_NOTICE,
         };
-        if !is_due || !self.records.is_empty() || !self.publishing.is_empty() || self.keeper.take().is_none() {
+        if !is_due
+            || !self.records.is_empty()
+            || !self.publishing.is_empty()
+            || self.keeper.take().is_none()
+        {
             return;
         }
         self.step(Input::KeeperLost);
         if self.users.is_some() {
             // A session keeps the labels that it began with, and those of the sandbox and of images are new.
-            tracing::info!("giving up the idle session on purpose, to join with the labels of the new release");
+            tracing::info!(
+                "giving up the idle session on purpose, to join with the labels of the new release"
+            );
             self.step(Input::Expired);
         }
         self.connect_to_keeper(true);
@@ -73,7 +81,12 @@ impl Agent {
 
     /// Connects anew, and so upgrades a keeper that had to wait until nothing runs.
     pub(super) fn upgrade_idle_keeper(&mut self) {
-        if self.records.is_empty() && self.keeper.take_if(|keeper| keeper.awaits_upgrade).is_some() {
+        if self.records.is_empty()
+            && self
+                .keeper
+                .take_if(|keeper| keeper.awaits_upgrade)
+                .is_some()
+        {
             self.step(Input::KeeperLost);
             self.find_keeper();
         }
@@ -94,7 +107,9 @@ impl Agent {
     }
 
     pub(super) fn handle_keeper_message(&mut self, ready: io::Result<()>) {
-        let Some(keeper) = &mut self.keeper else { return };
+        let Some(keeper) = &mut self.keeper else {
+            return;
+        };
         let arrived = ready.and_then(|()| keeper.read());
         // Messages that arrived before a read error are still handled.
         loop {
@@ -117,7 +132,10 @@ impl Agent {
                 if let Some(key) = keeper::core_key(started.key).filter(|key| !is_build(*key)) {
                     self.begin_saves(key);
                     self.begin_streaming(key);
-                    self.step(Input::Started { key, start_time_ms: started.start_time_ms });
+                    self.step(Input::Started {
+                        key,
+                        start_time_ms: started.start_time_ms,
+                    });
                 }
             }
             from_keeper::Message::Exited(exited) => {
@@ -126,17 +144,27 @@ impl Agent {
                         return self.build_exited(key, exited.into());
                     }
                     // The core decides whether a last checkpoint is saved.
-                    if let Some(saver) = self.records.get(&key).and_then(|record| record.saver.as_ref()) {
+                    if let Some(saver) = self
+                        .records
+                        .get(&key)
+                        .and_then(|record| record.saver.as_ref())
+                    {
                         saver.stop();
                     }
                     self.warn_of_checkpoint(key);
                     let exit = exited.into();
                     // Only the logs of attempts that the core holds are ever needed.
-                    let mut exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
+                    let mut exit = if self.core.holds(&key) {
+                        self.measured(key, exit, None)
+                    } else {
+                        exit
+                    };
                     if exit.end != End::ExitCode || exit.exit_code != 0 {
                         self.check_disk_space();
                         self.blame_for_disk(key, &mut exit);
-                        self.oom_kills.iter_mut().for_each(|kills| kills.explain(&mut exit));
+                        self.oom_kills
+                            .iter_mut()
+                            .for_each(|kills| kills.explain(&mut exit));
                     }
                     self.step(Input::Exited { key, exit });
                 }
@@ -150,10 +178,23 @@ impl Agent {
 
     /// Adds the cause to the exit of a sandboxed task that has failed on a disk which it had filled.
     fn blame_for_disk(&self, key: Key, exit: &mut Exit) {
-        let is_unexplained = matches!(exit.end, End::ExitCode | End::Signal) && !exit.detail.starts_with(OVER_LIMIT);
-        let Some(record) = self.records.get(&key).filter(|_| is_unexplained && self.sandbox.is_some()) else { return };
+        let is_unexplained =
+            matches!(exit.end, End::ExitCode | End::Signal) && !exit.detail.starts_with(OVER_LIMIT);
+        let Some(record) = self
+            .records
+            .get(&key)
+            .filter(|_| is_unexplained && self.sandbox.is_some())
+        else {
+            return;
+        };
         let scratch_gib = record.memo.resources.unwrap_or_default().scratch_gib;
-        let disk = sandbox::disk(&self.config, key, &record.directory, record.memo.user, scratch_gib);
+        let disk = sandbox::disk(
+            &self.config,
+            key,
+            &record.directory,
+            record.memo.user,
+            scratch_gib,
+        );
         if let Some(detail) = worker_keeper::filled_by(&disk) {
             exit.detail = detail;
         }
@@ -175,8 +216,14 @@ impl Agent {
         if standing.is_some_and(|standing| standing.session == self.grounds.session) {
             // Ends that our predecessor didn't report are to be reported with their logs.
             self.begin_uploads();
-            let kept = welcome.processes.iter().filter_map(|process| keeper::core_key(process.key));
-            let new = kept.chain(self.left.keys().copied()).filter(|key| !self.records.contains_key(key)).collect();
+            let kept = welcome
+                .processes
+                .iter()
+                .filter_map(|process| keeper::core_key(process.key));
+            let new = kept
+                .chain(self.left.keys().copied())
+                .filter(|key| !self.records.contains_key(key))
+                .collect();
             self.inherit_copies(new);
         }
         // This may be a new keeper, which knows no fork servers.
@@ -194,7 +241,9 @@ impl Agent {
         self.check_disk_space();
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {
-            let Some(key) = keeper::core_key(process.key) else { continue };
+            let Some(key) = keeper::core_key(process.key) else {
+                continue;
+            };
             let memo = AttemptMemo::read(&process.memo).taken_over(process.exited.is_some());
             let directory = self.spools.directory(key);
             let saves = memo.checkpoint.is_some() && !memo.is_later_node(key);
@@ -202,19 +251,29 @@ impl Agent {
                 key,
                 resources: memo.resources.unwrap_or_default(),
                 outputs: !memo.outputs.is_empty(),
-                checkpoint: saves.then_some(Checkpointing { requeue_exit: memo.requeue_exit }),
+                checkpoint: saves.then_some(Checkpointing {
+                    requeue_exit: memo.requeue_exit,
+                }),
                 is_node: memo.nodes > 0,
                 lost_command: memo.nodes > 0 && node::is_entered(&directory),
                 start_time_ms: process.start_time_ms,
                 after: keeper::core_key(process.after),
                 exit: None,
             };
-            let (image, environment) =
-                (self.images.adopt(&memo.image_root), self.environments.adopt(&memo.environment));
-            self.records.entry(key).or_insert_with(|| Record { image, environment, ..Record::new(directory, memo) });
+            let (image, environment) = (
+                self.images.adopt(&memo.image_root),
+                self.environments.adopt(&memo.environment),
+            );
+            self.records.entry(key).or_insert_with(|| Record {
+                image,
+                environment,
+                ..Record::new(directory, memo)
+            });
             self.spools.open(key);
             let left = self.take_left(key);
-            let exit = process.exited.map(|exited| self.measured(key, exited.into(), left));
+            let exit = process
+                .exited
+                .map(|exited| self.measured(key, exited.into(), left));
             if exit.is_none() {
                 self.begin_saves(key);
                 self.begin_streaming(key);
@@ -224,7 +283,15 @@ impl Agent {
         self.keep_left();
         self.sweep_leftovers();
         self.credentials.resume(&self.staging);
-        let follows = if welcome.chains { worker_core::keeper::CHAIN } else { welcome.follows.into() };
-        self.step(Input::KeeperConnected { standing, processes, follows });
+        let follows = if welcome.chains {
+            worker_core::keeper::CHAIN
+        } else {
+            welcome.follows.into()
+        };
+        self.step(Input::KeeperConnected {
+            standing,
+            processes,
+            follows,
+        });
     }
 }

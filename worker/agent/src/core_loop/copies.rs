@@ -30,15 +30,28 @@ impl Agent {
         if self.grounds.grid_prefix.is_empty() {
             return;
         }
-        for (key, record) in self.records.iter().filter(|(_, record)| !matches!(record.calls, Calls::Over)) {
-            let has_written = |name| files::length(&record.directory.join(name)).is_some_and(|length| length > 0);
+        for (key, record) in self
+            .records
+            .iter()
+            .filter(|(_, record)| !matches!(record.calls, Calls::Over))
+        {
+            let has_written =
+                |name| files::length(&record.directory.join(name)).is_some_and(|length| length > 0);
             let next = match self.copying.get(key) {
                 None => Copying::Seen,
-                Some(Copying::Seen | Copying::Inherited { .. }) if has_written(STDOUT) || has_written(STDERR) => {
+                Some(Copying::Seen | Copying::Inherited { .. })
+                    if has_written(STDOUT) || has_written(STDERR) =>
+                {
                     let folder = self.folder_of_copies(*key);
-                    let work =
-                        self.staging.spawn(self.stage.clone().copy_logs(record.directory.clone(), folder.clone()));
-                    Copying::Begun { folder, work: work.abort_handle() }
+                    let work = self.staging.spawn(
+                        self.stage
+                            .clone()
+                            .copy_logs(record.directory.clone(), folder.clone()),
+                    );
+                    Copying::Begun {
+                        folder,
+                        work: work.abort_handle(),
+                    }
                 }
                 Some(_) => continue,
             };
@@ -50,7 +63,9 @@ impl Agent {
     pub(super) fn inherit_copies(&mut self, keys: Vec<Key>) {
         for key in keys {
             let folder = self.folder_of_copies(key);
-            self.copying.entry(key).or_insert(Copying::Inherited { folder });
+            self.copying
+                .entry(key)
+                .or_insert(Copying::Inherited { folder });
         }
     }
 
@@ -73,7 +88,9 @@ impl Agent {
 
     /// Deletes the copies of an attempt whose end was accepted and whose logs are stored, unless they were kept.
     pub(super) fn delete_copies(&mut self, key: Key) {
-        if let Some(Copying::Begun { folder, .. } | Copying::Inherited { folder }) = self.copying.remove(&key) {
+        if let Some(Copying::Begun { folder, .. } | Copying::Inherited { folder }) =
+            self.copying.remove(&key)
+        {
             self.staging.spawn(self.stage.clone().delete_copies(folder));
         }
     }

@@ -15,29 +15,50 @@ use crate::{
 impl Agent {
     pub(super) fn keep_files(&mut self, key: Key, cause: Cause, exit_code: i32) {
         let done = move |note| Event::Input(Input::FilesKept { key, note });
-        let SessionRecord { grid_prefix, cluster_id, .. } = &self.grounds;
+        let SessionRecord {
+            grid_prefix,
+            cluster_id,
+            ..
+        } = &self.grounds;
         let record = self.records.get(&key).filter(|record| {
-            let is_requeued =
-                cause != Cause::StageOut && exit_code != 0 && exit_code.cast_unsigned() == record.memo.requeue_exit;
+            let is_requeued = cause != Cause::StageOut
+                && exit_code != 0
+                && exit_code.cast_unsigned() == record.memo.requeue_exit;
             !is_requeued && !record.memo.owner.is_empty() && !grid_prefix.is_empty()
         });
-        let Some((memo, directory)) = record.map(|record| (&record.memo, record.directory.join(WORK))) else {
+        let Some((memo, directory)) =
+            record.map(|record| (&record.memo, record.directory.join(WORK)))
+        else {
             return self.at_once.push_back(done(String::new()));
         };
         let of_job = results::job_prefix(results::FAILED, &memo.owner, cluster_id, key.job);
         let attempt = FailedAttempt {
             directory,
             user: memo.user,
-            outputs: memo.outputs.iter().map(|output| ResolvedOutput::new(output, memo.current_staging)).collect(),
+            outputs: memo
+                .outputs
+                .iter()
+                .map(|output| ResolvedOutput::new(output, memo.current_staging))
+                .collect(),
             start_ns: memo.start_ns,
             keeps_others: cause == Cause::StageOut,
             prefix: format!("{grid_prefix}{of_job}{}/{}/", memo.index, key.attempt),
             labels: self.labels(key, memo.index),
         };
-        let (destinations, owner, at_start) = (Arc::clone(&self.destinations), memo.owner.clone(), memo.quota);
+        let (destinations, owner, at_start) = (
+            Arc::clone(&self.destinations),
+            memo.owner.clone(),
+            memo.quota,
+        );
         let is_node = memo.nodes > 0;
         // A node's end is reported already, so the grid may no longer answer in its name.
-        let quota = async move { if is_node { at_start } else { destinations.quota(key, &owner).await.or(at_start) } };
+        let quota = async move {
+            if is_node {
+                at_start
+            } else {
+                destinations.quota(key, &owner).await.or(at_start)
+            }
+        };
         if is_node {
             self.failed_nodes.insert(key, None);
         }

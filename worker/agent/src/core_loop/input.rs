@@ -13,8 +13,12 @@ use crate::keeper;
 impl Agent {
     /// Requests more input after the keeper has written everything up to `fed.offset`.
     pub(super) fn fed(&mut self, fed: &Fed) {
-        let Some(key) = keeper::core_key(fed.key) else { return };
-        let Some(record) = self.records.get_mut(&key) else { return };
+        let Some(key) = keeper::core_key(fed.key) else {
+            return;
+        };
+        let Some(record) = self.records.get_mut(&key) else {
+            return;
+        };
         record.reads_from = Some(fed.offset);
         self.want_input(key, fed.offset);
     }
@@ -30,19 +34,44 @@ impl Agent {
 
     fn want_input(&self, key: Key, offset: u64) {
         // A stream accepts no other message before the session is open on it.
-        if let Some(stream) = self.stream.as_ref().filter(|stream| Some(stream.number) == self.session_stream) {
-            let want = WantInput { attempt: Some(key.into()), offset };
-            stream.send(WorkerMessage { message: Some(Message::WantInput(want)) });
+        if let Some(stream) = self
+            .stream
+            .as_ref()
+            .filter(|stream| Some(stream.number) == self.session_stream)
+        {
+            let want = WantInput {
+                attempt: Some(key.into()),
+                offset,
+            };
+            stream.send(WorkerMessage {
+                message: Some(Message::WantInput(want)),
+            });
         }
     }
 
     pub(super) fn feed(&mut self, input: InputData) {
-        let Some(key) = input.attempt.map(Key::from) else { return };
-        let Some(record) = self.records.get_mut(&key) else { return };
+        let Some(key) = input.attempt.map(Key::from) else {
+            return;
+        };
+        let Some(record) = self.records.get_mut(&key) else {
+            return;
+        };
         // The next offset is unknown until the keeper has acknowledged this piece.
         record.reads_from = None;
-        let InputData { offset, data, end, wait_until_read, .. } = input;
-        let feed = Feed { key: Some(keeper::key(key)), offset, data, end, wait_until_read };
+        let InputData {
+            offset,
+            data,
+            end,
+            wait_until_read,
+            ..
+        } = input;
+        let feed = Feed {
+            key: Some(keeper::key(key)),
+            offset,
+            data,
+            end,
+            wait_until_read,
+        };
         self.tell_keeper(from_agent::Message::Feed(feed));
     }
 }

@@ -42,10 +42,17 @@ impl Agent {
     }
 
     pub(super) fn begin_uploads(&mut self) {
-        if self.uploads.is_some() || self.grounds.session == 0 || self.grounds.grid_prefix.is_empty() {
+        if self.uploads.is_some()
+            || self.grounds.session == 0
+            || self.grounds.grid_prefix.is_empty()
+        {
             return;
         }
-        let SessionRecord { session, grid_prefix, .. } = self.grounds.clone();
+        let SessionRecord {
+            session,
+            grid_prefix,
+            ..
+        } = self.grounds.clone();
         let _context = self.staging.enter();
         let (uploads, mut uploaded) = LogUploads::new(self.stage.clone(), grid_prefix, session);
         if self.reclaim_ms.is_some() {
@@ -77,7 +84,9 @@ impl Agent {
             // The recorded lengths may have been reported already, and are what is uploaded.
             (exit.stdout_bytes, exit.stderr_bytes) = (left.stdout, left.stderr);
         }
-        let Some(record) = self.records.get_mut(&key) else { return exit };
+        let Some(record) = self.records.get_mut(&key) else {
+            return exit;
+        };
         record.calls = Calls::Over;
         record.image = None;
         exit.image_digest = record.memo.image_digest.clone();
@@ -94,15 +103,22 @@ impl Agent {
                 0 => Ok(Vec::new()),
                 length => files::read_start(&record.directory.join(name), length),
             };
-            match (read(STDOUT, exit.stdout_bytes), read(STDERR, exit.stderr_bytes)) {
+            match (
+                read(STDOUT, exit.stdout_bytes),
+                read(STDERR, exit.stderr_bytes),
+            ) {
                 (Ok(stdout), Ok(stderr)) => {
                     let hashes = [Chunks::of(&stdout), Chunks::of(&stderr)].concat();
                     exit.log_proof = log_proof(key, exit.stdout_bytes, exit.stderr_bytes, &hashes);
                     // A client that gets no answer falls back to the log.
-                    exit.answer = (record.memo.answers && exit.stdout_bytes <= ANSWER_BYTES && exit.lost_bytes == 0)
+                    exit.answer = (record.memo.answers
+                        && exit.stdout_bytes <= ANSWER_BYTES
+                        && exit.lost_bytes == 0)
                         .then(|| stdout.into());
                 }
-                (Err(error), _) | (_, Err(error)) => tracing::warn!(attempt = %key, "can't read its log: {error}"),
+                (Err(error), _) | (_, Err(error)) => {
+                    tracing::warn!(attempt = %key, "can't read its log: {error}")
+                }
             }
         }
         if exit.stdout_bytes + exit.stderr_bytes > 0
@@ -111,7 +127,10 @@ impl Agent {
         {
             record.logs = Logs::Leaving;
             let spool = |name, length| (record.directory.join(name), length);
-            let (stdout, stderr) = (spool(STDOUT, exit.stdout_bytes), spool(STDERR, exit.stderr_bytes));
+            let (stdout, stderr) = (
+                spool(STDOUT, exit.stdout_bytes),
+                spool(STDERR, exit.stderr_bytes),
+            );
             exit.log_bundle = uploads.assign(key.into(), stdout, stderr, exit.run_ms);
             record.bundle = exit.log_bundle;
         } else {
@@ -123,7 +142,10 @@ impl Agent {
     /// Computes the proof of long logs on a staging thread.
     pub(super) fn prove_logs(&mut self, key: Key, stdout_bytes: u64, stderr_bytes: u64) {
         let directory = self.spools.directory(key);
-        let spools = [(directory.join(STDOUT), stdout_bytes), (directory.join(STDERR), stderr_bytes)];
+        let spools = [
+            (directory.join(STDOUT), stdout_bytes),
+            (directory.join(STDERR), stderr_bytes),
+        ];
         let events = self.events.clone();
         self.staging.spawn_blocking(move || {
             let log_proof = match hashes(&spools) {

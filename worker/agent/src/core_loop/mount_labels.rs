@@ -19,13 +19,22 @@ pub(super) fn outdated_session(config: &Config) -> Option<u64> {
 }
 
 fn labels(config: &Config) -> Vec<u8> {
-    config.images.mounts.iter().flat_map(MountRule::labels).collect::<Vec<_>>().join("\n").into_bytes()
+    config
+        .images
+        .mounts
+        .iter()
+        .flat_map(MountRule::labels)
+        .collect::<Vec<_>>()
+        .join("\n")
+        .into_bytes()
 }
 
 impl Agent {
     /// Gives up an [outdated session](outdated_session) once it has no tasks.
     pub(super) fn replace_outdated_session(&mut self) {
-        let (Some(outdated), Some(_), Some(_)) = (self.outdated_session, &self.keeper, self.core.standing()) else {
+        let (Some(outdated), Some(_), Some(_)) =
+            (self.outdated_session, &self.keeper, self.core.standing())
+        else {
             return;
         };
         if self.grounds.session != outdated {

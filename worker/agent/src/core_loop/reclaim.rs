@@ -26,7 +26,10 @@ impl Agent {
             tracing::info!("ignoring an expired Spot interruption notice");
             return spot::remove(&self.config.state_dir);
         };
-        tracing::warn!(left_ms, "Spot interruption notice: no more tasks will start");
+        tracing::warn!(
+            left_ms,
+            "Spot interruption notice: no more tasks will start"
+        );
         if let Some(uploads) = &self.uploads {
             uploads.hurry();
         }
@@ -35,7 +38,9 @@ impl Agent {
             spot::remove_done(&self.config.state_dir);
             self.done = Some(false);
         }
-        self.step(Input::SpotNotice { ends_ms: boottime_ms() + left_ms });
+        self.step(Input::SpotNotice {
+            ends_ms: boottime_ms() + left_ms,
+        });
     }
 
     /// After a notice, says once that neither tasks nor outputs nor logs are left here. A container exits instead.

@@ -16,10 +16,19 @@ use crate::{
 impl Agent {
     /// Begins to stream the outputs of an attempt whose process runs, if its job asks for that. A repeat changes nothing.
     pub(super) fn begin_streaming(&mut self, key: Key) {
-        let Some(record) = self.records.get(&key).filter(|record| record.streamer.is_none()) else { return };
+        let Some(record) = self
+            .records
+            .get(&key)
+            .filter(|record| record.streamer.is_none())
+        else {
+            return;
+        };
         let asked = record.memo.outputs.iter().filter(|output| output.stream);
         let outputs: Vec<_> = asked
-            .map(|output| ResolvedOutput { optional: true, ..ResolvedOutput::new(output, record.memo.current_staging) })
+            .map(|output| ResolvedOutput {
+                optional: true,
+                ..ResolvedOutput::new(output, record.memo.current_staging)
+            })
             .collect();
         if outputs.is_empty() {
             return;
@@ -31,9 +40,15 @@ impl Agent {
             labels: self.labels(key, record.memo.index),
             grid_prefix: self.grounds.grid_prefix.clone(),
         };
-        let (stage, grid, grounds) = (self.stage.clone(), Arc::clone(&self.grid), self.grounds.clone());
+        let (stage, grid, grounds) = (
+            self.stage.clone(),
+            Arc::clone(&self.grid),
+            self.grounds.clone(),
+        );
         let of_owner = async move { stage.for_owner(&grid, &grounds, key).await };
         let streamer = Streamer::start(&self.staging, of_owner, source);
-        self.records.entry(key).and_modify(|record| record.streamer = Some(streamer));
+        self.records
+            .entry(key)
+            .and_modify(|record| record.streamer = Some(streamer));
     }
 }

@@ -53,7 +53,9 @@ pub struct Endpoint {
 
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
-    #[error("the request has no valid token; send AWS_CONTAINER_AUTHORIZATION_TOKEN in the Authorization header")]
+    #[error(
+        "the request has no valid token; send AWS_CONTAINER_AUTHORIZATION_TOKEN in the Authorization header"
+    )]
     Token,
     #[error("the task of this token has ended")]
     Ended,
@@ -65,8 +67,18 @@ enum RequestError {
 
 impl Endpoint {
     /// An endpoint that asks the agent's loop about attempts through `events`.
-    pub fn new(secrets: Secrets, stage: Stage, grid: Arc<Coordinators>, events: mpsc::UnboundedSender<Event>) -> Self {
-        Self { secrets: secrets.derive("millgrid task credentials"), stage, grid, events }
+    pub fn new(
+        secrets: Secrets,
+        stage: Stage,
+        grid: Arc<Coordinators>,
+        events: mpsc::UnboundedSender<Event>,
+    ) -> Self {
+        Self {
+            secrets: secrets.derive("millgrid task credentials"),
+            stage,
+            grid,
+            events,
+        }
     }
 
     pub(super) fn token(&self, key: Key) -> String {
@@ -84,7 +96,10 @@ impl Endpoint {
                     {
                         oldest.abort();
                     }
-                    open.push_back(tokio::spawn(Arc::clone(&self).serve_connection(stream, client)).abort_handle());
+                    open.push_back(
+                        tokio::spawn(Arc::clone(&self).serve_connection(stream, client))
+                            .abort_handle(),
+                    );
                 }
                 Err(error) => {
                     // Without a pause this would spin until a file descriptor is free.
@@ -96,15 +111,27 @@ impl Endpoint {
     }
 
     async fn serve_connection(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
-        let Ok(server) = stream.local_addr() else { return };
+        let Ok(server) = stream.local_addr() else {
+            return;
+        };
         let service = service_fn(move |request: Request<Incoming>| {
-            let token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-            let (endpoint, key) = (Arc::clone(&self), token.and_then(|token| self.secrets.attempt_of(token)));
+            let token = request
+                .headers()
+                .get(AUTHORIZATION)
+                .and_then(|value| value.to_str().ok());
+            let (endpoint, key) = (
+                Arc::clone(&self),
+                token.and_then(|token| self.secrets.attempt_of(token)),
+            );
             async move { Ok::<_, Infallible>(response(endpoint.credentials(key, client, server).await)) }
         });
         let mut builder = http1::Builder::new();
         builder.keep_alive(false).max_buf_size(MAX_REQUEST_BYTES);
-        let _ = timeout(TIMEOUT, builder.serve_connection(TokioIo::new(stream), service)).await;
+        let _ = timeout(
+            TIMEOUT,
+            builder.serve_connection(TokioIo::new(stream), service),
+        )
+        .await;
     }
 
     async fn credentials(
@@ -115,22 +142,30 @@ impl Endpoint {
     ) -> Result<Credentials, RequestError> {
         let key = key.ok_or(RequestError::Token)?;
         let (reply, attempt) = oneshot::channel();
-        self.events.send(Event::FindRunning(key, reply)).map_err(|_| RequestError::Ended)?;
+        self.events
+            .send(Event::FindRunning(key, reply))
+            .map_err(|_| RequestError::Ended)?;
         let RunningAttempt { session, user } = attempt.await.map_err(|_| RequestError::Ended)?;
         if user != 0 {
-            let caller = spawn_blocking(move || worker_keeper::exec::socket_user(client, server)).await;
+            let caller =
+                spawn_blocking(move || worker_keeper::exec::socket_user(client, server)).await;
             if caller.ok().flatten() != Some(user) {
                 return Err(RequestError::OtherUser);
             }
         }
-        Ok(self.stage.owner_credentials(&self.grid, session, key).await?)
+        Ok(self
+            .stage
+            .owner_credentials(&self.grid, session, key)
+            .await?)
     }
 }
 
 fn response(result: Result<Credentials, RequestError>) -> Response<String> {
     let (status, body) = match result {
         Ok(credentials) => {
-            let expiration = credentials.expire_time.map(|time| prost_types::Timestamp { nanos: 0, ..time });
+            let expiration = credentials
+                .expire_time
+                .map(|time| prost_types::Timestamp { nanos: 0, ..time });
             let body = json!({
                 "AccessKeyId": credentials.access_key_id,
                 "SecretAccessKey": credentials.secret_access_key,
@@ -139,13 +174,19 @@ fn response(result: Result<Credentials, RequestError>) -> Response<String> {
             });
             (StatusCode::OK, body)
         }
-        Err(RequestError::Grid(failure)) if failure.retryable => {
-            (StatusCode::SERVICE_UNAVAILABLE, json!({"Code": "ServiceUnavailable", "Message": failure.detail}))
-        }
-        Err(error) => (StatusCode::FORBIDDEN, json!({"Code": "AccessDenied", "Message": error.to_string()})),
+        Err(RequestError::Grid(failure)) if failure.retryable => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            json!({"Code": "ServiceUnavailable", "Message": failure.detail}),
+        ),
+        Err(error) => (
+            StatusCode::FORBIDDEN,
+            json!({"Code": "AccessDenied", "Message": error.to_string()}),
+        ),
     };
     let mut response = Response::new(body.to_string());
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

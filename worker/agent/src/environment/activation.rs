@@ -27,12 +27,20 @@ pub(super) fn script(printed: &str) -> String {
     let is_needed = |line: &&str| !REPLACED.iter().any(|start| line.starts_with(start));
     let mut lines: Vec<&str> = printed.lines().filter(is_needed).collect();
     // Only the first `PATH` is the tool's. A later one comes from the manifest.
-    if let Some(first) = lines.iter().position(|line| line.starts_with("export PATH=")) {
+    if let Some(first) = lines
+        .iter()
+        .position(|line| line.starts_with("export PATH="))
+    {
         lines.remove(first);
     }
     let script = lines.join("\n");
     // The function is for interactive shells.
-    script.split("\npixi() {").next().unwrap_or_default().trim().to_owned()
+    script
+        .split("\npixi() {")
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }
 
 /// Activates the environment. `uv run` in a task uses a virtual environment as it is.
@@ -40,15 +48,28 @@ pub(super) fn enter(environment: &Environment, kind: Kind, launch: &mut Launch) 
     let contents = environment.contents();
     let prefix = environment.prefix().display().to_string();
     let (names, fixed): (&[&str], _) = match kind {
-        Kind::UvProject | Kind::Requirements => (&["VIRTUAL_ENV", "UV_PROJECT_ENVIRONMENT"], Some("UV_NO_SYNC=1")),
+        Kind::UvProject | Kind::Requirements => (
+            &["VIRTUAL_ENV", "UV_PROJECT_ENVIRONMENT"],
+            Some("UV_NO_SYNC=1"),
+        ),
         // The second tells the job's launcher that there is nothing left to build.
         Kind::Env => (&["VIRTUAL_ENV", "MILLGRID_ENV_BUILT"], None),
-        Kind::Conda | Kind::Pixi => (&["CONDA_PREFIX", "CONDA_DEFAULT_ENV"], Some("CONDA_SHLVL=1")),
+        Kind::Conda | Kind::Pixi => (
+            &["CONDA_PREFIX", "CONDA_DEFAULT_ENV"],
+            Some("CONDA_SHLVL=1"),
+        ),
     };
     let mut variables = vec![path_with(format!("{prefix}/bin").as_bytes(), launch)];
-    variables.extend(names.iter().map(|name| Bytes::from(format!("{name}={prefix}"))).chain(fixed.map(Bytes::from)));
+    variables.extend(
+        names
+            .iter()
+            .map(|name| Bytes::from(format!("{name}={prefix}")))
+            .chain(fixed.map(Bytes::from)),
+    );
     // A server would look for editable packages, or run the script, at its start, before it has a task with a project.
-    launch.fork_server.take_if(|_| contents.has_editables || !contents.activation.is_empty());
+    launch
+        .fork_server
+        .take_if(|_| contents.has_editables || !contents.activation.is_empty());
     if let Some(server) = &mut launch.fork_server {
         server.adapt(|_| true, &variables);
         server.move_into(&Room::default());
@@ -59,13 +80,32 @@ pub(super) fn enter(environment: &Environment, kind: Kind, launch: &mut Launch) 
         let built = environment.project().display().to_string();
         let own = String::from_utf8_lossy(launch.variable(PROJECT_VARIABLE).unwrap_or(b"."));
         let kept = format!("{built}/{PIXI_FOLDER}/");
-        let parts: Vec<String> = contents.activation.split(&kept).map(|part| part.replace(&built, &own)).collect();
-        let script = format!("millgrid_activate() {{\n{}\n}}\nmillgrid_activate >&2\nexec \"$@\"", parts.join(&kept));
-        launch.argv.splice(..0, ["/bin/sh".into(), "-c".into(), SHELL.into(), script.into()]);
+        let parts: Vec<String> = contents
+            .activation
+            .split(&kept)
+            .map(|part| part.replace(&built, &own))
+            .collect();
+        let script = format!(
+            "millgrid_activate() {{\n{}\n}}\nmillgrid_activate >&2\nexec \"$@\"",
+            parts.join(&kept)
+        );
+        launch.argv.splice(
+            ..0,
+            ["/bin/sh".into(), "-c".into(), SHELL.into(), script.into()],
+        );
     }
 }
 
 /// The task's `PATH` entry, with a directory in front.
 pub(super) fn path_with(directory: &[u8], launch: &Launch) -> Bytes {
-    [b"PATH=", directory, b":", launch.variable("PATH").unwrap_or(b"/usr/local/bin:/usr/bin:/bin")].concat().into()
+    [
+        b"PATH=",
+        directory,
+        b":",
+        launch
+            .variable("PATH")
+            .unwrap_or(b"/usr/local/bin:/usr/bin:/bin"),
+    ]
+    .concat()
+    .into()
 }

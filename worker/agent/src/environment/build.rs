@@ -42,7 +42,10 @@ const CACHE: &str = "cache";
 /// The job's variable with the directories of the client's interpreter, which an `Env` prefers if the worker has it.
 const CLIENT_PATH_VARIABLE: &str = "MILLGRID_ENV_PATH";
 /// The system's CA certificates on Debian and Alpine, and on Amazon Linux.
-const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+const CA_BUNDLES: [&str; 2] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+];
 /// The least memory limit of a build. A task's own limit may be too small to unpack and compile its packages.
 const MEMORY_MIB: u64 = 2_048;
 /// The end of the output that is kept of a failed build. It must be a log that is short enough for a bundle.
@@ -71,7 +74,10 @@ pub(super) enum BuildError {
 
 impl BuildError {
     fn of_job(summary: impl Into<String>) -> Self {
-        Self::Job { summary: summary.into(), output: Vec::new() }
+        Self::Job {
+            summary: summary.into(),
+            output: Vec::new(),
+        }
     }
 }
 
@@ -99,16 +105,31 @@ pub(super) struct Build<'a> {
 
 impl<'a> Build<'a> {
     /// Makes a directory with a copy of the project and of the environment's file.
-    pub async fn unpack(environments: &'a Environments, request: &'a Request<'a>) -> Result<Self, AttemptError> {
+    pub async fn unpack(
+        environments: &'a Environments,
+        request: &'a Request<'a>,
+    ) -> Result<Self, AttemptError> {
         let Request { task, places, .. } = request;
         let failed = |error| system("make a directory for the Python environment", &error);
         let (draft, user) = (environments.store.begin().map_err(failed)?, request.user());
-        let build = Self { environments, request, draft, user };
+        let build = Self {
+            environments,
+            request,
+            draft,
+            user,
+        };
         let directory = build.project();
         fs::create_dir_all(&directory).map_err(failed)?;
         if let Some(project) = request.project() {
-            let unpacked =
-                request.stage.unpack(&directory, project, &places.grounds.grid_prefix, &task.job.owner).await;
+            let unpacked = request
+                .stage
+                .unpack(
+                    &directory,
+                    project,
+                    &places.grounds.grid_prefix,
+                    &task.job.owner,
+                )
+                .await;
             unpacked.map_err(|failure| staging(Cause::StageIn, failure))?;
         }
         if let Some(file) = request.file() {
@@ -134,18 +155,23 @@ impl<'a> Build<'a> {
         let (kind, user, project) = (self.request.kind(), self.user, self.project());
         // The variable of an `Env` could name any path.
         if kind == Kind::Env && self.request.file().is_none() {
-            return Err(BuildError::of_job("its list of packages is not among the job's files"));
+            return Err(BuildError::of_job(
+                "its list of packages is not among the job's files",
+            ));
         }
-        let recipe =
-            Recipe::new(kind, self.request.wanted, &self.root()).map_err(|error| match error.raw_os_error() {
+        let recipe = Recipe::new(kind, self.request.wanted, &self.root()).map_err(|error| {
+            match error.raw_os_error() {
                 Some(_) => system("list the packages of the Python environment", &error).into(),
                 None => BuildError::of_job("its list of packages is malformed"),
-            })?;
+            }
+        })?;
         let watch = match self.request.project() {
             Some(_) => blocking(move || Watch::start(&project).map(Some)).await,
             None => Ok(None),
         };
-        let watch = watch.inspect_err(|error| tracing::warn!("can't watch the files that a build reads: {error}"));
+        let watch = watch.inspect_err(|error| {
+            tracing::warn!("can't watch the files that a build reads: {error}")
+        });
         let started = SystemTime::now();
         if user != 0 {
             let folder = self.draft.folder.clone();
@@ -154,7 +180,9 @@ impl<'a> Build<'a> {
                 lchown(&folder, None, Some(user))?;
                 fs::set_permissions(&folder, Permissions::from_mode(0o710))
             });
-            given.await.map_err(|error| system("give the build its directory", &error))?;
+            given
+                .await
+                .map_err(|error| system("give the build its directory", &error))?;
         }
         self.install(&recipe, launch).await?;
         let (root, folder, prefix) = (self.root(), self.draft.folder.clone(), recipe.prefix);
@@ -166,7 +194,11 @@ impl<'a> Build<'a> {
         let finished = blocking(move || {
             let _ = fs::remove_file(folder.join(kind.tool()));
             let reads = watch.ok().flatten().and_then(Watch::finish);
-            let printed = if kind.has_conda_packages() { files::read(&folder.join(STDOUT))? } else { Vec::new() };
+            let printed = if kind.has_conda_packages() {
+                files::read(&folder.join(STDOUT))?
+            } else {
+                Vec::new()
+            };
             let rights = Rights::of(user)?;
             let names = reads::variables(&root.join(PROJECT), own.as_ref(), reads.as_ref());
             let packages = editable::redirect(&prefix, &root.join(PROJECT), started)?;
@@ -179,13 +211,29 @@ impl<'a> Build<'a> {
                 activation: activation::script(&String::from_utf8_lossy(&printed)),
                 ..Contents::default()
             };
-            Ok((contents, names, reads.filter(|_| packages != LocalPackages::Copied)))
+            Ok((
+                contents,
+                names,
+                reads.filter(|_| packages != LocalPackages::Copied),
+            ))
         });
-        let (mut contents, names, reads) =
-            finished.await.map_err(|error| system("finish the Python environment", &error))?;
-        contents.variables =
-            names.iter().map(|name| (name.clone(), definition::of_variable(self.request, launch, name))).collect();
-        Ok(Built { draft: self.draft, contents, reads })
+        let (mut contents, names, reads) = finished
+            .await
+            .map_err(|error| system("finish the Python environment", &error))?;
+        contents.variables = names
+            .iter()
+            .map(|name| {
+                (
+                    name.clone(),
+                    definition::of_variable(self.request, launch, name),
+                )
+            })
+            .collect();
+        Ok(Built {
+            draft: self.draft,
+            contents,
+            reads,
+        })
     }
 
     /// Runs the recipe with the tool on the task's `PATH`, or else with the worker's, or else without one.
@@ -195,7 +243,11 @@ impl<'a> Build<'a> {
             return Ok(());
         }
         let copy = self.copy_tool(tool).await?;
-        if copy.is_some() && self.run_all(tool, copy.as_deref(), &recipe.commands, launch).await? {
+        if copy.is_some()
+            && self
+                .run_all(tool, copy.as_deref(), &recipe.commands, launch)
+                .await?
+        {
             return Ok(());
         }
         let summary = match (recipe.fallback.is_empty(), copy) {
@@ -220,22 +272,47 @@ impl<'a> Build<'a> {
         launch: &Launch,
     ) -> Result<bool, BuildError> {
         for command in commands {
-            let exit = self.step(program.unwrap_or(Path::new(&command[0])), &command[1..], launch).await?;
+            let exit = self
+                .step(
+                    program.unwrap_or(Path::new(&command[0])),
+                    &command[1..],
+                    launch,
+                )
+                .await?;
             let summary = match exit.end {
                 End::ExitCode if exit.exit_code == 0 => continue,
                 End::CommandNotFound | End::CommandNotExecutable => return Ok(false),
-                End::ExitCode => format!("{tool} exited with {}; its output is in the task's log", exit.exit_code),
-                End::Signal => format!("{tool} was killed by signal {} {}", exit.signal, exit.detail),
-                End::TimeLimit => format!("{tool} took more than {} minutes", ENVIRONMENT_BUILD_MS / 60_000),
-                End::OutOfMemory => format!("{tool} ran out of memory; raise `--mem` above {MEMORY_MIB}M"),
+                End::ExitCode => format!(
+                    "{tool} exited with {}; its output is in the task's log",
+                    exit.exit_code
+                ),
+                End::Signal => format!(
+                    "{tool} was killed by signal {} {}",
+                    exit.signal, exit.detail
+                ),
+                End::TimeLimit => format!(
+                    "{tool} took more than {} minutes",
+                    ENVIRONMENT_BUILD_MS / 60_000
+                ),
+                End::OutOfMemory => {
+                    format!("{tool} ran out of memory; raise `--mem` above {MEMORY_MIB}M")
+                }
                 End::Stopped | End::Expired | End::NotStarted => {
-                    let why = io::Error::other(format!("{tool} was stopped or not started {}", exit.detail));
+                    let why = io::Error::other(format!(
+                        "{tool} was stopped or not started {}",
+                        exit.detail
+                    ));
                     return Err(system("build the Python environment", &why).into());
                 }
             };
             // `python -m venv` complains on its standard output.
-            let mut tails = [STDERR, STDOUT].into_iter().flat_map(|name| tail(&self.draft.folder.join(name)));
-            return Err(BuildError::Job { summary, output: tails.find(|tail| !tail.is_empty()).unwrap_or_default() });
+            let mut tails = [STDERR, STDOUT]
+                .into_iter()
+                .flat_map(|name| tail(&self.draft.folder.join(name)));
+            return Err(BuildError::Job {
+                summary,
+                output: tails.find(|tail| !tail.is_empty()).unwrap_or_default(),
+            });
         }
         Ok(true)
     }
@@ -245,10 +322,14 @@ impl<'a> Build<'a> {
         let (root, image) = (self.root(), self.request.image_digest());
         let mut defaults = vec!["UV_COMPILE_BYTECODE=1".to_owned()];
         // Companies add their own authorities to the system's. An image without any needs those that are built into uv.
-        let system_root =
-            self.request.image.and_then(|image| image.room.sandbox.as_ref()).map_or("", |sandbox| &sandbox.root);
-        if let Some(bundle) =
-            CA_BUNDLES.iter().find(|bundle| fs::symlink_metadata(format!("{system_root}{bundle}")).is_ok())
+        let system_root = self
+            .request
+            .image
+            .and_then(|image| image.room.sandbox.as_ref())
+            .map_or("", |sandbox| &sandbox.root);
+        if let Some(bundle) = CA_BUNDLES
+            .iter()
+            .find(|bundle| fs::symlink_metadata(format!("{system_root}{bundle}")).is_ok())
         {
             defaults.push("UV_SYSTEM_CERTS=1".to_owned());
             if self.request.kind().has_conda_packages() {
@@ -267,7 +348,11 @@ impl<'a> Build<'a> {
                 ("MAMBA_ROOT_PREFIX", "mamba"),
                 ("PIXI_CACHE_DIR", "pixi"),
             ] {
-                defaults.push(format!("{name}={}/{tool}-builds/{:.16}-", caches.display(), hex::encode(image)));
+                defaults.push(format!(
+                    "{name}={}/{tool}-builds/{:.16}-",
+                    caches.display(),
+                    hex::encode(image)
+                ));
             }
             // A downloaded interpreter must last as long as the environment, which the home may not.
             defaults.push(format!("UV_PYTHON_INSTALL_DIR={}/python", root.display()));
@@ -280,13 +365,28 @@ impl<'a> Build<'a> {
             "UV_NO_PROGRESS=1".to_owned(),
         ];
         let defaults = defaults.into_iter().map(Bytes::from);
-        let path = launch.variable(CLIENT_PATH_VARIABLE).map(|directory| activation::path_with(directory, launch));
-        last_of_each(defaults.chain(launch.env.iter().cloned()).chain(fixed.map(Bytes::from)).chain(path).collect())
+        let path = launch
+            .variable(CLIENT_PATH_VARIABLE)
+            .map(|directory| activation::path_with(directory, launch));
+        last_of_each(
+            defaults
+                .chain(launch.env.iter().cloned())
+                .chain(fixed.map(Bytes::from))
+                .chain(path)
+                .collect(),
+        )
     }
 
-    async fn step(&self, program: &Path, arguments: &[String], launch: &Launch) -> Result<Exit, AttemptError> {
+    async fn step(
+        &self,
+        program: &Path,
+        arguments: &[String],
+        launch: &Launch,
+    ) -> Result<Exit, AttemptError> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let (overlay, failed) = (self.draft.folder.join(IMAGE), |error| system("build the Python environment", &error));
+        let (overlay, failed) = (self.draft.folder.join(IMAGE), |error| {
+            system("build the Python environment", &error)
+        });
         let mut room = match self.request.image {
             Some(image) => Some(image.room_in(&self.draft.folder).await.map_err(failed)?),
             None => task_user::around(self.user, self.environments.sandbox.as_ref()),
@@ -298,13 +398,21 @@ impl<'a> Build<'a> {
         // The activation script must not follow an earlier step's output.
         let _ = fs::remove_file(folder.join(STDOUT));
         let spawn = Spawn {
-            argv: [text(program)].into_iter().chain(arguments.iter().cloned()).map(Bytes::from).collect(),
+            argv: [text(program)]
+                .into_iter()
+                .chain(arguments.iter().cloned())
+                .map(Bytes::from)
+                .collect(),
             env: self.variables(launch),
             directory: text(&self.project()),
             stdout_path: text(&folder.join(STDOUT)),
             stderr_path: text(&folder.join(STDERR)),
             time_limit_ms: ENVIRONMENT_BUILD_MS,
-            memory_mib: if resources.memory_mib == 0 { 0 } else { resources.memory_mib.max(MEMORY_MIB) },
+            memory_mib: if resources.memory_mib == 0 {
+                0
+            } else {
+                resources.memory_mib.max(MEMORY_MIB)
+            },
             cpu_milli: resources.cpu_milli.max(1_000),
             room,
             overlay: text(&overlay),
@@ -312,9 +420,18 @@ impl<'a> Build<'a> {
         };
         let (done, exit) = oneshot::channel();
         // A step that can't be sent drops `done`.
-        let _ = self.environments.steps.send(Step { attempt: self.request.task.key, folder, spawn, done });
-        let exit = exit.await.map_err(|_| failed(io::Error::other("its keeper is gone")))?;
-        blocking(move || remove_tree(&overlay)).await.map_err(failed)?;
+        let _ = self.environments.steps.send(Step {
+            attempt: self.request.task.key,
+            folder,
+            spawn,
+            done,
+        });
+        let exit = exit
+            .await
+            .map_err(|_| failed(io::Error::other("its keeper is gone")))?;
+        blocking(move || remove_tree(&overlay))
+            .await
+            .map_err(failed)?;
         Ok(exit)
     }
 
@@ -322,15 +439,21 @@ impl<'a> Build<'a> {
     async fn copy_tool(&self, tool: &str) -> Result<Option<PathBuf>, AttemptError> {
         let path = env::var_os("PATH").unwrap_or_default();
         let beside = env::current_exe().map(|own| own.with_file_name(tool));
-        let found = env::split_paths(&path).map(|folder| folder.join(tool)).chain(beside).find(|file| file.is_file());
+        let found = env::split_paths(&path)
+            .map(|folder| folder.join(tool))
+            .chain(beside)
+            .find(|file| file.is_file());
         let Some(found) = found else { return Ok(None) };
         let copy = self.draft.folder.join(tool);
         let copied = blocking(move || {
             let mut file = files::create(&copy, 0o700)?;
             io::copy(&mut fs::File::open(found)?, &mut file)?;
-            file.set_permissions(Permissions::from_mode(0o555)).map(|()| Some(copy))
+            file.set_permissions(Permissions::from_mode(0o555))
+                .map(|()| Some(copy))
         });
-        copied.await.map_err(|error| system(&format!("copy {tool}"), &error))
+        copied
+            .await
+            .map_err(|error| system(&format!("copy {tool}"), &error))
     }
 }
 
@@ -353,7 +476,9 @@ fn remove_leftovers(root: &Path, packages: LocalPackages) -> io::Result<()> {
 
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
     let (mut file, mut tail) = (files::open(path)?, Vec::new());
-    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(OUTPUT_BYTES)))?;
+    file.seek(SeekFrom::Start(
+        file.metadata()?.len().saturating_sub(OUTPUT_BYTES),
+    ))?;
     file.take(OUTPUT_BYTES).read_to_end(&mut tail)?;
     Ok(tail)
 }

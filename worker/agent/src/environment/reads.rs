@@ -42,14 +42,25 @@ impl Watch {
         // A directory is watched only after its files are hashed.
         for entry in WalkDir::new(project).contents_first(true) {
             let entry = entry?;
-            let path = entry.path().strip_prefix(project).map_err(io::Error::other)?.to_owned();
+            let path = entry
+                .path()
+                .strip_prefix(project)
+                .map_err(io::Error::other)?
+                .to_owned();
             if entry.file_type().is_dir() {
-                directories.insert(inotify::add_watch(&inotify, entry.path(), WatchFlags::OPEN)?, path);
+                directories.insert(
+                    inotify::add_watch(&inotify, entry.path(), WatchFlags::OPEN)?,
+                    path,
+                );
             } else if entry.file_type().is_file() {
                 shipped.insert(path, hash(entry.path())?);
             }
         }
-        Ok(Self { inotify, directories, shipped })
+        Ok(Self {
+            inotify,
+            directories,
+            shipped,
+        })
     }
 
     /// The shipped files that were opened; `None` if the kernel has dropped events, or a name isn't UTF-8.
@@ -59,10 +70,17 @@ impl Watch {
         loop {
             let event = match events.next() {
                 Err(Errno::AGAIN) => return Some(reads),
-                event => event.ok().filter(|event| !event.events().contains(ReadFlags::QUEUE_OVERFLOW))?,
+                event => event
+                    .ok()
+                    .filter(|event| !event.events().contains(ReadFlags::QUEUE_OVERFLOW))?,
             };
-            let Some(name) = event.file_name() else { continue };
-            let path = self.directories.get(&event.wd())?.join(OsStr::from_bytes(name.to_bytes()));
+            let Some(name) = event.file_name() else {
+                continue;
+            };
+            let path = self
+                .directories
+                .get(&event.wd())?
+                .join(OsStr::from_bytes(name.to_bytes()));
             if let Some(hash) = self.shipped.get(&path) {
                 reads.insert(path.to_str()?.to_owned(), hash.to_string());
             }
@@ -72,19 +90,41 @@ impl Watch {
 
 /// Whether another version of the project has the same files.
 pub(super) fn are_unchanged(project: &Path, reads: &Reads) -> bool {
-    reads.iter().all(|(path, shipped)| hash(&project.join(path)).is_ok_and(|hash| hash.to_string() == *shipped))
+    reads.iter().all(|(path, shipped)| {
+        hash(&project.join(path)).is_ok_and(|hash| hash.to_string() == *shipped)
+    })
 }
 
 /// The variables that installers expand, as `${NAME}`, in the environment's own file and the other lists of packages.
-pub(super) fn variables(project: &Path, own: Option<&String>, reads: Option<&Reads>) -> BTreeSet<String> {
-    let is_list = |path: &&String| [".txt", ".in", ".yml", ".yaml", ".toml"].iter().any(|end| path.ends_with(end));
+pub(super) fn variables(
+    project: &Path,
+    own: Option<&String>,
+    reads: Option<&Reads>,
+) -> BTreeSet<String> {
+    let is_list = |path: &&String| {
+        [".txt", ".in", ".yml", ".yaml", ".toml"]
+            .iter()
+            .any(|end| path.ends_with(end))
+    };
     let mut names = BTreeSet::new();
-    for path in reads.into_iter().flat_map(Reads::keys).filter(is_list).chain(own) {
+    for path in reads
+        .into_iter()
+        .flat_map(Reads::keys)
+        .filter(is_list)
+        .chain(own)
+    {
         let content = files::read(&project.join(path)).unwrap_or_default();
         let text = String::from_utf8_lossy(&content);
-        let named = text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
-        names
-            .extend(named.filter(|name| name.len() <= NAME_BYTES).map(str::to_owned).take(MAX_VARIABLES - names.len()));
+        let named = text
+            .split("${")
+            .skip(1)
+            .filter_map(|rest| Some(rest.split_once('}')?.0));
+        names.extend(
+            named
+                .filter(|name| name.len() <= NAME_BYTES)
+                .map(str::to_owned)
+                .take(MAX_VARIABLES - names.len()),
+        );
     }
     names
 }

@@ -19,8 +19,13 @@ pub(super) const PIXI_FOLDER: &str = ".pixi";
 
 /// The environment that a job asks for. For an `Env`, `requirements` is the path of its list of packages.
 pub fn wanted(spec: &JobSpec) -> Option<PythonEnvironment> {
-    let of_lock = |path: &String| PythonEnvironment { requirements: path.clone(), ..PythonEnvironment::default() };
-    spec.python_environment.clone().or_else(|| spec.env.get(LOCK_VARIABLE).map(of_lock))
+    let of_lock = |path: &String| PythonEnvironment {
+        requirements: path.clone(),
+        ..PythonEnvironment::default()
+    };
+    spec.python_environment
+        .clone()
+        .or_else(|| spec.env.get(LOCK_VARIABLE).map(of_lock))
 }
 
 /// The source of an environment's packages.
@@ -89,50 +94,113 @@ impl Recipe {
         let (tool, venv) = (kind.tool(), prefix.display().to_string());
         let python = option("python", &wanted.python);
         // A lock file that is out of date is an error: workers must not each resolve versions of their own.
-        let locked = |name| if project.join(name).exists() { "--locked" } else { "" };
+        let locked = |name| {
+            if project.join(name).exists() {
+                "--locked"
+            } else {
+                ""
+            }
+        };
         let commands = match kind {
             Kind::Env => return Self::of_env(&project, &wanted.requirements, prefix),
             Kind::UvProject => {
-                let mut sync =
-                    command(&[tool, "sync", locked("uv.lock"), &python, &option("package", &wanted.package)]);
+                let mut sync = command(&[
+                    tool,
+                    "sync",
+                    locked("uv.lock"),
+                    &python,
+                    &option("package", &wanted.package),
+                ]);
                 sync.extend(wanted.extras.iter().map(|extra| option("extra", extra)));
                 sync.extend(wanted.groups.iter().map(|group| option("group", group)));
                 vec![sync]
             }
             Kind::Requirements => vec![
                 command(&[tool, "venv", &venv, &python]),
-                command(&[tool, "pip", "install", "--python", &venv, "-r", &format!("./{}", wanted.requirements)]),
+                command(&[
+                    tool,
+                    "pip",
+                    "install",
+                    "--python",
+                    &venv,
+                    "-r",
+                    &format!("./{}", wanted.requirements),
+                ]),
             ],
             Kind::Conda => {
                 let file = project.join(&wanted.conda).display().to_string();
                 vec![
-                    command(&[tool, "create", "--yes", "--always-copy", "--prefix", &venv, "--file", &file]),
+                    command(&[
+                        tool,
+                        "create",
+                        "--yes",
+                        "--always-copy",
+                        "--prefix",
+                        &venv,
+                        "--file",
+                        &file,
+                    ]),
                     command(&[tool, "shell", "activate", "--shell=bash", "--prefix", &venv]),
                 ]
             }
             Kind::Pixi => {
                 prefix = project.join(PIXI_FOLDER).join("envs").join(&wanted.pixi);
                 let name = option("environment", &wanted.pixi);
-                let hook = ["--frozen", "--shell=bash", "--no-completions", "--change-ps1=false"];
+                let hook = [
+                    "--frozen",
+                    "--shell=bash",
+                    "--no-completions",
+                    "--change-ps1=false",
+                ];
                 vec![
                     command(&[tool, "install", &name, locked("pixi.lock")]),
                     command(&[&[tool, "shell-hook", &name][..], &hook].concat()),
                 ]
             }
         };
-        Ok(Self { commands, fallback: Vec::new(), prefix })
+        Ok(Self {
+            commands,
+            fallback: Vec::new(),
+            prefix,
+        })
     }
 
     fn of_env(project: &Path, lock: &str, prefix: PathBuf) -> io::Result<Self> {
-        let Packages { python, pinned, requirements } = serde_json::from_slice(&files::read(&project.join(lock))?)?;
-        let (venv, inner) = (prefix.display().to_string(), prefix.join("bin/python").display().to_string());
-        let (request, program) = (python.replace(' ', "@"), python.replace("cpython", "python").replace(' ', ""));
-        let mut commands = vec![command(&["uv", "venv", "--no-project", &option("python", &request), &venv])];
-        let mut fallback = vec![vec![program, "-m".to_owned(), "venv".to_owned(), venv.clone()]];
-        for (name, lines, flag) in [("pinned.txt", pinned, "--no-deps"), ("requirements.txt", requirements, "")] {
+        let Packages {
+            python,
+            pinned,
+            requirements,
+        } = serde_json::from_slice(&files::read(&project.join(lock))?)?;
+        let (venv, inner) = (
+            prefix.display().to_string(),
+            prefix.join("bin/python").display().to_string(),
+        );
+        let (request, program) = (
+            python.replace(' ', "@"),
+            python.replace("cpython", "python").replace(' ', ""),
+        );
+        let mut commands = vec![command(&[
+            "uv",
+            "venv",
+            "--no-project",
+            &option("python", &request),
+            &venv,
+        ])];
+        let mut fallback = vec![vec![
+            program,
+            "-m".to_owned(),
+            "venv".to_owned(),
+            venv.clone(),
+        ]];
+        for (name, lines, flag) in [
+            ("pinned.txt", pinned, "--no-deps"),
+            ("requirements.txt", requirements, ""),
+        ] {
             if !lines.is_empty() {
                 files::write(&project.join(name), lines.join("\n").as_bytes(), 0o600)?;
-                commands.push(command(&["uv", "pip", "install", "--python", &venv, flag, "-r", name]));
+                commands.push(command(&[
+                    "uv", "pip", "install", "--python", &venv, flag, "-r", name,
+                ]));
                 fallback.push(command(&[
                     &inner,
                     "-m",
@@ -145,16 +213,28 @@ impl Recipe {
                 ]));
             }
         }
-        Ok(Self { commands, fallback, prefix })
+        Ok(Self {
+            commands,
+            fallback,
+            prefix,
+        })
     }
 }
 
 /// A command of the words that aren't empty.
 fn command(words: &[&str]) -> Command {
-    words.iter().filter(|word| !word.is_empty()).map(|&word| word.to_owned()).collect()
+    words
+        .iter()
+        .filter(|word| !word.is_empty())
+        .map(|&word| word.to_owned())
+        .collect()
 }
 
 /// `--NAME=VALUE`; empty without a value.
 fn option(name: &str, value: &str) -> String {
-    if value.is_empty() { String::new() } else { format!("--{name}={value}") }
+    if value.is_empty() {
+        String::new()
+    } else {
+        format!("--{name}={value}")
+    }
 }

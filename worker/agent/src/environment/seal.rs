@@ -30,12 +30,21 @@ fn seal_open(file: &OwnedFd, user: u32, depth: usize) -> io::Result<()> {
         fchown(file, Some(Uid::ROOT), Some(Gid::from_raw(user)))?;
     }
     let is_directory = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-    fchmod(file, Mode::from_raw_mode(if is_directory || found.st_mode & 0o100 != 0 { 0o550 } else { 0o440 }))?;
+    fchmod(
+        file,
+        Mode::from_raw_mode(if is_directory || found.st_mode & 0o100 != 0 {
+            0o550
+        } else {
+            0o440
+        }),
+    )?;
     if !is_directory {
         return Ok(());
     }
     if depth == MAX_DEPTH {
-        return Err(io::Error::other(format!("its directories are nested more than {MAX_DEPTH} levels deep")));
+        return Err(io::Error::other(format!(
+            "its directories are nested more than {MAX_DEPTH} levels deep"
+        )));
     }
     for entry in Dir::read_from(file)? {
         let entry = entry?;

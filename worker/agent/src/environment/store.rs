@@ -92,19 +92,32 @@ impl Store {
     pub fn open(folder: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&folder)?;
         fs::set_permissions(&folder, Permissions::from_mode(0o711))?;
-        let (boot, mut environments) = (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, HashMap::new());
+        let (boot, mut environments) = (
+            fs::read_to_string("/proc/sys/kernel/random/boot_id")?,
+            HashMap::new(),
+        );
         for entry in fs::read_dir(&folder)? {
             let folder = entry?.path();
-            let record = files::read(&folder.join(RECORD)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-            match record.filter(|record: &Record| record.boot == boot && !environments.contains_key(&record.name)) {
+            let record = files::read(&folder.join(RECORD))
+                .ok()
+                .and_then(|text| serde_json::from_slice(&text).ok());
+            match record.filter(|record: &Record| {
+                record.boot == boot && !environments.contains_key(&record.name)
+            }) {
                 Some(record) => {
-                    environments
-                        .insert(record.name.clone(), (Arc::new(Environment { folder, record }), Instant::now()));
+                    environments.insert(
+                        record.name.clone(),
+                        (Arc::new(Environment { folder, record }), Instant::now()),
+                    );
                 }
                 None => remove(folder),
             }
         }
-        Ok(Self { folder, boot, environments: Mutex::new(environments) })
+        Ok(Self {
+            folder,
+            boot,
+            environments: Mutex::new(environments),
+        })
     }
 
     /// An environment, which counts as used now.
@@ -118,22 +131,45 @@ impl Store {
     /// The environments whose contents pass a test.
     pub fn matching(&self, test: impl Fn(&Contents) -> bool) -> Vec<Arc<Environment>> {
         let environments = lock(&self.environments);
-        environments.values().map(|(environment, _)| environment).filter(|one| test(one.contents())).cloned().collect()
+        environments
+            .values()
+            .map(|(environment, _)| environment)
+            .filter(|one| test(one.contents()))
+            .cloned()
+            .collect()
     }
 
     /// Makes the directory of a build, closed to other users.
     pub fn begin(&self) -> io::Result<Draft> {
-        let folder = self.folder.join(format!("{:016x}", getrandom::u64().map_err(io::Error::other)?));
+        let folder = self.folder.join(format!(
+            "{:016x}",
+            getrandom::u64().map_err(io::Error::other)?
+        ));
         DirBuilder::new().mode(0o700).create(&folder)?;
-        Ok(Draft { folder, is_kept: false })
+        Ok(Draft {
+            folder,
+            is_kept: false,
+        })
     }
 
     /// Adds a finished build.
-    pub fn keep(&self, mut draft: Draft, name: String, contents: Contents) -> io::Result<Arc<Environment>> {
-        let record = Record { name: name.clone(), boot: self.boot.clone(), contents };
+    pub fn keep(
+        &self,
+        mut draft: Draft,
+        name: String,
+        contents: Contents,
+    ) -> io::Result<Arc<Environment>> {
+        let record = Record {
+            name: name.clone(),
+            boot: self.boot.clone(),
+            contents,
+        };
         files::replace(&draft.folder.join(RECORD), &serde_json::to_vec(&record)?)?;
         draft.is_kept = true;
-        let environment = Arc::new(Environment { folder: draft.folder.clone(), record });
+        let environment = Arc::new(Environment {
+            folder: draft.folder.clone(),
+            record,
+        });
         lock(&self.environments).insert(name, (Arc::clone(&environment), Instant::now()));
         Ok(environment)
     }
@@ -141,17 +177,30 @@ impl Store {
     /// Deletes the least recently used environment, if it is due. Call it every few seconds.
     pub fn evict(&self) {
         let is_short = |disk: rustix::fs::StatVfs| disk.f_bavail < disk.f_blocks / FREE_SHARE;
-        self.evict_at(Instant::now(), rustix::fs::statvfs(&self.folder).is_ok_and(is_short));
+        self.evict_at(
+            Instant::now(),
+            rustix::fs::statvfs(&self.folder).is_ok_and(is_short),
+        );
     }
 
     fn evict_at(&self, now: Instant, is_disk_short: bool) {
         let mut environments = lock(&self.environments);
-        for (_, used) in environments.values_mut().filter(|(environment, _)| Arc::strong_count(environment) > 1) {
+        for (_, used) in environments
+            .values_mut()
+            .filter(|(environment, _)| Arc::strong_count(environment) > 1)
+        {
             *used = now;
         }
         let is_crowded = is_disk_short || environments.len() > MAX_ENVIRONMENTS;
-        let max_idle = if is_crowded { MAX_IDLE_IF_CROWDED } else { MAX_IDLE };
-        let oldest = environments.values().min_by_key(|(_, used)| *used).filter(|(_, used)| now - *used > max_idle);
+        let max_idle = if is_crowded {
+            MAX_IDLE_IF_CROWDED
+        } else {
+            MAX_IDLE
+        };
+        let oldest = environments
+            .values()
+            .min_by_key(|(_, used)| *used)
+            .filter(|(_, used)| now - *used > max_idle);
         if let Some(environment) = oldest.map(|(environment, _)| Arc::clone(environment)) {
             environments.remove(environment.name());
             remove(environment.folder.clone());
@@ -167,7 +216,10 @@ impl Environment {
 
     /// The directory that has `bin`.
     pub(super) fn prefix(&self) -> PathBuf {
-        self.contents().prefix.clone().unwrap_or_else(|| self.folder.join(BUILD).join(VENV))
+        self.contents()
+            .prefix
+            .clone()
+            .unwrap_or_else(|| self.folder.join(BUILD).join(VENV))
     }
 
     /// The path of the build's copy of the project.
@@ -191,13 +243,15 @@ impl Drop for Draft {
 /// Removes a directory in the background. The record goes first, so that a crash leaves no half that looks whole.
 fn remove(folder: PathBuf) {
     let _ = fs::remove_file(folder.join(RECORD));
-    let removal = thread::Builder::new().name("environments".to_owned()).spawn(move || {
-        unseal(&folder);
-        // A build that was just stopped may still have been writing.
-        if let Err(error) = remove_tree(&folder).or_else(|_| remove_tree(&folder)) {
-            tracing::warn!("can't remove `{}`: {error}", folder.display());
-        }
-    });
+    let removal = thread::Builder::new()
+        .name("environments".to_owned())
+        .spawn(move || {
+            unseal(&folder);
+            // A build that was just stopped may still have been writing.
+            if let Err(error) = remove_tree(&folder).or_else(|_| remove_tree(&folder)) {
+                tracing::warn!("can't remove `{}`: {error}", folder.display());
+            }
+        });
     if let Err(error) = removal {
         tracing::warn!("can't remove a Python environment: {error}");
     }
@@ -206,7 +260,11 @@ fn remove(folder: PathBuf) {
 /// Makes directories writable again, which only root doesn't need.
 fn unseal(folder: &Path) {
     if !rustix::process::geteuid().is_root() {
-        for entry in WalkDir::new(folder).into_iter().flatten().filter(|entry| entry.file_type().is_dir()) {
+        for entry in WalkDir::new(folder)
+            .into_iter()
+            .flatten()
+            .filter(|entry| entry.file_type().is_dir())
+        {
             let _ = fs::set_permissions(entry.path(), Permissions::from_mode(0o700));
         }
     }
@@ -223,7 +281,9 @@ mod tests {
         let open = || Store::open(root.path().to_owned()).unwrap();
         let first = open();
         for name in ["held", "idle"] {
-            first.keep(first.begin().unwrap(), name.to_owned(), Contents::default()).unwrap();
+            first
+                .keep(first.begin().unwrap(), name.to_owned(), Contents::default())
+                .unwrap();
         }
         let (store, start) = (open(), Instant::now());
         let _held = store.find("held").unwrap();
@@ -231,8 +291,17 @@ mod tests {
             store.evict_at(start + after, is_disk_short);
             lock(&store.environments).len()
         };
-        assert_eq!((count(MAX_IDLE_IF_CROWDED / 2, true), count(MAX_IDLE / 2, false)), (2, 2));
-        assert_eq!((count(MAX_IDLE / 2, true), count(MAX_IDLE * 2, true)), (1, 1));
+        assert_eq!(
+            (
+                count(MAX_IDLE_IF_CROWDED / 2, true),
+                count(MAX_IDLE / 2, false)
+            ),
+            (2, 2)
+        );
+        assert_eq!(
+            (count(MAX_IDLE / 2, true), count(MAX_IDLE * 2, true)),
+            (1, 1)
+        );
         assert!(open().find("idle").is_none() && open().find("held").is_some());
     }
 }

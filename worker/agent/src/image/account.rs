@@ -41,9 +41,19 @@ impl Account {
             return Self::find(tree, &job.user).map(Some);
         }
         let is_default = config.user().is_empty();
-        let account = Self { is_default, ..Self::find(tree, if is_default { "0" } else { config.user() })? };
-        let words = command.iter().flat_map(|text| str::from_utf8(text)).flat_map(str::split_whitespace);
-        let restarts = || words.take(CHECKED_WORDS).any(|word| restarts_as_user(tree, config, word));
+        let account = Self {
+            is_default,
+            ..Self::find(tree, if is_default { "0" } else { config.user() })?
+        };
+        let words = command
+            .iter()
+            .flat_map(|text| str::from_utf8(text))
+            .flat_map(str::split_whitespace);
+        let restarts = || {
+            words
+                .take(CHECKED_WORDS)
+                .any(|word| restarts_as_user(tree, config, word))
+        };
         let avoids_root = (is_default && !can_alias) || (account.alias.user == 0 && restarts());
         Ok((!avoids_root).then_some(account))
     }
@@ -53,16 +63,37 @@ impl Account {
         let (user, group) = wanted.split_once(':').unwrap_or((wanted, ""));
         let id = |file, name: &str, row: &[String]| {
             let found = number(row.get(2).map_or(name, String::as_str));
-            found.or((name == "root").then_some(0)).ok_or_else(|| ImageError::Account { file, name: name.to_owned() })
+            found
+                .or((name == "root").then_some(0))
+                .ok_or_else(|| ImageError::Account {
+                    file,
+                    name: name.to_owned(),
+                })
         };
         let listed = row(tree, USERS, user).unwrap_or_default();
         let group = match group {
             "" => listed.get(3).and_then(|text| number(text)).unwrap_or(0),
             name => id(GROUPS, name, &row(tree, GROUPS, name).unwrap_or_default())?,
         };
-        let name = listed.first().map_or(user, String::as_str).chars().take(256).collect();
-        let home = listed.get(5).filter(|home| home.starts_with('/') && root::open_in(tree, home).is_ok()).cloned();
-        Ok(Self { alias: Alias { user: id(USERS, user, &listed)?, group }, name, home, is_default: false })
+        let name = listed
+            .first()
+            .map_or(user, String::as_str)
+            .chars()
+            .take(256)
+            .collect();
+        let home = listed
+            .get(5)
+            .filter(|home| home.starts_with('/') && root::open_in(tree, home).is_ok())
+            .cloned();
+        Ok(Self {
+            alias: Alias {
+                user: id(USERS, user, &listed)?,
+                group,
+            },
+            name,
+            home,
+            is_default: false,
+        })
     }
 }
 
@@ -73,21 +104,37 @@ fn restarts_as_user(tree: &Path, config: &Config, program: &str) -> bool {
         let has_any = |words: &[&str]| words.iter().any(|word| line.contains(word));
         has_any(&USER_SWITCHERS) && has_any(&["$0", "${0}", "BASH_SOURCE"])
     };
-    let directories = config.search_path().split(':').take(64).chain([config.directory()]);
-    let mut found = directories.filter_map(|directory| read(tree, &Path::new(directory).join(program), SCRIPT_BYTES));
-    found.next().is_some_and(|script| script.lines().any(is_restart))
+    let directories = config
+        .search_path()
+        .split(':')
+        .take(64)
+        .chain([config.directory()]);
+    let mut found = directories
+        .filter_map(|directory| read(tree, &Path::new(directory).join(program), SCRIPT_BYTES));
+    found
+        .next()
+        .is_some_and(|script| script.lines().any(is_restart))
 }
 
 /// The first fields of the line with this name or number.
 fn row(tree: &Path, file: &str, wanted: &str) -> Option<Vec<String>> {
-    let (table, column) = (read(tree, file.as_ref(), TABLE_BYTES)?, if number(wanted).is_some() { 2 } else { 0 });
-    let line = table.lines().find(|line| line.split(':').nth(column) == Some(wanted))?;
+    let (table, column) = (
+        read(tree, file.as_ref(), TABLE_BYTES)?,
+        if number(wanted).is_some() { 2 } else { 0 },
+    );
+    let line = table
+        .lines()
+        .find(|line| line.split(':').nth(column) == Some(wanted))?;
     Some(line.split(':').take(6).map(str::to_owned).collect())
 }
 
 fn read(tree: &Path, file: &Path, max_bytes: u64) -> Option<String> {
     let mut content = Vec::new();
-    root::open_in(tree, file).ok()?.take(max_bytes).read_to_end(&mut content).ok()?;
+    root::open_in(tree, file)
+        .ok()?
+        .take(max_bytes)
+        .read_to_end(&mut content)
+        .ok()?;
     Some(String::from_utf8_lossy(&content).into_owned())
 }
 

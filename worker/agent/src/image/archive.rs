@@ -29,19 +29,38 @@ pub fn parse(archive: impl Read, size: u64, frames: &mut impl Write) -> io::Resu
         Err(ImageError::Io(error)) => return Err(error),
         Err(failure) => failure.to_string().chars().take(1_000).collect(),
     };
-    Frame { refusal, ..Frame::default() }.write(frames)?;
+    Frame {
+        refusal,
+        ..Frame::default()
+    }
+    .write(frames)?;
     frames.flush()
 }
 
 fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Result<(), ImageError> {
     let (allowance, is_behind_file) = (Cell::new(MAX_HEADER_BYTES), Cell::new(false));
-    let padded = Padded { source: decompressed(archive)?, position: 0, is_behind_file: &is_behind_file };
-    let mut archive = tar::Archive::new(Metered { source: padded, allowance: &allowance });
+    let padded = Padded {
+        source: decompressed(archive)?,
+        position: 0,
+        is_behind_file: &is_behind_file,
+    };
+    let mut archive = tar::Archive::new(Metered {
+        source: padded,
+        allowance: &allowance,
+    });
     let mut left = size.saturating_mul(MAX_RATIO).saturating_add(FREE_BYTES);
     for (number, entry) in (1_u64..).zip(archive.entries().map_err(ImageError::Archive)?) {
         let mut entry = entry.map_err(ImageError::Archive)?;
-        let bomb = ImageError::Invalid { why: "a layer unpacks to more than 1 GiB and 100 times its size" };
-        left = left.checked_sub(entry.size().saturating_add(MAX_HEADER_BYTES - allowance.get())).ok_or(bomb)?;
+        let bomb = ImageError::Invalid {
+            why: "a layer unpacks to more than 1 GiB and 100 times its size",
+        };
+        left = left
+            .checked_sub(
+                entry
+                    .size()
+                    .saturating_add(MAX_HEADER_BYTES - allowance.get()),
+            )
+            .ok_or(bomb)?;
         if number > MAX_ENTRIES {
             return Err(TOO_MANY);
         }
@@ -52,12 +71,18 @@ fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Resul
             }
             other => {
                 // A whiteout, for example, may have content.
-                if io::copy(&mut entry, &mut io::sink()).map_err(ImageError::Archive)? < entry.size() {
+                if io::copy(&mut entry, &mut io::sink()).map_err(ImageError::Archive)?
+                    < entry.size()
+                {
                     return Err(ImageError::Archive(io::ErrorKind::UnexpectedEof.into()));
                 }
-                other
-                    .into_iter()
-                    .try_for_each(|change| Frame { change: Some(change), ..Frame::default() }.write(frames))?;
+                other.into_iter().try_for_each(|change| {
+                    Frame {
+                        change: Some(change),
+                        ..Frame::default()
+                    }
+                    .write(frames)
+                })?;
             }
         }
         is_behind_file.set(true);
@@ -71,7 +96,9 @@ fn decompressed<'a>(archive: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut archive = BufReader::with_capacity(BUFFER_BYTES, archive);
     Ok(match archive.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(archive)),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Box::new(zstd::Decoder::new(archive)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            Box::new(zstd::Decoder::new(archive))
+        }
         _ => Box::new(archive),
     })
 }
@@ -86,34 +113,69 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, ImageErro
             b"" | b"." => return Err(ImageError::entry(&path, "the whiteout names no file")),
             name => (Kind::Whiteout, normalized(&[parent, b"/", name].concat())?),
         };
-        return Ok(Some(Change { kind: kind.into(), path, target: Vec::new() }));
+        return Ok(Some(Change {
+            kind: kind.into(),
+            path,
+            target: Vec::new(),
+        }));
     }
     let (kind, target) = match entry.header().entry_type() {
         // The sandbox's own /dev covers the image's.
         _ if path.is_empty() || path.starts_with(b"dev/") => return Ok(None),
         // Neither devices nor pipes would work in a sandbox.
-        EntryType::Char | EntryType::Block | EntryType::Fifo | EntryType::XGlobalHeader => return Ok(None),
+        EntryType::Char | EntryType::Block | EntryType::Fifo | EntryType::XGlobalHeader => {
+            return Ok(None);
+        }
         // Old archives mark a directory only by a slash.
         EntryType::Regular if entry.path_bytes().ends_with(b"/") => (Kind::Folder, Vec::new()),
         EntryType::Directory => (Kind::Folder, Vec::new()),
-        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => (Kind::File, Vec::new()),
-        EntryType::Symlink if link.len() < MAX_PATH_BYTES => (Kind::SymbolicLink, link.into_owned()),
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+            (Kind::File, Vec::new())
+        }
+        EntryType::Symlink if link.len() < MAX_PATH_BYTES => {
+            (Kind::SymbolicLink, link.into_owned())
+        }
         EntryType::Link => (Kind::HardLink, normalized(&link)?),
-        _ => return Err(ImageError::entry(&path, "it is not a file, a directory or a valid link")),
+        _ => {
+            return Err(ImageError::entry(
+                &path,
+                "it is not a file, a directory or a valid link",
+            ));
+        }
     };
-    Ok(Some(Change { kind: kind.into(), path, target }))
+    Ok(Some(Change {
+        kind: kind.into(),
+        path,
+        target,
+    }))
 }
 
-fn send_file(entry: &mut tar::Entry<'_, impl Read>, change: Change, frames: &mut impl Write) -> Result<(), ImageError> {
+fn send_file(
+    entry: &mut tar::Entry<'_, impl Read>,
+    change: Change,
+    frames: &mut impl Write,
+) -> Result<(), ImageError> {
     let mut left = entry.size();
     let is_executable = entry.header().mode().unwrap_or_default() & 0o111 != 0;
-    let modified_seconds = u32::try_from(entry.header().mtime().unwrap_or_default()).unwrap_or(u32::MAX);
-    Frame { change: Some(change), size: left, is_executable, modified_seconds, ..Frame::default() }.write(frames)?;
+    let modified_seconds =
+        u32::try_from(entry.header().mtime().unwrap_or_default()).unwrap_or(u32::MAX);
+    Frame {
+        change: Some(change),
+        size: left,
+        is_executable,
+        modified_seconds,
+        ..Frame::default()
+    }
+    .write(frames)?;
     loop {
         let mut piece = vec![0_u8; left.min(BUFFER_BYTES as u64) as usize];
         entry.read_exact(&mut piece).map_err(ImageError::Archive)?;
         left -= piece.len() as u64;
-        Frame { content: piece.into(), ..Frame::default() }.write(frames)?;
+        Frame {
+            content: piece.into(),
+            ..Frame::default()
+        }
+        .write(frames)?;
         if left == 0 {
             return Ok(());
         }
@@ -155,7 +217,9 @@ impl<R: Read> Read for Metered<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.source.read(buffer)?;
         let left = self.allowance.get().checked_sub(count as u64);
-        self.allowance.set(left.ok_or_else(|| io::Error::other("the headers of an entry have more than 1 MiB"))?);
+        self.allowance.set(
+            left.ok_or_else(|| io::Error::other("the headers of an entry have more than 1 MiB"))?,
+        );
         Ok(count)
     }
 }

@@ -17,15 +17,23 @@ pub enum ImageError {
     Invalid { why: &'static str },
     #[error("the registry has no such image; check its name and tag")]
     NotFound,
-    #[error("the registry denies access; check the name, and give valid credentials with --image-secret")]
+    #[error(
+        "the registry denies access; check the name, and give valid credentials with --image-secret"
+    )]
     Denied,
-    #[error("ECR needs a login; an operator can let this job use the worker's role with `ecr_repositories`")]
+    #[error(
+        "ECR needs a login; an operator can let this job use the worker's role with `ecr_repositories`"
+    )]
     NoRole,
-    #[error("ECR denies the worker's role; check the name, and allow ecr:BatchGetImage and ecr:GetDownloadUrlForLayer")]
+    #[error(
+        "ECR denies the worker's role; check the name, and allow ecr:BatchGetImage and ecr:GetDownloadUrlForLayer"
+    )]
     RoleDenied,
     #[error("the worker can't log in to ECR: {0}")]
     Ecr(CallError),
-    #[error("{host} is not on the public internet; an operator can allow it in the worker's `image_registries`")]
+    #[error(
+        "{host} is not on the public internet; an operator can allow it in the worker's `image_registries`"
+    )]
     NotPublic { host: String },
     #[error("can't pull from its registry: {0}")]
     Registry(download::DownloadError),
@@ -37,10 +45,16 @@ pub enum ImageError {
     Layout { name: String, error: io::Error },
     /// An invalid document. The parser's message is left out: it could quote a file that the job's owner can't read.
     #[error("its {what} is malformed (line {line}, column {column})")]
-    Document { what: &'static str, line: usize, column: usize },
+    Document {
+        what: &'static str,
+        line: usize,
+        column: usize,
+    },
     #[error("it has no manifest for {wanted}, only for: {found}")]
     NoMatch { wanted: String, found: String },
-    #[error("the content of {0} doesn't match that digest or its size; push or copy the image again")]
+    #[error(
+        "the content of {0} doesn't match that digest or its size; push or copy the image again"
+    )]
     Corrupt(Digest),
     #[error("a layer is not a valid tar archive: {0}")]
     Archive(io::Error),
@@ -51,11 +65,17 @@ pub enum ImageError {
     Entry { path: String, why: String },
     #[error("its /{file} has no `{name}`; pass numeric IDs to --image-user")]
     Account { file: &'static str, name: String },
-    #[error("the worker's `mounts` don't list `{mount:.80}` for this job's queue or owner; ask an operator to add it")]
+    #[error(
+        "the worker's `mounts` don't list `{mount:.80}` for this job's queue or owner; ask an operator to add it"
+    )]
     NotListed { mount: String },
-    #[error("it needs more than the {mib} MiB that the worker has for images; raise the worker's `image_store_size`")]
+    #[error(
+        "it needs more than the {mib} MiB that the worker has for images; raise the worker's `image_store_size`"
+    )]
     TooLarge { mib: u64 },
-    #[error("the worker has no room for it beside its running tasks; give it a larger disk or `image_store_size`")]
+    #[error(
+        "the worker has no room for it beside its running tasks; give it a larger disk or `image_store_size`"
+    )]
     Full,
     #[error("the worker can't fetch or store it: {0}")]
     Io(#[from] io::Error),
@@ -75,7 +95,9 @@ impl ImageError {
     /// The message of a failure that waiting may cure: the registry or S3 is away.
     pub fn outage(&self) -> Option<String> {
         match self {
-            Self::Registry(failure) if failure.is_outage() => Some(format!("the image's registry: {failure}")),
+            Self::Registry(failure) if failure.is_outage() => {
+                Some(format!("the image's registry: {failure}"))
+            }
             Self::Ecr(error) if error.is_transient => Some(format!("the login to ECR: {error}")),
             Self::S3(failure) if failure.retryable => Some(failure.detail.clone()),
             _ => None,
@@ -83,7 +105,10 @@ impl ImageError {
     }
 
     pub fn entry(path: &[u8], why: impl ToString) -> Self {
-        Self::Entry { path: String::from_utf8_lossy(path).into_owned(), why: why.to_string() }
+        Self::Entry {
+            path: String::from_utf8_lossy(path).into_owned(),
+            why: why.to_string(),
+        }
     }
 }
 
@@ -111,6 +136,9 @@ pub fn brief(reference: &str) -> String {
     if reference.len() <= 2 * END {
         return reference.to_owned();
     }
-    let (head, tail) = (reference.floor_char_boundary(END), reference.ceil_char_boundary(reference.len() - END));
+    let (head, tail) = (
+        reference.floor_char_boundary(END),
+        reference.ceil_char_boundary(reference.len() - END),
+    );
     format!("{}...{}", &reference[..head], &reference[tail..])
 }

@@ -23,8 +23,12 @@ use crate::files;
 const CHANGES: &str = "changes";
 /// The most entries of a layer, and of a whole image.
 pub const MAX_ENTRIES: u64 = 2_000_000;
-pub const TOO_MANY: ImageError = ImageError::Invalid { why: "it has more than 2,000,000 entries" };
-const FAULTY: ImageError = ImageError::Invalid { why: "the unpacker of a layer has sent an invalid entry" };
+pub const TOO_MANY: ImageError = ImageError::Invalid {
+    why: "it has more than 2,000,000 entries",
+};
+const FAULTY: ImageError = ImageError::Invalid {
+    why: "the unpacker of a layer has sent an invalid entry",
+};
 const MAX_FRAME_BYTES: u32 = 1 << 20;
 /// `PATH_MAX`.
 pub const MAX_PATH_BYTES: usize = 4_096;
@@ -83,7 +87,9 @@ impl Frame {
 
     /// The next frame. A refusal is a failure, and so is the end of the stream.
     pub fn read(frames: &mut impl Read) -> Result<Self, ImageError> {
-        let stopped = |error: io::Error| io::Error::other(format!("the unpacker of a layer has stopped: {error}"));
+        let stopped = |error: io::Error| {
+            io::Error::other(format!("the unpacker of a layer has stopped: {error}"))
+        };
         let mut length = [0; 4];
         frames.read_exact(&mut length).map_err(stopped)?;
         let length = u32::from_le_bytes(length);
@@ -93,7 +99,11 @@ impl Frame {
         let mut encoded = vec![0_u8; length as usize];
         frames.read_exact(&mut encoded).map_err(stopped)?;
         let frame = Self::decode(Bytes::from(encoded)).map_err(|_| FAULTY)?;
-        if frame.refusal.is_empty() { Ok(frame) } else { Err(ImageError::Refused { why: frame.refusal }) }
+        if frame.refusal.is_empty() {
+            Ok(frame)
+        } else {
+            Err(ImageError::Refused { why: frame.refusal })
+        }
     }
 }
 
@@ -102,7 +112,9 @@ pub fn store(mut frames: impl Read, draft: &mut Draft) -> Result<(), ImageError>
     let mut changes = BufWriter::new(files::create(&draft.folder.join(CHANGES), 0o600)?);
     for number in 1..=MAX_ENTRIES + 1 {
         let mut frame = Frame::read(&mut frames)?;
-        let Some(change) = frame.change.take() else { return Ok(changes.flush()?) };
+        let Some(change) = frame.change.take() else {
+            return Ok(changes.flush()?);
+        };
         let change = checked(change, number)?;
         let encoded = change.encode_to_vec();
         draft.reserve(encoded.len() as u64 + 2)?;
@@ -116,7 +128,10 @@ pub fn store(mut frames: impl Read, draft: &mut Draft) -> Result<(), ImageError>
 }
 
 /// Goes through the changes of a stored layer, in the order of its archive.
-pub fn replay(folder: &Path, mut apply: impl FnMut(&Change) -> Result<(), ImageError>) -> Result<(), ImageError> {
+pub fn replay(
+    folder: &Path,
+    mut apply: impl FnMut(&Change) -> Result<(), ImageError>,
+) -> Result<(), ImageError> {
     let mut changes = BufReader::new(files::open(&folder.join(CHANGES))?);
     while !changes.fill_buf()?.is_empty() {
         let mut length = [0; 2];
@@ -139,10 +154,19 @@ fn checked(change: Change, number: u64) -> Result<Change, ImageError> {
         Kind::SymbolicLink => change.target,
         Kind::Folder | Kind::Whiteout | Kind::Opaque => Vec::new(),
     };
-    Ok(Change { kind: kind.into(), path, target })
+    Ok(Change {
+        kind: kind.into(),
+        path,
+        target,
+    })
 }
 
-fn store_file(head: &Frame, frames: &mut impl Read, number: u64, draft: &mut Draft) -> Result<(), ImageError> {
+fn store_file(
+    head: &Frame,
+    frames: &mut impl Read,
+    number: u64,
+    draft: &mut Draft,
+) -> Result<(), ImageError> {
     let mut file = files::create(&draft.folder.join(number.to_string()), 0o600)?;
     let mut left = head.size;
     loop {
@@ -154,9 +178,14 @@ fn store_file(head: &Frame, frames: &mut impl Read, number: u64, draft: &mut Dra
             break;
         }
     }
-    file.set_permissions(Permissions::from_mode(if head.is_executable { 0o755 } else { 0o644 }))?;
+    file.set_permissions(Permissions::from_mode(if head.is_executable {
+        0o755
+    } else {
+        0o644
+    }))?;
     // Python's compiled modules are valid only with the times of their sources.
-    Ok(file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(head.modified_seconds.into()))?)
+    Ok(file
+        .set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(head.modified_seconds.into()))?)
 }
 
 /// A path relative to the root, without empty parts and `.`; the root itself is empty.
@@ -164,7 +193,10 @@ pub fn normalized(path: &[u8]) -> Result<Vec<u8>, ImageError> {
     if path.len() >= MAX_PATH_BYTES {
         return Err(ImageError::entry(path, "its path is too long"));
     }
-    let parts: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
+    let parts: Vec<&[u8]> = path
+        .split(|byte| *byte == b'/')
+        .filter(|part| !matches!(*part, b"" | b"."))
+        .collect();
     if parts.contains(&&b".."[..]) {
         Err(ImageError::entry(path, "its path contains `..`"))
     } else {
@@ -174,5 +206,7 @@ pub fn normalized(path: &[u8]) -> Result<Vec<u8>, ImageError> {
 
 /// The parent and the last part of a normalized path.
 pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
-    path.iter().rposition(|byte| *byte == b'/').map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
+    path.iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
 }

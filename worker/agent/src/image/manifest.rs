@@ -57,10 +57,17 @@ pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resol
     let mut content = match (reference.digest, source) {
         (Some(digest), _) => verified(source, "manifests", digest).await?,
         (None, Source::Registry(_)) => {
-            source.open(&format!("manifests/{}", tag.unwrap_or("latest"))).await?.document().await?
+            source
+                .open(&format!("manifests/{}", tag.unwrap_or("latest")))
+                .await?
+                .document()
+                .await?
         }
         (None, _) => {
-            let index: Manifest = parse("index.json", &source.open("index.json").await?.document().await?)?;
+            let index: Manifest = parse(
+                "index.json",
+                &source.open("index.json").await?.document().await?,
+            )?;
             let digest = for_this_machine(&tagged(index.manifests.unwrap_or_default(), tag)?)?;
             verified(source, "manifests", digest).await?
         }
@@ -68,27 +75,49 @@ pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resol
     let digest = Digest(Sha256::digest(&content).into());
     for _ in 0..=MAX_NESTED_INDEXES {
         match parse("manifest", &content)? {
-            Manifest { config: Some(config), layers, .. } => {
-                let layers = layers.iter().flatten().map(|layer| Ok((digest_of(layer)?, layer.size())));
+            Manifest {
+                config: Some(config),
+                layers,
+                ..
+            } => {
+                let layers = layers
+                    .iter()
+                    .flatten()
+                    .map(|layer| Ok((digest_of(layer)?, layer.size())));
                 let layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
                 if layers.len() > MAX_LAYERS {
-                    return Err(ImageError::Invalid { why: "it has more than 256 layers" });
+                    return Err(ImageError::Invalid {
+                        why: "it has more than 256 layers",
+                    });
                 }
                 let config = Config::read(&verified(source, "blobs", digest_of(&config)?).await?)?;
-                return Ok(Resolved { digest, layers, config });
+                return Ok(Resolved {
+                    digest,
+                    layers,
+                    config,
+                });
             }
-            Manifest { manifests: Some(listed), .. } => {
+            Manifest {
+                manifests: Some(listed),
+                ..
+            } => {
                 content = verified(source, "manifests", for_this_machine(&listed)?).await?;
             }
             Manifest { .. } => break,
         }
     }
-    Err(ImageError::Invalid { why: "it has no OCI or Docker schema 2 manifest; push it with a newer tool" })
+    Err(ImageError::Invalid {
+        why: "it has no OCI or Docker schema 2 manifest; push it with a newer tool",
+    })
 }
 
 async fn verified(source: &Source<'_>, kind: &str, digest: Digest) -> Result<Vec<u8>, ImageError> {
     let content = source.content(kind, digest).await?.document().await?;
-    if Digest(Sha256::digest(&content).into()) == digest { Ok(content) } else { Err(ImageError::Corrupt(digest)) }
+    if Digest(Sha256::digest(&content).into()) == digest {
+        Ok(content)
+    } else {
+        Err(ImageError::Corrupt(digest))
+    }
 }
 
 /// The entries of a layout's index with this tag. A layout with a single tag, or none, needs none in the reference.
@@ -96,49 +125,94 @@ fn tagged(mut listed: Vec<Descriptor>, tag: Option<&str>) -> Result<Vec<Descript
     if tag.is_none() && listed.iter().all(|one| tag_of(one) == tag_of(&listed[0])) {
         return Ok(listed);
     }
-    let (tag, found) = (tag.unwrap_or("latest"), listed.iter().filter_map(tag_of).collect::<Vec<_>>().join(", "));
+    let (tag, found) = (
+        tag.unwrap_or("latest"),
+        listed
+            .iter()
+            .filter_map(tag_of)
+            .collect::<Vec<_>>()
+            .join(", "),
+    );
     listed.retain(|one| tag_of(one) == Some(tag));
-    if listed.is_empty() { Err(ImageError::NoMatch { wanted: format!("the tag `{tag}`"), found }) } else { Ok(listed) }
+    if listed.is_empty() {
+        Err(ImageError::NoMatch {
+            wanted: format!("the tag `{tag}`"),
+            found,
+        })
+    } else {
+        Ok(listed)
+    }
 }
 
 fn for_this_machine(listed: &[Descriptor]) -> Result<Digest, ImageError> {
     let wanted = this_machine();
-    let platform = |one: &Descriptor| one.platform().as_ref().map(|its| format!("{}/{}", its.os(), its.architecture()));
-    match listed.iter().find(|one| platform(one).is_none_or(|name| name == wanted)) {
+    let platform = |one: &Descriptor| {
+        one.platform()
+            .as_ref()
+            .map(|its| format!("{}/{}", its.os(), its.architecture()))
+    };
+    match listed
+        .iter()
+        .find(|one| platform(one).is_none_or(|name| name == wanted))
+    {
         Some(one) => digest_of(one),
         None => Err(ImageError::NoMatch {
             wanted,
-            found: listed.iter().filter_map(platform).collect::<Vec<_>>().join(", "),
+            found: listed
+                .iter()
+                .filter_map(platform)
+                .collect::<Vec<_>>()
+                .join(", "),
         }),
     }
 }
 
 /// The sandbox exists for these two architectures.
 fn this_machine() -> String {
-    if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" }.to_owned()
+    if cfg!(target_arch = "aarch64") {
+        "linux/arm64"
+    } else {
+        "linux/amd64"
+    }
+    .to_owned()
 }
 
 /// Some tools write the whole reference into the annotation.
 fn tag_of(descriptor: &Descriptor) -> Option<&str> {
-    descriptor.annotations().as_ref()?.get(ANNOTATION_REF_NAME)?.rsplit(':').next()
+    descriptor
+        .annotations()
+        .as_ref()?
+        .get(ANNOTATION_REF_NAME)?
+        .rsplit(':')
+        .next()
 }
 
 fn digest_of(descriptor: &Descriptor) -> Result<Digest, ImageError> {
-    Digest::parse(descriptor.digest().as_ref())
-        .ok_or(ImageError::Invalid { why: "it has a digest that is not a SHA-256" })
+    Digest::parse(descriptor.digest().as_ref()).ok_or(ImageError::Invalid {
+        why: "it has a digest that is not a SHA-256",
+    })
 }
 
 impl Config {
     fn read(content: &[u8]) -> Result<Self, ImageError> {
-        let Configuration { os, architecture, config } = parse("configuration", content)?;
+        let Configuration {
+            os,
+            architecture,
+            config,
+        } = parse("configuration", content)?;
         let (wanted, found) = (this_machine(), format!("{os}/{architecture}"));
         if found != wanted {
             return Err(ImageError::NoMatch { wanted, found });
         }
         let config = config.unwrap_or_default();
-        let lists = [&config.entrypoint, &config.cmd, &config.env].into_iter().flatten().flatten();
+        let lists = [&config.entrypoint, &config.cmd, &config.env]
+            .into_iter()
+            .flatten()
+            .flatten();
         let words = lists.chain(&config.user).chain(&config.working_dir);
-        if words.clone().count() > MAX_WORDS || words.map(String::len).sum::<usize>() > MAX_WORD_BYTES {
+        if words.clone().count() > MAX_WORDS
+            || words.map(String::len).sum::<usize>() > MAX_WORD_BYTES
+        {
             return Err(ImageError::Invalid {
                 why: "its command and environment have more than 1024 entries or 128 KiB",
             });
@@ -148,12 +222,17 @@ impl Config {
 
     /// The value that the image gives a variable.
     pub fn variable(&self, name: &str) -> Option<&str> {
-        self.env.iter().flatten().rev().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+        self.env
+            .iter()
+            .flatten()
+            .rev()
+            .find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// The image's `PATH`, or else Docker's default.
     pub fn search_path(&self) -> &str {
-        self.variable("PATH").unwrap_or("/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+        self.variable("PATH")
+            .unwrap_or("/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
     }
 
     /// The image's user; empty when the image names none.
@@ -163,7 +242,10 @@ impl Config {
 
     /// The working directory, relative to the root. Empty when the image names none; builders write `/` for that.
     pub fn directory(&self) -> &str {
-        self.working_dir.as_deref().unwrap_or_default().trim_start_matches('/')
+        self.working_dir
+            .as_deref()
+            .unwrap_or_default()
+            .trim_start_matches('/')
     }
 }
 

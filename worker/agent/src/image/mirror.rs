@@ -3,8 +3,7 @@
 use millgrid_http::download::Origin;
 use proto::image::{Location, Reference};
 
-const FORM: &str =
-    "is not a mirror; write `REGISTRY=https://HOST[:PORT][/PREFIX]`, e.g. `docker.io=https://mirror.lab`";
+const FORM: &str = "is not a mirror; write `REGISTRY=https://HOST[:PORT][/PREFIX]`, e.g. `docker.io=https://mirror.lab`";
 
 /// One entry of `image_mirrors`.
 #[derive(Debug, Clone)]
@@ -22,15 +21,30 @@ impl Mirror {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let (registry, url) = text.split_once('=').ok_or(FORM)?;
         let (scheme, place) = url.trim_end_matches('/').split_once("://").ok_or(FORM)?;
-        let (host, prefix) =
-            place.split_once('/').map_or((place, String::new()), |(host, path)| (host, format!("{path}/")));
+        let (host, prefix) = place
+            .split_once('/')
+            .map_or((place, String::new()), |(host, path)| {
+                (host, format!("{path}/"))
+            });
         let origin = Origin::parse(&format!("{scheme}://{host}")).ok_or(FORM)?;
         // The parser of references checks both sides, and knows the names of Docker Hub.
         let location = |text: String| Reference::parse(&text).map(|reference| reference.location);
-        match (location(format!("{registry}/a/b")), location(format!("localhost/{prefix}a"))) {
-            (Ok(Location::Registry { host: registry, name }), Ok(_)) if name == "a/b" && !host.ends_with('*') => {
-                Ok(Self { registry, origin, host: host.to_ascii_lowercase(), prefix })
-            }
+        match (
+            location(format!("{registry}/a/b")),
+            location(format!("localhost/{prefix}a")),
+        ) {
+            (
+                Ok(Location::Registry {
+                    host: registry,
+                    name,
+                }),
+                Ok(_),
+            ) if name == "a/b" && !host.ends_with('*') => Ok(Self {
+                registry,
+                origin,
+                host: host.to_ascii_lowercase(),
+                prefix,
+            }),
             _ => Err(FORM),
         }
     }
@@ -55,11 +69,19 @@ mod tests {
     fn a_mirror_has_the_repositories_of_one_registry_below_its_prefix() {
         let hub = Mirror::parse("docker.io=https://Mirror.lab:5000/hub/").unwrap();
         let copy = hub.copy_of("registry-1.docker.io", "library/debian");
-        assert_eq!(copy, Some(("mirror.lab:5000", "hub/library/debian".to_owned())));
+        assert_eq!(
+            copy,
+            Some(("mirror.lab:5000", "hub/library/debian".to_owned()))
+        );
         assert_eq!(hub.copy_of("ghcr.io", "a"), None);
-        for text in
-            ["https://m", "docker.io=m", "hub=https://m", "ghcr.io/a=https://m", "ghcr.io=https://m/A?b", "=https://m"]
-        {
+        for text in [
+            "https://m",
+            "docker.io=m",
+            "hub=https://m",
+            "ghcr.io/a=https://m",
+            "ghcr.io=https://m/A?b",
+            "=https://m",
+        ] {
             assert!(Mirror::parse(text).is_err(), "{text}");
         }
     }

@@ -11,16 +11,33 @@ use crate::attempt::launch::Launch;
 /// Variables of the worker that describe the machine's own files.
 const MACHINE_VARIABLES: [&str; 2] = ["LANG", "MILLGRID_DEV"];
 /// Open MPI refuses to run as root without these.
-const OPEN_MPI_AS_ROOT: [&str; 2] = ["OMPI_ALLOW_RUN_AS_ROOT=1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1"];
+const OPEN_MPI_AS_ROOT: [&str; 2] = [
+    "OMPI_ALLOW_RUN_AS_ROOT=1",
+    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1",
+];
 
 /// Puts the entrypoint, and the image's command if the job has none, in front of the job's command.
-pub fn complete_command(launch: &mut Launch, spec: &JobSpec, image: &Resolved) -> Result<(), ImageError> {
+pub fn complete_command(
+    launch: &mut Launch,
+    spec: &JobSpec,
+    image: &Resolved,
+) -> Result<(), ImageError> {
     let config = &image.config;
-    let mut words = match spec.image.as_ref().and_then(|wanted| wanted.entrypoint.clone()) {
+    let mut words = match spec
+        .image
+        .as_ref()
+        .and_then(|wanted| wanted.entrypoint.clone())
+    {
         Some(program) => vec![program],
         None => {
             let command = config.cmd.iter().filter(|_| launch.argv.is_empty());
-            config.entrypoint.iter().chain(command).flatten().cloned().collect()
+            config
+                .entrypoint
+                .iter()
+                .chain(command)
+                .flatten()
+                .cloned()
+                .collect()
         }
     };
     // An empty word is how both jobs and Dockerfiles say that there is no entrypoint.
@@ -33,7 +50,9 @@ pub fn complete_command(launch: &mut Launch, spec: &JobSpec, image: &Resolved) -
     }
     launch.argv.splice(..0, words.into_iter().map(Bytes::from));
     if launch.argv.is_empty() {
-        return Err(ImageError::Invalid { why: "neither it nor the job has a command; pass one after `--`" });
+        return Err(ImageError::Invalid {
+            why: "neither it nor the job has a command; pass one after `--`",
+        });
     }
     Ok(())
 }
@@ -48,22 +67,49 @@ pub fn adapt(
     has_home: bool,
 ) {
     let config = &image.config;
-    let as_docker = spec.image.as_ref().is_some_and(|wanted| wanted.start_in_workdir);
+    let as_docker = spec
+        .image
+        .as_ref()
+        .is_some_and(|wanted| wanted.start_in_workdir);
 
     let is_own = |name: &str| spec.env.contains_key(name) || spec.secrets.contains_key(name);
     let stays = |entry: &Bytes| {
         let name = entry.split(|byte| *byte == b'=').next();
-        MACHINE_VARIABLES.into_iter().all(|dropped| name != Some(dropped.as_bytes()) || is_own(dropped))
+        MACHINE_VARIABLES
+            .into_iter()
+            .all(|dropped| name != Some(dropped.as_bytes()) || is_own(dropped))
     };
     launch.env.retain(stays);
     let mut variables = vec![format!("PATH={}", config.search_path())];
     variables.extend((!has_home).then(|| "HOME=/tmp".to_owned()));
-    if let Some(Account { name, home, is_default, .. }) = account {
+    if let Some(Account {
+        name,
+        home,
+        is_default,
+        ..
+    }) = account
+    {
         variables.extend([format!("USER={name}"), format!("LOGNAME={name}")]);
-        variables.extend(home.iter().filter(|_| as_docker).map(|home| format!("HOME={home}")));
-        variables.extend(OPEN_MPI_AS_ROOT.into_iter().filter(|_| *is_default).map(str::to_owned));
+        variables.extend(
+            home.iter()
+                .filter(|_| as_docker)
+                .map(|home| format!("HOME={home}")),
+        );
+        variables.extend(
+            OPEN_MPI_AS_ROOT
+                .into_iter()
+                .filter(|_| *is_default)
+                .map(str::to_owned),
+        );
     }
-    variables.extend(config.env.iter().flatten().filter(|entry| !entry.starts_with("MILLGRID_")).cloned());
+    variables.extend(
+        config
+            .env
+            .iter()
+            .flatten()
+            .filter(|entry| !entry.starts_with("MILLGRID_"))
+            .cloned(),
+    );
     variables.push(format!("MILLGRID_IMAGE_DIGEST={}", image.digest));
     variables.retain(|entry| entry.split_once('=').is_some_and(|(name, _)| !is_own(name)));
     let mut variables: Vec<Bytes> = variables.into_iter().map(Bytes::from).collect();
@@ -78,9 +124,13 @@ pub fn adapt(
     launch.add(variables);
 
     // Staged files lie in the attempt's directory, and commands name them by relative paths.
-    let stages =
-        !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
-    if spec.chdir.is_empty() && (as_docker || (!stages && spec.archives.is_empty() && !config.directory().is_empty())) {
+    let stages = !(spec.inputs.is_empty()
+        && spec.files.is_empty()
+        && spec.outputs.is_empty()
+        && spec.checkpoint.is_none());
+    if spec.chdir.is_empty()
+        && (as_docker || (!stages && spec.archives.is_empty() && !config.directory().is_empty()))
+    {
         launch.directory = format!("/{}", config.directory());
     }
 }

@@ -60,21 +60,42 @@ impl<'a> Pull<'a> {
         credentials: Option<&'a str>,
     ) -> Self {
         // A secret always has a colon, so none equals this.
-        let credentials = credentials.or(matches!(&source, Source::Registry(one) if one.uses_role()).then_some("role"));
-        Self { images, source, connections, reference, owner, user, credentials, bytes: Arc::default() }
+        let credentials = credentials
+            .or(matches!(&source, Source::Registry(one) if one.uses_role()).then_some("role"));
+        Self {
+            images,
+            source,
+            connections,
+            reference,
+            owner,
+            user,
+            credentials,
+            bytes: Arc::default(),
+        }
     }
 
     /// Asks the source once for each revision of a job, which also checks the job's credentials. While the source is down, its
     /// last answer holds. A registry is not asked again for a digest that it has served with the same access.
     pub async fn resolve(&self, job: u64, revision: u32) -> Result<Arc<Resolved>, ImageError> {
-        let (known, latest) = (&self.images.resolved, self.answer_name(self.reference.digest));
-        let is_final = self.reference.digest.is_some() && matches!(self.source, Source::Registry(_));
-        let current = if is_final { latest.clone() } else { format!("{latest}-{job}-{revision}") };
+        let (known, latest) = (
+            &self.images.resolved,
+            self.answer_name(self.reference.digest),
+        );
+        let is_final =
+            self.reference.digest.is_some() && matches!(self.source, Source::Registry(_));
+        let current = if is_final {
+            latest.clone()
+        } else {
+            format!("{latest}-{job}-{revision}")
+        };
         if let Some(image) = known.find(&current) {
             return Ok(image);
         }
         // The flight is the owner's, because its holder may wait for one of the owner's connections.
-        let _flight = self.images.single_flight(format!("{latest}-{}", self.owner)).await;
+        let _flight = self
+            .images
+            .single_flight(format!("{latest}-{}", self.owner))
+            .await;
         if let Some(image) = known.find(&current) {
             return Ok(image);
         }
@@ -98,29 +119,50 @@ impl<'a> Pull<'a> {
     fn answer_name(&self, digest: Option<Digest>) -> String {
         let is_public = self.credentials.is_none() && matches!(self.source, Source::Registry(_));
         let access = (!is_public).then_some((self.owner, self.credentials));
-        hashed(&(&self.reference.location, digest.ok_or(&self.reference.tag), access))
+        hashed(&(
+            &self.reference.location,
+            digest.ok_or(&self.reference.tag),
+            access,
+        ))
     }
 
     /// Reads the image's documents, unless the registry says that its tag hasn't moved since the `latest` answer.
     async fn ask(&self, latest: Option<Arc<Resolved>>) -> Result<Arc<Resolved>, ImageError> {
-        if let (Source::Registry(registry), None, Some(latest)) = (&self.source, self.reference.digest, latest)
-            && registry.digest_of(self.reference.tag.as_deref().unwrap_or("latest")).await? == Some(latest.digest)
+        if let (Source::Registry(registry), None, Some(latest)) =
+            (&self.source, self.reference.digest, latest)
+            && registry
+                .digest_of(self.reference.tag.as_deref().unwrap_or("latest"))
+                .await?
+                == Some(latest.digest)
         {
             return Ok(latest);
         }
-        manifest::resolve(&self.source, self.reference).await.map(Arc::new)
+        manifest::resolve(&self.source, self.reference)
+            .await
+            .map(Arc::new)
     }
 
     /// The root file system of an image.
     pub async fn root(&self, image: &Resolved) -> Result<Arc<Entry>, ImageError> {
         let store = &self.images.store;
         // Room for one layer must not be made by evicting another of the same image.
-        let _stored: Vec<_> = image.layers.iter().map(|(digest, _)| store.find(&layer_name(*digest))).collect();
-        let layers = stream::iter(image.layers.clone()).map(|(digest, size)| self.layer(digest, size));
+        let _stored: Vec<_> = image
+            .layers
+            .iter()
+            .map(|(digest, _)| store.find(&layer_name(*digest)))
+            .collect();
+        let layers =
+            stream::iter(image.layers.clone()).map(|(digest, size)| self.layer(digest, size));
         let layers: Vec<Arc<Entry>> = layers.buffered(DOWNLOADS).try_collect().await?;
-        let (directory, mount_points) = (image.config.directory().to_owned(), self.images.mount_points.clone());
+        let (directory, mount_points) = (
+            image.config.directory().to_owned(),
+            self.images.mount_points.clone(),
+        );
         let home = image.config.variable("HOME").unwrap_or_default().to_owned();
-        let name = format!("root-{}", hashed(&(&image.layers, &directory, &home, &mount_points)));
+        let name = format!(
+            "root-{}",
+            hashed(&(&image.layers, &directory, &home, &mount_points))
+        );
         let _flight = self.images.single_flight(name.clone()).await;
         if let Some(root) = store.find(&name) {
             return Ok(root);
@@ -134,11 +176,23 @@ impl<'a> Pull<'a> {
     }
 
     async fn layer(&self, digest: Digest, size: u64) -> Result<Arc<Entry>, ImageError> {
-        let (store, name, location) = (&self.images.store, layer_name(digest), &self.reference.location);
+        let (store, name, location) = (
+            &self.images.store,
+            layer_name(digest),
+            &self.reference.location,
+        );
         // A slow registry holds up only the tasks that pull from it.
-        let host = if let Location::Registry { host, .. } = location { host.as_str() } else { "" };
+        let host = if let Location::Registry { host, .. } = location {
+            host.as_str()
+        } else {
+            ""
+        };
         let flight_name = format!("{name}-{host}");
-        let marks = [PUBLIC.to_owned(), format!("owner-{}", hashed(&self.owner)), format!("from-{}", hashed(location))];
+        let marks = [
+            PUBLIC.to_owned(),
+            format!("owner-{}", hashed(&self.owner)),
+            format!("from-{}", hashed(location)),
+        ];
         let mut awaited = None;
         let (_flight, connection) = loop {
             let flight = self.images.single_flight(flight_name.clone()).await;
@@ -148,14 +202,17 @@ impl<'a> Pull<'a> {
                 layer.count_towards(&self.bytes);
                 return Ok(layer);
             }
-            if let Some(connection) = awaited.or_else(|| self.connections.acquire().now_or_never()) {
+            if let Some(connection) = awaited.or_else(|| self.connections.acquire().now_or_never())
+            {
                 break (flight, connection);
             }
             // The flight is given up meanwhile: another owner may want the same layer, and have a connection free.
             drop(flight);
             awaited = Some(self.connections.acquire().await);
         };
-        let mut draft = self.download(store.begin(name, &self.bytes)?, digest, size).await?;
+        let mut draft = self
+            .download(store.begin(name, &self.bytes)?, digest, size)
+            .await?;
         drop(connection);
         let permit = Arc::clone(&self.images.unpacking).acquire_owned().await;
         let (archive, user) = (draft.folder.join(ARCHIVE), self.user);
@@ -177,13 +234,24 @@ impl<'a> Pull<'a> {
     }
 
     /// No byte of a layer is parsed before all of them match its digest.
-    async fn download(&self, mut draft: Draft, digest: Digest, size: u64) -> Result<Draft, ImageError> {
+    async fn download(
+        &self,
+        mut draft: Draft,
+        digest: Digest,
+        size: u64,
+    ) -> Result<Draft, ImageError> {
         self.images.store.admit(size)?;
         let mut body = self.source.content("blobs", digest).await?;
-        let (mut file, mut hash, mut left) = (files::create(&draft.folder.join(ARCHIVE), 0o600)?, Sha256::new(), size);
+        let (mut file, mut hash, mut left) = (
+            files::create(&draft.folder.join(ARCHIVE), 0o600)?,
+            Sha256::new(),
+            size,
+        );
         let mut transfer = Transfer::start(size);
         while let Some(bytes) = body.more().await? {
-            left = left.checked_sub(bytes.len() as u64).ok_or(ImageError::Corrupt(digest))?;
+            left = left
+                .checked_sub(bytes.len() as u64)
+                .ok_or(ImageError::Corrupt(digest))?;
             transfer.add(bytes.len() as u64);
             (draft, file, hash) = blocking(move || {
                 draft.reserve(bytes.len() as u64)?;
@@ -194,7 +262,11 @@ impl<'a> Pull<'a> {
             .await?;
         }
         transfer.finish();
-        if left == 0 && Digest(hash.finalize().into()) == digest { Ok(draft) } else { Err(ImageError::Corrupt(digest)) }
+        if left == 0 && Digest(hash.finalize().into()) == digest {
+            Ok(draft)
+        } else {
+            Err(ImageError::Corrupt(digest))
+        }
     }
 }
 
@@ -204,7 +276,9 @@ fn layer_name(digest: Digest) -> String {
 
 /// A name for a value. Should another release print the value differently, the cost is one more pull.
 fn hashed(value: &impl Debug) -> String {
-    blake3::hash(format!("{value:?}").as_bytes()).to_hex().to_string()
+    blake3::hash(format!("{value:?}").as_bytes())
+        .to_hex()
+        .to_string()
 }
 
 #[cfg(test)]
@@ -217,7 +291,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        image::{Settings, audience::Requester, registry::Registries, resolution_cache::ResolutionCache, store::Store},
+        image::{
+            Settings, audience::Requester, registry::Registries, resolution_cache::ResolutionCache,
+            store::Store,
+        },
         stage::connections::Connections,
     };
 
@@ -241,17 +318,33 @@ mod tests {
         let [ann, eve] = ["ann", "eve"].map(|owner| {
             // A request to this host fails without waiting, so a pull that waits has made none.
             let source = Source::Registry(
-                images.registries.open("no host", "tool", None, Requester { owner, queue: "" }).unwrap(),
+                images
+                    .registries
+                    .open("no host", "tool", None, Requester { owner, queue: "" })
+                    .unwrap(),
             );
-            Pull::new(&images, source, connections.allowance(owner), &reference, owner, 0, None)
+            Pull::new(
+                &images,
+                source,
+                connections.allowance(owner),
+                &reference,
+                owner,
+                0,
+                None,
+            )
         });
         let other_attempts = ["eve"; 100].map(|owner| connections.allowance(owner));
-        let held: Vec<_> = other_attempts.iter().filter_map(|attempt| attempt.acquire().now_or_never()).collect();
+        let held: Vec<_> = other_attempts
+            .iter()
+            .filter_map(|attempt| attempt.acquire().now_or_never())
+            .collect();
 
         let digest = Digest([1; 32]);
         let mut manifest = pin!(eve.resolve(1, 0));
         let mut layer = pin!(eve.layer(digest, 1));
-        assert!(manifest.as_mut().now_or_never().is_none() && layer.as_mut().now_or_never().is_none());
+        assert!(
+            manifest.as_mut().now_or_never().is_none() && layer.as_mut().now_or_never().is_none()
+        );
         assert!(ann.layer(digest, 1).now_or_never().is_some());
         drop(held);
         assert!(manifest.now_or_never().is_some() && layer.now_or_never().is_some());

@@ -62,8 +62,17 @@ struct Token {
 impl Registries {
     /// `region` is the worker's AWS region, if it is configured.
     pub fn new(settings: &Settings, region: Option<String>) -> Self {
-        let Settings { downloader, mirrors, ecr_rules, .. } = settings.clone();
-        Self { downloader, mirrors, ecr: Ecr::new(ecr_rules, region) }
+        let Settings {
+            downloader,
+            mirrors,
+            ecr_rules,
+            ..
+        } = settings.clone();
+        Self {
+            downloader,
+            mirrors,
+            ecr: Ecr::new(ecr_rules, region),
+        }
     }
 
     /// A repository as one job may read it. `credentials` are `USER:PASSWORD`.
@@ -76,16 +85,32 @@ impl Registries {
     ) -> Result<Registry<'a>, ImageError> {
         let repository = |(host, name): (&'a str, String)| {
             let login = match credentials {
-                Some(text) => Login::Secret(format!("Basic {}", aws_smithy_types::base64::encode(text))),
+                Some(text) => {
+                    Login::Secret(format!("Basic {}", aws_smithy_types::base64::encode(text)))
+                }
                 None if self.ecr.allows(host, &name, requester) => Login::Role,
                 None => Login::Anonymous,
             };
-            Repository { registries: self, host, name, login, authorization: Mutex::default() }
+            Repository {
+                registries: self,
+                host,
+                name,
+                login,
+                authorization: Mutex::default(),
+            }
         };
         let mirror = match credentials {
             Some(text) if text.contains(':') => None,
-            Some(_) => return Err(ImageError::Invalid { why: "the secret of --image-secret must hold USER:PASSWORD" }),
-            None => self.mirrors.iter().find_map(|mirror| mirror.copy_of(host, name)).map(repository),
+            Some(_) => {
+                return Err(ImageError::Invalid {
+                    why: "the secret of --image-secret must hold USER:PASSWORD",
+                });
+            }
+            None => self
+                .mirrors
+                .iter()
+                .find_map(|mirror| mirror.copy_of(host, name))
+                .map(repository),
         };
         Ok(Registry {
             upstream: repository((host, name.to_owned())),
@@ -98,23 +123,39 @@ impl Registries {
 impl Registry<'_> {
     /// Whether the worker's role may be used for this pull.
     pub fn uses_role(&self) -> bool {
-        self.mirror.iter().chain([&self.upstream]).any(|repository| matches!(repository.login, Login::Role))
+        self.mirror
+            .iter()
+            .chain([&self.upstream])
+            .any(|repository| matches!(repository.login, Login::Role))
     }
 
     /// Asks for `manifests/...` or `blobs/...`. After the mirror's first failure, the registry itself serves the pull.
     pub async fn get(&self, path: &str) -> Result<Body, ImageError> {
-        let Some(mirror) = self.mirror.as_ref().filter(|_| !self.has_mirror_failed.load(Relaxed)) else {
+        let Some(mirror) = self
+            .mirror
+            .as_ref()
+            .filter(|_| !self.has_mirror_failed.load(Relaxed))
+        else {
             return self.upstream.get(path).await;
         };
         let of_mirror = match mirror.get(path).await {
             Ok(body) => return Ok(body),
             Err(failure) => failure,
         };
-        tracing::warn!(mirror = mirror.host, name = mirror.name, "pulling without the mirror: {of_mirror}");
+        tracing::warn!(
+            mirror = mirror.host,
+            name = mirror.name,
+            "pulling without the mirror: {of_mirror}"
+        );
         self.has_mirror_failed.store(true, Relaxed);
         // Where only the mirror can be reached, its outage is what the task waits for.
-        let prefer_outage =
-            |failure: ImageError| if failure.may_pass() && of_mirror.outage().is_some() { of_mirror } else { failure };
+        let prefer_outage = |failure: ImageError| {
+            if failure.may_pass() && of_mirror.outage().is_some() {
+                of_mirror
+            } else {
+                failure
+            }
+        };
         self.upstream.get(path).await.map_err(prefer_outage)
     }
 
@@ -123,10 +164,17 @@ impl Registry<'_> {
     pub async fn digest_of(&self, tag: &str) -> Result<Option<Digest>, ImageError> {
         let repository = self.mirror.as_ref().unwrap_or(&self.upstream);
         let url = repository.url(&format!("manifests/{tag}"));
-        match repository.authorized(|options| repository.registries.downloader.head(&url, options)).await {
-            Ok(headers) => Ok(headers.get("docker-content-digest").and_then(|text| Digest::parse(text.to_str().ok()?))),
+        match repository
+            .authorized(|options| repository.registries.downloader.head(&url, options))
+            .await
+        {
+            Ok(headers) => Ok(headers
+                .get("docker-content-digest")
+                .and_then(|text| Digest::parse(text.to_str().ok()?))),
             Err(
-                failure @ ImageError::Registry(download::DownloadError::Network(_) | download::DownloadError::Slow),
+                failure @ ImageError::Registry(
+                    download::DownloadError::Network(_) | download::DownloadError::Slow,
+                ),
             ) if self.mirror.is_none() => Err(failure),
             Err(_) => Ok(None),
         }
@@ -136,16 +184,24 @@ impl Registry<'_> {
 impl Repository<'_> {
     async fn get(&self, path: &str) -> Result<Body, ImageError> {
         let url = self.url(path);
-        self.authorized(|options| self.begin(&url, options)).await.map_err(|failure| match (failure, &self.login) {
-            (ImageError::Denied, Login::Role) => ImageError::RoleDenied,
-            (ImageError::Denied, Login::Anonymous) if ecr::region_of(self.host).is_some() => ImageError::NoRole,
-            (failure, _) => failure,
-        })
+        self.authorized(|options| self.begin(&url, options))
+            .await
+            .map_err(|failure| match (failure, &self.login) {
+                (ImageError::Denied, Login::Role) => ImageError::RoleDenied,
+                (ImageError::Denied, Login::Anonymous) if ecr::region_of(self.host).is_some() => {
+                    ImageError::NoRole
+                }
+                (failure, _) => failure,
+            })
     }
 
     fn url(&self, path: &str) -> String {
         let at = |scheme| format!("{scheme}://{}/v2/{}/{path}", self.host, self.name);
-        at(if self.registries.downloader.is_private(&at("http")) { "http" } else { "https" })
+        at(if self.registries.downloader.is_private(&at("http")) {
+            "http"
+        } else {
+            "https"
+        })
     }
 
     /// Sends a request, and again if it is challenged. That can happen to any request, since tokens expire during a long pull.
@@ -170,7 +226,10 @@ impl Repository<'_> {
             Login::Role => Some(self.registries.ecr.authorization(self.host).await?),
         };
         let challenges = http_auth::parse_challenges(challenge).unwrap_or_default();
-        let Some(bearer) = challenges.iter().find(|one| one.scheme.eq_ignore_ascii_case("bearer")) else {
+        let Some(bearer) = challenges
+            .iter()
+            .find(|one| one.scheme.eq_ignore_ascii_case("bearer"))
+        else {
             return basic.ok_or(ImageError::Denied);
         };
         let parameter = |wanted: &str| {
@@ -185,18 +244,34 @@ impl Repository<'_> {
             .extend_pairs(parameter("service").map(|service| ("service", service)))
             .append_pair("scope", &format!("repository:{}:pull", self.name))
             .finish();
-        let url = format!("{realm}{}{query}", if realm.contains('?') { '&' } else { '?' });
+        let url = format!(
+            "{realm}{}{query}",
+            if realm.contains('?') { '&' } else { '?' }
+        );
         let answer = self.begin(&url, options(basic)).await?.document().await?;
-        let Token { token, access_token } = manifest::parse("registry's token", &answer)?;
-        Ok(format!("Bearer {}", token.or(access_token).ok_or(ImageError::Denied)?))
+        let Token {
+            token,
+            access_token,
+        } = manifest::parse("registry's token", &answer)?;
+        Ok(format!(
+            "Bearer {}",
+            token.or(access_token).ok_or(ImageError::Denied)?
+        ))
     }
 
     async fn begin(&self, url: &str, options: Options) -> Result<Body, download::DownloadError> {
         // The reader of a body bounds it, whatever its source is.
-        self.registries.downloader.get(url, u64::MAX, options).await.map(Body::Http)
+        self.registries
+            .downloader
+            .get(url, u64::MAX, options)
+            .await
+            .map(Body::Http)
     }
 }
 
 fn options(authorization: Option<String>) -> Options {
-    Options { accept: Some(ACCEPT), authorization }
+    Options {
+        accept: Some(ACCEPT),
+        authorization,
+    }
 }

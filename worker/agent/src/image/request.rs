@@ -11,8 +11,8 @@ use worker_core::Task;
 use worker_keeper::protocol::{self, RootAccess};
 
 use super::{
-    Entry, ImageError, Images, Pulled, account::Account, audience::Requester, error::brief, manifest::Resolved, mounts,
-    process, pull::Pull, root, source::Source, workdir::Workdir,
+    Entry, ImageError, Images, Pulled, account::Account, audience::Requester, error::brief,
+    manifest::Resolved, mounts, process, pull::Pull, root, source::Source, workdir::Workdir,
 };
 use crate::{
     attempt::{cleanup::WORK, launch::Launch, prepare::AttemptPaths},
@@ -54,17 +54,25 @@ impl ImageRequest {
     }
 
     /// The digest that the tag stands for in this attempt; `None` if the reference has one itself. No layer is pulled.
-    pub async fn behind_tag(&self, credentials: Option<&str>) -> Result<Option<Digest>, worker_core::AttemptError> {
+    pub async fn behind_tag(
+        &self,
+        credentials: Option<&str>,
+    ) -> Result<Option<Digest>, worker_core::AttemptError> {
         if self.image.is_pinned() {
             return Ok(None);
         }
         let found = Box::pin(async {
             let reference = self.reference()?;
-            let (_, image) =
-                outage::retry(|| Box::pin(self.resolve(&reference, credentials)), ImageError::outage).await?;
+            let (_, image) = outage::retry(
+                || Box::pin(self.resolve(&reference, credentials)),
+                ImageError::outage,
+            )
+            .await?;
             Ok(Some(image.digest))
         });
-        found.await.map_err(|failure: ImageError| self.failed(&failure))
+        found
+            .await
+            .map_err(|failure: ImageError| self.failed(&failure))
     }
 
     /// Pulls the image, and adapts the launch to it.
@@ -80,33 +88,61 @@ impl ImageRequest {
             sandbox.volumes = mounts::volumes(&self.images.mounts, &spec.mounts, self.requester())?;
             let (reference, user) = (self.reference()?, self.user());
             // Layers that have arrived stay in the store, so a retry fetches only the others.
-            let (image, root) =
-                outage::retry(|| Box::pin(self.pull(&reference, credentials)), ImageError::outage).await?;
+            let (image, root) = outage::retry(
+                || Box::pin(self.pull(&reference, credentials)),
+                ImageError::outage,
+            )
+            .await?;
             let tree = root.folder.join(root::TREE);
             let (work, words_of_job) = (self.places.directory.join(WORK), launch.argv.len());
             process::complete_command(launch, spec, &image)?;
-            let account = Account::choose(&tree, &image.config, &self.image, &launch.argv, self.images.can_alias)?;
+            let account = Account::choose(
+                &tree,
+                &image.config,
+                &self.image,
+                &launch.argv,
+                self.images.can_alias,
+            )?;
             process::adapt(launch, spec, &image, account.as_ref(), &work, user != 0);
             if Path::new(&launch.directory) == work && launch.fork_server.is_none() {
                 let command = launch.argv.split_at(launch.argv.len() - words_of_job);
-                Workdir { tree: &tree, path: image.config.directory() }.link(&work, command, outputs)?;
+                Workdir {
+                    tree: &tree,
+                    path: image.config.directory(),
+                }
+                .link(&work, command, outputs)?;
             }
             fit_fork_server(
                 launch,
                 &mut sandbox,
                 image.config.variable("HOME").is_some() || spec.env.contains_key("HOME"),
             );
-            if let Some(driver) = self.images.gpu_driver.as_ref().filter(|_| launch.resources.gpus > 0) {
+            if let Some(driver) = self
+                .images
+                .gpu_driver
+                .as_ref()
+                .filter(|_| launch.resources.gpus > 0)
+            {
                 driver.apply(launch, &mut sandbox);
             }
             sandbox.root = tree.to_string_lossy().into_owned();
-            let room = protocol::Room { user, sandbox: Some(sandbox), alias: account.map(|account| account.alias) };
+            let room = protocol::Room {
+                user,
+                sandbox: Some(sandbox),
+                alias: account.map(|account| account.alias),
+            };
             if let Some(server) = &mut launch.fork_server {
                 server.move_into(&room);
             }
-            Ok(Box::new(Pulled { digest: image.digest, root, room }))
+            Ok(Box::new(Pulled {
+                digest: image.digest,
+                root,
+                room,
+            }))
         });
-        prepared.await.map_err(|failure: ImageError| self.failed(&failure))
+        prepared
+            .await
+            .map_err(|failure: ImageError| self.failed(&failure))
     }
 
     async fn pull(
@@ -124,20 +160,50 @@ impl ImageRequest {
         reference: &'a Reference,
         credentials: Option<&'a str>,
     ) -> Result<(Pull<'a>, Arc<Resolved>), ImageError> {
-        let Self { images, task, places, stage, grid, .. } = self;
+        let Self {
+            images,
+            task,
+            places,
+            stage,
+            grid,
+            ..
+        } = self;
         let source = match &reference.location {
-            Location::Registry { host, name } => {
-                Source::Registry(images.registries.open(host, name, credentials, self.requester())?)
-            }
+            Location::Registry { host, name } => Source::Registry(images.registries.open(
+                host,
+                name,
+                credentials,
+                self.requester(),
+            )?),
             Location::S3(folder) => {
                 let stage = stage.for_owner(grid, &places.grounds, task.key).await?;
-                Source::S3 { folder, stage, grid_prefix: &places.grounds.grid_prefix }
+                Source::S3 {
+                    folder,
+                    stage,
+                    grid_prefix: &places.grounds.grid_prefix,
+                }
             }
-            Location::Disk(folder) => Source::Disk { folder, user: self.user(), sandbox: images.plain.as_ref() },
+            Location::Disk(folder) => Source::Disk {
+                folder,
+                user: self.user(),
+                sandbox: images.plain.as_ref(),
+            },
         };
         let owner = &task.job.owner;
-        let pull = Pull::new(images, source, stage.allowance(owner), reference, owner, self.user(), credentials);
-        let image = Arc::clone(self.resolved.get_or_try_init(|| pull.resolve(task.key.job, task.job.revision)).await?);
+        let pull = Pull::new(
+            images,
+            source,
+            stage.allowance(owner),
+            reference,
+            owner,
+            self.user(),
+            credentials,
+        );
+        let image = Arc::clone(
+            self.resolved
+                .get_or_try_init(|| pull.resolve(task.key.job, task.job.revision))
+                .await?,
+        );
         Ok((pull, image))
     }
 
@@ -147,7 +213,10 @@ impl ImageRequest {
 
     fn requester(&self) -> Requester<'_> {
         let job = &self.task.job;
-        Requester { owner: &job.owner, queue: job.spec.as_ref().map_or("", |spec| spec.queue.as_str()) }
+        Requester {
+            owner: &job.owner,
+            queue: job.spec.as_ref().map_or("", |spec| spec.queue.as_str()),
+        }
     }
 
     fn user(&self) -> u32 {
@@ -157,7 +226,8 @@ impl ImageRequest {
     fn failed(&self, failure: &ImageError) -> worker_core::AttemptError {
         worker_core::AttemptError {
             cause: Cause::StageIn,
-            detail: format!("the image `{}`: {failure}", brief(&self.image.reference)).replace(char::is_control, " "),
+            detail: format!("the image `{}`: {failure}", brief(&self.image.reference))
+                .replace(char::is_control, " "),
             retryable: failure.may_pass(),
         }
     }
@@ -167,7 +237,12 @@ impl ImageRequest {
 fn fit_fork_server(launch: &mut Launch, sandbox: &mut protocol::Sandbox, has_home: bool) {
     let is_copied = sandbox.root_access() == RootAccess::Copy;
     // A source below a listed directory may have been replaced since the server has mounted it.
-    if (is_copied && has_home) || sandbox.volumes.iter().any(|volume| is_copied || !volume.below.is_empty()) {
+    if (is_copied && has_home)
+        || sandbox
+            .volumes
+            .iter()
+            .any(|volume| is_copied || !volume.below.is_empty())
+    {
         launch.fork_server = None;
     } else if is_copied && launch.fork_server.is_some() {
         // A copy would take far longer than such a task.

@@ -45,29 +45,62 @@ pub fn assemble(
 ) -> Result<(), ImageError> {
     let tree = draft.folder.join(TREE);
     make_folder(&tree)?;
-    let mut root = Root { top: files::directory(&tree)?, draft, entries: 0 };
+    let mut root = Root {
+        top: files::directory(&tree)?,
+        draft,
+        entries: 0,
+    };
     for layer in layers {
         // Whiteouts concern lower layers alone, wherever they stand in the archive.
-        layer::replay(&layer.folder, |change| root.remove(change).map_err(blame(&change.path)))?;
-        layer::replay(&layer.folder, |change| root.add(change, &layer.folder).map_err(blame(&change.path)))?;
+        layer::replay(&layer.folder, |change| {
+            root.remove(change).map_err(blame(&change.path))
+        })?;
+        layer::replay(&layer.folder, |change| {
+            root.add(change, &layer.folder).map_err(blame(&change.path))
+        })?;
     }
-    root.folder(&normalized(directory.as_bytes())?).map_err(blame(directory.as_bytes()))?;
+    root.folder(&normalized(directory.as_bytes())?)
+        .map_err(blame(directory.as_bytes()))?;
     // A home that can't exist, such as a file, fails only the programs that need it.
     let _ = normalized(home.as_bytes()).and_then(|home| root.folder(&home));
     root.configure_apt()?;
-    mount_points.iter().try_for_each(|(path, is_folder)| Ok(make_mount_point(&tree, path, *is_folder)?))
+    mount_points
+        .iter()
+        .try_for_each(|(path, is_folder)| Ok(make_mount_point(&tree, path, *is_folder)?))
 }
 
 /// Opens a path as a process with this root would.
 pub fn open_in(tree: &Path, path: impl AsRef<Path>) -> io::Result<File> {
     let path = path.as_ref().as_os_str().as_bytes();
-    Ok(open(&files::directory(tree)?, path, OFlags::RDONLY, ResolveFlags::NO_MAGICLINKS)?.into())
+    Ok(open(
+        &files::directory(tree)?,
+        path,
+        OFlags::RDONLY,
+        ResolveFlags::NO_MAGICLINKS,
+    )?
+    .into())
 }
 
-fn open(top: &OwnedFd, path: &[u8], flags: OFlags, how: ResolveFlags) -> rustix::io::Result<OwnedFd> {
+fn open(
+    top: &OwnedFd,
+    path: &[u8],
+    flags: OFlags,
+    how: ResolveFlags,
+) -> rustix::io::Result<OwnedFd> {
     let path = if path.is_empty() { b"." } else { path };
-    let open = |_| openat2(top, path, flags | OFlags::CLOEXEC, Mode::empty(), how | ResolveFlags::IN_ROOT);
-    (0..LOOKUPS).map(open).find(|opened| !matches!(opened, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
+    let open = |_| {
+        openat2(
+            top,
+            path,
+            flags | OFlags::CLOEXEC,
+            Mode::empty(),
+            how | ResolveFlags::IN_ROOT,
+        )
+    };
+    (0..LOOKUPS)
+        .map(open)
+        .find(|opened| !matches!(opened, Err(Errno::AGAIN)))
+        .unwrap_or(Err(Errno::AGAIN))
 }
 
 struct Root<'a> {
@@ -85,12 +118,18 @@ impl Root<'_> {
         };
         self.count(0)?;
         // The layer may be about to replace a link by a folder: what the link leads to must stay.
-        let parent = match open(&self.top, parent, OFlags::DIRECTORY, ResolveFlags::NO_SYMLINKS) {
+        let parent = match open(
+            &self.top,
+            parent,
+            OFlags::DIRECTORY,
+            ResolveFlags::NO_SYMLINKS,
+        ) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
             opened => opened?,
         };
         match change.kind() {
-            Kind::Opaque => Ok(fs::read_dir(below(&parent, name))?.try_for_each(|entry| remove_tree(&entry?.path()))?),
+            Kind::Opaque => Ok(fs::read_dir(below(&parent, name))?
+                .try_for_each(|entry| remove_tree(&entry?.path()))?),
             _ => Ok(remove_tree(&below(&parent, name))?),
         }
     }
@@ -102,7 +141,13 @@ impl Root<'_> {
         let (parent, name) = split(&change.path);
         let parent = self.folder(parent)?;
         let (place, target) = (below(&parent, name), OsStr::from_bytes(&change.target));
-        self.count(if matches!(change.kind(), Kind::Folder | Kind::SymbolicLink) { BLOCK } else { NAME_BYTES })?;
+        self.count(
+            if matches!(change.kind(), Kind::Folder | Kind::SymbolicLink) {
+                BLOCK
+            } else {
+                NAME_BYTES
+            },
+        )?;
         if change.kind() == Kind::Folder {
             return Ok(make_folder(&place)?);
         }
@@ -120,7 +165,9 @@ impl Root<'_> {
 
     /// apt downloads as the user `_apt`, and refuses to go on when it finds that it is still root.
     fn configure_apt(&self) -> io::Result<()> {
-        let Ok(folder) = self.open_folder(b"etc/apt/apt.conf.d") else { return Ok(()) };
+        let Ok(folder) = self.open_folder(b"etc/apt/apt.conf.d") else {
+            return Ok(());
+        };
         let place = below(&folder, b"zz-millgrid");
         remove_tree(&place)?;
         fs::write(&place, "APT::Sandbox::User \"root\";\n")?;
@@ -154,7 +201,11 @@ impl Root<'_> {
         for name in missing.into_iter().rev() {
             self.count(BLOCK)?;
             if below(&folder, name).is_symlink() {
-                return Err(io::Error::new(ErrorKind::NotFound, "its path leads through a dangling link").into());
+                return Err(io::Error::new(
+                    ErrorKind::NotFound,
+                    "its path leads through a dangling link",
+                )
+                .into());
             }
             make_folder(&below(&folder, name))?;
             folder = open(&folder, name, OFlags::DIRECTORY, ResolveFlags::NO_SYMLINKS)?;
@@ -163,12 +214,21 @@ impl Root<'_> {
     }
 
     fn open_folder(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
-        open(&self.top, path, OFlags::DIRECTORY, ResolveFlags::NO_MAGICLINKS)
+        open(
+            &self.top,
+            path,
+            OFlags::DIRECTORY,
+            ResolveFlags::NO_MAGICLINKS,
+        )
     }
 
     fn count(&mut self, bytes: u64) -> Result<(), ImageError> {
         self.entries += 1;
-        if self.entries > MAX_ENTRIES { Err(TOO_MANY) } else { self.draft.reserve(bytes) }
+        if self.entries > MAX_ENTRIES {
+            Err(TOO_MANY)
+        } else {
+            self.draft.reserve(bytes)
+        }
     }
 }
 
@@ -179,7 +239,11 @@ fn make_mount_point(tree: &Path, path: &Path, is_folder: bool) -> io::Result<()>
         make_folder(&place)?;
         place.push(part);
     }
-    if is_folder { make_folder(&place) } else { remove_tree(&place).and_then(|()| files::write(&place, b"", 0o644)) }
+    if is_folder {
+        make_folder(&place)
+    } else {
+        remove_tree(&place).and_then(|()| files::write(&place, b"", 0o644))
+    }
 }
 
 /// Keeps a folder that is there, and replaces anything else.
@@ -195,7 +259,9 @@ fn make_folder(place: &Path) -> io::Result<()> {
 
 /// The path of a name in a folder, valid while that is open.
 fn below(folder: &OwnedFd, name: &[u8]) -> PathBuf {
-    Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join(OsStr::from_bytes(name))
+    Path::new("/proc/self/fd")
+        .join(folder.as_raw_fd().to_string())
+        .join(OsStr::from_bytes(name))
 }
 
 /// An error is the image's fault unless it is about the machine's resources.
@@ -203,7 +269,9 @@ fn blame(path: &[u8]) -> impl FnOnce(ImageError) -> ImageError {
     use libc::{EAGAIN, EDQUOT, EIO, EMFILE, ENFILE, ENOMEM, ENOSPC, EROFS};
     move |failure| match failure {
         ImageError::Io(error) => match error.raw_os_error() {
-            Some(EAGAIN | EDQUOT | EIO | EMFILE | ENFILE | ENOMEM | ENOSPC | EROFS) => ImageError::Io(error),
+            Some(EAGAIN | EDQUOT | EIO | EMFILE | ENFILE | ENOMEM | ENOSPC | EROFS) => {
+                ImageError::Io(error)
+            }
             _ => ImageError::entry(path, error),
         },
         other => other,

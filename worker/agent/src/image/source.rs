@@ -56,7 +56,9 @@ impl Source<'_> {
     pub async fn content(&self, kind: &str, digest: Digest) -> Result<Body, ImageError> {
         match self {
             Self::Registry(_) => self.open(&format!("{kind}/{digest}")).await,
-            Self::S3 { .. } | Self::Disk { .. } => self.open(&format!("blobs/sha256/{}", digest.hex())).await,
+            Self::S3 { .. } | Self::Disk { .. } => {
+                self.open(&format!("blobs/sha256/{}", digest.hex())).await
+            }
         }
     }
 
@@ -64,14 +66,26 @@ impl Source<'_> {
     pub async fn open(&self, path: &str) -> Result<Body, ImageError> {
         match self {
             Self::Registry(registry) => registry.get(path).await,
-            Self::S3 { folder, stage, grid_prefix } => {
-                Ok(Body::S3(stage.read_object(&format!("{folder}/{path}"), grid_prefix).await?))
-            }
-            Self::Disk { folder, user, sandbox } => {
+            Self::S3 {
+                folder,
+                stage,
+                grid_prefix,
+            } => Ok(Body::S3(
+                stage
+                    .read_object(&format!("{folder}/{path}"), grid_prefix)
+                    .await?,
+            )),
+            Self::Disk {
+                folder,
+                user,
+                sandbox,
+            } => {
                 let name = path.to_owned();
-                let (path, user, sandbox) = (PathBuf::from(folder).join(path), *user, sandbox.cloned());
+                let (path, user, sandbox) =
+                    (PathBuf::from(folder).join(path), *user, sandbox.cloned());
                 let file = blocking(move || {
-                    open_as(user, sandbox.as_ref(), &path).map_err(|error| ImageError::Layout { name, error })
+                    open_as(user, sandbox.as_ref(), &path)
+                        .map_err(|error| ImageError::Layout { name, error })
                 });
                 Ok(Body::File(file.await?.into()))
             }
@@ -89,11 +103,24 @@ fn open_as(user: u32, sandbox: Option<&Sandbox>, path: &Path) -> io::Result<File
     let rights = Rights::of(user)?;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     // The links in /proc would lead into the sandboxes of other tasks.
-    let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?);
+    let file = File::from(openat2(
+        CWD,
+        path,
+        flags,
+        Mode::empty(),
+        ResolveFlags::NO_MAGICLINKS,
+    )?);
     drop(rights);
     // The open file tells where links have led, even if they were changed meanwhile.
-    visible(&std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
+    visible(&std::fs::read_link(format!(
+        "/proc/self/fd/{}",
+        file.as_raw_fd()
+    ))?)?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("not a regular file"))
+    }
 }
 
 impl Body {
@@ -119,7 +146,9 @@ impl Body {
         let mut content = Vec::new();
         while let Some(bytes) = self.more().await? {
             if content.len() + bytes.len() > DOCUMENT_BYTES {
-                return Err(ImageError::Invalid { why: "its index, manifest or configuration has more than 4 MiB" });
+                return Err(ImageError::Invalid {
+                    why: "its index, manifest or configuration has more than 4 MiB",
+                });
             }
             content.extend_from_slice(&bytes);
         }

@@ -77,12 +77,25 @@ pub struct Draft {
 impl Store {
     /// Takes over the finished entries of earlier agents, and removes the rest in the background.
     pub fn open(folder: PathBuf, limit_mib: Option<u64>) -> io::Result<Arc<Self>> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&folder)?;
         let disk = rustix::fs::fstatvfs(files::directory(&folder)?)?;
-        let limit_bytes = limit_mib.map_or(disk.f_blocks.saturating_mul(disk.f_frsize) / 3, |mib| mib << 20);
-        let mut found = fs::read_dir(&folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        let limit_bytes = limit_mib
+            .map_or(disk.f_blocks.saturating_mul(disk.f_frsize) / 3, |mib| {
+                mib << 20
+            });
+        let mut found = fs::read_dir(&folder)?
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<Vec<_>>>()?;
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        let store = Self { folder, limit_bytes, boot, contents: Mutex::default() };
+        let store = Self {
+            folder,
+            limit_bytes,
+            boot,
+            contents: Mutex::default(),
+        };
         // Layers sort before the roots that need them.
         found.sort();
         found.retain(|folder| store.load(folder).is_none());
@@ -95,14 +108,25 @@ impl Store {
     }
 
     fn load(&self, folder: &Path) -> Option<()> {
-        let Record { name, boot, bytes, layers } =
-            serde_json::from_slice(&files::read(&folder.join(RECORD)).ok()?).ok()?;
+        let Record {
+            name,
+            boot,
+            bytes,
+            layers,
+        } = serde_json::from_slice(&files::read(&folder.join(RECORD)).ok()?).ok()?;
         let used = folder.metadata().ok()?.modified().ok()?;
         let mut contents = lock(&self.contents);
-        let layers =
-            layers.iter().map(|name| Some(Arc::clone(&contents.entries.get(name)?.0))).collect::<Option<_>>()?;
+        let layers = layers
+            .iter()
+            .map(|name| Some(Arc::clone(&contents.entries.get(name)?.0)))
+            .collect::<Option<_>>()?;
         (boot == self.boot && !contents.entries.contains_key(&name)).then(|| {
-            let entry = Entry { name: name.clone(), folder: folder.to_owned(), bytes, _layers: layers };
+            let entry = Entry {
+                name: name.clone(),
+                folder: folder.to_owned(),
+                bytes,
+                _layers: layers,
+            };
             contents.entries.insert(name, (Arc::new(entry), used));
             contents.bytes += bytes;
         })
@@ -118,25 +142,50 @@ impl Store {
 
     /// Refuses what even an empty store couldn't hold.
     pub fn admit(&self, bytes: u64) -> Result<(), ImageError> {
-        if bytes <= self.limit_bytes { Ok(()) } else { Err(ImageError::TooLarge { mib: self.limit_bytes >> 20 }) }
+        if bytes <= self.limit_bytes {
+            Ok(())
+        } else {
+            Err(ImageError::TooLarge {
+                mib: self.limit_bytes >> 20,
+            })
+        }
     }
 
     /// Begins an entry, whose bytes are added to those of an image.
-    pub fn begin(self: &Arc<Self>, name: String, image_bytes: &Arc<AtomicU64>) -> io::Result<Draft> {
-        let folder = self.folder.join(format!("{name}.{:016x}", getrandom::u64().map_err(io::Error::other)?));
+    pub fn begin(
+        self: &Arc<Self>,
+        name: String,
+        image_bytes: &Arc<AtomicU64>,
+    ) -> io::Result<Draft> {
+        let folder = self.folder.join(format!(
+            "{name}.{:016x}",
+            getrandom::u64().map_err(io::Error::other)?
+        ));
         fs::create_dir(&folder)?;
         let (store, image_bytes) = (Arc::clone(self), Arc::downgrade(image_bytes));
-        Ok(Draft { store, name, folder, bytes: 0, image_bytes, is_kept: false })
+        Ok(Draft {
+            store,
+            name,
+            folder,
+            bytes: 0,
+            image_bytes,
+            is_kept: false,
+        })
     }
 
     fn make_room(&self, bytes: u64) -> Result<(), ImageError> {
         loop {
             let disk = statvfs(&self.folder)?;
             // A pull stops short of the reserve, at which the keeper would kill a running task.
-            let margin = worker_core::disk_reserve(disk.f_blocks.saturating_mul(disk.f_frsize)) * 5 / 4;
-            let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(margin);
+            let margin =
+                worker_core::disk_reserve(disk.f_blocks.saturating_mul(disk.f_frsize)) * 5 / 4;
+            let free = disk
+                .f_bavail
+                .saturating_mul(disk.f_frsize)
+                .saturating_sub(margin);
             let mut contents = lock(&self.contents);
-            if bytes <= free.min(self.limit_bytes.saturating_sub(contents.bytes)) && disk.f_favail >= disk.f_files / 16
+            if bytes <= free.min(self.limit_bytes.saturating_sub(contents.bytes))
+                && disk.f_favail >= disk.f_files / 16
             {
                 contents.bytes += bytes;
                 return Ok(());
@@ -151,7 +200,10 @@ impl Store {
 impl Contents {
     /// Forgets the entry that has been unused the longest, and returns its folder.
     fn evict(&mut self) -> Option<PathBuf> {
-        let unused = self.entries.values().filter(|(entry, _)| Arc::strong_count(entry) == 1);
+        let unused = self
+            .entries
+            .values()
+            .filter(|(entry, _)| Arc::strong_count(entry) == 1);
         let name = unused.min_by_key(|(_, used)| *used)?.0.name.clone();
         let (entry, _) = self.entries.remove(&name)?;
         self.bytes -= entry.bytes;
@@ -168,8 +220,12 @@ impl Entry {
 impl Draft {
     /// Makes room for bytes that are about to be written. Also fails once no task waits for the image any more.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), ImageError> {
-        let image_bytes = self.image_bytes.upgrade().ok_or_else(|| io::Error::other("the pull was cancelled"))?;
-        self.store.admit(image_bytes.load(Relaxed).saturating_add(bytes))?;
+        let image_bytes = self
+            .image_bytes
+            .upgrade()
+            .ok_or_else(|| io::Error::other("the pull was cancelled"))?;
+        self.store
+            .admit(image_bytes.load(Relaxed).saturating_add(bytes))?;
         self.store.make_room(bytes)?;
         image_bytes.fetch_add(bytes, Relaxed);
         self.bytes += bytes;
@@ -193,10 +249,26 @@ impl Draft {
         if let Some((entry, _)) = contents.entries.get(&name) {
             return Ok(Arc::clone(entry));
         }
-        let record = Record { name, boot, bytes, layers: layers.iter().map(|layer| layer.name.clone()).collect() };
-        files::write(&self.folder.join(RECORD), &serde_json::to_vec(&record).map_err(io::Error::from)?, 0o600)?;
-        let entry = Arc::new(Entry { name: record.name, folder: self.folder.clone(), bytes, _layers: layers });
-        contents.entries.insert(entry.name.clone(), (Arc::clone(&entry), SystemTime::now()));
+        let record = Record {
+            name,
+            boot,
+            bytes,
+            layers: layers.iter().map(|layer| layer.name.clone()).collect(),
+        };
+        files::write(
+            &self.folder.join(RECORD),
+            &serde_json::to_vec(&record).map_err(io::Error::from)?,
+            0o600,
+        )?;
+        let entry = Arc::new(Entry {
+            name: record.name,
+            folder: self.folder.clone(),
+            bytes,
+            _layers: layers,
+        });
+        contents
+            .entries
+            .insert(entry.name.clone(), (Arc::clone(&entry), SystemTime::now()));
         self.is_kept = true;
         Ok(entry)
     }

@@ -37,7 +37,8 @@ pub fn unpack(archive: &Path, size: u64, user: u32, draft: &mut Draft) -> Result
     let stored = layer::store(BufReader::new(ours), draft);
     let _ = child.kill();
     let ended = child.wait()?;
-    stored.inspect_err(|failure| tracing::info!(unpacker = %ended, "can't unpack a layer: {failure}"))
+    stored
+        .inspect_err(|failure| tracing::info!(unpacker = %ended, "can't unpack a layer: {failure}"))
 }
 
 /// The unpacker itself: the archive is its standard input, and frames are its standard output.

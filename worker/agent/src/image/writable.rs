@@ -24,12 +24,17 @@ const COPIED_FILE_BYTES: u64 = 1 << 20;
 pub fn probe(state_dir: &Path, user: u32) -> RootAccess {
     // The two directories may be on different file systems.
     let places = ["images/probe", "tasks/probe"].map(|name| state_dir.join(name));
-    let (clear, [image, overlay]) = (|| places.iter().try_for_each(|place| remove_tree(place)), &places);
+    let (clear, [image, overlay]) = (
+        || places.iter().try_for_each(|place| remove_tree(place)),
+        &places,
+    );
     let probed = clear()
         .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(image))
         .and_then(|()| worker_keeper::probe_overlay(image, overlay, user));
     let _ = clear();
-    let Err(error) = probed else { return RootAccess::Overlay };
+    let Err(error) = probed else {
+        return RootAccess::Overlay;
+    };
     tracing::warn!(
         "each task gets a copy of its image, which is slow, because overlayfs doesn't work here: {error}; use Linux 5.19 or \
          later, and ext4 or XFS for `state_dir`"
@@ -41,10 +46,19 @@ impl Pulled {
     /// The room for one process whose changes to the image go to [`IMAGE`] in `directory`, which must not exist yet.
     pub async fn room_in(&self, directory: &Path) -> io::Result<Room> {
         let mut room = self.room.clone();
-        if let Some(sandbox) = room.sandbox.as_mut().filter(|sandbox| sandbox.root_access() == RootAccess::Copy) {
+        if let Some(sandbox) = room
+            .sandbox
+            .as_mut()
+            .filter(|sandbox| sandbox.root_access() == RootAccess::Copy)
+        {
             // The copy's parent stays closed, so that the task reaches the copy only as its root.
-            DirBuilder::new().mode(0o700).create(directory.join(IMAGE))?;
-            let (tree, copy) = (self.root.folder.join(root::TREE), directory.join(IMAGE).join(root::TREE));
+            DirBuilder::new()
+                .mode(0o700)
+                .create(directory.join(IMAGE))?;
+            let (tree, copy) = (
+                self.root.folder.join(root::TREE),
+                directory.join(IMAGE).join(root::TREE),
+            );
             sandbox.root = copy.to_string_lossy().into_owned();
             let waiter = Arc::new(());
             let (wanted, user) = (Arc::downgrade(&waiter), room.user);
@@ -56,15 +70,24 @@ impl Pulled {
 
 /// Stops early once `wanted` is gone, as when the attempt is cancelled.
 fn copy_tree(from: &Path, to: &Path, user: u32, wanted: &Weak<()>) -> io::Result<()> {
-    for entry in WalkDir::new(from).into_iter().take_while(|_| wanted.strong_count() > 0) {
+    for entry in WalkDir::new(from)
+        .into_iter()
+        .take_while(|_| wanted.strong_count() > 0)
+    {
         let entry = entry?;
-        let (found, copy) = (entry.metadata()?, to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?));
+        let (found, copy) = (
+            entry.metadata()?,
+            to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?),
+        );
         if found.is_dir() {
             fs::create_dir(&copy)?;
             fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
         } else if found.is_symlink() {
             symlink(fs::read_link(entry.path())?, &copy)?;
-        } else if user != 0 && found.len() > COPIED_FILE_BYTES && fs::hard_link(entry.path(), &copy).is_ok() {
+        } else if user != 0
+            && found.len() > COPIED_FILE_BYTES
+            && fs::hard_link(entry.path(), &copy).is_ok()
+        {
             // The file is the store's, and must keep its owner.
             continue;
         } else {

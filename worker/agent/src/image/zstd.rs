@@ -15,7 +15,10 @@ pub struct Decoder<R> {
 
 impl<R> Decoder<R> {
     pub fn new(source: R) -> Self {
-        Self { source, frame: FrameDecoder::new() }
+        Self {
+            source,
+            frame: FrameDecoder::new(),
+        }
     }
 }
 
@@ -30,10 +33,13 @@ impl<R: BufRead> Read for Decoder<R> {
                 return Ok(0);
             } else {
                 match self.frame.reset(&mut self.source) {
-                    Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                        length, ..
-                    })) => {
-                        io::copy(&mut self.source.by_ref().take(length.into()), &mut io::sink())?;
+                    Err(FrameDecoderError::ReadFrameHeaderError(
+                        ReadFrameHeaderError::SkipFrame { length, .. },
+                    )) => {
+                        io::copy(
+                            &mut self.source.by_ref().take(length.into()),
+                            &mut io::sink(),
+                        )?;
                     }
                     begun => begun.map_err(io::Error::other)?,
                 }

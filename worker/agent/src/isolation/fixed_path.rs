@@ -22,22 +22,35 @@ pub fn apply(directory: &Path, launch: &mut Launch, sandbox: &mut Sandbox) {
     let source = directory.to_string_lossy().into_owned();
     let (real, fixed) = (format!("{source}/"), format!("{FIXED}/"));
     for text in launch.argv.iter_mut().chain(&mut launch.env) {
-        if let Some(named) = str::from_utf8(text).ok().filter(|text| text.contains(&real)) {
+        if let Some(named) = str::from_utf8(text)
+            .ok()
+            .filter(|text| text.contains(&real))
+        {
             *text = Bytes::from(named.replace(&real, &fixed));
         }
     }
     launch.directory = launch.directory.replace(&real, &fixed);
     // All tasks of a fork server share one sandbox.
     launch.fork_server = None;
-    sandbox.mounts.push(Mount { source, target: FIXED.to_owned(), writable: true });
+    sandbox.mounts.push(Mount {
+        source,
+        target: FIXED.to_owned(),
+        writable: true,
+    });
 }
 
 /// Makes the absolute links that a task has left valid outside its sandbox, where its outputs are read. A link that can't
 /// be changed is left to fail the output that names it.
 pub fn repoint_links(directory: &Path, user: u32) -> io::Result<()> {
     let _rights = Rights::of(user)?;
-    let entries = WalkDir::new(directory.join(WORK)).follow_root_links(false).into_iter().flatten();
-    for link in entries.filter(walkdir::DirEntry::path_is_symlink).map(walkdir::DirEntry::into_path) {
+    let entries = WalkDir::new(directory.join(WORK))
+        .follow_root_links(false)
+        .into_iter()
+        .flatten();
+    for link in entries
+        .filter(walkdir::DirEntry::path_is_symlink)
+        .map(walkdir::DirEntry::into_path)
+    {
         if let Ok(target) = fs::read_link(&link)
             && let Ok(below) = target.strip_prefix(FIXED)
             && fs::remove_file(&link).is_ok()

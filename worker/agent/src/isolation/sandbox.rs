@@ -48,17 +48,28 @@ pub struct SandboxSettings {
 impl SandboxSettings {
     /// Whether the worker must not start without a sandbox. A restriction that the operator set is never dropped.
     pub fn is_required(&self) -> bool {
-        self.mode == Mode::Required || self.network.is_some_and(|network| network != Network::Shared)
+        self.mode == Mode::Required
+            || self
+                .network
+                .is_some_and(|network| network != Network::Shared)
     }
 }
 
 /// The directories that an attempt writes to, and their limits.
-pub fn disk(config: &Config, key: Key, directory: &Path, user: u32, scratch_gib: u64) -> protocol::Disk {
+pub fn disk(
+    config: &Config,
+    key: Key,
+    directory: &Path,
+    user: u32,
+    scratch_gib: u64,
+) -> protocol::Disk {
     protocol::Disk {
         directory: text(directory),
         scratch: text(config.scratch.join(key.to_string())),
         scratch_mib: scratch_gib.saturating_mul(1024),
-        logs: [STDOUT, STDERR].map(|name| text(directory.join(name))).into(),
+        logs: [STDOUT, STDERR]
+            .map(|name| text(directory.join(name)))
+            .into(),
         log_mib: config.sandbox.log_mib,
         shared_home: text(homes::of(&config.state_dir, user)),
         overlay: String::new(),
@@ -70,12 +81,20 @@ pub fn disk(config: &Config, key: Key, directory: &Path, user: u32, scratch_gib:
 pub fn open(config: &mut Config, users: Option<Range>) -> io::Result<Option<protocol::Sandbox>> {
     config.labels.insert("sandbox".to_owned(), "off".to_owned());
     if config.is_container && users.is_none() {
-        config.labels.insert("sandbox_users".to_owned(), "off".to_owned());
+        config
+            .labels
+            .insert("sandbox_users".to_owned(), "off".to_owned());
     }
-    let Some(users) = users.filter(|_| config.sandbox.mode != Mode::Off) else { return Ok(None) };
+    let Some(users) = users.filter(|_| config.sandbox.mode != Mode::Off) else {
+        return Ok(None);
+    };
     let mut sandbox = describe(config, users);
     let support = match worker_keeper::probe(&sandbox) {
-        Err(error) | Ok(Support { firewall: Err(error), .. }) if config.sandbox.is_required() => return Err(error),
+        Err(error)
+        | Ok(Support {
+            firewall: Err(error),
+            ..
+        }) if config.sandbox.is_required() => return Err(error),
         Err(error) => {
             tracing::warn!("tasks run without a sandbox: {error}");
             return Ok(None);
@@ -94,7 +113,10 @@ pub fn open(config: &mut Config, users: Option<Range>) -> io::Result<Option<prot
 
 /// The sandbox of tasks with an image, but for its root. `plain` is that of other tasks: where they run without, an image
 /// still needs one, and this fails unless the machine allows it.
-pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Result<protocol::Sandbox> {
+pub fn for_images(
+    config: &Config,
+    plain: Option<&protocol::Sandbox>,
+) -> io::Result<protocol::Sandbox> {
     let wanted = &config.sandbox;
     let grid = match config.task_users {
         TaskUsers::Worker => task_proxy::socket::path(&config.state_dir, false),
@@ -121,7 +143,10 @@ pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Res
             .chain(RESOLVER.map(text))
             .collect(),
         max_processes: wanted.processes,
-        ..plain.cloned().unwrap_or(protocol::Sandbox { network: shared, ..Default::default() })
+        ..plain.cloned().unwrap_or(protocol::Sandbox {
+            network: shared,
+            ..Default::default()
+        })
     };
     // The machine's other folders aren't there to be hidden.
     sandbox.hidden.retain(|path| {
@@ -140,17 +165,35 @@ pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Res
 
 /// Whether a task in this sandbox sees the machine's file at a path without links. The innermost mount decides.
 pub fn shows(sandbox: &protocol::Sandbox, path: &Path) -> bool {
-    let depth = |folder: &str| path.starts_with(folder).then(|| Path::new(folder).components().count());
-    let hidden = sandbox.hidden.iter().map(String::as_str).chain(TEMPORARY).chain(["/dev", "/proc"]);
-    let shown = sandbox.readable.iter().chain(&sandbox.writable).map(String::as_str);
+    let depth = |folder: &str| {
+        path.starts_with(folder)
+            .then(|| Path::new(folder).components().count())
+    };
+    let hidden = sandbox
+        .hidden
+        .iter()
+        .map(String::as_str)
+        .chain(TEMPORARY)
+        .chain(["/dev", "/proc"]);
+    let shown = sandbox
+        .readable
+        .iter()
+        .chain(&sandbox.writable)
+        .map(String::as_str);
     shown.filter_map(depth).max() >= hidden.filter_map(depth).max()
 }
 
 fn describe(config: &Config, users: Range) -> protocol::Sandbox {
     let (wanted, state) = (&config.sandbox, |name| config.state_dir.join(name));
     let writable = [state("tasks"), state(HOMES), config.scratch.clone()];
-    let readable = [state(task_proxy::FOLDER), state(fork_server::FOLDER), state(environment::FOLDER)];
-    let hidden = [&config.state_dir, &config.secrets_dir].into_iter().flat_map(std::fs::canonicalize);
+    let readable = [
+        state(task_proxy::FOLDER),
+        state(fork_server::FOLDER),
+        state(environment::FOLDER),
+    ];
+    let hidden = [&config.state_dir, &config.secrets_dir]
+        .into_iter()
+        .flat_map(std::fs::canonicalize);
     let network = match wanted.network {
         None | Some(Network::NoMetadata) => protocol::Network::NoMetadata,
         Some(Network::Shared) => protocol::Network::Shared,
@@ -158,7 +201,12 @@ fn describe(config: &Config, users: Range) -> protocol::Sandbox {
     };
     protocol::Sandbox {
         writable: writable.iter().chain(&wanted.writable).map(text).collect(),
-        readable: readable.iter().chain(&wanted.readable).chain(&programs()).map(text).collect(),
+        readable: readable
+            .iter()
+            .chain(&wanted.readable)
+            .chain(&programs())
+            .map(text)
+            .collect(),
         hidden: hidden.map(text).chain(SERVICES.map(text)).collect(),
         network: network.into(),
         first_user: users.first,
@@ -177,10 +225,19 @@ fn programs() -> Vec<PathBuf> {
     };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let client = std::env::current_exe().map(|own| own.with_file_name("millgrid"));
-    let all = std::env::split_paths(&path).map(with_environment).chain(client).flat_map(std::fs::canonicalize);
-    let is_hidden =
-        |place: &Path| TEMPORARY.iter().any(|private| place.parent().is_some_and(|above| above.starts_with(private)));
-    all.filter(|place| is_hidden(place) && task_user::closed_above(place).is_none()).collect()
+    let all = std::env::split_paths(&path)
+        .map(with_environment)
+        .chain(client)
+        .flat_map(std::fs::canonicalize);
+    let is_hidden = |place: &Path| {
+        TEMPORARY.iter().any(|private| {
+            place
+                .parent()
+                .is_some_and(|above| above.starts_with(private))
+        })
+    };
+    all.filter(|place| is_hidden(place) && task_user::closed_above(place).is_none())
+        .collect()
 }
 
 fn labels(sandbox: &protocol::Sandbox, support: &Support) -> BTreeMap<String, String> {
@@ -189,11 +246,18 @@ fn labels(sandbox: &protocol::Sandbox, support: &Support) -> BTreeMap<String, St
         protocol::Network::Shared => "shared",
         protocol::Network::None => "none",
     };
-    let limits = support.cgroups.map_or("watched".to_owned(), |version| format!("cgroup{version}"));
+    let limits = support
+        .cgroups
+        .map_or("watched".to_owned(), |version| format!("cgroup{version}"));
     let landlock = if support.landlock { "on" } else { "off" };
-    [("sandbox", "on"), ("sandbox_network", network), ("sandbox_limits", &limits), ("sandbox_landlock", landlock)]
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .into()
+    [
+        ("sandbox", "on"),
+        ("sandbox_network", network),
+        ("sandbox_limits", &limits),
+        ("sandbox_landlock", landlock),
+    ]
+    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+    .into()
 }
 
 fn text(path: impl AsRef<Path>) -> String {

@@ -40,8 +40,13 @@ use crate::{
 };
 
 /// The folders of the state directory, with their modes. Everything else is closed to other users.
-const FOLDERS: [(&str, u32); 5] =
-    [("tasks", 0o711), ("servers", 0o711), (HOMES, 0o711), (task_proxy::FOLDER, 0o755), ("cache", 0o700)];
+const FOLDERS: [(&str, u32); 5] = [
+    ("tasks", 0o711),
+    ("servers", 0o711),
+    (HOMES, 0o711),
+    (task_proxy::FOLDER, 0o755),
+    ("cache", 0o700),
+];
 
 /// The user and the home directory of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,12 +83,20 @@ pub fn closed_above(place: &Path) -> Option<&Path> {
 impl TaskUser {
     /// The room of a task with a user of its own; the home is in the attempt's directory.
     pub fn of_task(user: u32, directory: &Path) -> Self {
-        Self { user, home: directory.join(HOME), is_own: true }
+        Self {
+            user,
+            home: directory.join(HOME),
+            is_own: true,
+        }
     }
 
     /// The room of tasks that share their owner's user. The home persists from task to task.
     pub fn of_owner(user: u32, state_dir: &Path) -> Self {
-        Self { user, home: homes::of(state_dir, user), is_own: false }
+        Self {
+            user,
+            home: homes::of(state_dir, user),
+            is_own: false,
+        }
     }
 
     /// The room's user id.
@@ -94,7 +107,11 @@ impl TaskUser {
     /// The variables that describe the task's user; the agent's own values would be wrong.
     pub fn environment(&self) -> Vec<Bytes> {
         let (home, name) = (self.home.display(), format!("task-{}", self.user));
-        let mut all = vec![format!("HOME={home}"), format!("USER={name}"), format!("LOGNAME={name}")];
+        let mut all = vec![
+            format!("HOME={home}"),
+            format!("USER={name}"),
+            format!("LOGNAME={name}"),
+        ];
         if self.is_own {
             // Files left in shared temporary folders would keep the user from being reused.
             all.push(format!("TMPDIR={home}"));
@@ -105,7 +122,9 @@ impl TaskUser {
     /// Gives the task a directory that [is unused](is_unused) and belonged to another task.
     pub fn pass_on(&self, directory: &Path) -> io::Result<()> {
         lchown(directory, None, Some(self.user))?;
-        [WORK, HOME].iter().try_for_each(|name| lchown(directory.join(name), Some(self.user), Some(self.user)))
+        [WORK, HOME]
+            .iter()
+            .try_for_each(|name| lchown(directory.join(name), Some(self.user), Some(self.user)))
     }
 
     /// Gives the task its directory, and its scratch directory if it has one. Call it before the task starts.
@@ -129,7 +148,11 @@ impl TaskUser {
 
 /// A user and a sandbox in the keeper's protocol; `None` for user 0, the keeper's own.
 pub fn around(user: u32, sandbox: Option<&protocol::Sandbox>) -> Option<protocol::Room> {
-    (user != 0).then(|| protocol::Room { user, sandbox: sandbox.cloned(), alias: None })
+    (user != 0).then(|| protocol::Room {
+        user,
+        sandbox: sandbox.cloned(),
+        alias: None,
+    })
 }
 
 /// Recursively gives a folder to a user, except hard-linked files. No other process may have access meanwhile.
@@ -150,7 +173,10 @@ pub fn show(path: &Path, user: u32) -> io::Result<()> {
         let entry = entry?;
         let own = entry.metadata()?.mode() & 0o700;
         lchown(entry.path(), None, Some(user))?;
-        fs::set_permissions(entry.path(), Permissions::from_mode(own | (own & 0o500) >> 3))?;
+        fs::set_permissions(
+            entry.path(),
+            Permissions::from_mode(own | (own & 0o500) >> 3),
+        )?;
     }
     Ok(())
 }
@@ -163,7 +189,10 @@ pub fn take_back(directory: &Path) -> io::Result<()> {
     }
     lchown(directory, None, Some(0))?;
     fs::create_dir(directory.join(WORK))?;
-    fs::set_permissions(directory, fs::symlink_metadata(directory.join(WORK))?.permissions())
+    fs::set_permissions(
+        directory,
+        fs::symlink_metadata(directory.join(WORK))?.permissions(),
+    )
 }
 
 /// Whether a task has left its working directory and its home as it got them: empty, private, and without extended
@@ -177,7 +206,9 @@ pub fn is_unused(directory: &Path) -> bool {
             // The first two entries are `.` and `..`.
             && Dir::new(folder)?.take(3).collect::<Result<Vec<_>, _>>()?.len() == 2)
     };
-    [HOME, WORK].into_iter().all(|name| is_unused(name).unwrap_or(false))
+    [HOME, WORK]
+        .into_iter()
+        .all(|name| is_unused(name).unwrap_or(false))
 }
 
 /// A guard that gives this thread the file permissions of a task's user. A task's files are read under it, since the
@@ -199,11 +230,15 @@ impl Rights {
         if unsafe { libc::syscall(libc::SYS_setgroups, 0 as c_long, 0 as c_long) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        let rights = Self { _thread: PhantomData };
+        let rights = Self {
+            _thread: PhantomData,
+        };
         set_files_user(user);
         // The calls report no errors, only the previous ids; an invalid id reads them without changing them.
         if set_files_user(u32::MAX) != (user, user) {
-            return Err(io::Error::other(format!("this process may not act as user {user}")));
+            return Err(io::Error::other(format!(
+                "this process may not act as user {user}"
+            )));
         }
         Ok(Some(rights))
     }
@@ -245,7 +280,11 @@ mod tests {
         fs::create_dir_all(directory.join("work/deep")).unwrap();
         let own = ["work/own", "work/deep/own"].map(|name| directory.join(name));
         own.iter().for_each(|file| fs::write(file, "x").unwrap());
-        for (name, mode) in [("cached", 0o444), ("1.0.1/script", 0o700), ("1.0.1/stdout", 0o600)] {
+        for (name, mode) in [
+            ("cached", 0o444),
+            ("1.0.1/script", 0o700),
+            ("1.0.1/stdout", 0o600),
+        ] {
             files::write(&root.path().join(name), b"x", mode).unwrap();
         }
         fs::hard_link(root.path().join("cached"), directory.join("work/input")).unwrap();
@@ -260,7 +299,10 @@ mod tests {
         assert_eq!(owner(&directory.join("script")), (0, USER, 0o750));
         assert_eq!(owner(&directory.join("stdout")), (0, 0, 0o600));
         take_back(&directory).unwrap();
-        assert_eq!((owner(&directory).1, owner(&directory.join("work")).0), (0, 0));
+        assert_eq!(
+            (owner(&directory).1, owner(&directory.join("work")).0),
+            (0, 0)
+        );
         assert!(!directory.join("home").exists() && directory.join("stdout").exists());
     }
 
@@ -282,7 +324,10 @@ mod tests {
             let rights = Rights::of(USER).unwrap();
             together.wait();
             other.join().unwrap().expect("it has its own rights");
-            assert_eq!(files::open(&secret).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+            assert_eq!(
+                files::open(&secret).unwrap_err().kind(),
+                io::ErrorKind::PermissionDenied
+            );
             drop(rights);
             files::open(&secret).unwrap();
         });

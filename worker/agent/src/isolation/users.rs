@@ -36,7 +36,11 @@ pub const HOMES: &str = "homes";
 /// The world-writable folders of most machines.
 const OPEN_PLACES: [&str; 5] = ["/tmp", "/var/tmp", "/dev/shm", "/dev/mqueue", "/run/lock"];
 /// The tables of System V IPC objects, which outlive processes; each has a `uid` column.
-const SHARED: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"];
+const SHARED: [&str; 3] = [
+    "/proc/sysvipc/shm",
+    "/proc/sysvipc/sem",
+    "/proc/sysvipc/msg",
+];
 
 /// Gives tasks their users.
 #[derive(Debug)]
@@ -95,7 +99,10 @@ impl Users {
             None => {
                 // Other owners will have these numbers.
                 worker_keeper::remove_tree(&state_dir.join(HOMES))?;
-                Owners { range, users: BTreeMap::new() }
+                Owners {
+                    range,
+                    users: BTreeMap::new(),
+                }
             }
         };
         // A random start makes an early reuse of an id unlikely after a restart.
@@ -119,7 +126,9 @@ impl Users {
     /// Finds the users that own files, ahead of the first task. `writable` are the paths that a sandbox shares with the
     /// machine: it hides the other open places, where a walk through a large `/tmp` could outlast the session.
     pub fn survey(&mut self, writable: Option<&[String]>) {
-        self.open_places.retain(|place| writable.is_none_or(|paths| paths.iter().any(|path| place.starts_with(path))));
+        self.open_places.retain(|place| {
+            writable.is_none_or(|paths| paths.iter().any(|path| place.starts_with(path)))
+        });
         self.scan_used_ids();
     }
 
@@ -150,7 +159,10 @@ impl Users {
     }
 
     fn save(&self) -> io::Result<()> {
-        files::replace(&self.state_dir.join(FILE), &serde_json::to_vec(&self.owners)?)
+        files::replace(
+            &self.state_dir.join(FILE),
+            &serde_json::to_vec(&self.owners)?,
+        )
     }
 
     fn free(&mut self) -> io::Result<u32> {
@@ -160,14 +172,21 @@ impl Users {
             while self.looked_at < range.count() {
                 let user = self.next;
                 self.looked_at += 1;
-                self.next = if user == range.last { range.first } else { user + 1 };
+                self.next = if user == range.last {
+                    range.first
+                } else {
+                    user + 1
+                };
                 if !self.taken.contains(&user) && !has_processes(user) {
                     return Ok(user);
                 }
             }
             self.scan_used_ids();
         }
-        let problem = format!("all users {range} have processes, or files in {}", OPEN_PLACES.join(", "));
+        let problem = format!(
+            "all users {range} have processes, or files in {}",
+            OPEN_PLACES.join(", ")
+        );
         Err(io::Error::new(io::ErrorKind::ResourceBusy, problem))
     }
 
@@ -183,30 +202,52 @@ impl Users {
         };
         // The folder of an attempt, a home or a fork server itself carries the id, so depth 1 is enough.
         let state = |name: &str| self.state_dir.join(name);
-        let own = [state("tasks"), state(HOMES), state("servers"), self.scratch.clone()].map(|place| (place, 1));
-        for (place, depth) in own.into_iter().chain(self.open_places.iter().map(|place| (place.clone(), usize::MAX))) {
+        let own = [
+            state("tasks"),
+            state(HOMES),
+            state("servers"),
+            self.scratch.clone(),
+        ]
+        .map(|place| (place, 1));
+        for (place, depth) in own.into_iter().chain(
+            self.open_places
+                .iter()
+                .map(|place| (place.clone(), usize::MAX)),
+        ) {
             let entries = WalkDir::new(place).max_depth(depth).same_file_system(true);
             // An entry that root can't read was deleted, or is on a user's private mount.
-            for facts in entries.into_iter().flatten().filter_map(|entry| entry.metadata().ok()) {
+            for facts in entries
+                .into_iter()
+                .flatten()
+                .filter_map(|entry| entry.metadata().ok())
+            {
                 note(facts.uid());
                 note(facts.gid());
             }
         }
-        SHARED.iter().filter_map(|table| fs::read_to_string(table).ok()).for_each(|table| {
-            column(&table, "uid").for_each(&mut note);
-        });
+        SHARED
+            .iter()
+            .filter_map(|table| fs::read_to_string(table).ok())
+            .for_each(|table| {
+                column(&table, "uid").for_each(&mut note);
+            });
     }
 }
 
 fn has_processes(user: u32) -> bool {
     // `getpriority` fails with ESRCH for a user without processes.
-    !matches!(getpriority_user(Uid::from_raw(user)), Err(rustix::io::Errno::SRCH))
+    !matches!(
+        getpriority_user(Uid::from_raw(user)),
+        Err(rustix::io::Errno::SRCH)
+    )
 }
 
 /// The numbers in a column of a table whose first line has the names.
 fn column<'a>(table: &'a str, name: &str) -> impl Iterator<Item = u32> + use<'a> {
     let mut lines = table.lines();
-    let at = lines.next().and_then(|head| head.split_whitespace().position(|word| word == name));
+    let at = lines
+        .next()
+        .and_then(|head| head.split_whitespace().position(|word| word == name));
     lines.filter_map(move |line| line.split_whitespace().nth(at?)?.parse().ok())
 }
 
@@ -222,14 +263,19 @@ mod tests {
     const OTHERS: u32 = FIRST + 100;
 
     fn users(state: &Path, first: u32) -> Users {
-        let range = Range { first, last: first + 3 };
+        let range = Range {
+            first,
+            last: first + 3,
+        };
         let mut users = Users::of(range, state, &state.join("scratch")).unwrap();
         users.survey(None);
         users
     }
 
     fn user(users: &mut Users, owner: &str, is_forked: bool) -> io::Result<u32> {
-        users.room(owner, is_forked, Path::new("/t")).map(|room| room.user())
+        users
+            .room(owner, is_forked, Path::new("/t"))
+            .map(|room| room.user())
     }
 
     #[test]
@@ -239,12 +285,24 @@ mod tests {
         let ada = user(&mut all, "ada", true).unwrap();
         let bob = user(&mut all, "bob", true).unwrap();
         for _ in 0..5 {
-            let (one, other) = (user(&mut all, "ada", false).unwrap(), user(&mut all, "ada", false).unwrap());
-            assert_eq!(BTreeSet::from([ada, bob, one, other]), (OTHERS..OTHERS + 4).collect());
+            let (one, other) = (
+                user(&mut all, "ada", false).unwrap(),
+                user(&mut all, "ada", false).unwrap(),
+            );
+            assert_eq!(
+                BTreeSet::from([ada, bob, one, other]),
+                (OTHERS..OTHERS + 4).collect()
+            );
         }
         // The next agent knows the owners' users.
         let mut next = users(state.path(), OTHERS);
-        assert_eq!((user(&mut next, "bob", true).unwrap(), user(&mut next, "ada", true).unwrap()), (bob, ada));
+        assert_eq!(
+            (
+                user(&mut next, "bob", true).unwrap(),
+                user(&mut next, "ada", true).unwrap()
+            ),
+            (bob, ada)
+        );
         assert!(![ada, bob].contains(&user(&mut next, "ada", false).unwrap()));
     }
 
@@ -260,7 +318,11 @@ mod tests {
         fs::create_dir_all(&task).unwrap();
         chown(&task, None, Some(FIRST + 1)).unwrap();
         use std::os::unix::process::CommandExt;
-        let mut process = std::process::Command::new("sleep").arg("60").uid(FIRST + 2).spawn().unwrap();
+        let mut process = std::process::Command::new("sleep")
+            .arg("60")
+            .uid(FIRST + 2)
+            .spawn()
+            .unwrap();
         let mut all = users(state.path(), FIRST);
         for _ in 0..3 {
             assert_eq!(user(&mut all, "ada", false).unwrap(), FIRST + 3);
@@ -272,7 +334,10 @@ mod tests {
         fs::create_dir(state.path().join("tasks/2.0.1")).unwrap();
         chown(state.path().join("tasks/2.0.1"), None, Some(FIRST)).unwrap();
         let problem = user(&mut all, "ada", false).unwrap_err().to_string();
-        assert!(problem.contains("2000998000-2000998003") && problem.contains("/tmp"), "{problem}");
+        assert!(
+            problem.contains("2000998000-2000998003") && problem.contains("/tmp"),
+            "{problem}"
+        );
         process.kill().unwrap();
         process.wait().unwrap();
         assert_eq!(user(&mut all, "ada", false).unwrap(), FIRST + 2);
@@ -288,13 +353,17 @@ mod tests {
         assert!(all.abandoned_homes(|_| false).is_empty());
         all.retire(ada);
         assert!(all.abandoned_homes(|user| user == ada).is_empty());
-        assert_eq!(users(state.path(), OTHERS).abandoned_homes(|_| false), [home]);
+        assert_eq!(
+            users(state.path(), OTHERS).abandoned_homes(|_| false),
+            [home]
+        );
         assert_ne!(user(&mut all, "ada", true).unwrap(), ada);
     }
 
     #[test]
     fn a_column_is_found_by_its_name() {
-        let table = "       key      shmid perms  uid   gid\n         0          3  1600  1000  1001\n";
+        let table =
+            "       key      shmid perms  uid   gid\n         0          3  1600  1000  1001\n";
         assert_eq!(column(table, "uid").collect::<Vec<_>>(), [1000]);
         assert_eq!(column("", "uid").count() + column(table, "cuid").count(), 0);
     }

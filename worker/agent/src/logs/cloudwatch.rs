@@ -37,9 +37,9 @@ type Queued = (Piece, OwnedSemaphorePermit);
 pub fn group(name: Option<String>) -> Result<Option<String>, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/#".contains(&byte);
     match name.filter(|name| !name.is_empty()) {
-        Some(name) if name.len() > 512 || !name.bytes().all(is_allowed) => {
-            Err(format!("`{name}` is not a valid log group name; write at most 512 letters, digits and `._-/#`"))
-        }
+        Some(name) if name.len() > 512 || !name.bytes().all(is_allowed) => Err(format!(
+            "`{name}` is not a valid log group name; write at most 512 letters, digits and `._-/#`"
+        )),
         name => Ok(name),
     }
 }
@@ -59,8 +59,15 @@ impl TaskLogs {
     /// Starts the sender on `runtime`; `None` if the worker has no log group.
     pub fn start(config: &Config, runtime: &Handle) -> Option<Self> {
         let (queue, queued) = mpsc::unbounded_channel();
-        let sender = runtime.spawn(sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
-        Some(Self { sender: Some(sender), ..Self::new(queue) })
+        let sender = runtime.spawn(sender::run(
+            config.task_log_group.clone()?,
+            config.name.clone(),
+            queued,
+        ));
+        Some(Self {
+            sender: Some(sender),
+            ..Self::new(queue)
+        })
     }
 
     /// Waits until all queued lines are sent.
@@ -72,16 +79,27 @@ impl TaskLogs {
     }
 
     fn new(queue: mpsc::UnboundedSender<Queued>) -> Self {
-        Self { queue, room: Arc::new(Semaphore::new(QUEUE_BYTES)), dropped: 0, next: None, sender: None }
+        Self {
+            queue,
+            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            dropped: 0,
+            next: None,
+            sender: None,
+        }
     }
 
     /// Queues the new lines of running tasks. To be called every few seconds.
     pub fn forward_running(&mut self, records: &mut BTreeMap<Key, Record>) {
         if let bytes @ 1.. = std::mem::take(&mut self.dropped) {
-            tracing::warn!(bytes, "CloudWatch Logs can't keep up, so some task output is not sent");
+            tracing::warn!(
+                bytes,
+                "CloudWatch Logs can't keep up, so some task output is not sent"
+            );
         }
         let first = self.next.take();
-        let running = records.iter_mut().filter(|(_, record)| !matches!(record.calls, Calls::Over));
+        let running = records
+            .iter_mut()
+            .filter(|(_, record)| !matches!(record.calls, Calls::Over));
         for (key, record) in running.skip_while(|(key, _)| Some(**key) < first) {
             if self.room.available_permits() < QUEUE_BYTES / 2 {
                 self.next = Some(*key);
@@ -94,18 +112,31 @@ impl TaskLogs {
     /// Queues the new lines of one attempt. They are read at once, since the spools of an ended attempt are soon used again.
     pub fn forward(&mut self, key: Key, record: &mut Record) {
         let has_ended = matches!(record.calls, Calls::Over);
-        let streams = [("stdout", STDOUT), ("stderr", STDERR)].into_iter().zip(&mut record.forwarded);
+        let streams = [("stdout", STDOUT), ("stderr", STDERR)]
+            .into_iter()
+            .zip(&mut record.forwarded);
         // The standard output of a function's call is its encoded result.
         for ((stream, name), forwarded) in streams.skip(usize::from(record.memo.answers)) {
-            let Ok(Some((skipped, bytes))) = news(&record.directory.join(name), *forwarded, has_ended) else {
+            let Ok(Some((skipped, bytes))) =
+                news(&record.directory.join(name), *forwarded, has_ended)
+            else {
                 continue;
             };
             *forwarded += skipped + bytes.len() as u64;
-            let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes.len() as u32 + PIECE_OVERHEAD) else {
+            let Ok(room) =
+                Arc::clone(&self.room).try_acquire_many_owned(bytes.len() as u32 + PIECE_OVERHEAD)
+            else {
                 self.dropped += bytes.len() as u64;
                 continue;
             };
-            let piece = Piece { key, index: record.memo.index, stream, time_ms: machine::wall_ms(), skipped, bytes };
+            let piece = Piece {
+                key,
+                index: record.memo.index,
+                stream,
+                time_ms: machine::wall_ms(),
+                skipped,
+                bytes,
+            };
             // A sender that has ended has logged why.
             let _ = self.queue.send((piece, room));
         }
@@ -114,11 +145,16 @@ impl TaskLogs {
 
 /// The count of bytes skipped from `offset` on, and the data after them, but for a running task's unfinished line.
 fn news(spool: &Path, offset: u64, has_ended: bool) -> io::Result<Option<(u64, Vec<u8>)>> {
-    let Some(length) = files::length(spool).filter(|length| *length > offset) else { return Ok(None) };
+    let Some(length) = files::length(spool).filter(|length| *length > offset) else {
+        return Ok(None);
+    };
     let begin = offset.max(length.saturating_sub(PIECE_BYTES));
     let mut bytes = vec![0; (length - begin) as usize];
     files::open(spool)?.read_exact_at(&mut bytes, begin)?;
-    let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+    let whole = bytes
+        .iter()
+        .rposition(|byte| *byte == b'\n')
+        .map_or(0, |last| last + 1);
     if !has_ended && bytes.len() - whole < events::LINE_BYTES {
         bytes.truncate(whole);
     }
@@ -134,18 +170,29 @@ mod tests {
     use crate::attempt::record::AttemptMemo;
 
     fn key(job: u64) -> Key {
-        Key { job, ordinal: 0, attempt: 1 }
+        Key {
+            job,
+            ordinal: 0,
+            attempt: 1,
+        }
     }
 
     #[test]
     fn each_line_is_queued_once_and_whole() {
-        let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
-        let (mut logs, mut record) = (TaskLogs::new(queue), Record::new(folder.path().into(), AttemptMemo::default()));
+        let (folder, (queue, mut queued)) =
+            (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let (mut logs, mut record) = (
+            TaskLogs::new(queue),
+            Record::new(folder.path().into(), AttemptMemo::default()),
+        );
         let mut check = |written: &str, calls, expected: Option<&str>| {
             fs::write(folder.path().join(STDERR), written).unwrap();
             record.calls = calls;
             logs.forward(key(1), &mut record);
-            assert_eq!(queued.try_recv().ok().map(|(piece, _)| piece.bytes), expected.map(Vec::from));
+            assert_eq!(
+                queued.try_recv().ok().map(|(piece, _)| piece.bytes),
+                expected.map(Vec::from)
+            );
         };
         check("one\ntw", Calls::None, Some("one\n"));
         check("one\ntwo", Calls::None, None);
@@ -154,20 +201,34 @@ mod tests {
 
     #[test]
     fn the_result_of_a_function_is_not_copied_by_a_later_agent_either() {
-        let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
-        let kept = prost::Message::encode_to_vec(&AttemptMemo { answers: true, ..AttemptMemo::default() });
+        let (folder, (queue, mut queued)) =
+            (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let kept = prost::Message::encode_to_vec(&AttemptMemo {
+            answers: true,
+            ..AttemptMemo::default()
+        });
         fs::write(folder.path().join(STDOUT), "result\n").unwrap();
-        TaskLogs::new(queue).forward(key(1), &mut Record::new(folder.path().into(), AttemptMemo::read(&kept.into())));
+        TaskLogs::new(queue).forward(
+            key(1),
+            &mut Record::new(folder.path().into(), AttemptMemo::read(&kept.into())),
+        );
         assert!(queued.try_recv().is_err());
     }
 
     #[test]
     fn tasks_that_flood_take_turns_and_leave_room_for_those_that_end() {
-        let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let (folder, (queue, mut queued)) =
+            (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
         let spool = fs::File::create(folder.path().join(STDOUT)).unwrap();
         let mut logs = TaskLogs::new(queue);
-        let mut records =
-            (0..50).map(|job| (key(job), Record::new(folder.path().into(), AttemptMemo::default()))).collect();
+        let mut records = (0..50)
+            .map(|job| {
+                (
+                    key(job),
+                    Record::new(folder.path().into(), AttemptMemo::default()),
+                )
+            })
+            .collect();
         let mut served = Vec::new();
         for length in [1 << 30, 2 << 30] {
             spool.set_len(length).unwrap();

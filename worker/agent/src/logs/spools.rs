@@ -55,7 +55,10 @@ enum SpoolLookup {
 impl Spools {
     /// Spools below `STATE_DIR/tasks`.
     pub fn new(tasks: PathBuf) -> Self {
-        Self { tasks: Arc::new(tasks), known: Arc::default() }
+        Self {
+            tasks: Arc::new(tasks),
+            known: Arc::default(),
+        }
     }
 
     /// The directory of an attempt.
@@ -83,11 +86,18 @@ impl Spools {
 
     /// Answers a log request, at once or when data arrives, unless the stream closes first. `expected`: the attempt is
     /// held, so missing spools may still appear.
-    pub fn answer(&self, request: ReadLog, expected: bool, answers: mpsc::UnboundedSender<WorkerMessage>) {
+    pub fn answer(
+        &self,
+        request: ReadLog,
+        expected: bool,
+        answers: mpsc::UnboundedSender<WorkerMessage>,
+    ) {
         let spools = self.clone();
         tokio::spawn(async move {
             let data = spools.read(&request, expected, &answers).await;
-            let _ = answers.send(WorkerMessage { message: Some(worker_message::Message::LogData(data)) });
+            let _ = answers.send(WorkerMessage {
+                message: Some(worker_message::Message::LogData(data)),
+            });
         });
     }
 
@@ -98,8 +108,14 @@ impl Spools {
         answers: &mpsc::UnboundedSender<WorkerMessage>,
     ) -> LogData {
         let until = Instant::now() + FOLLOW_TIMEOUT;
-        let gone = LogData { request: request.request, gone: true, ..Default::default() };
-        let Some(key) = request.attempt.map(Key::from) else { return gone };
+        let gone = LogData {
+            request: request.request,
+            gone: true,
+            ..Default::default()
+        };
+        let Some(key) = request.attempt.map(Key::from) else {
+            return gone;
+        };
         let earliest = self.earliest(key, request).await;
         loop {
             let found = match self.look(key, request, earliest) {
@@ -113,12 +129,18 @@ impl Spools {
             match found {
                 Ok(SpoolLookup::Data(mut data)) => {
                     if request.times {
-                        data.times = times::covering(&self.marks(key, request).await, data.offset, data.data.len());
+                        data.times = times::covering(
+                            &self.marks(key, request).await,
+                            data.offset,
+                            data.data.len(),
+                        );
                     }
                     return data;
                 }
                 Ok(SpoolLookup::Gone) => return gone,
-                Ok(SpoolLookup::Nothing) if request.follow && Instant::now() < until && !answers.is_closed() => {
+                Ok(SpoolLookup::Nothing)
+                    if request.follow && Instant::now() < until && !answers.is_closed() =>
+                {
                     sleep(POLL_INTERVAL).await;
                 }
                 Ok(SpoolLookup::Nothing) => {
@@ -137,7 +159,11 @@ impl Spools {
     }
 
     fn path(&self, key: Key, stream: LogStream) -> PathBuf {
-        self.directory(key).join(if stream == LogStream::Stderr { STDERR } else { STDOUT })
+        self.directory(key).join(if stream == LogStream::Stderr {
+            STDERR
+        } else {
+            STDOUT
+        })
     }
 
     /// The offset before which everything is older than the reader wants.
@@ -150,19 +176,31 @@ impl Spools {
 
     async fn marks(&self, key: Key, request: &ReadLog) -> Vec<Mark> {
         let spool = self.path(key, request.stream());
-        tokio::task::spawn_blocking(move || time_index(&spool)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || time_index(&spool))
+            .await
+            .unwrap_or_default()
     }
 
     fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<SpoolLookup> {
         // The state is read before the length: a spool that is complete now doesn't grow any more.
-        let Some(stage) = self.lock().get(&key).copied() else { return Ok(SpoolLookup::Gone) };
+        let Some(stage) = self.lock().get(&key).copied() else {
+            return Ok(SpoolLookup::Gone);
+        };
         let file = match files::open(&self.path(key, request.stream())) {
             Ok(file) => file,
             // The task has written nothing so far.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let end = stage == SpoolState::Whole;
-                let empty = LogData { request: request.request, end, ..Default::default() };
-                return Ok(if end { SpoolLookup::Data(empty) } else { SpoolLookup::Nothing });
+                let empty = LogData {
+                    request: request.request,
+                    end,
+                    ..Default::default()
+                };
+                return Ok(if end {
+                    SpoolLookup::Data(empty)
+                } else {
+                    SpoolLookup::Nothing
+                });
             }
             Err(error) => return Err(error),
         };
@@ -184,7 +222,13 @@ impl Spools {
         }
         let end = stage == SpoolState::Whole && offset + wanted == length;
         let data = Bytes::from(data);
-        Ok(SpoolLookup::Data(LogData { request: request.request, offset, data, end, ..Default::default() }))
+        Ok(SpoolLookup::Data(LogData {
+            request: request.request,
+            offset,
+            data,
+            end,
+            ..Default::default()
+        }))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, SpoolState>> {
@@ -194,10 +238,19 @@ impl Spools {
 
 /// The time index of a spool: the keeper's marks, and one for its last write. What can't be read is left out.
 pub fn time_index(spool: &Path) -> Vec<Mark> {
-    let mut marks = times::parse(&files::read(&spool.with_added_extension("times")).unwrap_or_default());
+    let mut marks =
+        times::parse(&files::read(&spool.with_added_extension("times")).unwrap_or_default());
     let last = || {
         let facts = files::open(spool).ok()?.metadata().ok()?;
-        Some((facts.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64, facts.len()))
+        Some((
+            facts
+                .modified()
+                .ok()?
+                .duration_since(UNIX_EPOCH)
+                .ok()?
+                .as_millis() as u64,
+            facts.len(),
+        ))
     };
     marks.extend(last());
     marks
@@ -212,7 +265,11 @@ mod tests {
         io::Write,
     };
 
-    const KEY: Key = Key { job: 1, ordinal: 0, attempt: 1 };
+    const KEY: Key = Key {
+        job: 1,
+        ordinal: 0,
+        attempt: 1,
+    };
 
     async fn ask(spools: &Spools, offset: i64, follow: bool) -> LogData {
         question(spools, offset, follow, false).await
@@ -245,20 +302,37 @@ mod tests {
         assert!(!question(&spools, 0, false, true).await.gone, "it may come");
         spools.open(KEY);
         let data = ask(&spools, 0, false).await;
-        assert!(!data.gone && !data.end && data.data.is_empty(), "it hasn't begun");
+        assert!(
+            !data.gone && !data.end && data.data.is_empty(),
+            "it hasn't begun"
+        );
         fs::create_dir(spools.directory(KEY)).unwrap();
         let mut file = File::create(spools.directory(KEY).join(STDOUT)).unwrap();
         file.write_all(b"abcdef").unwrap();
-        for (offset, expected, at) in [(0, "abcd", 0), (4, "ef", 4), (-3, "def", 3), (-100, "abcd", 0)] {
+        for (offset, expected, at) in [
+            (0, "abcd", 0),
+            (4, "ef", 4),
+            (-3, "def", 3),
+            (-100, "abcd", 0),
+        ] {
             let data = ask(&spools, offset, false).await;
-            assert_eq!((data.data.as_ref(), data.offset, data.end), (expected.as_bytes(), at, false), "{offset}");
+            assert_eq!(
+                (data.data.as_ref(), data.offset, data.end),
+                (expected.as_bytes(), at, false),
+                "{offset}"
+            );
         }
         // A follower gets what is written while it waits, and hears of the end.
-        let (data, _) = tokio::join!(ask(&spools, 6, true), async { file.write_all(b"gh").unwrap() });
+        let (data, _) = tokio::join!(ask(&spools, 6, true), async {
+            file.write_all(b"gh").unwrap()
+        });
         assert_eq!((data.data.as_ref(), data.offset), (b"gh".as_ref(), 6));
         let (data, lengths) = tokio::join!(ask(&spools, 8, true), async { spools.close(KEY) });
         assert_eq!((data.data.len(), data.end, lengths), (0, true, (8, 0)));
-        assert!(!ask(&spools, 0, false).await.end, "there is more behind these four");
+        assert!(
+            !ask(&spools, 0, false).await.end,
+            "there is more behind these four"
+        );
         spools.forget(KEY);
         assert!(ask(&spools, 0, true).await.gone);
     }
@@ -275,8 +349,16 @@ mod tests {
         assert!(ask(&spools, 0, true).await.gone);
         assert_eq!(spools.close(KEY), (0, 0));
         fs::remove_file(&spool).unwrap();
-        rustix::fs::mkfifoat(rustix::fs::CWD, &spool, rustix::fs::Mode::from_raw_mode(0o600)).unwrap();
-        assert!(ask(&spools, 0, true).await.gone, "nobody waits for who writes there");
+        rustix::fs::mkfifoat(
+            rustix::fs::CWD,
+            &spool,
+            rustix::fs::Mode::from_raw_mode(0o600),
+        )
+        .unwrap();
+        assert!(
+            ask(&spools, 0, true).await.gone,
+            "nobody waits for who writes there"
+        );
         assert_eq!(spools.close(KEY), (0, 0));
     }
 }

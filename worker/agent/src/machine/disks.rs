@@ -23,7 +23,12 @@ pub struct Disks {
 impl Disks {
     /// Watches the disks that hold these directories.
     pub fn new(places: &[&Path]) -> Self {
-        Self { places: places.iter().map(|place| (place.to_path_buf(), false)).collect() }
+        Self {
+            places: places
+                .iter()
+                .map(|place| (place.to_path_buf(), false))
+                .collect(),
+        }
     }
 
     /// Describes the first full disk; empty if none is. The text stays the same while the condition does.
@@ -46,10 +51,14 @@ fn lack(disk: &StatVfs, times: u64) -> Option<String> {
     let least_bytes = MIN_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / MIN_SHARE);
     let least_files = MIN_FILES.min(disk.f_files / MIN_SHARE);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < times * least_bytes {
-        return Some(format!("less than {} MiB free", least_bytes.div_ceil(1 << 20)));
+        return Some(format!(
+            "less than {} MiB free",
+            least_bytes.div_ceil(1 << 20)
+        ));
     }
     // Some file systems have no inode limit and report a total of 0.
-    (disk.f_files > 0 && disk.f_favail < times * least_files).then(|| format!("room for less than {least_files} files"))
+    (disk.f_files > 0 && disk.f_favail < times * least_files)
+        .then(|| format!("room for less than {least_files} files"))
 }
 
 #[cfg(test)]
@@ -79,20 +88,34 @@ mod tests {
             (disk(100 * GIB, GIB, 1 << 20, 1 << 19), 1, false),
             (disk(100 * GIB, GIB / 17, 1 << 20, 1 << 19), 1, true),
             (disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19), 1, false),
-            (disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19), RECOVERY_FACTOR, true),
+            (
+                disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19),
+                RECOVERY_FACTOR,
+                true,
+            ),
             (disk(100 * GIB, GIB, 1 << 20, 999), 1, true),
             (disk(100 * GIB, GIB, 0, 0), 1, false),
             // A small disk has lower thresholds.
             (disk(GIB / 64, GIB / 1_000, 1 << 20, 1 << 19), 1, false),
             (disk(GIB / 64, 0, 1 << 20, 1 << 19), 1, true),
         ] {
-            assert_eq!(lack(&disk, times).is_some(), full, "{} blocks, {} files", disk.f_bavail, disk.f_favail);
+            assert_eq!(
+                lack(&disk, times).is_some(),
+                full,
+                "{} blocks, {} files",
+                disk.f_bavail,
+                disk.f_favail
+            );
         }
     }
 
     #[test]
     fn what_is_there_is_looked_at() {
         assert_eq!(Disks::new(&[Path::new("/nosuch")]).look(), "");
-        assert_eq!(Disks::new(&[Path::new("/proc")]).look(), "", "it has no size at all");
+        assert_eq!(
+            Disks::new(&[Path::new("/proc")]).look(),
+            "",
+            "it has no size at all"
+        );
     }
 }

@@ -24,8 +24,12 @@ const LIBRARIES: &str = "lib64";
 const PROGRAMS: &str = "bin";
 /// The library that every driver has. It is a link to `libcuda.so.VERSION`.
 const CUDA: &str = "libcuda.so.1";
-const PROGRAM_NAMES: [&str; 4] =
-    ["nvidia-smi", "nvidia-debugdump", "nvidia-cuda-mps-control", "nvidia-cuda-mps-server"];
+const PROGRAM_NAMES: [&str; 4] = [
+    "nvidia-smi",
+    "nvidia-debugdump",
+    "nvidia-cuda-mps-control",
+    "nvidia-cuda-mps-server",
+];
 
 /// The files of the machine's driver.
 #[derive(Debug)]
@@ -36,18 +40,41 @@ pub struct GpuDriver {
 impl GpuDriver {
     /// Looks for a driver, and creates the mount points for its files below `state_dir`.
     pub fn find(state_dir: &Path) -> io::Result<Option<Self>> {
-        let search_path = |name| env::split_paths(&env::var_os(name).unwrap_or_default()).collect::<Vec<_>>();
+        let search_path =
+            |name| env::split_paths(&env::var_os(name).unwrap_or_default()).collect::<Vec<_>>();
         let mut directories = search_path("LD_LIBRARY_PATH");
         let multiarch = format!("/usr/lib/{}-linux-gnu", env::consts::ARCH);
-        directories.extend(["/usr/lib64", &multiarch, "/usr/lib", "/usr/local/nvidia/lib64"].map(PathBuf::from));
-        let Some(mut found) = directories.iter().find_map(|directory| libraries(directory)) else { return Ok(None) };
+        directories.extend(
+            [
+                "/usr/lib64",
+                &multiarch,
+                "/usr/lib",
+                "/usr/local/nvidia/lib64",
+            ]
+            .map(PathBuf::from),
+        );
+        let Some(mut found) = directories
+            .iter()
+            .find_map(|directory| libraries(directory))
+        else {
+            return Ok(None);
+        };
         let path = search_path("PATH");
         for name in PROGRAM_NAMES {
-            let program = path.iter().find_map(|directory| real_file(&directory.join(name)));
+            let program = path
+                .iter()
+                .find_map(|directory| real_file(&directory.join(name)));
             found.extend(program.map(|program| (format!("{PROGRAMS}/{name}"), program)));
         }
-        let mut mounts = vec![mount(&make_mount_points(state_dir, &found)?, TARGET.to_owned())];
-        mounts.extend(found.iter().map(|(name, file)| mount(file, format!("{TARGET}/{name}"))));
+        let mut mounts = vec![mount(
+            &make_mount_points(state_dir, &found)?,
+            TARGET.to_owned(),
+        )];
+        mounts.extend(
+            found
+                .iter()
+                .map(|(name, file)| mount(file, format!("{TARGET}/{name}"))),
+        );
         Ok(Some(Self { mounts }))
     }
 
@@ -75,8 +102,15 @@ fn libraries(directory: &Path) -> Option<BTreeMap<String, PathBuf>> {
     let version = cuda.file_name()?.to_str()?.strip_prefix("libcuda")?;
     let mut found = BTreeMap::new();
     // Debian keeps the files in a subdirectory, and links only to some.
-    for entry in [directory, cuda.parent()?].into_iter().flat_map(fs::read_dir).flatten().flatten() {
-        let Ok(name) = entry.file_name().into_string() else { continue };
+    for entry in [directory, cuda.parent()?]
+        .into_iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten()
+    {
+        let Ok(name) = entry.file_name().into_string() else {
+            continue;
+        };
         if (name.starts_with("libcuda") || name.starts_with("libnv"))
             && let Some(file) = real_file(&entry.path())
             // The version tells the driver's libraries from those of a CUDA toolkit. NVVM has a version of its own.
@@ -91,24 +125,36 @@ fn libraries(directory: &Path) -> Option<BTreeMap<String, PathBuf>> {
 }
 
 fn real_file(path: &Path) -> Option<PathBuf> {
-    fs::canonicalize(path).ok().filter(|file| path.is_absolute() && file.is_file())
+    fs::canonicalize(path)
+        .ok()
+        .filter(|file| path.is_absolute() && file.is_file())
 }
 
 /// Returns a directory with an empty file for each name. Every set of names has its own, and none is ever removed:
 /// removing a mount point would unmount the file in running tasks.
 fn make_mount_points(state_dir: &Path, found: &BTreeMap<String, PathBuf>) -> io::Result<PathBuf> {
     let names: Vec<&str> = found.keys().map(String::as_str).collect();
-    let name = format!("gpu-driver-{}", &blake3::hash(names.join("\n").as_bytes()).to_hex()[..16]);
+    let name = format!(
+        "gpu-driver-{}",
+        &blake3::hash(names.join("\n").as_bytes()).to_hex()[..16]
+    );
     for path in [&[&*name][..], &[&*name, LIBRARIES], &[&*name, PROGRAMS]] {
-        fs::File::from(files::folders(state_dir, path)?).set_permissions(Permissions::from_mode(0o755))?;
+        fs::File::from(files::folders(state_dir, path)?)
+            .set_permissions(Permissions::from_mode(0o755))?;
     }
     let directory = state_dir.join(name);
-    names.iter().try_for_each(|name| files::write(&directory.join(name), b"", 0o644))?;
+    names
+        .iter()
+        .try_for_each(|name| files::write(&directory.join(name), b"", 0o644))?;
     Ok(directory)
 }
 
 fn mount(source: &Path, target: String) -> Mount {
-    Mount { source: source.to_string_lossy().into_owned(), target, writable: false }
+    Mount {
+        source: source.to_string_lossy().into_owned(),
+        target,
+        writable: false,
+    }
 }
 
 #[cfg(test)]
@@ -124,17 +170,31 @@ mod tests {
         assert_eq!(libraries(directory.path()), None);
 
         fs::create_dir(at("current"))?;
-        let driver = ["current/libcuda.so.580.1", "current/libnvidia-gpucomp.so.580.1", "libnvidia-nvvm70.so.4"];
-        for name in driver.into_iter().chain(["libcudart.so.12", "libnvidia-ml.so.535.2", "libc.so.6"]) {
+        let driver = [
+            "current/libcuda.so.580.1",
+            "current/libnvidia-gpucomp.so.580.1",
+            "libnvidia-nvvm70.so.4",
+        ];
+        for name in
+            driver
+                .into_iter()
+                .chain(["libcudart.so.12", "libnvidia-ml.so.535.2", "libc.so.6"])
+        {
             fs::write(at(name), "")?;
         }
         symlink(driver[0], at(CUDA))?;
         symlink("gone.so.580.1", at("libnvidia-cfg.so.1"))?;
         let found = libraries(directory.path()).unwrap_or_default();
-        let names: Vec<&str> = found.keys().filter_map(|name| name.strip_prefix("lib64/")).collect();
+        let names: Vec<&str> = found
+            .keys()
+            .filter_map(|name| name.strip_prefix("lib64/"))
+            .collect();
         let expected = "libcuda.so libcuda.so.1 libcuda.so.580.1 libnvidia-gpucomp.so.580.1 libnvidia-nvvm70.so.4";
         assert_eq!(names.join(" "), expected);
-        assert_eq!(found["lib64/libcuda.so.1"], fs::canonicalize(at(driver[0]))?);
+        assert_eq!(
+            found["lib64/libcuda.so.1"],
+            fs::canonicalize(at(driver[0]))?
+        );
         Ok(())
     }
 }

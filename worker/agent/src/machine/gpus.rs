@@ -19,19 +19,29 @@ const BRANDS: [&str; 5] = ["nvidia", "tesla", "geforce", "quadro", "grid"];
 /// The driver creates the nodes on first use, through a setuid program that a task's sandbox doesn't allow.
 pub fn initialize() -> Option<String> {
     let names = run("nvidia-smi", &["--query-gpu=name", "--format=csv,noheader"])?;
-    run("nvidia-modprobe", &["--unified-memory", "--create-nvidia-device-file=0"]);
+    run(
+        "nvidia-modprobe",
+        &["--unified-memory", "--create-nvidia-device-file=0"],
+    );
     common_model(&names)
 }
 
 /// The output of a program; `None` if it is missing, fails or times out.
 fn run(program: &str, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new(program);
-    let mut child =
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    let mut child = command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .ok()?;
     let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         match child.try_wait().ok()? {
-            Some(status) if status.success() => return io::read_to_string(child.stdout.take()?).ok(),
+            Some(status) if status.success() => {
+                return io::read_to_string(child.stdout.take()?).ok();
+            }
             Some(_) => return None,
             None => std::thread::sleep(Duration::from_millis(10)),
         }
@@ -44,18 +54,30 @@ fn run(program: &str, arguments: &[&str]) -> Option<String> {
 /// `None` for a mix of models, since a task can get any of the GPUs.
 fn common_model(names: &str) -> Option<String> {
     let mut models: BTreeSet<String> = names.lines().map(short_name).collect();
-    models.pop_first().filter(|model| models.is_empty() && !model.is_empty())
+    models
+        .pop_first()
+        .filter(|model| models.is_empty() && !model.is_empty())
 }
 
 /// The model as Slurm sites write it: `a100` for `NVIDIA A100-SXM4-40GB`.
 fn short_name(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     let words = name.split(|letter: char| !letter.is_ascii_alphanumeric());
-    let words: Vec<&str> = words.filter(|word| !word.is_empty() && !BRANDS.contains(word)).collect();
-    match words.iter().position(|word| word.contains(|letter: char| letter.is_ascii_digit())) {
-        Some(at) if words[at].starts_with(|letter: char| letter.is_ascii_alphabetic()) => words[at].to_owned(),
+    let words: Vec<&str> = words
+        .filter(|word| !word.is_empty() && !BRANDS.contains(word))
+        .collect();
+    match words
+        .iter()
+        .position(|word| word.contains(|letter: char| letter.is_ascii_digit()))
+    {
+        Some(at) if words[at].starts_with(|letter: char| letter.is_ascii_alphabetic()) => {
+            words[at].to_owned()
+        }
         Some(at) => {
-            let variant = words[at + 1..].iter().take_while(|word| ["ti", "super", "ada"].contains(*word)).count();
+            let variant = words[at + 1..]
+                .iter()
+                .take_while(|word| ["ti", "super", "ada"].contains(*word))
+                .count();
             words[..=at + variant].concat()
         }
         None => words.concat(),
@@ -89,7 +111,10 @@ mod tests {
 
     #[test]
     fn only_equal_gpus_have_a_model() {
-        assert_eq!(common_model("NVIDIA A100-SXM4-40GB\nNVIDIA A100 80GB PCIe\n").as_deref(), Some("a100"));
+        assert_eq!(
+            common_model("NVIDIA A100-SXM4-40GB\nNVIDIA A100 80GB PCIe\n").as_deref(),
+            Some("a100")
+        );
         for names in ["Tesla T4\nNVIDIA L4\n", "", "\n"] {
             assert_eq!(common_model(names), None);
         }

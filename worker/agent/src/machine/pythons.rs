@@ -28,7 +28,8 @@ enum ResolvedProgram {
 
 /// The minor versions on a PATH, e.g. `3.9,3.11`. None where only running a script would tell.
 pub fn on_path(path: &OsStr) -> Option<String> {
-    let names = std::iter::once("python3".to_owned()).chain((6..=NEWEST).map(|minor| format!("python3.{minor}")));
+    let names = std::iter::once("python3".to_owned())
+        .chain((6..=NEWEST).map(|minor| format!("python3.{minor}")));
     let mut minors = BTreeSet::new();
     for name in names {
         // As in a shell, the first executable match wins.
@@ -43,7 +44,13 @@ pub fn on_path(path: &OsStr) -> Option<String> {
             }
         }
     }
-    Some(minors.into_iter().map(|minor| format!("3.{minor}")).collect::<Vec<_>>().join(","))
+    Some(
+        minors
+            .into_iter()
+            .map(|minor| format!("3.{minor}"))
+            .collect::<Vec<_>>()
+            .join(","),
+    )
 }
 
 /// Resolves a name in a folder; none if that can't be told.
@@ -77,7 +84,8 @@ fn behind_shim(folder: &Path, name: &str) -> Option<ResolvedProgram> {
         if version == "system" {
             return Some(ResolvedProgram::Elsewhere);
         }
-        if let Some(file) = installed(&root.join("versions"), version).map(|home| home.join("bin").join(name))
+        if let Some(file) =
+            installed(&root.join("versions"), version).map(|home| home.join("bin").join(name))
             && is_executable(&file)
         {
             return interpreter(&file, name).map(ResolvedProgram::Python);
@@ -93,9 +101,19 @@ fn installed(versions: &Path, version: &str) -> Option<PathBuf> {
         return Some(exact);
     }
     let patch = |entry: &fs::DirEntry| -> Option<u32> {
-        entry.file_name().to_str()?.strip_prefix(version)?.strip_prefix('.')?.parse().ok()
+        entry
+            .file_name()
+            .to_str()?
+            .strip_prefix(version)?
+            .strip_prefix('.')?
+            .parse()
+            .ok()
     };
-    let newest = fs::read_dir(versions).ok()?.flatten().filter(|entry| patch(entry).is_some()).max_by_key(patch);
+    let newest = fs::read_dir(versions)
+        .ok()?
+        .flatten()
+        .filter(|entry| patch(entry).is_some())
+        .max_by_key(patch);
     newest.map(|entry| entry.path())
 }
 
@@ -105,7 +123,10 @@ fn is_executable(file: &Path) -> bool {
 
 fn is_script(file: &Path) -> bool {
     let mut start = [0; 2];
-    fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == *b"#!"
+    fs::File::open(file)
+        .and_then(|mut file| file.read_exact(&mut start))
+        .is_ok()
+        && start == *b"#!"
 }
 
 #[cfg(test)]
@@ -131,7 +152,11 @@ mod tests {
         put(&second.join("python3.13"), "\x7fELF", 0o644);
         put(&first.join("python3.11"), "\x7fELF", 0o755);
         std::os::unix::fs::symlink("python3.11", first.join("python3")).unwrap();
-        assert_eq!(found(&[first.clone(), second.clone()]).unwrap(), "3.9,3.11", "3.13 can't be executed");
+        assert_eq!(
+            found(&[first.clone(), second.clone()]).unwrap(),
+            "3.9,3.11",
+            "3.13 can't be executed"
+        );
         assert_eq!(found(&[second]).unwrap(), "3.9");
         assert_eq!(found(&[root.path().to_owned()]).unwrap(), "");
     }
@@ -142,15 +167,22 @@ mod tests {
         let (pyenv, system) = (root.path().join("pyenv"), root.path().join("bin"));
         for version in ["3.10.4", "3.11.7", "3.12.1", "3.12.11"] {
             let name = format!("python{}", version.rsplit_once('.').unwrap().0);
-            put(&pyenv.join("versions").join(version).join("bin").join(&name), "\x7fELF", 0o755);
+            put(
+                &pyenv.join("versions").join(version).join("bin").join(&name),
+                "\x7fELF",
+                0o755,
+            );
             put(&pyenv.join("shims").join(&name), "#!/bin/sh", 0o755);
         }
         put(&system.join("python3.10"), "\x7fELF", 0o755);
         put(&system.join("python3.8"), "\x7fELF", 0o755);
         let path = [pyenv.join("shims"), system];
-        for (chosen, expected) in
-            [("3.11.7\n", "3.8,3.11"), ("3.12\n3.11.7\n", "3.8,3.11,3.12"), ("system", "3.8,3.10"), ("3.7.1", "3.8")]
-        {
+        for (chosen, expected) in [
+            ("3.11.7\n", "3.8,3.11"),
+            ("3.12\n3.11.7\n", "3.8,3.11,3.12"),
+            ("system", "3.8,3.10"),
+            ("3.7.1", "3.8"),
+        ] {
             put(&pyenv.join("version"), chosen, 0o644);
             assert_eq!(found(&path).unwrap(), expected, "{chosen}");
         }

@@ -32,23 +32,31 @@ struct InstanceAction {
 /// directory itself has changed, which is seldom; it ends with the core loop, or with the process.
 pub fn watch(state_dir: &Path, events: mpsc::UnboundedSender<Event>) -> io::Result<()> {
     let watch = inotify::init(inotify::CreateFlags::CLOEXEC)?;
-    inotify::add_watch(&watch, state_dir, inotify::WatchFlags::MOVED_TO | inotify::WatchFlags::CLOSE_WRITE)?;
+    inotify::add_watch(
+        &watch,
+        state_dir,
+        inotify::WatchFlags::MOVED_TO | inotify::WatchFlags::CLOSE_WRITE,
+    )?;
     let path = state_dir.join(FILE);
-    thread::Builder::new().name("spot".to_owned()).spawn(move || {
-        let mut changes = [0; CHANGES];
-        // The file is read at once and after every change: none is missed.
-        loop {
-            if let Some(gone_ms) = read(&path)
-                && events.send(Event::SpotNotice { gone_ms }).is_err()
-            {
-                return;
+    thread::Builder::new()
+        .name("spot".to_owned())
+        .spawn(move || {
+            let mut changes = [0; CHANGES];
+            // The file is read at once and after every change: none is missed.
+            loop {
+                if let Some(gone_ms) = read(&path)
+                    && events.send(Event::SpotNotice { gone_ms }).is_err()
+                {
+                    return;
+                }
+                match rustix::io::retry_on_intr(|| rustix::io::read(&watch, &mut changes)) {
+                    Ok(_) => {}
+                    Err(error) => {
+                        return tracing::error!("can't watch {}: {error}", path.display());
+                    }
+                }
             }
-            match rustix::io::retry_on_intr(|| rustix::io::read(&watch, &mut changes)) {
-                Ok(_) => {}
-                Err(error) => return tracing::error!("can't watch {}: {error}", path.display()),
-            }
-        }
-    })?;
+        })?;
     Ok(())
 }
 
@@ -62,10 +70,13 @@ fn read(path: &Path) -> Option<i64> {
             return None;
         }
     };
-    let time = serde_json::from_slice::<InstanceAction>(&text).map_err(|error| error.to_string()).and_then(|action| {
-        let time = DateTime::from_str(&action.time, Format::DateTimeWithOffset).map_err(|error| error.to_string())?;
-        time.to_millis().map_err(|error| error.to_string())
-    });
+    let time = serde_json::from_slice::<InstanceAction>(&text)
+        .map_err(|error| error.to_string())
+        .and_then(|action| {
+            let time = DateTime::from_str(&action.time, Format::DateTimeWithOffset)
+                .map_err(|error| error.to_string())?;
+            time.to_millis().map_err(|error| error.to_string())
+        });
     match time {
         Ok(time) => Some(time),
         Err(problem) => {
@@ -81,7 +92,10 @@ fn read(path: &Path) -> Option<i64> {
 /// Writes the notice that this machine is gone at `time`.
 pub fn announce(state_dir: &Path, time: SystemTime) -> io::Result<()> {
     let time = humantime::format_rfc3339_millis(time);
-    files::replace(&state_dir.join(FILE), format!(r#"{{"action": "terminate", "time": "{time}"}}"#).as_bytes())
+    files::replace(
+        &state_dir.join(FILE),
+        format!(r#"{{"action": "terminate", "time": "{time}"}}"#).as_bytes(),
+    )
 }
 
 /// Says that nothing is left that the machine has to wait for.
@@ -128,7 +142,11 @@ mod tests {
     async fn a_notice_is_heard_whether_it_was_there_or_comes() {
         let folder = tempfile::tempdir().unwrap();
         let (path, new) = (folder.path().join(FILE), folder.path().join("new"));
-        fs::write(&path, r#"{"action": "terminate", "time": "2026-11-22T18:40:00Z"}"#).unwrap();
+        fs::write(
+            &path,
+            r#"{"action": "terminate", "time": "2026-11-22T18:40:00Z"}"#,
+        )
+        .unwrap();
         let (events, mut heard) = mpsc::unbounded_channel();
         watch(folder.path(), events).unwrap();
         assert_eq!(next(&mut heard).await, 1_795_372_800_000);
@@ -137,7 +155,11 @@ mod tests {
         // An unreadable notice is skipped.
         fs::write(&new, "{").unwrap();
         fs::rename(&new, &path).unwrap();
-        fs::write(&new, r#"{"action": "stop", "time": "2026-11-22T18:40:00.5+00:00", "more": 1}"#).unwrap();
+        fs::write(
+            &new,
+            r#"{"action": "stop", "time": "2026-11-22T18:40:00.5+00:00", "more": 1}"#,
+        )
+        .unwrap();
         fs::rename(&new, &path).unwrap();
         assert_eq!(next(&mut heard).await, 1_795_372_800_500);
     }

@@ -10,14 +10,36 @@ use super::{HOSTS, MPICH_HOSTS, Node, programs::RSH};
 use crate::attempt::launch::Launch;
 
 /// The variables of a node, except those that its job sets itself. `is_alias`: the task has an image's user.
-pub fn variables(node: &Node<'_>, launch: &Launch, folder: &Path, bin: &Path, is_alias: bool) -> Vec<Bytes> {
-    let Node { spec, rank, start, place, .. } = node;
+pub fn variables(
+    node: &Node<'_>,
+    launch: &Launch,
+    folder: &Path,
+    bin: &Path,
+    is_alias: bool,
+) -> Vec<Bytes> {
+    let Node {
+        spec,
+        rank,
+        start,
+        place,
+        ..
+    } = node;
     let text = |path: &Path| path.to_string_lossy().into_owned();
-    let (hosts, mpich_hosts, rsh) = (text(&folder.join(HOSTS)), text(&folder.join(MPICH_HOSTS)), text(&bin.join(RSH)));
+    let (hosts, mpich_hosts, rsh) = (
+        text(&folder.join(HOSTS)),
+        text(&folder.join(MPICH_HOSTS)),
+        text(&bin.join(RSH)),
+    );
     let procs = proto::gang::procs_of(spec);
-    let threads = (launch.resources.cpu_milli / 1000 / u64::from(procs)).max(1).to_string();
-    let [nodes, rank, procs, port] = [spec.nodes, *rank, procs, start.port].map(|number| number.to_string());
-    let (addresses, first) = (start.addresses.join(","), start.addresses.first().map_or("", String::as_str));
+    let threads = (launch.resources.cpu_milli / 1000 / u64::from(procs))
+        .max(1)
+        .to_string();
+    let [nodes, rank, procs, port] =
+        [spec.nodes, *rank, procs, start.port].map(|number| number.to_string());
+    let (addresses, first) = (
+        start.addresses.join(","),
+        start.addresses.first().map_or("", String::as_str),
+    );
     let always: &[(&str, &str)] = &[
         ("MILLGRID_NODES", &nodes),
         ("MILLGRID_NODE_RANK", &rank),
@@ -60,7 +82,11 @@ pub fn variables(node: &Node<'_>, launch: &Launch, folder: &Path, bin: &Path, is
     ];
     let mut all = always.to_vec();
     if procs == "1" {
-        all.extend([("RANK", rank.as_str()), ("WORLD_SIZE", nodes.as_str()), ("LOCAL_RANK", "0")]);
+        all.extend([
+            ("RANK", rank.as_str()),
+            ("WORLD_SIZE", nodes.as_str()),
+            ("LOCAL_RANK", "0"),
+        ]);
     }
     if launch.variable("SHELL").is_none() {
         // Open MPI warns if it finds no shell for its user, and a task's user has no entry in `/etc/passwd`.
@@ -68,15 +94,31 @@ pub fn variables(node: &Node<'_>, launch: &Launch, folder: &Path, bin: &Path, is
     }
     if is_alias {
         // The root of an image has no privileges.
-        all.extend([("OMPI_ALLOW_RUN_AS_ROOT", "1"), ("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1")]);
+        all.extend([
+            ("OMPI_ALLOW_RUN_AS_ROOT", "1"),
+            ("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1"),
+        ]);
     }
     if spec.env.contains_key("SLURM_NNODES") {
-        all.extend([("SLURM_JOB_NODELIST", addresses.as_str()), ("SLURM_NODELIST", addresses.as_str())]);
+        all.extend([
+            ("SLURM_JOB_NODELIST", addresses.as_str()),
+            ("SLURM_NODELIST", addresses.as_str()),
+        ]);
     }
     all.retain(|(name, _)| !spec.env.contains_key(*name) && !spec.secrets.contains_key(*name));
-    let mut entries: Vec<Bytes> = all.into_iter().map(|(name, value)| format!("{name}={value}").into()).collect();
-    let path = launch.variable("PATH").filter(|path| !path.is_empty()).unwrap_or(b"/usr/bin:/bin");
-    entries.push([b"PATH=".as_slice(), path, b":", text(bin).as_bytes()].concat().into());
+    let mut entries: Vec<Bytes> = all
+        .into_iter()
+        .map(|(name, value)| format!("{name}={value}").into())
+        .collect();
+    let path = launch
+        .variable("PATH")
+        .filter(|path| !path.is_empty())
+        .unwrap_or(b"/usr/bin:/bin");
+    entries.push(
+        [b"PATH=".as_slice(), path, b":", text(bin).as_bytes()]
+            .concat()
+            .into(),
+    );
     entries
 }
 
@@ -90,7 +132,10 @@ pub fn host_file(addresses: &[String], procs: u32, separator: &str) -> String {
             None => hosts.push((address, procs)),
         }
     }
-    hosts.into_iter().map(|(address, slots)| format!("{address}{separator}{slots}\n")).collect()
+    hosts
+        .into_iter()
+        .map(|(address, slots)| format!("{address}{separator}{slots}\n"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -101,38 +146,83 @@ mod tests {
     use crate::node::Place;
 
     fn environment(spec: &JobSpec) -> Vec<String> {
-        let start = StartNode { addresses: vec!["10.0.0.1".into(), "10.0.0.2".into()], port: 20_500, attempt: None };
-        let place = Place { address: [10, 0, 0, 2].into(), interface: "ens5".into(), port: 0 };
+        let start = StartNode {
+            addresses: vec!["10.0.0.1".into(), "10.0.0.2".into()],
+            port: 20_500,
+            attempt: None,
+        };
+        let place = Place {
+            address: [10, 0, 0, 2].into(),
+            interface: "ens5".into(),
+            port: 0,
+        };
         let launch = Launch {
             argv: Vec::new(),
             env: vec!["PATH=/bin".into()],
             directory: String::new(),
             grace_ms: 0,
-            resources: Resources { cpu_milli: 8_000, ..Resources::default() },
+            resources: Resources {
+                cpu_milli: 8_000,
+                ..Resources::default()
+            },
             fork_server: None,
         };
-        let node = Node { spec, rank: 1, start: &start, place: &place, directory: Path::new("/t") };
-        let entries = variables(&node, &launch, Path::new("/t/node"), Path::new("/t/node/bin"), false);
-        entries.iter().map(|entry| String::from_utf8_lossy(entry).into_owned()).collect()
+        let node = Node {
+            spec,
+            rank: 1,
+            start: &start,
+            place: &place,
+            directory: Path::new("/t"),
+        };
+        let entries = variables(
+            &node,
+            &launch,
+            Path::new("/t/node"),
+            Path::new("/t/node/bin"),
+            false,
+        );
+        entries
+            .iter()
+            .map(|entry| String::from_utf8_lossy(entry).into_owned())
+            .collect()
     }
 
     #[test]
     fn a_node_learns_its_job_and_the_jobs_own_variables_win() {
         let env = [("NCCL_SOCKET_IFNAME".into(), "ib0".into())].into();
-        let found = environment(&JobSpec { nodes: 2, procs: 4, env, ..JobSpec::default() });
+        let found = environment(&JobSpec {
+            nodes: 2,
+            procs: 4,
+            env,
+            ..JobSpec::default()
+        });
         let expected = "MILLGRID_NODE_ADDRESSES=10.0.0.1,10.0.0.2 MASTER_ADDR=10.0.0.1 PET_MASTER_PORT=20500 PET_NODE_RANK=1 \
                         PET_NPROC_PER_NODE=4 OMP_NUM_THREADS=2 GLOO_SOCKET_IFNAME=ens5 PATH=/bin:/t/node/bin \
                         HYDRA_LAUNCHER_EXEC=/t/node/bin/millgrid-rsh";
         for entry in expected.split(' ') {
             assert!(found.contains(&entry.to_owned()), "{entry} in {found:?}");
         }
-        assert!(!found.iter().any(|entry| entry.starts_with("NCCL_") || entry.starts_with("RANK=")), "{found:?}");
-        assert!(environment(&JobSpec { nodes: 2, ..JobSpec::default() }).contains(&"RANK=1".to_owned()));
+        assert!(
+            !found
+                .iter()
+                .any(|entry| entry.starts_with("NCCL_") || entry.starts_with("RANK=")),
+            "{found:?}"
+        );
+        assert!(
+            environment(&JobSpec {
+                nodes: 2,
+                ..JobSpec::default()
+            })
+            .contains(&"RANK=1".to_owned())
+        );
     }
 
     #[test]
     fn nodes_with_one_address_are_one_host() {
         let addresses = ["10.0.0.2", "10.0.0.1", "10.0.0.2"].map(String::from);
-        assert_eq!(host_file(&addresses, 4, " slots="), "10.0.0.2 slots=8\n10.0.0.1 slots=4\n");
+        assert_eq!(
+            host_file(&addresses, 4, " slots="),
+            "10.0.0.2 slots=8\n10.0.0.1 slots=4\n"
+        );
     }
 }

@@ -27,23 +27,41 @@ pub struct Place {
 
 impl Place {
     /// Finds the place of the node with this rank. Without a `configured` address it has that of the route to the grid.
-    pub async fn find(configured: Option<IpAddr>, endpoints: &[String], rank: u32) -> io::Result<Self> {
+    pub async fn find(
+        configured: Option<IpAddr>,
+        endpoints: &[String],
+        rank: u32,
+    ) -> io::Result<Self> {
         let address = match configured {
             Some(address) => address,
-            None => toward(endpoints).await.ok_or_else(|| io::Error::other("no route to the grid; set `address`"))?,
+            None => toward(endpoints)
+                .await
+                .ok_or_else(|| io::Error::other("no route to the grid; set `address`"))?,
         };
-        let foreign = || io::Error::other(format!("no network interface has {address}; correct `address`"));
+        let foreign = || {
+            io::Error::other(format!(
+                "no network interface has {address}; correct `address`"
+            ))
+        };
         let interface = interface_of(address)?.ok_or_else(foreign)?;
-        Ok(Self { address, interface, port: if rank == 0 { free_port(address)? } else { 0 } })
+        Ok(Self {
+            address,
+            interface,
+            port: if rank == 0 { free_port(address)? } else { 0 },
+        })
     }
 }
 
 /// The local address of the route to the first endpoint that has one. IPv4 is preferred, since some MPI builds lack IPv6.
 async fn toward(endpoints: &[String]) -> Option<IpAddr> {
     for endpoint in endpoints {
-        let Ok(uri) = endpoint.parse::<Uri>() else { continue };
+        let Ok(uri) = endpoint.parse::<Uri>() else {
+            continue;
+        };
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let Ok(found) = tokio::net::lookup_host((host, uri.port_u16().unwrap_or(443))).await else { continue };
+        let Ok(found) = tokio::net::lookup_host((host, uri.port_u16().unwrap_or(443))).await else {
+            continue;
+        };
         if let Some(address) = found.flat_map(source_for).min_by_key(IpAddr::is_ipv6) {
             return Some(address);
         }
@@ -53,7 +71,11 @@ async fn toward(endpoints: &[String]) -> Option<IpAddr> {
 
 /// Connecting a UDP socket chooses a route, and sends nothing.
 fn source_for(peer: SocketAddr) -> io::Result<IpAddr> {
-    let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
+    let any = if peer.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        IpAddr::from(Ipv6Addr::UNSPECIFIED)
+    };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(peer)?;
     Ok(socket.local_addr()?.ip())
@@ -85,15 +107,26 @@ fn interface_of(address: IpAddr) -> io::Result<Option<String>> {
         while let Some(entry) = next.as_ref() {
             next = entry.ifa_next;
             let own = match entry.ifa_addr.as_ref().map(|own| i32::from(own.sa_family)) {
-                Some(libc::AF_INET) => {
-                    IpAddr::from((*entry.ifa_addr.cast::<libc::sockaddr_in>()).sin_addr.s_addr.to_ne_bytes())
-                }
-                Some(libc::AF_INET6) => IpAddr::from((*entry.ifa_addr.cast::<libc::sockaddr_in6>()).sin6_addr.s6_addr),
+                Some(libc::AF_INET) => IpAddr::from(
+                    (*entry.ifa_addr.cast::<libc::sockaddr_in>())
+                        .sin_addr
+                        .s_addr
+                        .to_ne_bytes(),
+                ),
+                Some(libc::AF_INET6) => IpAddr::from(
+                    (*entry.ifa_addr.cast::<libc::sockaddr_in6>())
+                        .sin6_addr
+                        .s6_addr,
+                ),
                 _ => continue,
             };
             // The loopback interface lists only one of its addresses.
             if own == address || (own.is_loopback() && address.is_loopback()) {
-                name = Some(CStr::from_ptr(entry.ifa_name).to_string_lossy().into_owned());
+                name = Some(
+                    CStr::from_ptr(entry.ifa_name)
+                        .to_string_lossy()
+                        .into_owned(),
+                );
                 break;
             }
         }
@@ -107,12 +140,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_has_the_address_of_its_route_or_a_configured_one_of_its_machine() -> io::Result<()> {
+    async fn a_node_has_the_address_of_its_route_or_a_configured_one_of_its_machine()
+    -> io::Result<()> {
         let place = Place::find(None, &["https://127.0.0.1:7070".to_owned()], 0).await?;
-        assert_eq!((place.address, place.interface.as_str()), (Ipv4Addr::LOCALHOST.into(), "lo"));
+        assert_eq!(
+            (place.address, place.interface.as_str()),
+            (Ipv4Addr::LOCALHOST.into(), "lo")
+        );
         assert!(PORTS.contains(&place.port));
         let foreign = Place::find(Some([203, 0, 113, 7].into()), &[], 1).await;
-        assert!(foreign.is_err_and(|error| error.to_string().contains("no network interface has 203.0.113.7")));
+        assert!(foreign.is_err_and(|error| {
+            error
+                .to_string()
+                .contains("no network interface has 203.0.113.7")
+        }));
         Ok(())
     }
 }

@@ -8,7 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::{Blob, Cause, FetchBlobRequest, LocalFile, worker_session_service_client::WorkerSessionServiceClient};
+use proto::v1::{
+    Blob, Cause, FetchBlobRequest, LocalFile,
+    worker_session_service_client::WorkerSessionServiceClient,
+};
 use worker_core::{AttemptError, outputs};
 
 use crate::{attempt::prepare, files, session::connection::Coordinators};
@@ -35,40 +38,68 @@ struct BlobCache {
 impl Blobs {
     /// Fetches from these coordinators.
     pub fn new(grid: Arc<Coordinators>) -> Self {
-        Self { grid, kept: Arc::default() }
+        Self {
+            grid,
+            kept: Arc::default(),
+        }
     }
 
     /// Writes a local file that was submitted with the job into a task's directory.
     pub async fn place(&self, work: &Path, file: &LocalFile) -> Result<(), AttemptError> {
         let Some(parts) = outputs::parts(&file.path) else {
-            let detail = format!("the path `{}` of a local file leaves the task's directory", file.path);
-            return Err(AttemptError { cause: Cause::StageIn, detail, retryable: false });
+            let detail = format!(
+                "the path `{}` of a local file leaves the task's directory",
+                file.path
+            );
+            return Err(AttemptError {
+                cause: Cause::StageIn,
+                detail,
+                retryable: false,
+            });
         };
         let mut folders: Vec<String> = parts.into_iter().map(str::to_owned).collect();
         folders.pop();
         let (work, path) = (work.to_owned(), work.join(&file.path));
-        let content = self.fetch(file.blob.as_ref().unwrap_or(&Blob::default())).await?;
-        let (mode, small) = (if file.executable { 0o700 } else { 0o600 }, content.len() <= SMALL_BYTES);
+        let content = self
+            .fetch(file.blob.as_ref().unwrap_or(&Blob::default()))
+            .await?;
+        let (mode, small) = (
+            if file.executable { 0o700 } else { 0o600 },
+            content.len() <= SMALL_BYTES,
+        );
         let write = move || -> io::Result<()> {
             if !folders.is_empty() {
-                files::folders(&work, &folders.iter().map(String::as_str).collect::<Vec<_>>())?;
+                files::folders(
+                    &work,
+                    &folders.iter().map(String::as_str).collect::<Vec<_>>(),
+                )?;
             }
             files::write(&path, &content, mode)
         };
         // Writing a small file is faster than waking another thread.
         let written = match small {
             true => write(),
-            false => tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|written| written),
+            false => tokio::task::spawn_blocking(write)
+                .await
+                .map_err(io::Error::other)
+                .and_then(|written| written),
         };
         written.map_err(|error| {
             // A directory or a file that another part of the job has put in the way is there on every worker.
-            let retryable = !matches!(error.kind(), io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory);
-            AttemptError { retryable, ..prepare::system(&format!("write `{}`", file.path), &error) }
+            let retryable = !matches!(
+                error.kind(),
+                io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory
+            );
+            AttemptError {
+                retryable,
+                ..prepare::system(&format!("write `{}`", file.path), &error)
+            }
         })
     }
 
     async fn fetch(&self, blob: &Blob) -> Result<Vec<u8>, AttemptError> {
-        let mut content = Vec::with_capacity(usize::try_from(blob.size).unwrap_or(0).min(KEPT_BYTES));
+        let mut content =
+            Vec::with_capacity(usize::try_from(blob.size).unwrap_or(0).min(KEPT_BYTES));
         for hash in &blob.chunk_hashes {
             content.extend_from_slice(&self.chunk(hash).await?);
         }
@@ -82,12 +113,23 @@ impl Blobs {
         let request = FetchBlobRequest { hash: hash.clone() };
         let response = self.grid.call(|channel| {
             let request = request.clone();
-            async move { WorkerSessionServiceClient::new(channel).fetch_blob(request).await }
+            async move {
+                WorkerSessionServiceClient::new(channel)
+                    .fetch_blob(request)
+                    .await
+            }
         });
-        let data = response.await.map_err(|status| status.failure("a local file of the job"))?.data;
+        let data = response
+            .await
+            .map_err(|status| status.failure("a local file of the job"))?
+            .data;
         if blake3::hash(&data).as_bytes() != hash.as_ref() {
             let detail = "a local file of the job arrived damaged".to_owned();
-            return Err(AttemptError { cause: Cause::StageIn, detail, retryable: true });
+            return Err(AttemptError {
+                cause: Cause::StageIn,
+                detail,
+                retryable: true,
+            });
         }
         self.lock().keep(hash.clone(), data.clone());
         Ok(data)
@@ -123,7 +165,12 @@ mod tests {
         for number in 0..200u8 {
             kept.keep(vec![number].into(), vec![0; 1 << 20].into());
         }
-        assert_eq!((kept.bytes, kept.chunks.len()), (KEPT_BYTES, KEPT_BYTES >> 20));
-        assert!(kept.chunks.contains_key(&vec![199][..]) && !kept.chunks.contains_key(&vec![0][..]));
+        assert_eq!(
+            (kept.bytes, kept.chunks.len()),
+            (KEPT_BYTES, KEPT_BYTES >> 20)
+        );
+        assert!(
+            kept.chunks.contains_key(&vec![199][..]) && !kept.chunks.contains_key(&vec![0][..])
+        );
     }
 }

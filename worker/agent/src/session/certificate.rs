@@ -20,11 +20,22 @@ impl Certificate {
     /// The first certificate of a PEM text, which may hold a key and others too; or what is wrong.
     pub fn read(pem: &str) -> Result<Self, &'static str> {
         let mut blocks = Pem::iter_from_buffer(pem.as_bytes()).filter_map(Result::ok);
-        let block = blocks.find(|block| block.label == "CERTIFICATE").ok_or("there is no certificate in it")?;
-        let certificate = block.parse_x509().map_err(|_| "its certificate is damaged")?;
-        let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        let block = blocks
+            .find(|block| block.label == "CERTIFICATE")
+            .ok_or("there is no certificate in it")?;
+        let certificate = block
+            .parse_x509()
+            .map_err(|_| "its certificate is damaged")?;
+        let name = certificate
+            .subject()
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
         let name = name.ok_or("the certificate has no common name")?.to_owned();
-        Ok(Self { name, end_s: certificate.validity().not_after.timestamp() })
+        Ok(Self {
+            name,
+            end_s: certificate.validity().not_after.timestamp(),
+        })
     }
 }
 
@@ -33,14 +44,20 @@ pub fn look_at(pem: &str) {
     if client::is_renewable(pem.as_bytes()) {
         return;
     }
-    let left_s = Certificate::read(pem).map(|known| known.end_s.saturating_sub(machine::wall_ms() / 1000));
+    let left_s =
+        Certificate::read(pem).map(|known| known.end_s.saturating_sub(machine::wall_ms() / 1000));
     let hint = "issue one with `millgrid cluster issue-cert`, and replace this one";
     match left_s {
         Ok(..=0) => {
-            tracing::error!("this worker's certificate has expired: no coordinator accepts it; {hint}")
+            tracing::error!(
+                "this worker's certificate has expired: no coordinator accepts it; {hint}"
+            )
         }
         Ok(left_s @ 1..EXPIRY_WARNING_S) => {
-            tracing::warn!("this worker's certificate expires in {} days; {hint}", left_s / 86_400);
+            tracing::warn!(
+                "this worker's certificate expires in {} days; {hint}",
+                left_s / 86_400
+            );
         }
         Ok(_) | Err(_) => {}
     }

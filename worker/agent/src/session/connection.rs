@@ -65,11 +65,28 @@ impl Coordinators {
     /// Checks the settings; connects to nothing yet. `spread` decides which coordinator is asked first.
     pub fn new(config: &Config, spread: u64) -> Result<Self, ConnectError> {
         let (urls, files) = (config.endpoints.clone(), config.files.clone());
-        let all = endpoints(&urls, &config.ca_pem, &config.cert_pem, &config.key_pem, None)
-            .map_err(ConnectError::Settings)?;
+        let all = endpoints(
+            &urls,
+            &config.ca_pem,
+            &config.cert_pem,
+            &config.key_pem,
+            None,
+        )
+        .map_err(ConnectError::Settings)?;
         let next = AtomicUsize::new(spread as usize % all.len());
-        let endpoints = Mutex::new(Endpoints { written: written(&files), all });
-        Ok(Self { urls, windows: None, files, endpoints, next, session: Mutex::new(None), calls: Mutex::new(None) })
+        let endpoints = Mutex::new(Endpoints {
+            written: written(&files),
+            all,
+        });
+        Ok(Self {
+            urls,
+            windows: None,
+            files,
+            endpoints,
+            next,
+            session: Mutex::new(None),
+            calls: Mutex::new(None),
+        })
     }
 
     /// Sets the flow-control windows, in bytes per call and per connection, so that a call whose answer isn't read
@@ -77,17 +94,27 @@ impl Coordinators {
     pub fn with_window(mut self, stream: u32, connection: u32) -> Self {
         self.windows = Some((stream, connection));
         // This forces the endpoints to be rebuilt with the new windows.
-        self.endpoints.get_mut().expect("nothing panics under this lock").written = [None; 3];
+        self.endpoints
+            .get_mut()
+            .expect("nothing panics under this lock")
+            .written = [None; 3];
         self
     }
 
     /// The endpoints, rebuilt when the certificate files change. Unusable files may be half written and are ignored.
     fn endpoints(&self) -> Vec<Endpoint> {
-        let mut known = self.endpoints.lock().expect("nothing panics under this lock");
+        let mut known = self
+            .endpoints
+            .lock()
+            .expect("nothing panics under this lock");
         let written = written(&self.files);
         if written != known.written {
             let read = |path| files::read_named(path).and_then(files::text).ok();
-            let pems = (read(&self.files.ca), read(&self.files.cert), read(&self.files.key));
+            let pems = (
+                read(&self.files.ca),
+                read(&self.files.cert),
+                read(&self.files.key),
+            );
             if let (Some(ca), Some(cert), Some(key)) = pems
                 && let Ok(all) = endpoints(&self.urls, &ca, &cert, &key, self.windows)
             {
@@ -99,8 +126,16 @@ impl Coordinators {
 
     /// The connection for the session's stream: the same as before, so that a change of leader costs no handshake;
     /// with `elsewhere` a new one, to another coordinator.
-    pub async fn session_channel(&self, elsewhere: bool) -> Result<(Channel, String), ConnectError> {
-        let kept = self.session.lock().expect("nothing panics under this lock").take().filter(|_| !elsewhere);
+    pub async fn session_channel(
+        &self,
+        elsewhere: bool,
+    ) -> Result<(Channel, String), ConnectError> {
+        let kept = self
+            .session
+            .lock()
+            .expect("nothing panics under this lock")
+            .take()
+            .filter(|_| !elsewhere);
         let channel = match kept {
             Some(channel) => channel,
             None => self.connect(elsewhere).await?,
@@ -120,7 +155,10 @@ impl Coordinators {
         let url = endpoint.uri().to_string();
         match endpoint.connect().await {
             Ok(channel) => Ok((channel, url)),
-            Err(source) => Err(ConnectError::Unreachable { endpoint: url, source }),
+            Err(source) => Err(ConnectError::Unreachable {
+                endpoint: url,
+                source,
+            }),
         }
     }
 
@@ -145,7 +183,12 @@ impl Coordinators {
 
     /// A connection for calls beside the session's stream; kept until [`Self::discard`].
     pub async fn channel(&self) -> Result<Channel, ConnectError> {
-        if let Some(channel) = self.calls.lock().expect("nothing panics under this lock").clone() {
+        if let Some(channel) = self
+            .calls
+            .lock()
+            .expect("nothing panics under this lock")
+            .clone()
+        {
             return Ok(channel);
         }
         let (channel, _) = self.connect(false).await?;
@@ -161,7 +204,8 @@ impl Coordinators {
 }
 
 fn written(files: &client::CertificateFiles) -> [Option<SystemTime>; 3] {
-    [&files.ca, &files.cert, &files.key].map(|path| fs::metadata(path).and_then(|file| file.modified()).ok())
+    [&files.ca, &files.cert, &files.key]
+        .map(|path| fs::metadata(path).and_then(|file| file.modified()).ok())
 }
 
 fn endpoints(
@@ -183,7 +227,9 @@ fn endpoints(
             .keep_alive_while_idle(true)
             .tls_config(tls.clone())?;
         Ok(match windows {
-            Some((stream, all)) => endpoint.initial_stream_window_size(stream).initial_connection_window_size(all),
+            Some((stream, all)) => endpoint
+                .initial_stream_window_size(stream)
+                .initial_connection_window_size(all),
             None => endpoint,
         })
     };
@@ -203,7 +249,11 @@ impl RefusedError {
     pub fn failure(&self, subject: &str) -> worker_core::AttemptError {
         let retryable = passing(&self.0);
         let detail = format!("{subject}: {}", self.0.message());
-        worker_core::AttemptError { cause: proto::v1::Cause::StageIn, detail, retryable }
+        worker_core::AttemptError {
+            cause: proto::v1::Cause::StageIn,
+            detail,
+            retryable,
+        }
     }
 }
 
@@ -217,7 +267,11 @@ impl Coordinators {
             let answer = match self.channel().await {
                 Ok(channel) => tokio::time::timeout(CALL_TIMEOUT, call(channel))
                     .await
-                    .unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("the call to the coordinator timed out"))),
+                    .unwrap_or_else(|_| {
+                        Err(tonic::Status::deadline_exceeded(
+                            "the call to the coordinator timed out",
+                        ))
+                    }),
                 Err(failure) => Err(tonic::Status::unavailable(failure.to_string())),
             };
             if answer.as_ref().is_err_and(passing) {
@@ -225,16 +279,25 @@ impl Coordinators {
             }
             answer
         };
-        let is_outage = |status: &tonic::Status| passing(status).then(|| format!("coordinator: {}", status.message()));
-        outage::retry(once, is_outage).await.map(tonic::Response::into_inner).map_err(RefusedError)
+        let is_outage = |status: &tonic::Status| {
+            passing(status).then(|| format!("coordinator: {}", status.message()))
+        };
+        outage::retry(once, is_outage)
+            .await
+            .map(tonic::Response::into_inner)
+            .map_err(RefusedError)
     }
 }
 
 /// A request in the name of an attempt, which has the rights of its job's submitter.
 pub fn request_of<T>(attempt: worker_core::Key, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    let name = proto::inside::attempt_text(&attempt.into()).parse().expect("digits and dots");
-    request.metadata_mut().insert(proto::inside::ATTEMPT_HEADER, name);
+    let name = proto::inside::attempt_text(&attempt.into())
+        .parse()
+        .expect("digits and dots");
+    request
+        .metadata_mut()
+        .insert(proto::inside::ATTEMPT_HEADER, name);
     request
 }
 

@@ -54,7 +54,10 @@ impl JoinCredentials {
             Self::Token(token) => token.endpoints(),
             Self::Aws { endpoints, .. } => endpoints,
         };
-        Settings { timeout: REQUEST_TIMEOUT, ..Settings::of_nobody(endpoints.to_vec(), self.ca_pem().into_bytes()) }
+        Settings {
+            timeout: REQUEST_TIMEOUT,
+            ..Settings::of_nobody(endpoints.to_vec(), self.ca_pem().into_bytes())
+        }
     }
 
     /// A fingerprint that tells tokens apart without revealing them.
@@ -76,10 +79,24 @@ impl JoinCredentials {
             return Ok(token.proof(name));
         }
         let door = client::door(self.nobody()).await?;
-        let signed =
-            millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &client::binding(&door, key)?).await?;
-        let millgrid_aws::CallerProof { date, authorization, session_token, host } = signed;
-        Ok(Proof::Aws(AwsProof { date, authorization, session_token, host }))
+        let signed = millgrid_aws::prove_caller(
+            &door.aws_region,
+            &door.aws_sts_host,
+            &client::binding(&door, key)?,
+        )
+        .await?;
+        let millgrid_aws::CallerProof {
+            date,
+            authorization,
+            session_token,
+            host,
+        } = signed;
+        Ok(Proof::Aws(AwsProof {
+            date,
+            authorization,
+            session_token,
+            host,
+        }))
     }
 }
 
@@ -97,12 +114,25 @@ pub fn identity(state_dir: &Path, grounds: &JoinCredentials) -> Result<Files, Pr
     let folder = state_dir.join(FOLDER);
     let unusable = |error: io::Error| Problem::Value {
         key: "state_dir",
-        problem: format!("can't store a certificate in `{}`: {error}", folder.display()),
+        problem: format!(
+            "can't store a certificate in `{}`: {error}",
+            folder.display()
+        ),
     };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(unusable)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&folder)
+        .map_err(unusable)?;
     let file = |name: &str| folder.join(name);
-    let kept = Files { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
-    let known = files::read(&kept.cert).ok().and_then(|pem| certificate_validity(&pem));
+    let kept = Files {
+        ca: file("ca.pem"),
+        cert: file("cert.pem"),
+        key: file("key.pem"),
+    };
+    let known = files::read(&kept.cert)
+        .ok()
+        .and_then(|pem| certificate_validity(&pem));
     // A changed token needs a new certificate: the old token may have been revoked.
     let mark = files::read(&file("grounds")).is_ok_and(|mark| mark == grounds.mark().as_bytes());
     let lives = known.is_some_and(|validity| validity.contains(&SystemTime::now()));
@@ -127,10 +157,20 @@ pub fn identity(state_dir: &Path, grounds: &JoinCredentials) -> Result<Files, Pr
 
 /// Requests a certificate until a coordinator issues or refuses it.
 fn come_in(grounds: &JoinCredentials, key: &str) -> Result<String, Problem> {
-    let named = if matches!(grounds, JoinCredentials::Token(_)) { "token" } else { "identity" };
-    let refused = |problem: String| Problem::Value { key: named, problem };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| refused(format!("can't request a certificate: {error}")))?;
+    let named = if matches!(grounds, JoinCredentials::Token(_)) {
+        "token"
+    } else {
+        "identity"
+    };
+    let refused = |problem: String| Problem::Value {
+        key: named,
+        problem,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime =
+        runtime.map_err(|error| refused(format!("can't request a certificate: {error}")))?;
     loop {
         match runtime.block_on(grounds.come_in(key)) {
             Ok(chain) => return Ok(chain),
@@ -151,18 +191,30 @@ fn come_in(grounds: &JoinCredentials, key: &str) -> Result<String, Problem> {
 
 /// Says which labels of the configuration the grid won't take from a worker that obtained its own certificate.
 pub fn warn_of_labels(config: &Config) {
-    let ignored: Vec<&String> = config.labels.keys().filter(|name| !proto::labels::is_self_reported(name)).collect();
+    let ignored: Vec<&String> = config
+        .labels
+        .keys()
+        .filter(|name| !proto::labels::is_self_reported(name))
+        .collect();
     if !ignored.is_empty() {
         let hint = "set them with `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
-        tracing::warn!("the labels {ignored:?} are ignored unless this worker's certificate has them; {hint}");
+        tracing::warn!(
+            "the labels {ignored:?} are ignored unless this worker's certificate has them; {hint}"
+        );
     }
 }
 
 /// The host name, without characters that a worker's name can't have.
 fn host_name() -> String {
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
     let host = host.split('.').next().unwrap_or_default();
-    host.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(48).collect()
+    host.chars()
+        .filter(|c| c.is_ascii_alphanumeric() || *c == '-')
+        .take(48)
+        .collect()
 }
 
 /// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
@@ -171,8 +223,12 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Jo
     let mut told = false;
     loop {
         tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
-        let Ok(cert_pem) = files::read_named(&files.cert) else { continue };
-        let Some(window) = renewal_window(&cert_pem).filter(|window| window.start <= SystemTime::now()) else {
+        let Ok(cert_pem) = files::read_named(&files.cert) else {
+            continue;
+        };
+        let Some(window) =
+            renewal_window(&cert_pem).filter(|window| window.start <= SystemTime::now())
+        else {
             continue;
         };
         let ended = SystemTime::now() >= window.end;
@@ -191,21 +247,34 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Jo
 }
 
 async fn come_in_again(grounds: &JoinCredentials, files: &Files) -> Result<(), String> {
-    let key = files::read(&files.key).and_then(files::text).map_err(|error| format!("can't read its key: {error}"))?;
-    let chain = grounds.come_in(&key).await.map_err(|error| error.to_string())?;
-    files::replace(&files.cert, chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))
+    let key = files::read(&files.key)
+        .and_then(files::text)
+        .map_err(|error| format!("can't read its key: {error}"))?;
+    let chain = grounds
+        .come_in(&key)
+        .await
+        .map_err(|error| error.to_string())?;
+    files::replace(&files.cert, chain.as_bytes())
+        .map_err(|error| format!("can't write it: {error}"))
 }
 
 async fn renew(endpoints: &[String], files: &Files, cert_pem: Vec<u8>) -> Result<(), String> {
-    let read =
-        |path: &Path| files::read_named(path).map_err(|error| format!("can't read `{}`: {error}", path.display()));
+    let read = |path: &Path| {
+        files::read_named(path).map_err(|error| format!("can't read `{}`: {error}", path.display()))
+    };
     let (ca_pem, key_pem) = (read(&files.ca)?, read(&files.key)?);
-    let key = String::from_utf8(key_pem.clone()).map_err(|_| "the key is not valid UTF-8".to_owned())?;
+    let key =
+        String::from_utf8(key_pem.clone()).map_err(|_| "the key is not valid UTF-8".to_owned())?;
     let settings = Settings::new(endpoints.to_vec(), ca_pem, cert_pem, key_pem);
-    let settings = Settings { timeout: REQUEST_TIMEOUT, ..settings };
-    let issued =
-        obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await.map_err(|error| error.to_string())?;
-    files::replace(&files.cert, issued.chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))?;
+    let settings = Settings {
+        timeout: REQUEST_TIMEOUT,
+        ..settings
+    };
+    let issued = obtain(settings, &key, Some(Proof::Renewal(RenewalProof {})))
+        .await
+        .map_err(|error| error.to_string())?;
+    files::replace(&files.cert, issued.chain.as_bytes())
+        .map_err(|error| format!("can't write it: {error}"))?;
     tracing::debug!(name = issued.name, "switched to a new certificate");
     Ok(())
 }

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use proto::{
     ErrorReason,
-    v1::{WorkerMessage, coordinator_message::Message, worker_session_service_client::WorkerSessionServiceClient},
+    v1::{
+        WorkerMessage, coordinator_message::Message,
+        worker_session_service_client::WorkerSessionServiceClient,
+    },
 };
 use tokio::{sync::mpsc, task::AbortHandle};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -33,14 +36,23 @@ pub struct Stream {
 
 impl Stream {
     /// Begins to open a stream; what comes of it arrives as events.
-    pub fn open(number: u64, elsewhere: bool, grid: Arc<Coordinators>, events: mpsc::UnboundedSender<Event>) -> Self {
+    pub fn open(
+        number: u64,
+        elsewhere: bool,
+        grid: Arc<Coordinators>,
+        events: mpsc::UnboundedSender<Event>,
+    ) -> Self {
         // The channel needs no bound: reports wait for acknowledgements, and log data is asked for.
         let (messages, outgoing) = mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
             let elsewhere = match carry(number, elsewhere, &grid, outgoing, &events).await {
                 Ok(()) => true,
                 Err(End::Moved { endpoint }) => {
-                    tracing::debug!(stream = number, endpoint, "reconnecting directly to the leader");
+                    tracing::debug!(
+                        stream = number,
+                        endpoint,
+                        "reconnecting directly to the leader"
+                    );
                     false
                 }
                 Err(End::NotConnected(failure)) => {
@@ -56,9 +68,16 @@ impl Stream {
                     true
                 }
             };
-            let _ = events.send(Event::Input(Input::StreamClosed { stream: number, elsewhere }));
+            let _ = events.send(Event::Input(Input::StreamClosed {
+                stream: number,
+                elsewhere,
+            }));
         });
-        Self { number, messages, task: task.abort_handle() }
+        Self {
+            number,
+            messages,
+            task: task.abort_handle(),
+        }
     }
 
     /// Sends, or drops the message when the stream has broken: the core will hear of that.
@@ -90,7 +109,10 @@ enum End {
 
 /// Whether the coordinator is well, and only lost the leader behind it.
 fn leader_changed(status: &tonic::Status) -> bool {
-    status.get_error_details().error_info().is_some_and(|info| info.reason == ErrorReason::LeaderChanged)
+    status
+        .get_error_details()
+        .error_info()
+        .is_some_and(|info| info.reason == ErrorReason::LeaderChanged)
 }
 
 async fn carry(
@@ -100,13 +122,25 @@ async fn carry(
     outgoing: mpsc::UnboundedReceiver<WorkerMessage>,
     events: &mpsc::UnboundedSender<Event>,
 ) -> Result<(), End> {
-    let (channel, endpoint) = grid.session_channel(elsewhere).await.map_err(End::NotConnected)?;
-    let mut client = WorkerSessionServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
+    let (channel, endpoint) = grid
+        .session_channel(elsewhere)
+        .await
+        .map_err(End::NotConnected)?;
+    let mut client =
+        WorkerSessionServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     tracing::debug!(stream = number, endpoint, "connected");
     // The core must send first: a coordinator may not respond before it has read the first message.
     let _ = events.send(Event::Input(Input::StreamOpened { stream: number }));
-    let response = client.session(UnboundedReceiverStream::new(outgoing)).await.map_err(End::Closed)?;
-    let leader = response.metadata().get(LEADER).and_then(|url| url.to_str().ok()).unwrap_or_default().to_owned();
+    let response = client
+        .session(UnboundedReceiverStream::new(outgoing))
+        .await
+        .map_err(End::Closed)?;
+    let leader = response
+        .metadata()
+        .get(LEADER)
+        .and_then(|url| url.to_str().ok())
+        .unwrap_or_default()
+        .to_owned();
     let mut incoming = response.into_inner();
     let mut nearer = std::pin::pin!(grid.elsewhere(&leader, &endpoint));
     let (mut open, mut asked, mut found) = (false, false, None);

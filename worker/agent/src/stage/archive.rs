@@ -51,11 +51,15 @@ const SETTLED: Duration = Duration::from_millis(100);
 /// The reason why a folder can't be archived.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ArchiveError {
-    #[error("the directory changed while it was read; write files elsewhere and rename them into it")]
+    #[error(
+        "the directory changed while it was read; write files elsewhere and rename them into it"
+    )]
     Changed,
     #[error("the directory is too large: {MAX_ENTRIES} files, {} GiB and {} MiB of names at most", MAX_BYTES >> 30, MAX_NAME_BYTES >> 20)]
     TooLarge,
-    #[error("a path in the directory is not UTF-8, or has more than {MAX_PATH_BYTES} bytes; rename it")]
+    #[error(
+        "a path in the directory is not UTF-8, or has more than {MAX_PATH_BYTES} bytes; rename it"
+    )]
     Name,
     #[error("{0}")]
     Unreadable(io::Error),
@@ -63,7 +67,11 @@ pub(super) enum ArchiveError {
 
 impl From<io::Error> for ArchiveError {
     fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::NotFound { Self::Changed } else { Self::Unreadable(error) }
+        if error.kind() == io::ErrorKind::NotFound {
+            Self::Changed
+        } else {
+            Self::Unreadable(error)
+        }
     }
 }
 
@@ -123,7 +131,12 @@ struct Version {
 impl Version {
     fn of(found: &fs::Metadata) -> Self {
         let size = if found.is_file() { found.len() } else { 0 };
-        Self { inode: found.ino(), size, mode: found.mode() & 0o777, modified: (found.mtime(), found.mtime_nsec()) }
+        Self {
+            inode: found.ino(),
+            size,
+            mode: found.mode() & 0o777,
+            modified: (found.mtime(), found.mtime_nsec()),
+        }
     }
 }
 
@@ -133,19 +146,33 @@ impl Snapshot {
         if files::directory(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(None);
         }
-        let settled = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(SETTLED);
+        let settled = SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .saturating_sub(SETTLED);
         let entries = scan(root)?;
         let (mut extents, mut budget) = (HashMap::new(), MAX_EXTENTS);
-        for Entry { path, version, .. } in entries.iter().filter(|entry| entry.version.size >= SPARSE_BYTES) {
+        for Entry { path, version, .. } in entries
+            .iter()
+            .filter(|entry| entry.version.size >= SPARSE_BYTES)
+        {
             let data = sparse::extents(&files::open(&root.join(path))?, version.size, &mut budget)?;
             if sparse::length(&data) < version.size {
                 extents.insert(path.clone(), data);
             }
         }
         // Each entry has a header, perhaps two more with long names, and padding behind each.
-        let overhead = (entries.len() * 6 + (MAX_EXTENTS - budget) + 2) as u64 * BLOCK + MAX_NAME_BYTES as u64;
-        let stored = |entry: &Entry| extents.get(&entry.path).map_or(entry.version.size, |data| sparse::length(data));
-        let most_bytes = entries.iter().map(stored).fold(overhead, u64::saturating_add);
+        let overhead =
+            (entries.len() * 6 + (MAX_EXTENTS - budget) + 2) as u64 * BLOCK + MAX_NAME_BYTES as u64;
+        let stored = |entry: &Entry| {
+            extents
+                .get(&entry.path)
+                .map_or(entry.version.size, |data| sparse::length(data))
+        };
+        let most_bytes = entries
+            .iter()
+            .map(stored)
+            .fold(overhead, u64::saturating_add);
         if most_bytes > MAX_BYTES {
             return Err(ArchiveError::TooLarge);
         }
@@ -154,14 +181,21 @@ impl Snapshot {
                 .then(|| files::open(&root.join(&entry.path)))
                 .transpose()
         };
-        let held = entries.iter().enumerate().map(open).collect::<io::Result<Vec<_>>>()?;
+        let held = entries
+            .iter()
+            .enumerate()
+            .map(open)
+            .collect::<io::Result<Vec<_>>>()?;
         if scan(root)? != entries {
             return Err(ArchiveError::Changed);
         }
         let mut hasher = DefaultHasher::new();
         entries.hash(&mut hasher);
         let settled = (settled.as_secs() as i64, i64::from(settled.subsec_nanos()));
-        let fingerprint = entries.iter().all(|entry| entry.changed < settled).then(|| hasher.finish());
+        let fingerprint = entries
+            .iter()
+            .all(|entry| entry.changed < settled)
+            .then(|| hasher.finish());
         let entries: Vec<_> = entries.into_iter().zip(held).collect();
         Ok((!entries.is_empty()).then(|| Self {
             root: root.to_owned(),
@@ -182,7 +216,12 @@ impl Snapshot {
     pub fn read_part(&mut self, length: u64) -> Result<Vec<u8>, ArchiveError> {
         let mut part = Vec::with_capacity((length + 16 * BLOCK) as usize);
         while (part.len() as u64) < length && !self.is_read() {
-            if let Some(FileReader { file, version, left }) = &mut self.reading {
+            if let Some(FileReader {
+                file,
+                version,
+                left,
+            }) = &mut self.reading
+            {
                 let range = left.pop_front().unwrap_or_default();
                 let wanted = (range.end - range.start).min(length - part.len() as u64);
                 file.seek(SeekFrom::Start(range.start))?;
@@ -194,7 +233,10 @@ impl Snapshot {
                     left.push_front(range.start + wanted..range.end);
                 } else if !range.is_empty() {
                     // Only a file's last range can end inside a block.
-                    part.resize(part.len() + (range.end.next_multiple_of(BLOCK) - range.end) as usize, 0);
+                    part.resize(
+                        part.len() + (range.end.next_multiple_of(BLOCK) - range.end) as usize,
+                        0,
+                    );
                 }
                 if left.is_empty() {
                     self.reading = None;
@@ -203,9 +245,17 @@ impl Snapshot {
                 let extents = self.extents.remove(&entry.path);
                 part.extend(entry.header(extents.as_deref())?);
                 if entry.kind == Kind::File {
-                    let file = held.map_or_else(|| files::open(&self.root.join(&entry.path)), Ok)?;
-                    let left = extents.map_or_else(|| std::iter::once(0..entry.version.size).collect(), VecDeque::from);
-                    self.reading = Some(FileReader { file, version: entry.version, left });
+                    let file =
+                        held.map_or_else(|| files::open(&self.root.join(&entry.path)), Ok)?;
+                    let left = extents.map_or_else(
+                        || std::iter::once(0..entry.version.size).collect(),
+                        VecDeque::from,
+                    );
+                    self.reading = Some(FileReader {
+                        file,
+                        version: entry.version,
+                        left,
+                    });
                 }
             }
         }
@@ -228,7 +278,9 @@ impl Entry {
             Kind::File => EntryType::Regular,
             Kind::Link(_) => EntryType::Symlink,
         });
-        let map = extents.map(|extents| sparse::describe(&mut header, extents)).unwrap_or_default();
+        let map = extents
+            .map(|extents| sparse::describe(&mut header, extents))
+            .unwrap_or_default();
         match &self.kind {
             Kind::Link(target) => builder.append_link(&mut header, &self.path, target)?,
             Kind::Folder | Kind::File => builder.append_data(&mut header, &self.path, &map[..])?,
@@ -245,7 +297,10 @@ fn scan(root: &Path) -> Result<Vec<Entry>, ArchiveError> {
         let folder = files::directory(&root.join(&prefix))?;
         for listed in Dir::read_from(&folder)? {
             let listed = listed?;
-            let name = listed.file_name().to_str().map_err(|_| ArchiveError::Name)?;
+            let name = listed
+                .file_name()
+                .to_str()
+                .map_err(|_| ArchiveError::Name)?;
             if matches!(name, "." | "..") {
                 continue;
             }
@@ -274,38 +329,61 @@ fn scan(root: &Path) -> Result<Vec<Entry>, ArchiveError> {
                 continue;
             };
             let changed = (found.ctime(), found.ctime_nsec());
-            entries.push(Entry { path, kind, version: Version::of(&found), changed });
+            entries.push(Entry {
+                path,
+                kind,
+                version: Version::of(&found),
+                changed,
+            });
         }
     }
-    entries.sort_by(|one, other| (other.version.size, &other.path).cmp(&(one.version.size, &one.path)));
+    entries.sort_by(|one, other| {
+        (other.version.size, &other.path).cmp(&(one.version.size, &one.path))
+    });
     Ok(entries)
 }
 
 /// Unpacks an archive into an empty folder. Whoever wrote the archive, nothing is made outside that folder, and nothing but
 /// files, folders and links, without set-id bits.
 pub(super) fn unpack(archive: impl Read, root: &Path) -> io::Result<()> {
-    let foreign =
-        || io::Error::new(io::ErrorKind::InvalidData, "the archive has an entry that is not allowed in a checkpoint");
+    let foreign = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the archive has an entry that is not allowed in a checkpoint",
+        )
+    };
     let mut archive = tar::Archive::new(BufReader::with_capacity(256 << 10, archive));
     archive.set_overwrite(false);
     for (count, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
         let path = String::from_utf8(entry.path_bytes().into_owned()).map_err(|_| foreign())?;
-        let parts = parts(&path).filter(|_| count < MAX_ENTRIES && path.len() <= MAX_PATH_BYTES).ok_or_else(foreign)?;
+        let parts = parts(&path)
+            .filter(|_| count < MAX_ENTRIES && path.len() <= MAX_PATH_BYTES)
+            .ok_or_else(foreign)?;
         let (name, above) = parts.split_last().ok_or_else(foreign)?;
         match entry.header().entry_type() {
             EntryType::Directory => drop(files::folders(root, &parts)?),
             EntryType::Symlink => {
-                symlinkat(&*entry.link_name()?.ok_or_else(foreign)?, files::folders(root, above)?, *name)?;
+                symlinkat(
+                    &*entry.link_name()?.ok_or_else(foreign)?,
+                    files::folders(root, above)?,
+                    *name,
+                )?;
             }
             EntryType::Regular => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                let mut file = File::from(openat(files::folders(root, above)?, *name, flags, Mode::RUSR)?);
+                let mut file = File::from(openat(
+                    files::folders(root, above)?,
+                    *name,
+                    flags,
+                    Mode::RUSR,
+                )?);
                 if io::copy(&mut entry, &mut file)? != entry.size() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 file.set_permissions(Permissions::from_mode(entry.header().mode()? & 0o777))?;
-                let modified = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
+                let modified = SystemTime::UNIX_EPOCH
+                    .checked_add(Duration::from_secs(entry.header().mtime()?));
                 file.set_modified(modified.ok_or_else(foreign)?)?;
             }
             EntryType::GNUSparse => {
@@ -339,9 +417,15 @@ mod tests {
 
     #[test]
     fn a_file_may_be_replaced_while_it_is_read_but_not_written() {
-        assert_eq!(carried(|path| files::replace(path, &[2; 2_000]).unwrap()).unwrap(), [1; 2_000]);
+        assert_eq!(
+            carried(|path| files::replace(path, &[2; 2_000]).unwrap()).unwrap(),
+            [1; 2_000]
+        );
         for length in [10, 3_000] {
-            assert!(matches!(carried(|path| fs::write(path, vec![2; length]).unwrap()), Err(ArchiveError::Changed)));
+            assert!(matches!(
+                carried(|path| fs::write(path, vec![2; length]).unwrap()),
+                Err(ArchiveError::Changed)
+            ));
         }
     }
 
@@ -372,8 +456,19 @@ mod tests {
             }
             let around = tempfile::tempdir().unwrap();
             fs::create_dir(around.path().join("in")).unwrap();
-            assert!(unpack(&archive.into_inner().unwrap()[..], &around.path().join("in")).is_err(), "{entries:?}");
-            assert_eq!(fs::read_dir(around.path()).unwrap().count(), 1, "{entries:?}");
+            assert!(
+                unpack(
+                    &archive.into_inner().unwrap()[..],
+                    &around.path().join("in")
+                )
+                .is_err(),
+                "{entries:?}"
+            );
+            assert_eq!(
+                fs::read_dir(around.path()).unwrap().count(),
+                1,
+                "{entries:?}"
+            );
         }
     }
 }

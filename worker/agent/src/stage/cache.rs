@@ -80,7 +80,10 @@ impl Cache {
     /// Takes over what earlier processes left in `directory/objects`. Unsynced files from before the machine's start are
     /// deleted: they may have lost their content with the power.
     pub fn open(directory: &Path) -> io::Result<Cache> {
-        let (mark, boot) = (directory.join("boot"), fs::read(BOOT_ID).unwrap_or_default());
+        let (mark, boot) = (
+            directory.join("boot"),
+            fs::read(BOOT_ID).unwrap_or_default(),
+        );
         let same_boot = files::read(&mark).is_ok_and(|marked| marked == boot);
         let (list, directory) = (directory.join(LARGE_INPUTS), directory.join("objects"));
         fs::create_dir_all(&directory)?;
@@ -93,8 +96,11 @@ impl Cache {
                 continue;
             }
             let found = file.file_name().into_string().unwrap_or_default();
-            let (name, is_synced) = found.strip_suffix(SYNCED).map_or((found.as_str(), false), |name| (name, true));
-            let is_whole = (same_boot || is_synced) && metadata.is_file() && !name.ends_with(PARTIAL);
+            let (name, is_synced) = found
+                .strip_suffix(SYNCED)
+                .map_or((found.as_str(), false), |name| (name, true));
+            let is_whole =
+                (same_boot || is_synced) && metadata.is_file() && !name.ends_with(PARTIAL);
             // An agent of an older release may have fetched a synced object again.
             if !is_whole || name.is_empty() || ledger.files.contains_key(name) {
                 fs::remove_file(file.path())?;
@@ -111,23 +117,37 @@ impl Cache {
         }
         let space = rustix::fs::statvfs(&directory)?;
         let limit = space.f_blocks.saturating_mul(space.f_frsize) / SHARE;
-        Ok(Cache { directory, limit, ledger: Mutex::new(ledger) })
+        Ok(Cache {
+            directory,
+            limit,
+            ledger: Mutex::new(ledger),
+        })
     }
 
     /// Lowers the limit to the cache's share of a disk of this size.
     pub fn within(self, disk_bytes: u64) -> Self {
-        Self { limit: self.limit.min(disk_bytes / SHARE), ..self }
+        Self {
+            limit: self.limit.min(disk_bytes / SHARE),
+            ..self
+        }
     }
 
     /// Claims an object, waiting until no other task is fetching or placing it.
     pub async fn claim(&self, bucket: &str, key: &str, etag: &str) -> Claim<'_> {
-        let name = blake3::hash([bucket, "\0", key, "\0", etag].concat().as_bytes()).to_hex().to_string();
+        let name = blake3::hash([bucket, "\0", key, "\0", etag].concat().as_bytes())
+            .to_hex()
+            .to_string();
         self.claim_by_name(name).await
     }
 
     async fn claim_by_name(&self, name: String) -> Claim<'_> {
         let lock = self.ledger().locks.entry(name.clone()).or_default().clone();
-        let mut claim = Claim { cache: self, name, fetching: false, held: None };
+        let mut claim = Claim {
+            cache: self,
+            name,
+            fetching: false,
+            held: None,
+        };
         claim.held = Some(lock.lock_owned().await);
         claim
     }
@@ -143,14 +163,25 @@ impl Cache {
 
     fn unsynced(&self) -> Vec<String> {
         let ledger = self.ledger();
-        ledger.files.keys().filter(|name| !ledger.synced.contains(*name)).cloned().collect()
+        ledger
+            .files
+            .keys()
+            .filter(|name| !ledger.synced.contains(*name))
+            .cloned()
+            .collect()
     }
 
     async fn sync(&self, names: Vec<String>) {
         for name in names {
             // The object may have been evicted, or still be on its way.
-            let Ok(file) = files::open(&self.path(&name, false)) else { continue };
-            let Ok(synced) = tokio::task::spawn_blocking(move || file.sync_all().map(|()| file)).await else { return };
+            let Ok(file) = files::open(&self.path(&name, false)) else {
+                continue;
+            };
+            let Ok(synced) =
+                tokio::task::spawn_blocking(move || file.sync_all().map(|()| file)).await
+            else {
+                return;
+            };
             let claim = self.claim_by_name(name).await;
             if let Err(error) = synced.and_then(|file| claim.mark_synced(&file)) {
                 tracing::warn!(%error, "cannot sync a cached object; dropping it");
@@ -165,7 +196,8 @@ impl Cache {
     }
 
     fn path(&self, name: &str, is_synced: bool) -> PathBuf {
-        self.directory.join([name, if is_synced { SYNCED } else { "" }].concat())
+        self.directory
+            .join([name, if is_synced { SYNCED } else { "" }].concat())
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -181,7 +213,11 @@ impl Drop for Claim<'_> {
             ledger.remove(&self.name);
         }
         self.held = None;
-        if ledger.locks.get(&self.name).is_some_and(|lock| Arc::strong_count(lock) == 1) {
+        if ledger
+            .locks
+            .get(&self.name)
+            .is_some_and(|lock| Arc::strong_count(lock) == 1)
+        {
             ledger.locks.remove(&self.name);
         }
     }
@@ -193,7 +229,9 @@ impl Claim<'_> {
         let path = self.path();
         let (size, _) = *self.cache.ledger().files.get(&self.name)?;
         let intact = |file: &File| {
-            file.metadata().is_ok_and(|found| found.len() == size && found.modified().is_ok_and(|time| time == stamp()))
+            file.metadata().is_ok_and(|found| {
+                found.len() == size && found.modified().is_ok_and(|time| time == stamp())
+            })
         };
         let Some(file) = files::open(&path).ok().filter(intact) else {
             self.discard();
@@ -226,8 +264,13 @@ impl Claim<'_> {
         let mut ledger = self.cache.ledger();
         ledger.insert(&self.name, size, SystemTime::now());
         while ledger.bytes > self.cache.limit {
-            let oldest = ledger.by_use.iter().find(|(_, name)| !ledger.locks.contains_key(name));
-            let Some((_, name)) = oldest.cloned() else { return };
+            let oldest = ledger
+                .by_use
+                .iter()
+                .find(|(_, name)| !ledger.locks.contains_key(name));
+            let Some((_, name)) = oldest.cloned() else {
+                return;
+            };
             if let Err(error) = self.cache.discard(&mut ledger, &name) {
                 tracing::warn!(%error, name, "cannot remove a cached object");
             }
@@ -238,7 +281,11 @@ impl Claim<'_> {
     pub fn keep(&mut self, file: &File, size: u64) -> io::Result<PathBuf> {
         let mode = 0o444 | (file.metadata()?.mode() & 0o111);
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))?;
-        file.set_times(FileTimes::new().set_modified(stamp()).set_accessed(SystemTime::now()))?;
+        file.set_times(
+            FileTimes::new()
+                .set_modified(stamp())
+                .set_accessed(SystemTime::now()),
+        )?;
         fs::rename(self.partial(), self.path())?;
         self.fetching = false;
         self.reserve(size);
@@ -277,7 +324,10 @@ pub(super) fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     let space = rustix::fs::fstatvfs(file)?;
     // Staging stops short of the reserve, at which the keeper would kill a running task for it.
     let margin = worker_core::disk_reserve(space.f_blocks.saturating_mul(space.f_frsize)) * 5 / 4;
-    let free = space.f_bavail.saturating_mul(space.f_frsize).saturating_sub(margin);
+    let free = space
+        .f_bavail
+        .saturating_mul(space.f_frsize)
+        .saturating_sub(margin);
     if bytes <= free {
         return Ok(());
     }
@@ -349,7 +399,13 @@ mod tests {
     async fn a_fetch_that_is_broken_off_leaves_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let cache = Cache::open(directory.path()).unwrap();
-        cache.claim("b", "k", "e").await.create(7).unwrap().write_all(b"con").unwrap();
+        cache
+            .claim("b", "k", "e")
+            .await
+            .create(7)
+            .unwrap()
+            .write_all(b"con")
+            .unwrap();
         assert_eq!(fs::read_dir(&cache.directory).unwrap().count(), 0);
         let ledger = cache.ledger();
         assert_eq!((ledger.bytes, ledger.locks.len()), (0, 0));
@@ -359,14 +415,27 @@ mod tests {
     async fn the_order_of_use_survives_the_agent_and_nothing_unsynced_survives_the_machine() {
         let directory = tempfile::tempdir().unwrap();
         let cache = Cache::open(directory.path()).unwrap();
-        let (first, second) = (fill(&cache, "1", b"1234").await, fill(&cache, "2", b"1234").await);
+        let (first, second) = (
+            fill(&cache, "1", b"1234").await,
+            fill(&cache, "2", b"1234").await,
+        );
         cache.claim("b", "1", "e").await.file().unwrap();
-        let cache = Cache { limit: 10, ..Cache::open(directory.path()).unwrap() };
+        let cache = Cache {
+            limit: 10,
+            ..Cache::open(directory.path()).unwrap()
+        };
         fill(&cache, "3", b"1234").await;
         assert!(first.exists() && !second.exists());
         fs::write(directory.path().join("boot"), "another").unwrap();
         fs::write(directory.path().join(LARGE_INPUTS), "[[1,16]]").unwrap();
-        assert_eq!(Cache::open(directory.path()).unwrap().claim("b", "1", "e").await.file(), None);
+        assert_eq!(
+            Cache::open(directory.path())
+                .unwrap()
+                .claim("b", "1", "e")
+                .await
+                .file(),
+            None
+        );
         assert!(!directory.path().join(LARGE_INPUTS).exists());
     }
 
@@ -383,8 +452,14 @@ mod tests {
         cache.sync(cache.unsynced()).await;
         let synced = cache.claim("b", "1", "e").await.file().unwrap();
         let unsynced = fill(&cache, "2", b"1234").await;
-        let cache = Cache { limit: 4, ..rebooted(directory.path()) };
-        assert_eq!(fs::read(cache.claim("b", "1", "e").await.file().unwrap()).unwrap(), b"1234");
+        let cache = Cache {
+            limit: 4,
+            ..rebooted(directory.path())
+        };
+        assert_eq!(
+            fs::read(cache.claim("b", "1", "e").await.file().unwrap()).unwrap(),
+            b"1234"
+        );
         assert!(!unsynced.exists() && cache.unsynced().is_empty());
         fill(&cache, "3", b"1234").await;
         assert!(!synced.exists());
@@ -399,7 +474,16 @@ mod tests {
         fill(&cache, "after", b"1234").await;
         let former = File::open(fill(&cache, "during", b"1234").await).unwrap();
         fill(&cache, "during", b"1234").await;
-        cache.claim("b", "during", "e").await.mark_synced(&former).unwrap();
-        assert_eq!(fs::read_dir(rebooted(directory.path()).directory).unwrap().count(), 0);
+        cache
+            .claim("b", "during", "e")
+            .await
+            .mark_synced(&former)
+            .unwrap();
+        assert_eq!(
+            fs::read_dir(rebooted(directory.path()).directory)
+                .unwrap()
+                .count(),
+            0
+        );
     }
 }

@@ -53,9 +53,20 @@ pub struct Folder {
 impl Stage {
     /// The checkpoints of an attempt's task; makes no request.
     pub fn checkpoints(&self, grounds: &SessionRecord, key: Key) -> Checkpoints {
-        let SessionRecord { grid_prefix, cluster_id, .. } = grounds;
-        let url = format!("{grid_prefix}checkpoints/{cluster_id}/{}/{}/", key.job, key.ordinal);
-        Checkpoints { stage: self.clone(), url: (!grid_prefix.is_empty()).then_some(url), attempt: key.attempt }
+        let SessionRecord {
+            grid_prefix,
+            cluster_id,
+            ..
+        } = grounds;
+        let url = format!(
+            "{grid_prefix}checkpoints/{cluster_id}/{}/{}/",
+            key.job, key.ordinal
+        );
+        Checkpoints {
+            stage: self.clone(),
+            url: (!grid_prefix.is_empty()).then_some(url),
+            attempt: key.attempt,
+        }
     }
 }
 
@@ -63,8 +74,9 @@ impl Checkpoints {
     /// Makes the folder `path` below `work`, before the task starts. The newest checkpoint of an earlier attempt, if there
     /// is one, replaces whatever inputs have put there.
     pub async fn restore(&self, work: &Path, path: &str) -> Result<(), StageFailure> {
-        let unusable =
-            |why: &str| StageFailure::permanent(SUBJECT, format!("`{path}` {why}; choose another directory"));
+        let unusable = |why: &str| {
+            StageFailure::permanent(SUBJECT, format!("`{path}` {why}; choose another directory"))
+        };
         let parts = parts(path).ok_or_else(|| unusable("is not below the task's directory"))?;
         files::folders(work, &parts).map_err(|error| match error.kind() {
             io::ErrorKind::NotADirectory => unusable("is taken by an input"),
@@ -74,15 +86,21 @@ impl Checkpoints {
             self.abort_before(&name(self.attempt, 0)).await;
         }
         // A first attempt asks too: a worker without access says so now, and not after hours of work.
-        let Some(newest) = self.before(&name(self.attempt, 0)).await?.pop() else { return Ok(()) };
+        let Some(newest) = self.before(&name(self.attempt, 0)).await?.pop() else {
+            return Ok(());
+        };
         let disk = |error: io::Error| StageFailure::of_disk(&newest.to_string(), &error);
         let spool = work.with_file_name("checkpoint.tar");
         let file = Arc::new(files::create(&spool, 0o600).map_err(disk)?);
         fs::remove_file(&spool).map_err(disk)?;
         if let Err(failure) = self.stage.fetch_into(&newest, &file).await {
             // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
-            let retryable = failure.retryable || !self.before(&name(self.attempt, 0)).await?.contains(&newest);
-            return Err(StageFailure { retryable, ..failure });
+            let retryable =
+                failure.retryable || !self.before(&name(self.attempt, 0)).await?.contains(&newest);
+            return Err(StageFailure {
+                retryable,
+                ..failure
+            });
         }
         let root = work.join(parts.join("/"));
         let unpacked = tokio::task::spawn_blocking(move || {
@@ -91,12 +109,20 @@ impl Checkpoints {
             (&*file).rewind()?;
             archive::unpack(&*file, &root)
         });
-        unpacked.await.map_err(io::Error::other).and_then(|unpacked| unpacked).map_err(disk)
+        unpacked
+            .await
+            .map_err(io::Error::other)
+            .and_then(|unpacked| unpacked)
+            .map_err(disk)
     }
 
     /// Stores the folder as it is now, and deletes older checkpoints. Nothing is stored of a folder that is empty, or whose
     /// fingerprint is still `known`. Returns the fingerprint of what is stored, if it has one.
-    pub async fn save(&self, folder: &Folder, known: Option<u64>) -> Result<Option<u64>, StageFailure> {
+    pub async fn save(
+        &self,
+        folder: &Folder,
+        known: Option<u64>,
+    ) -> Result<Option<u64>, StageFailure> {
         let Folder { path, user } = folder.clone();
         let name = name(self.attempt, worker_keeper::boottime_ms());
         let object = ObjectUrl::parse(&format!("{}{name}", self.url()?))?;
@@ -104,12 +130,19 @@ impl Checkpoints {
         let permit = self.stage.transfer(PART_LEN).await;
         let begun = as_task(user, move || {
             let is_new = |snapshot: &Snapshot| known.is_none() || snapshot.fingerprint != known;
-            Snapshot::take(&path)?.filter(is_new).map(next_part).transpose()
+            Snapshot::take(&path)?
+                .filter(is_new)
+                .map(next_part)
+                .transpose()
         });
-        let Some((snapshot, first)) = begun.await? else { return Ok(known) };
+        let Some((snapshot, first)) = begun.await? else {
+            return Ok(known);
+        };
         let fingerprint = snapshot.fingerprint;
         if snapshot.is_read() {
-            self.stage.put_object(&object.to_string(), first.into()).await?;
+            self.stage
+                .put_object(&object.to_string(), first.into())
+                .await?;
             drop(permit);
         } else {
             let upload = self.stage.begin_upload(&object, HashMap::new()).await?;
@@ -124,10 +157,19 @@ impl Checkpoints {
 
     /// Saves the folder of a task that has ended and still holds its slot. Gives up after `patience`, the time that the
     /// folder's size needs on a slow network, and the outage timeout.
-    pub async fn save_last(&self, folder: &Folder, known: Option<u64>, patience: Duration) -> Result<(), StageFailure> {
+    pub async fn save_last(
+        &self,
+        folder: &Folder,
+        known: Option<u64>,
+        patience: Duration,
+    ) -> Result<(), StageFailure> {
         let Folder { path, user } = folder.clone();
-        let bytes = as_task(user, move || Ok(Snapshot::take(&path)?.map_or(0, |snapshot| snapshot.most_bytes))).await?;
-        let limit = MAX_SAVE_TIME.min(patience + Duration::from_secs(bytes / ASSUMED_BYTES_PER_SECOND));
+        let bytes = as_task(user, move || {
+            Ok(Snapshot::take(&path)?.map_or(0, |snapshot| snapshot.most_bytes))
+        })
+        .await?;
+        let limit =
+            MAX_SAVE_TIME.min(patience + Duration::from_secs(bytes / ASSUMED_BYTES_PER_SECOND));
         let deadline = async {
             tokio::time::sleep(limit).await;
             outage::allowance().await;
@@ -170,7 +212,9 @@ impl Checkpoints {
     /// Aborts the uploads whose names sort before this one. An agent that dies during a save leaves such an upload.
     async fn abort_before(&self, name: &str) {
         if let Some(url) = &self.url {
-            self.stage.abort_left(url, |key: &str, _: &str| is_before(key, name)).await;
+            self.stage
+                .abort_left(url, |key: &str, _: &str| is_before(key, name))
+                .await;
         }
     }
 
@@ -189,8 +233,11 @@ impl Checkpoints {
     }
 
     fn url(&self) -> Result<&str, StageFailure> {
-        let why = "this grid has no storage; set `grid_prefix` in the configuration of the coordinators";
-        self.url.as_deref().ok_or_else(|| StageFailure::permanent(SUBJECT, why))
+        let why =
+            "this grid has no storage; set `grid_prefix` in the configuration of the coordinators";
+        self.url
+            .as_deref()
+            .ok_or_else(|| StageFailure::permanent(SUBJECT, why))
     }
 }
 
@@ -199,7 +246,9 @@ fn name(attempt: u32, boottime_ms: u64) -> String {
 }
 
 fn is_before(key: &str, name: &str) -> bool {
-    key.rsplit('/').next().is_some_and(|own| own.ends_with(".tar") && own < name)
+    key.rsplit('/')
+        .next()
+        .is_some_and(|own| own.ends_with(".tar") && own < name)
 }
 
 fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), ArchiveError> {
@@ -216,17 +265,21 @@ async fn as_task<T: Send + 'static>(
         let _rights = Rights::of(user)?;
         read()
     });
-    done.await.map_err(|stopped| StageFailure::transient(SUBJECT, stopped))?.map_err(|unfit| match &unfit {
-        ArchiveError::TooLarge | ArchiveError::Name => StageFailure::permanent(SUBJECT, unfit),
-        ArchiveError::Changed => StageFailure::transient(SUBJECT, unfit),
-        ArchiveError::Unreadable(error) => match error.raw_os_error() {
-            Some(libc::ELOOP | libc::ENOTDIR) => {
-                StageFailure::permanent(SUBJECT, "its path is a link or a file, not a directory")
-            }
-            Some(libc::EACCES) => {
-                StageFailure::permanent(SUBJECT, "the directory contains a file that the task may not read")
-            }
-            _ => StageFailure::of_disk(SUBJECT, error),
-        },
-    })
+    done.await
+        .map_err(|stopped| StageFailure::transient(SUBJECT, stopped))?
+        .map_err(|unfit| match &unfit {
+            ArchiveError::TooLarge | ArchiveError::Name => StageFailure::permanent(SUBJECT, unfit),
+            ArchiveError::Changed => StageFailure::transient(SUBJECT, unfit),
+            ArchiveError::Unreadable(error) => match error.raw_os_error() {
+                Some(libc::ELOOP | libc::ENOTDIR) => StageFailure::permanent(
+                    SUBJECT,
+                    "its path is a link or a file, not a directory",
+                ),
+                Some(libc::EACCES) => StageFailure::permanent(
+                    SUBJECT,
+                    "the directory contains a file that the task may not read",
+                ),
+                _ => StageFailure::of_disk(SUBJECT, error),
+            },
+        })
 }

@@ -34,19 +34,39 @@ impl Checksum {
 
     pub fn of_head(head: &HeadObjectOutput) -> Option<Self> {
         let (sha256, sha1) = (head.checksum_sha256(), head.checksum_sha1());
-        Self::first([head.checksum_crc64_nvme(), head.checksum_crc32_c(), head.checksum_crc32(), sha256, sha1])
+        Self::first([
+            head.checksum_crc64_nvme(),
+            head.checksum_crc32_c(),
+            head.checksum_crc32(),
+            sha256,
+            sha1,
+        ])
     }
 
     pub fn of_get(got: &GetObjectOutput) -> Option<Self> {
         let (sha256, sha1) = (got.checksum_sha256(), got.checksum_sha1());
-        Self::first([got.checksum_crc64_nvme(), got.checksum_crc32_c(), got.checksum_crc32(), sha256, sha1])
+        Self::first([
+            got.checksum_crc64_nvme(),
+            got.checksum_crc32_c(),
+            got.checksum_crc32(),
+            sha256,
+            sha1,
+        ])
     }
 
     fn first(values: [Option<&str>; 5]) -> Option<Self> {
         // A value with `-N` behind it is a checksum of the checksums of N parts, whose borders aren't told.
-        ALGORITHMS.into_iter().zip(values).find_map(|((algorithm, _), value)| {
-            value.filter(|value| !value.contains('-')).map(|value| Self { algorithm, expected: value.to_owned() })
-        })
+        ALGORITHMS
+            .into_iter()
+            .zip(values)
+            .find_map(|((algorithm, _), value)| {
+                value
+                    .filter(|value| !value.contains('-'))
+                    .map(|value| Self {
+                        algorithm,
+                        expected: value.to_owned(),
+                    })
+            })
     }
 
     /// An empty CRC, if this is one. CRCs of parts can be combined, which saves reading the file again.
@@ -60,18 +80,31 @@ impl Checksum {
     }
 
     /// Compares with `crc`, which is of the whole file; without one the file is read.
-    pub async fn verify(self, url: &str, file: Arc<File>, crc: Option<Digest>) -> Result<(), StageFailure> {
-        let Self { algorithm, expected } = self;
+    pub async fn verify(
+        self,
+        url: &str,
+        file: Arc<File>,
+        crc: Option<Digest>,
+    ) -> Result<(), StageFailure> {
+        let Self {
+            algorithm,
+            expected,
+        } = self;
         let found = match crc.map(|crc| crc.finalize()) {
             Some(crc) if algorithm == Crc64Nvme => Ok(crc.to_be_bytes().to_vec()),
             Some(crc) => Ok((crc as u32).to_be_bytes().to_vec()),
             None => on_disk(u64::MAX, move || digest(&file, algorithm)).await,
         };
-        let found = aws_smithy_types::base64::encode(found.map_err(|error| StageFailure::of_disk(url, &error))?);
+        let found = aws_smithy_types::base64::encode(
+            found.map_err(|error| StageFailure::of_disk(url, &error))?,
+        );
         if found == expected {
             return Ok(());
         }
         let name = algorithm.as_str();
-        Err(StageFailure::transient(url, format!("its {name} is {expected}, but the download's is {found}")))
+        Err(StageFailure::transient(
+            url,
+            format!("its {name} is {expected}, but the download's is {found}"),
+        ))
     }
 }

@@ -38,7 +38,10 @@ pub struct Allowance {
 
 impl Default for Connections {
     fn default() -> Self {
-        Self { shared: Arc::new(Semaphore::new(SHARED)), owners: Mutex::default() }
+        Self {
+            shared: Arc::new(Semaphore::new(SHARED)),
+            owners: Mutex::default(),
+        }
     }
 }
 
@@ -47,10 +50,19 @@ impl Connections {
     pub fn allowance(&self, name: &str) -> Allowance {
         let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
         owners.retain(|_, share| share.strong_count() > 0);
-        let new = || Arc::new(Share { most: Semaphore::new(PER_OWNER), reserved: Semaphore::new(1) });
+        let new = || {
+            Arc::new(Share {
+                most: Semaphore::new(PER_OWNER),
+                reserved: Semaphore::new(1),
+            })
+        };
         let owner = owners.get(name).and_then(Weak::upgrade).unwrap_or_else(new);
         owners.insert(name.to_owned(), Arc::downgrade(&owner));
-        Allowance { most: Semaphore::new(PER_ATTEMPT), owner, shared: Arc::clone(&self.shared) }
+        Allowance {
+            most: Semaphore::new(PER_ATTEMPT),
+            owner,
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
@@ -63,7 +75,8 @@ impl Allowance {
             permit = self.owner.reserved.acquire() => permit,
             permit = self.shared.acquire() => permit,
         };
-        [of_attempt, of_owner, of_worker].map(|permit| permit.expect("the semaphores are never closed"))
+        [of_attempt, of_owner, of_worker]
+            .map(|permit| permit.expect("the semaphores are never closed"))
     }
 }
 
@@ -85,8 +98,8 @@ mod tests {
     #[test]
     fn owners_who_never_let_go_reach_a_bound_and_lock_nobody_out() {
         let connections = Connections::default();
-        let [ann, bob, eve, joe] =
-            ["ann", "bob", "eve", "joe"].map(|name| [name; 30].map(|name| connections.allowance(name)));
+        let [ann, bob, eve, joe] = ["ann", "bob", "eve", "joe"]
+            .map(|name| [name; 30].map(|name| connections.allowance(name)));
         assert_eq!(take(&ann[..1]).len(), PER_ATTEMPT);
         let held = [take(&ann), take(&bob), take(&eve)];
         assert_eq!(held[0].len(), PER_OWNER);

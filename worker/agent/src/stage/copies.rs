@@ -24,11 +24,16 @@ const ROUND_CHUNKS: u64 = 8;
 impl Stage {
     /// Copies what is new in the spools of `directory` below the URL `folder`, until the future is dropped.
     pub async fn copy_logs(self, directory: PathBuf, folder: String) {
-        let mut streams = [(LogStream::Stdout, STDOUT, 0), (LogStream::Stderr, STDERR, 0)];
+        let mut streams = [
+            (LogStream::Stdout, STDOUT, 0),
+            (LogStream::Stderr, STDERR, 0),
+        ];
         let mut complained = false;
         loop {
             for (stream, name, copied) in &mut streams {
-                if let Err(failure) = self.copy_stream(&directory.join(name), &folder, *stream, copied).await
+                if let Err(failure) = self
+                    .copy_stream(&directory.join(name), &folder, *stream, copied)
+                    .await
                     && !std::mem::replace(&mut complained, true)
                 {
                     tracing::warn!(%failure, "cannot copy the log of a running task; retrying");
@@ -52,17 +57,31 @@ impl Stage {
         stream: LogStream,
         copied: &mut u64,
     ) -> Result<(), StageFailure> {
-        let Some(length) = files::length(spool).filter(|length| length > copied) else { return Ok(()) };
+        let Some(length) = files::length(spool).filter(|length| length > copied) else {
+            return Ok(());
+        };
         let chunks = length.div_ceil(CHUNK);
         for number in (*copied / CHUNK).max(chunks.saturating_sub(ROUND_CHUNKS))..chunks {
             let url = format!("{folder}{}", copies::name(stream, number));
-            let (spool, begin, end) = (spool.to_owned(), number * CHUNK, length.min((number + 1) * CHUNK));
+            let (spool, begin, end) = (
+                spool.to_owned(),
+                number * CHUNK,
+                length.min((number + 1) * CHUNK),
+            );
             let read = tokio::task::spawn_blocking(move || {
                 let mut bytes = vec![0; (end - begin) as usize];
-                files::open(&spool)?.read_exact_at(&mut bytes, begin).map(|()| bytes)
+                files::open(&spool)?
+                    .read_exact_at(&mut bytes, begin)
+                    .map(|()| bytes)
             });
             let bytes = read.await.map_err(io::Error::other).and_then(|read| read);
-            self.put_object(&url, bytes.map_err(|error| StageFailure::of_disk(&url, &error))?.into()).await?;
+            self.put_object(
+                &url,
+                bytes
+                    .map_err(|error| StageFailure::of_disk(&url, &error))?
+                    .into(),
+            )
+            .await?;
             *copied = end;
         }
         Ok(())

@@ -26,19 +26,50 @@ impl Stage {
         etag: Option<&str>,
         range: Option<&str>,
     ) -> Option<HttpResponse> {
-        let mut headers = vec![range.map_or(("x-amz-checksum-mode", "ENABLED"), |range| ("range", range))];
+        let mut headers =
+            vec![range.map_or(("x-amz-checksum-mode", "ENABLED"), |range| ("range", range))];
         headers.extend(etag.map(|etag| ("if-match", etag)));
-        self.try_once(Request { method, bucket, key, headers: &headers, ..Request::default() }).await
+        self.try_once(Request {
+            method,
+            bucket,
+            key,
+            headers: &headers,
+            ..Request::default()
+        })
+        .await
     }
 
     /// `CreateMultipartUpload`; returns the upload's id.
-    pub(super) async fn try_begin(&self, object: &ObjectUrl, metadata: &HashMap<String, String>) -> Option<String> {
-        let metadata: Vec<_> = metadata.iter().map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
+    pub(super) async fn try_begin(
+        &self,
+        object: &ObjectUrl,
+        metadata: &HashMap<String, String>,
+    ) -> Option<String> {
+        let metadata: Vec<_> = metadata
+            .iter()
+            .map(|(name, value)| (format!("x-amz-meta-{name}"), value))
+            .collect();
         let mut headers = vec![("x-amz-checksum-algorithm", "CRC32C"), FULL_OBJECT_CHECKSUM];
-        headers.extend(metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        headers.extend(
+            metadata
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str())),
+        );
         let (ObjectUrl { bucket, key }, query) = (object, &[("uploads", "")]);
-        let request = Request { method: "POST", bucket, key, query, headers: &headers, body: Bytes::new() };
-        field(self.try_once(request).await?, "InitiateMultipartUploadResult", "UploadId").await
+        let request = Request {
+            method: "POST",
+            bucket,
+            key,
+            query,
+            headers: &headers,
+            body: Bytes::new(),
+        };
+        field(
+            self.try_once(request).await?,
+            "InitiateMultipartUploadResult",
+            "UploadId",
+        )
+        .await
     }
 
     /// `UploadPart`, with `number` from 1; returns the part's ETag.
@@ -52,29 +83,76 @@ impl Stage {
     ) -> Option<String> {
         let (number, checksum) = (number.to_string(), base64(checksum));
         let query = &[("partNumber", number.as_str()), ("uploadId", upload_id)];
-        let headers = &[(CRC, checksum.as_str()), ("content-type", "application/octet-stream")];
-        let response = self.try_once(Request { method: "PUT", bucket, key, query, headers, body }).await?;
+        let headers = &[
+            (CRC, checksum.as_str()),
+            ("content-type", "application/octet-stream"),
+        ];
+        let response = self
+            .try_once(Request {
+                method: "PUT",
+                bucket,
+                key,
+                query,
+                headers,
+                body,
+            })
+            .await?;
         response.headers().get("etag").map(str::to_owned)
     }
 
     /// `CompleteMultipartUpload`.
     pub(super) async fn try_complete(&self, entry: &v1::ManifestEntry) -> Option<Completed> {
-        let v1::ManifestEntry { bucket, key, upload_id, .. } = entry;
+        let v1::ManifestEntry {
+            bucket,
+            key,
+            upload_id,
+            ..
+        } = entry;
         let (checksum, body) = (base64(entry.checksum), part_list(&entry.part_etags).into());
-        let headers = &[(CRC, checksum.as_str()), FULL_OBJECT_CHECKSUM, ("content-type", "application/xml")];
-        let request = Request { method: "POST", bucket, key, query: &[("uploadId", upload_id)], headers, body };
+        let headers = &[
+            (CRC, checksum.as_str()),
+            FULL_OBJECT_CHECKSUM,
+            ("content-type", "application/xml"),
+        ];
+        let request = Request {
+            method: "POST",
+            bucket,
+            key,
+            query: &[("uploadId", upload_id)],
+            headers,
+            body,
+        };
         let response = self.try_once(request).await?;
-        let version = response.headers().get("x-amz-version-id").map(str::to_owned);
-        Some(Completed::now(field(response, "CompleteMultipartUploadResult", "ETag").await?, version))
+        let version = response
+            .headers()
+            .get("x-amz-version-id")
+            .map(str::to_owned);
+        Some(Completed::now(
+            field(response, "CompleteMultipartUploadResult", "ETag").await?,
+            version,
+        ))
     }
 
     async fn try_once(&self, request: Request<'_>) -> Option<HttpResponse> {
         let buckets = self.buckets().await;
         // First tries are signed with the worker's credentials and for its region.
-        self.inner.buckets.get().filter(|own| std::ptr::eq(*own, buckets) && own.is_at_home(request.bucket))?;
-        let connect = || Box::pin(Direct::new(self.inner.access.clone(), buckets.home().clone()));
+        self.inner
+            .buckets
+            .get()
+            .filter(|own| std::ptr::eq(*own, buckets) && own.is_at_home(request.bucket))?;
+        let connect = || {
+            Box::pin(Direct::new(
+                self.inner.access.clone(),
+                buckets.home().clone(),
+            ))
+        };
         let direct = self.inner.direct.get_or_init(connect).await;
-        let _permit = self.inner.requests.acquire().await.expect("the semaphore is never closed");
+        let _permit = self
+            .inner
+            .requests
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         direct.send(request).await
     }
 }
@@ -82,12 +160,16 @@ impl Stage {
 fn part_list(etags: &[String]) -> String {
     let mut text = String::new();
     let mut writer = XmlWriter::new(&mut text);
-    let root = writer.start_el("CompleteMultipartUpload").write_ns("http://s3.amazonaws.com/doc/2006-03-01/", None);
+    let root = writer
+        .start_el("CompleteMultipartUpload")
+        .write_ns("http://s3.amazonaws.com/doc/2006-03-01/", None);
     let mut list = root.finish();
     for (etag, number) in etags.iter().zip(1_u32..) {
         let mut part = list.start_el("Part").finish();
         part.start_el("ETag").finish().data(etag);
-        part.start_el("PartNumber").finish().data(&number.to_string());
+        part.start_el("PartNumber")
+            .finish()
+            .data(&number.to_string());
     }
     list.finish();
     text
@@ -95,9 +177,21 @@ fn part_list(etags: &[String]) -> String {
 
 /// The text of an element below the root. The root's name counts: S3 may send an `Error` with the status of a success.
 async fn field(response: HttpResponse, root: &str, name: &str) -> Option<String> {
-    let body = timeout(ATTEMPT_TIMEOUT, ByteStream::new(response.into_body()).collect()).await.ok()?.ok()?.into_bytes();
+    let body = timeout(
+        ATTEMPT_TIMEOUT,
+        ByteStream::new(response.into_body()).collect(),
+    )
+    .await
+    .ok()?
+    .ok()?
+    .into_bytes();
     let mut document = Document::try_from(body.trim_ascii_start()).ok()?;
-    document.next_start_element().filter(|element| element.matches(root))?;
-    let element = std::iter::from_fn(|| document.next_start_element()).find(|element| element.matches(name))?;
-    try_data(&mut document.scoped_to(element)).ok().map(String::from)
+    document
+        .next_start_element()
+        .filter(|element| element.matches(root))?;
+    let element = std::iter::from_fn(|| document.next_start_element())
+        .find(|element| element.matches(name))?;
+    try_data(&mut document.scoped_to(element))
+        .ok()
+        .map(String::from)
 }

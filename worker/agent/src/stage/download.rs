@@ -92,8 +92,16 @@ impl Stage {
                 progress::expect(head.size);
             }
             // All links to a cached file share its mode, and an ETag doesn't cover the metadata.
-            let version = if head.executable { &format!("{} executable", head.etag) } else { &head.etag };
-            let mut claim = self.inner.cache.claim(&object.bucket, &object.key, version).await;
+            let version = if head.executable {
+                &format!("{} executable", head.etag)
+            } else {
+                &head.etag
+            };
+            let mut claim = self
+                .inner
+                .cache
+                .claim(&object.bucket, &object.key, version)
+                .await;
             if let Some(file) = claim.file() {
                 // The right to list an object is not the right to read it: S3 is asked before the cache gives it out.
                 if is_listed {
@@ -102,38 +110,58 @@ impl Stage {
                 progress::arrived(head.size);
                 return Ok((claim, file));
             }
-            let file = Arc::new(claim.create(head.size).map_err(|error| StageFailure::of_disk(&url, &error))?);
+            let file = Arc::new(
+                claim
+                    .create(head.size)
+                    .map_err(|error| StageFailure::of_disk(&url, &error))?,
+            );
             if head.executable {
                 let marked = file.set_permissions(Permissions::from_mode(0o711));
                 marked.map_err(|error| StageFailure::of_disk(&url, &error))?;
             }
             match self.fill(object, &head, &file).await {
                 Ok(()) => {
-                    let path = claim.keep(&file, head.size).map_err(|error| StageFailure::of_disk(&url, &error))?;
+                    let path = claim
+                        .keep(&file, head.size)
+                        .map_err(|error| StageFailure::of_disk(&url, &error))?;
                     return Ok((claim, path));
                 }
                 Err(ReadError::Failed(failure)) => return Err(failure),
                 // The object was replaced between two requests; unless it was pinned, the newer one will do.
                 Err(ReadError::Changed) if etag.is_some() => {
-                    return Err(StageFailure::permanent(&url, "the object has been replaced"));
+                    return Err(StageFailure::permanent(
+                        &url,
+                        "the object has been replaced",
+                    ));
                 }
                 Err(ReadError::Changed) if tries < MAX_TRIES => {}
                 Err(ReadError::Changed) => {
-                    return Err(StageFailure::transient(&url, "the object keeps changing during the download"));
+                    return Err(StageFailure::transient(
+                        &url,
+                        "the object keeps changing during the download",
+                    ));
                 }
             }
         }
     }
 
     /// Fetches an immutable object into an empty file, bypassing the cache.
-    pub(super) async fn fetch_into(&self, object: &ObjectUrl, file: &Arc<File>) -> Result<(), StageFailure> {
+    pub(super) async fn fetch_into(
+        &self,
+        object: &ObjectUrl,
+        file: &Arc<File>,
+    ) -> Result<(), StageFailure> {
         let (url, head) = (object.to_string(), self.head(object, None).await?);
         // The archive and its unpacked content both need room.
-        check_room(file, head.size.saturating_mul(2)).map_err(|error| StageFailure::of_disk(&url, &error))?;
+        check_room(file, head.size.saturating_mul(2))
+            .map_err(|error| StageFailure::of_disk(&url, &error))?;
         progress::expect(head.size);
         match self.fill(object, &head, file).await {
             Ok(()) => Ok(()),
-            Err(ReadError::Changed) => Err(StageFailure::transient(&url, "the object has been replaced")),
+            Err(ReadError::Changed) => Err(StageFailure::transient(
+                &url,
+                "the object has been replaced",
+            )),
             Err(ReadError::Failed(failure)) => Err(failure),
         }
     }
@@ -143,37 +171,73 @@ impl Stage {
             && let Some(Ok(size)) = response.headers().get("content-length").map(str::parse)
             && let Some(etag) = response.headers().get("etag")
         {
-            let (checksum, executable) = (Checksum::of_response(&response), marks_executable(&response));
-            return Ok(Head { size, etag: etag.to_owned(), checksum, executable });
+            let (checksum, executable) = (
+                Checksum::of_response(&response),
+                marks_executable(&response),
+            );
+            return Ok(Head {
+                size,
+                etag: etag.to_owned(),
+                checksum,
+                executable,
+            });
         }
         let output = Box::pin(self.head_object(object, etag, Some(ChecksumMode::Enabled))).await?;
-        let size = output.content_length().and_then(|size| u64::try_from(size).ok());
+        let size = output
+            .content_length()
+            .and_then(|size| u64::try_from(size).ok());
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
-            return Err(StageFailure::transient(&object.to_string(), "S3 returned no size or no ETag"));
+            return Err(StageFailure::transient(
+                &object.to_string(),
+                "S3 returned no size or no ETag",
+            ));
         };
         let (checksum, executable) = (Checksum::of_head(&output), is_executable(output.metadata()));
-        Ok(Head { size, etag: etag.to_owned(), checksum, executable })
+        Ok(Head {
+            size,
+            etag: etag.to_owned(),
+            checksum,
+            executable,
+        })
     }
 
     /// Fetches all parts into the file, and checks the whole.
-    async fn fill(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>) -> Result<(), ReadError> {
+    async fn fill(
+        &self,
+        object: &ObjectUrl,
+        head: &Head,
+        file: &Arc<File>,
+    ) -> Result<(), ReadError> {
         if head.size > PART_LEN {
             // Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
             let (file, size) = (Arc::clone(file), head.size);
-            let _ = on_disk(size, move || Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)).await;
+            let _ = on_disk(size, move || {
+                Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)
+            })
+            .await;
         }
         let turn = Arc::default();
         let mut parts = stream::iter(0..head.size.div_ceil(PART_LEN))
             .map(|number| self.part(object, head, file, number * PART_LEN, Arc::clone(&turn)))
             .buffered(MAX_TRANSFERS);
-        let Some(Part { checksum, mut crc, .. }) = parts.try_next().await? else { return Ok(()) };
+        let Some(Part {
+            checksum, mut crc, ..
+        }) = parts.try_next().await?
+        else {
+            return Ok(());
+        };
         while let Some(part) = parts.try_next().await? {
             if let (Some(whole), Some(more)) = (&mut crc, &part.crc) {
                 whole.combine(more);
             }
         }
-        let Some(checksum) = checksum else { return Ok(()) };
-        checksum.verify(&object.to_string(), Arc::clone(file), crc).await.map_err(ReadError::Failed)
+        let Some(checksum) = checksum else {
+            return Ok(());
+        };
+        checksum
+            .verify(&object.to_string(), Arc::clone(file), crc)
+            .await
+            .map_err(ReadError::Failed)
     }
 
     /// A body that breaks off is taken up at the byte where it did.
@@ -187,8 +251,15 @@ impl Stage {
     ) -> Result<Part, ReadError> {
         let (url, missing) = (object.to_string(), start..head.size.min(start + PART_LEN));
         // A batch, and what the connection reads meanwhile.
-        let _permit = self.transfer((missing.end - start).min(2 * BATCH_BYTES)).await;
-        let mut part = Part { missing, checksum: head.checksum.clone(), crc: None, turn };
+        let _permit = self
+            .transfer((missing.end - start).min(2 * BATCH_BYTES))
+            .await;
+        let mut part = Part {
+            missing,
+            checksum: head.checksum.clone(),
+            crc: None,
+            turn,
+        };
         let mut backoff = None;
         loop {
             let before = part.missing.start;
@@ -196,23 +267,44 @@ impl Stage {
             if part.missing.start == start {
                 part.crc = part.checksum.as_ref().and_then(Checksum::crc);
             }
-            let Some(what) = part.receive(&url, body, file).await.map_err(ReadError::Failed)? else { return Ok(part) };
+            let Some(what) = part
+                .receive(&url, body, file)
+                .await
+                .map_err(ReadError::Failed)?
+            else {
+                return Ok(part);
+            };
             // The outage timeout counts from the last byte that arrived.
             if part.missing.start > before {
                 backoff = None;
             }
             // An error behind the last byte is a wrong checksum.
-            if part.missing.is_empty() || !backoff.get_or_insert_with(Backoff::start).wait(what.clone()).await {
+            if part.missing.is_empty()
+                || !backoff
+                    .get_or_insert_with(Backoff::start)
+                    .wait(what.clone())
+                    .await
+            {
                 return Err(ReadError::Failed(StageFailure::transient(&url, what)));
             }
         }
     }
 
     /// Asks for what is missing of a part. A part that is the whole object learns its checksum here.
-    async fn get(&self, object: &ObjectUrl, head: &Head, part: &mut Part) -> Result<ByteStream, ReadError> {
+    async fn get(
+        &self,
+        object: &ObjectUrl,
+        head: &Head,
+        part: &mut Part,
+    ) -> Result<ByteStream, ReadError> {
         let range = format!("bytes={}-{}", part.missing.start, part.missing.end - 1);
         let asks_checksum = part.checksum.is_none() && part.missing == (0..head.size);
-        let direct = self.try_read("GET", object, Some(&head.etag), (!asks_checksum).then_some(&range));
+        let direct = self.try_read(
+            "GET",
+            object,
+            Some(&head.etag),
+            (!asks_checksum).then_some(&range),
+        );
         if let Some(response) = direct.await {
             if marks_executable(&response) != head.executable {
                 return Err(ReadError::Changed);
@@ -223,22 +315,36 @@ impl Stage {
             return Ok(ByteStream::new(response.into_body()));
         }
         let request = |client: Client| {
-            let request = client.get_object().bucket(&object.bucket).key(&object.key).if_match(&head.etag);
-            let request =
-                if asks_checksum { request.checksum_mode(ChecksumMode::Enabled) } else { request.range(&range) };
+            let request = client
+                .get_object()
+                .bucket(&object.bucket)
+                .key(&object.key)
+                .if_match(&head.etag);
+            let request = if asks_checksum {
+                request.checksum_mode(ChecksumMode::Enabled)
+            } else {
+                request.range(&range)
+            };
             request.send()
         };
         let mut backoff = None;
         let output = loop {
             let error = match self.ask_to_read(&object.bucket, request).await {
                 Ok(output) => break output,
-                Err(error) if trouble(&error) == S3ErrorKind::Changed => return Err(ReadError::Changed),
+                Err(error) if trouble(&error) == S3ErrorKind::Changed => {
+                    return Err(ReadError::Changed);
+                }
                 Err(error) => error,
             };
             let failure = Box::pin(self.read_failure(object, &error)).await;
             // A denial that can pass is waited for like an outage.
             let can_pass = failure.retryable && trouble(&error) == S3ErrorKind::Denied;
-            if !can_pass || !backoff.get_or_insert_with(Backoff::start).wait(failure.detail.clone()).await {
+            if !can_pass
+                || !backoff
+                    .get_or_insert_with(Backoff::start)
+                    .wait(failure.detail.clone())
+                    .await
+            {
                 return Err(ReadError::Failed(failure));
             }
         };
@@ -266,20 +372,30 @@ impl Part {
             let more = match timeout(READ_TIMEOUT, body.try_next()).await {
                 Ok(Ok(Some(more))) => more,
                 Ok(Ok(None)) if end == self.missing.end => break None,
-                Ok(Ok(None)) => break Some(format!("the response ended {} bytes early", self.missing.end - end)),
+                Ok(Ok(None)) => {
+                    break Some(format!(
+                        "the response ended {} bytes early",
+                        self.missing.end - end
+                    ));
+                }
                 // The error itself says no more than "streaming error".
                 Ok(Err(error)) => break Some(anyhow::Error::new(error).root_cause().to_string()),
                 Err(_) => break Some("S3 has stopped sending".to_owned()),
             };
             end += more.len() as u64;
             if end > self.missing.end {
-                return Err(StageFailure::transient(url, "S3 sent more than was asked for"));
+                return Err(StageFailure::transient(
+                    url,
+                    "S3 sent more than was asked for",
+                ));
             }
             self.crc.iter_mut().for_each(|crc| crc.update(&more));
             progress::arrived(more.len() as u64);
             batch.push(more);
             if end - self.missing.start >= BATCH_BYTES || batch.len() == BATCH_CHUNKS {
-                self.write(file, std::mem::take(&mut batch), end).await.map_err(disk)?;
+                self.write(file, std::mem::take(&mut batch), end)
+                    .await
+                    .map_err(disk)?;
             }
         };
         self.write(file, batch, end).await.map_err(disk)?;
@@ -287,7 +403,10 @@ impl Part {
     }
 
     async fn write(&mut self, file: &Arc<File>, batch: Vec<Bytes>, end: u64) -> io::Result<()> {
-        let (file, mut offset) = (Arc::clone(file), std::mem::replace(&mut self.missing.start, end));
+        let (file, mut offset) = (
+            Arc::clone(file),
+            std::mem::replace(&mut self.missing.start, end),
+        );
         let write = move || {
             check_room(&file, end - offset)?;
             for bytes in batch.iter().flat_map(|bytes| bytes.chunks(WRITE_BYTES)) {

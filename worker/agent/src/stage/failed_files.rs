@@ -67,9 +67,15 @@ struct Candidate {
 impl Stage {
     /// Uploads as much as the limits allow, and returns a note for the attempt's detail. Without a quota nothing is kept:
     /// an older grid would never delete it.
-    pub async fn keep_files(&self, attempt: FailedAttempt, quota: impl Future<Output = Option<ResultQuota>>) -> String {
+    pub async fn keep_files(
+        &self,
+        attempt: FailedAttempt,
+        quota: impl Future<Output = Option<ResultQuota>>,
+    ) -> String {
         let walked = attempt.clone();
-        let Ok(Some(found)) = task::spawn_blocking(move || walked.candidates()).await else { return String::new() };
+        let Ok(Some(found)) = task::spawn_blocking(move || walked.candidates()).await else {
+            return String::new();
+        };
         let count = found.len();
         if count == 0 {
             return if attempt.keeps_others {
@@ -78,25 +84,50 @@ impl Stage {
                 String::new()
             };
         }
-        let Some(quota) = quota.await else { return String::new() };
-        let room = quota.limit_bytes.saturating_sub(quota.failed_bytes).min(FAILED_BYTES);
+        let Some(quota) = quota.await else {
+            return String::new();
+        };
+        let room = quota
+            .limit_bytes
+            .saturating_sub(quota.failed_bytes)
+            .min(FAILED_BYTES);
         let chosen = attempt.choose(found, room);
         let is_limited = chosen.len() < count;
         chosen.iter().for_each(|file| progress::expect(file.size));
-        let uploads = stream::iter(chosen).map(|file| self.keep_file(&attempt, file)).buffer_unordered(MAX_TRANSFERS);
-        let kept = uploads.take_until(sleep(UPLOAD_TIMEOUT)).filter(|done| ready(done.is_ok())).count();
+        let uploads = stream::iter(chosen)
+            .map(|file| self.keep_file(&attempt, file))
+            .buffer_unordered(MAX_TRANSFERS);
+        let kept = uploads
+            .take_until(sleep(UPLOAD_TIMEOUT))
+            .filter(|done| ready(done.is_ok()))
+            .count();
         let kept = Limit::new(OUTAGE_TIMEOUT).apply(kept).await;
         let files = format!("{count} file{} kept", if count == 1 { "" } else { "s" });
         let amount = match (kept == count, is_limited) {
             (true, _) => files,
-            (false, true) => format!("{kept} of {files} (room for {FAILED_FILES} files and {} MiB)", room >> 20),
+            (false, true) => format!(
+                "{kept} of {files} (room for {FAILED_FILES} files and {} MiB)",
+                room >> 20
+            ),
             (false, false) => format!("{kept} of {files} (the upload failed)"),
         };
-        if kept == 0 { amount } else { format!("{amount} for `millgrid job fetch {} --failed`", attempt.labels.job) }
+        if kept == 0 {
+            amount
+        } else {
+            format!(
+                "{amount} for `millgrid job fetch {} --failed`",
+                attempt.labels.job
+            )
+        }
     }
 
     async fn keep_file(&self, attempt: &FailedAttempt, file: Selected) -> Result<(), StageFailure> {
-        let FailedAttempt { directory, user, labels, .. } = attempt;
+        let FailedAttempt {
+            directory,
+            user,
+            labels,
+            ..
+        } = attempt;
         let entry = self.upload(directory, *user, &file, labels, None).await?;
         self.complete_upload(&entry, labels).await.map(drop)
     }
@@ -106,7 +137,11 @@ impl FailedAttempt {
     /// The regular files that the task wrote, in order. No link is followed.
     fn candidates(&self) -> Option<Vec<Candidate>> {
         let _rights = Rights::of(self.user).ok()?;
-        let globs: Vec<_> = self.outputs.iter().flat_map(ResolvedOutput::parse_glob).collect();
+        let globs: Vec<_> = self
+            .outputs
+            .iter()
+            .flat_map(ResolvedOutput::parse_glob)
+            .collect();
         let is_entered = |entry: &DirEntry| {
             !entry.file_type().is_dir()
                 || self.keeps_others
@@ -114,7 +149,10 @@ impl FailedAttempt {
         };
         let start = (self.start_ns / 1_000_000_000, self.start_ns % 1_000_000_000);
         let candidate = |entry: DirEntry| {
-            let file = entry.metadata().ok().filter(|file| file.is_file() && files::changed_at(file) >= start)?;
+            let file = entry
+                .metadata()
+                .ok()
+                .filter(|file| file.is_file() && files::changed_at(file) >= start)?;
             let path = self.path_of(&entry).to_str()?;
             let is_other = !globs.iter().any(|glob| glob.names(Path::new(path)));
             let is_wanted = !is_other || (self.keeps_others && !path.contains("__pycache__/"));
@@ -127,26 +165,58 @@ impl FailedAttempt {
                 executable: file.mode() & 0o100 != 0,
             })
         };
-        let walk = WalkDir::new(&self.directory).follow_root_links(false).into_iter().filter_entry(is_entered);
-        let mut found: Vec<_> = walk.take(MAX_EXAMINED).flatten().filter_map(candidate).take(MAX_CANDIDATES).collect();
+        let walk = WalkDir::new(&self.directory)
+            .follow_root_links(false)
+            .into_iter()
+            .filter_entry(is_entered);
+        let mut found: Vec<_> = walk
+            .take(MAX_EXAMINED)
+            .flatten()
+            .filter_map(candidate)
+            .take(MAX_CANDIDATES)
+            .collect();
         found.sort_unstable();
         Some(found)
     }
 
     fn path_of<'a>(&self, entry: &'a DirEntry) -> &'a Path {
-        entry.path().strip_prefix(&self.directory).unwrap_or(entry.path())
+        entry
+            .path()
+            .strip_prefix(&self.directory)
+            .unwrap_or(entry.path())
     }
 
     /// The files that fit into `room` bytes and have a valid key. One that doesn't fit leaves its room to later ones.
     fn choose(&self, found: Vec<Candidate>, mut room: u64) -> Vec<Selected> {
-        let place = Folders { limited: true, write: vec![self.prefix.clone()], ..Folders::default() };
-        let fit = |Candidate { path, size, executable, .. }| {
+        let place = Folders {
+            limited: true,
+            write: vec![self.prefix.clone()],
+            ..Folders::default()
+        };
+        let fit = |Candidate {
+                       path,
+                       size,
+                       executable,
+                       ..
+                   }| {
             let url = format!("{}{path}", self.prefix);
             let is_valid = path.chars().all(is_xml) && place.allow(Use::Write, &url);
-            let object = ObjectUrl::parse(&url).ok().filter(|object| is_valid && object.key.len() <= MAX_KEY_BYTES)?;
+            let object = ObjectUrl::parse(&url)
+                .ok()
+                .filter(|object| is_valid && object.key.len() <= MAX_KEY_BYTES)?;
             room = room.checked_sub(size)?;
-            Some(Selected { path, object, size, executable, to_grid: true })
+            Some(Selected {
+                path,
+                object,
+                size,
+                executable,
+                to_grid: true,
+            })
         };
-        found.into_iter().filter_map(fit).take(FAILED_FILES).collect()
+        found
+            .into_iter()
+            .filter_map(fit)
+            .take(FAILED_FILES)
+            .collect()
     }
 }

@@ -35,12 +35,18 @@ pub(super) enum S3ErrorKind {
 impl StageFailure {
     /// A failure that a retry can't fix.
     pub(super) fn permanent(subject: &str, what: impl std::fmt::Display) -> StageFailure {
-        StageFailure { detail: one_line(format!("{subject}: {what}")), retryable: false }
+        StageFailure {
+            detail: one_line(format!("{subject}: {what}")),
+            retryable: false,
+        }
     }
 
     /// A failure that a retry may fix.
     pub(super) fn transient(subject: &str, what: impl std::fmt::Display) -> StageFailure {
-        StageFailure { detail: one_line(format!("{subject}: {what}")), retryable: true }
+        StageFailure {
+            detail: one_line(format!("{subject}: {what}")),
+            retryable: true,
+        }
     }
 
     /// A failure of the local disk; retryable, since another worker may have room.
@@ -79,18 +85,28 @@ impl StageFailure {
 }
 
 /// Sorts an error by what can be done about it.
-pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> S3ErrorKind {
+pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(
+    error: &SdkError<E, HttpResponse>,
+) -> S3ErrorKind {
     let SdkError::ServiceError(answer) = error else {
         let is_final = matches!(error, SdkError::ConstructionFailure(_)) || lacks_permission(error);
-        return if is_final { S3ErrorKind::Refused } else { S3ErrorKind::Transient };
+        return if is_final {
+            S3ErrorKind::Refused
+        } else {
+            S3ErrorKind::Transient
+        };
     };
     // S3's error codes: docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
     match answer.err().code() {
-        Some("SlowDown" | "Throttling" | "ThrottlingException" | "RequestTimeout" | "InternalError") => {
+        Some(
+            "SlowDown" | "Throttling" | "ThrottlingException" | "RequestTimeout" | "InternalError",
+        ) => {
             return S3ErrorKind::Transient;
         }
         // Credentials that are renewed in a moment, a clock that is being set.
-        Some("ExpiredToken" | "TokenRefreshRequired" | "RequestTimeTooSkewed" | "OperationAborted") => {
+        Some(
+            "ExpiredToken" | "TokenRefreshRequired" | "RequestTimeTooSkewed" | "OperationAborted",
+        ) => {
             return S3ErrorKind::Transient;
         }
         // S3 passes on the errors of KMS with the status 400.
@@ -113,7 +129,11 @@ pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkErro
         200..300 => match answer.err().code() {
             Some("NoSuchUpload" | "NoSuchBucket" | "NoSuchKey") => S3ErrorKind::Missing,
             Some("AccessDenied") => S3ErrorKind::Denied,
-            Some(code) if code.starts_with("Invalid") || code.starts_with("EntityToo") || code == "BadDigest" => {
+            Some(code)
+                if code.starts_with("Invalid")
+                    || code.starts_with("EntityToo")
+                    || code == "BadDigest" =>
+            {
                 S3ErrorKind::Refused
             }
             // A key in the response, such as one in a listing, has a character that XML forbids.
@@ -126,19 +146,31 @@ pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkErro
 
 /// Whether a coordinator has refused the owner's credentials for good, as opposed to being away.
 fn lacks_permission<E>(error: &SdkError<E, HttpResponse>) -> bool {
-    let SdkError::DispatchFailure(failure) = error else { return false };
-    let first = failure.as_connector_error().map(|error| error as &(dyn Error + 'static));
+    let SdkError::DispatchFailure(failure) = error else {
+        return false;
+    };
+    let first = failure
+        .as_connector_error()
+        .map(|error| error as &(dyn Error + 'static));
     let mut causes = std::iter::successors(first, |error| (*error).source());
-    causes.any(|cause| cause.downcast_ref::<StageFailure>().is_some_and(|failure| !failure.retryable))
+    causes.any(|cause| {
+        cause
+            .downcast_ref::<StageFailure>()
+            .is_some_and(|failure| !failure.retryable)
+    })
 }
 
 /// S3's error code and message, or else the reason why there is none.
-pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> String {
+pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(
+    error: &SdkError<E, HttpResponse>,
+) -> String {
     match (error.code(), error.message(), error) {
         (Some(code), Some(message), _) => format!("{code}: {message}"),
         (Some(code), None, _) => code.to_owned(),
         (None, _, SdkError::TimeoutError(_)) => "S3 doesn't answer".to_owned(),
-        (None, _, SdkError::DispatchFailure(_)) => format!("S3 can't be reached: {}", root_cause(error)),
+        (None, _, SdkError::DispatchFailure(_)) => {
+            format!("S3 can't be reached: {}", root_cause(error))
+        }
         (None, _, SdkError::ServiceError(answer)) if !answer.raw().status().is_success() => {
             format!("S3 answers with {}", answer.raw().status().as_u16())
         }

@@ -7,7 +7,8 @@ use proto::folders::Use;
 use worker_core::outputs::parts;
 
 use super::{
-    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, connections::Allowance, download::Head, object::ObjectUrl, web,
+    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, connections::Allowance, download::Head,
+    object::ObjectUrl, web,
 };
 use crate::stage::progress;
 
@@ -36,37 +37,61 @@ impl Stage {
     }
 
     /// The objects of an input: one, or those below a prefix.
-    async fn expand(&self, input: ResolvedInput, grid_prefix: &str) -> Result<Vec<InputRequest>, StageFailure> {
+    async fn expand(
+        &self,
+        input: ResolvedInput,
+        grid_prefix: &str,
+    ) -> Result<Vec<InputRequest>, StageFailure> {
         if input.source.starts_with(proto::web::SCHEME) {
-            return Ok(vec![InputRequest::new(Source::Web(input.source), input.path)?]);
+            return Ok(vec![InputRequest::new(
+                Source::Web(input.source),
+                input.path,
+            )?]);
         }
         let url = ObjectUrl::parse(&input.source)?;
         let job = input.job.filter(|_| !input.source.ends_with('/'));
         let stage = self.for_object(Use::Read, &url, job, grid_prefix)?;
         if !input.source.ends_with('/') {
-            return Ok(vec![InputRequest::new(Source::Object(url, input.etag, stage), input.path)?]);
+            return Ok(vec![InputRequest::new(
+                Source::Object(url, input.etag, stage),
+                input.path,
+            )?]);
         }
         let mut found = Vec::new();
         for (object, head) in self.list_with_heads(&input.source).await? {
             // A key that ends in a slash only marks a folder; and a prefix may contain the grid's own folder.
             if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                 self.check_folder(Use::Read, &object)?;
-                let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
+                let path = format!(
+                    "{}/{}",
+                    input.path,
+                    object.key.strip_prefix(&url.key).unwrap_or(&object.key)
+                );
                 progress::expect(head.as_ref().map_or(0, |head| head.size));
                 found.push(InputRequest::new(Source::Listed(object, head), path)?);
             }
         }
         if found.is_empty() {
-            return Err(StageFailure::permanent(&input.source, "no such key: nothing has this prefix"));
+            return Err(StageFailure::permanent(
+                &input.source,
+                "no such key: nothing has this prefix",
+            ));
         }
         Ok(found)
     }
 
-    async fn bring(&self, directory: &Path, wanted: InputRequest, downloads: &Allowance) -> Result<(), StageFailure> {
+    async fn bring(
+        &self,
+        directory: &Path,
+        wanted: InputRequest,
+        downloads: &Allowance,
+    ) -> Result<(), StageFailure> {
         let InputRequest { source, path } = wanted;
         let url = source.name();
         let (claim, cached) = match source {
-            Source::Object(ref object, ref etag, ref stage) => stage.fetch(object, etag.as_deref()).await?,
+            Source::Object(ref object, ref etag, ref stage) => {
+                stage.fetch(object, etag.as_deref()).await?
+            }
             Source::Listed(object, head) => self.fetch_listed(&object, None, head).await?,
             Source::Web(source) => self.fetch_from_web(&source, downloads).await?,
         };
@@ -75,13 +100,17 @@ impl Stage {
         }
         let (stage, directory, target) = (self.clone(), directory.to_owned(), path.clone());
         // The claim is held meanwhile, so that the file isn't evicted while it is placed.
-        let placed = tokio::task::spawn_blocking(move || stage.inner.placer.place(&cached, &directory, &target)).await;
+        let placed = tokio::task::spawn_blocking(move || {
+            stage.inner.placer.place(&cached, &directory, &target)
+        })
+        .await;
         drop(claim);
         match placed {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) if is_about_the_path(&error) => {
-                Err(StageFailure::permanent(&url, format!("cannot be put at `{path}`: {error}")))
-            }
+            Ok(Err(error)) if is_about_the_path(&error) => Err(StageFailure::permanent(
+                &url,
+                format!("cannot be put at `{path}`: {error}"),
+            )),
             Ok(Err(error)) => Err(StageFailure::of_disk(&url, &error)),
             Err(stopped) => Err(StageFailure::transient(&url, stopped)),
         }
@@ -113,7 +142,8 @@ impl Source {
 impl InputRequest {
     fn new(source: Source, path: String) -> Result<InputRequest, StageFailure> {
         if parts(&path).is_none() {
-            let what = format!("cannot be put at `{path}`: a path must be relative and without `..`");
+            let what =
+                format!("cannot be put at `{path}`: a path must be relative and without `..`");
             return Err(StageFailure::permanent(&source.name(), what));
         }
         Ok(InputRequest { source, path })
@@ -123,6 +153,8 @@ impl InputRequest {
 /// Whether an error would recur on any worker: a link or a folder in the way, or an invalid name.
 fn is_about_the_path(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{InvalidFilename, InvalidInput, IsADirectory, NotADirectory};
-    matches!(error.kind(), NotADirectory | IsADirectory | InvalidInput | InvalidFilename)
-        || error.raw_os_error() == Some(libc::ELOOP)
+    matches!(
+        error.kind(),
+        NotADirectory | IsADirectory | InvalidInput | InvalidFilename
+    ) || error.raw_os_error() == Some(libc::ELOOP)
 }

@@ -72,18 +72,28 @@ impl Notes {
     }
 
     pub fn of_bundle(&self, number: u32) -> Note {
-        Note { path: self.directory.join(number.to_string()), file: None }
+        Note {
+            path: self.directory.join(number.to_string()),
+            file: None,
+        }
     }
 
     pub fn of_one(&self, key: &AttemptKey) -> Note {
-        Note { path: self.directory.join(format!("{}.{}.{}", key.job_id, key.ordinal, key.attempt)), file: None }
+        Note {
+            path: self
+                .directory
+                .join(format!("{}.{}.{}", key.job_id, key.ordinal, key.attempt)),
+            file: None,
+        }
     }
 }
 
 impl Note {
     /// The existing note of a leftover.
     pub fn left(cache_dir: &Path, leftover: &Leftover) -> Note {
-        let notes = Notes { directory: cache_dir.join(FOLDER).join(leftover.session.to_string()) };
+        let notes = Notes {
+            directory: cache_dir.join(FOLDER).join(leftover.session.to_string()),
+        };
         match (leftover.bundle, leftover.logs.first()) {
             (0, Some(log)) => notes.of_one(&log.key),
             (bundle, _) => notes.of_bundle(bundle),
@@ -92,9 +102,20 @@ impl Note {
 
     /// Adds logs. Without room on the disk they are uploaded all the same, unless this agent dies before.
     pub fn add(&mut self, log: &LeftLog) {
-        let LeftLog { key: AttemptKey { job_id, ordinal, attempt }, stdout, stderr } = log;
+        let LeftLog {
+            key:
+                AttemptKey {
+                    job_id,
+                    ordinal,
+                    attempt,
+                },
+            stdout,
+            stderr,
+        } = log;
         let line = format!("{job_id} {ordinal} {attempt} {stdout} {stderr}\n");
-        let written = self.file().and_then(|mut file| file.write_all(line.as_bytes()));
+        let written = self
+            .file()
+            .and_then(|mut file| file.write_all(line.as_bytes()));
         if let Err(error) = written {
             tracing::warn!(%error, path = %self.path.display(), "cannot write to the journal of log uploads");
         }
@@ -104,7 +125,9 @@ impl Note {
         if self.file.is_none() {
             self.file = Some(files::append(&self.path)?);
         }
-        self.file.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.file
+            .as_ref()
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Deletes the note after the upload. Call it before any of its spools is deleted.
@@ -121,18 +144,32 @@ impl Note {
 /// The logs that earlier agents have promised and not stored. To be called once, before anything is promised.
 pub fn leftovers(cache_dir: &Path) -> Vec<Leftover> {
     let mut found = Vec::new();
-    for folder in fs::read_dir(cache_dir.join(FOLDER)).into_iter().flatten().flatten() {
-        let Some(session) = number(&folder.file_name().to_string_lossy()) else { continue };
+    for folder in fs::read_dir(cache_dir.join(FOLDER))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let Some(session) = number(&folder.file_name().to_string_lossy()) else {
+            continue;
+        };
         for file in fs::read_dir(folder.path()).into_iter().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();
             // The note of an unbundled log has dots in its name, and so gets bundle 0.
-            let bundle = number(&name).and_then(|bundle| u32::try_from(bundle).ok()).unwrap_or(0);
-            let text = files::read(&file.path()).and_then(files::text).unwrap_or_default();
+            let bundle = number(&name)
+                .and_then(|bundle| u32::try_from(bundle).ok())
+                .unwrap_or(0);
+            let text = files::read(&file.path())
+                .and_then(files::text)
+                .unwrap_or_default();
             // The last line may be torn.
             let whole = text.rfind('\n').map_or("", |end| &text[..end]);
             let logs: Vec<LeftLog> = whole.lines().filter_map(line).collect();
             if !logs.is_empty() {
-                found.push(Leftover { session, bundle, logs });
+                found.push(Leftover {
+                    session,
+                    bundle,
+                    logs,
+                });
             }
         }
     }
@@ -145,9 +182,19 @@ fn number(text: &str) -> Option<u64> {
 
 fn line(text: &str) -> Option<LeftLog> {
     let numbers: Vec<u64> = text.split(' ').map(number).collect::<Option<_>>()?;
-    let [job_id, ordinal, attempt, stdout, stderr] = numbers[..] else { return None };
-    let key = AttemptKey { job_id, ordinal: ordinal.try_into().ok()?, attempt: attempt.try_into().ok()? };
-    Some(LeftLog { key, stdout, stderr })
+    let [job_id, ordinal, attempt, stdout, stderr] = numbers[..] else {
+        return None;
+    };
+    let key = AttemptKey {
+        job_id,
+        ordinal: ordinal.try_into().ok()?,
+        attempt: attempt.try_into().ok()?,
+    };
+    Some(LeftLog {
+        key,
+        stdout,
+        stderr,
+    })
 }
 
 #[cfg(test)]
@@ -156,7 +203,15 @@ mod tests {
     use super::*;
 
     fn log(ordinal: u32) -> LeftLog {
-        LeftLog { key: AttemptKey { job_id: 3, ordinal, attempt: 2 }, stdout: 5, stderr: 0 }
+        LeftLog {
+            key: AttemptKey {
+                job_id: 3,
+                ordinal,
+                attempt: 2,
+            },
+            stdout: 5,
+            stderr: 0,
+        }
     }
 
     #[test]
@@ -164,17 +219,30 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(leftovers(folder.path()), []);
         let notes = Notes::open(folder.path(), 7);
-        let (mut stored, mut open, mut alone) = (notes.of_bundle(1), notes.of_bundle(2), notes.of_one(&log(9).key));
+        let (mut stored, mut open, mut alone) = (
+            notes.of_bundle(1),
+            notes.of_bundle(2),
+            notes.of_one(&log(9).key),
+        );
         stored.add(&log(0));
         open.add(&log(1));
         open.add(&log(2));
         alone.add(&log(9));
         stored.settle();
-        fs::OpenOptions::new().append(true).open(&open.path).unwrap().write_all(b"3 4 2 7").unwrap();
+        fs::OpenOptions::new()
+            .append(true)
+            .open(&open.path)
+            .unwrap()
+            .write_all(b"3 4 2 7")
+            .unwrap();
         Notes::open(folder.path(), 8);
         let mut found = leftovers(folder.path());
         found.sort_by_key(|leftover| leftover.bundle);
-        let of = |bundle, logs| Leftover { session: 7, bundle, logs };
+        let of = |bundle, logs| Leftover {
+            session: 7,
+            bundle,
+            logs,
+        };
         assert_eq!(found, [of(0, vec![log(9)]), of(2, vec![log(1), log(2)])]);
         for leftover in &found {
             Note::left(folder.path(), leftover).settle();

@@ -16,7 +16,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use log_format::{bundle::Bundle, bundle_key, hashes_key, proof::Chunks, stream_key, times, times_key};
+use log_format::{
+    bundle::Bundle, bundle_key, hashes_key, proof::Chunks, stream_key, times, times_key,
+};
 use proto::v1::{AttemptKey, LogStream};
 use tokio::{
     runtime::Handle,
@@ -111,26 +113,43 @@ impl Spools {
     fn new(key: AttemptKey, stdout: (PathBuf, u64), stderr: (PathBuf, u64)) -> Spools {
         Spools {
             key,
-            streams: [(LogStream::Stdout, stdout.0, stdout.1), (LogStream::Stderr, stderr.0, stderr.1)],
+            streams: [
+                (LogStream::Stdout, stdout.0, stdout.1),
+                (LogStream::Stderr, stderr.0, stderr.1),
+            ],
             is_timed: true,
         }
     }
 
     fn noted(&self) -> LeftLog {
         let [(_, _, stdout), (_, _, stderr)] = self.streams;
-        LeftLog { key: self.key, stdout, stderr }
+        LeftLog {
+            key: self.key,
+            stdout,
+            stderr,
+        }
     }
 }
 
 impl LogUploads {
     /// Uploads below `grid_prefix`, in the background of the present tokio runtime. The receiver yields the
     /// attempts whose spools are no longer needed.
-    pub fn new(stage: Stage, grid_prefix: String, session: u64) -> (LogUploads, mpsc::UnboundedReceiver<AttemptKey>) {
+    pub fn new(
+        stage: Stage,
+        grid_prefix: String,
+        session: u64,
+    ) -> (LogUploads, mpsc::UnboundedReceiver<AttemptKey>) {
         let (uploaded, receiver) = mpsc::unbounded_channel();
         let mut numbers = Numbers::open(&stage.inner.cache_dir, session);
         let notes = Notes::open(&stage.inner.cache_dir, session);
         let number = numbers.next();
-        let open = OpenBundle { number, bytes: 0, spools: Vec::new(), note: notes.of_bundle(number), numbers };
+        let open = OpenBundle {
+            number,
+            bytes: 0,
+            spools: Vec::new(),
+            note: notes.of_bundle(number),
+            numbers,
+        };
         let inner = Inner {
             stage,
             grid_prefix,
@@ -142,15 +161,29 @@ impl LogUploads {
             hurried: AtomicBool::new(false),
             open: Mutex::new(open),
         };
-        (LogUploads { inner: Arc::new(inner) }, receiver)
+        (
+            LogUploads {
+                inner: Arc::new(inner),
+            },
+            receiver,
+        )
     }
 
     /// Takes the logs of an ended attempt, each a spool and its length in bytes, and returns the number of the
     /// bundle they go into; 0: into objects of their own, or there is nothing to upload.
-    pub fn assign(&self, key: AttemptKey, stdout: (PathBuf, u64), stderr: (PathBuf, u64), run_ms: u64) -> u32 {
+    pub fn assign(
+        &self,
+        key: AttemptKey,
+        stdout: (PathBuf, u64),
+        stderr: (PathBuf, u64),
+        run_ms: u64,
+    ) -> u32 {
         let length = stdout.1 + stderr.1;
         let large = are_long(stdout.1, stderr.1);
-        let spools = Spools { is_timed: run_ms >= TIMED_MS, ..Spools::new(key, stdout, stderr) };
+        let spools = Spools {
+            is_timed: run_ms >= TIMED_MS,
+            ..Spools::new(key, stdout, stderr)
+        };
         if length == 0 {
             // A dropped receiver no longer needs to know.
             let _ = self.inner.uploaded.send(key);
@@ -168,20 +201,34 @@ impl LogUploads {
     /// Closes the open bundle, and closes later ones sooner: the machine is about to be reclaimed.
     pub fn hurry(&self) {
         self.inner.hurried.store(true, Ordering::Relaxed);
-        let number = self.inner.open.lock().unwrap_or_else(PoisonError::into_inner).number;
+        let number = self
+            .inner
+            .open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .number;
         self.inner.clone().close(number);
     }
 
     /// Uploads what an agent before this one has promised, under the names that it promised; `spools` are the paths of
     /// standard output and standard error.
-    pub fn resume(&self, leftovers: Vec<Leftover>, spools: impl Fn(AttemptKey) -> (PathBuf, PathBuf)) {
+    pub fn resume(
+        &self,
+        leftovers: Vec<Leftover>,
+        spools: impl Fn(AttemptKey) -> (PathBuf, PathBuf),
+    ) {
         for leftover in leftovers {
             let note = Note::left(&self.inner.stage.inner.cache_dir, &leftover);
             let left = |log: &LeftLog| {
                 let (stdout, stderr) = spools(log.key);
                 Spools::new(log.key, (stdout, log.stdout), (stderr, log.stderr))
             };
-            self.start(leftover.bundle, leftover.logs.iter().map(left).collect(), leftover.session, note);
+            self.start(
+                leftover.bundle,
+                leftover.logs.iter().map(left).collect(),
+                leftover.session,
+                note,
+            );
         }
     }
 
@@ -202,7 +249,11 @@ impl Inner {
         let number = open.number;
         if open.spools.is_empty() {
             let inner = shared.clone();
-            let age = if self.hurried.load(Ordering::Relaxed) { BUNDLE_AGE_AFTER_NOTICE } else { BUNDLE_AGE };
+            let age = if self.hurried.load(Ordering::Relaxed) {
+                BUNDLE_AGE_AFTER_NOTICE
+            } else {
+                BUNDLE_AGE
+            };
             self.runtime.spawn(async move {
                 tokio::time::sleep(age).await;
                 inner.close(number);
@@ -230,14 +281,21 @@ impl Inner {
             open.number = open.numbers.next();
             open.bytes = 0;
             let next = self.notes.of_bundle(open.number);
-            (std::mem::take(&mut open.spools), std::mem::replace(&mut open.note, next))
+            (
+                std::mem::take(&mut open.spools),
+                std::mem::replace(&mut open.note, next),
+            )
         };
         let runtime = self.runtime.clone();
         runtime.spawn(async move { self.upload_bundle(number, spools, self.session, note).await });
     }
 
     async fn upload_bundle(&self, number: u32, spools: Vec<Spools>, session: u64, note: Note) {
-        let _permit = self.uploads.acquire().await.expect("the semaphore is never closed");
+        let _permit = self
+            .uploads
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         let url = self.url(&bundle_key(session, number));
         let spools = Arc::new(spools);
         let mut backoff = Backoff::unlimited();
@@ -266,13 +324,24 @@ impl Inner {
     }
 
     async fn upload_alone(&self, spools: Vec<Spools>, session: u64, note: Note) {
-        let _permit = self.uploads.acquire().await.expect("the semaphore is never closed");
-        for Spools { key, streams, is_timed } in &spools {
+        let _permit = self
+            .uploads
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
+        for Spools {
+            key,
+            streams,
+            is_timed,
+        } in &spools
+        {
             // The hashes are stored first, so that a reader who finds a log can verify it.
-            self.store_hashes(&self.url(&hashes_key(session, key)), streams).await;
+            self.store_hashes(&self.url(&hashes_key(session, key)), streams)
+                .await;
             for (stream, path, length) in streams.iter().filter(|(_, _, length)| *length > 0) {
                 if *is_timed {
-                    self.store_times(&self.url(&times_key(session, key, *stream)), path.clone()).await;
+                    self.store_times(&self.url(&times_key(session, key, *stream)), path.clone())
+                        .await;
                 }
                 let url = self.url(&stream_key(session, key, *stream));
                 let mut backoff = Backoff::unlimited();
@@ -294,8 +363,12 @@ impl Inner {
 
     /// Tries once: without its index a log is read from its beginning.
     async fn store_times(&self, url: &str, spool: PathBuf) {
-        let read = tokio::task::spawn_blocking(move || times::text(&times::thinned(&time_index(&spool)))).await;
-        let Some(text) = read.ok().filter(|text| !text.is_empty()) else { return };
+        let read =
+            tokio::task::spawn_blocking(move || times::text(&times::thinned(&time_index(&spool))))
+                .await;
+        let Some(text) = read.ok().filter(|text| !text.is_empty()) else {
+            return;
+        };
         if let Err(failure) = self.stage.put_object(url, text.into()).await {
             tracing::warn!(%failure, "cannot upload the time index of a log");
         }
@@ -303,7 +376,9 @@ impl Inner {
 
     async fn store_hashes(&self, url: &str, streams: &[(LogStream, PathBuf, u64); 2]) {
         let spools = streams.clone().map(|(_, path, length)| (path, length));
-        let read = tokio::task::spawn_blocking(move || hashes(&spools)).await.map_err(io::Error::other);
+        let read = tokio::task::spawn_blocking(move || hashes(&spools))
+            .await
+            .map_err(io::Error::other);
         let hashes = match read.and_then(|read| read) {
             Ok(hashes) => Bytes::from(hashes),
             Err(error) => return tracing::error!(url, %error, "a log can't be read"),
@@ -321,10 +396,17 @@ async fn pause(backoff: &mut Backoff, failure: &StageFailure) {
 
 fn bundle(spools: &[Spools]) -> Vec<u8> {
     let mut bundle = Bundle::default();
-    for Spools { key, streams, is_timed } in spools {
+    for Spools {
+        key,
+        streams,
+        is_timed,
+    } in spools
+    {
         for (stream, path, length) in streams.iter().filter(|(_, _, length)| *length > 0) {
             match files::read_start(path, *length) {
-                Ok(body) if *is_timed => bundle.add_timed(key, *stream, &body, times::thinned(&time_index(path))),
+                Ok(body) if *is_timed => {
+                    bundle.add_timed(key, *stream, &body, times::thinned(&time_index(path)))
+                }
                 Ok(body) => bundle.add(key, *stream, &body),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "a log is lost"),
             }
@@ -346,15 +428,25 @@ impl Numbers {
         let name = |session: u64| format!("log-bundles-{session}");
         let file = directory.join(name(session));
         let text = files::read(&file).and_then(files::text);
-        let next = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(1);
+        let next = text
+            .ok()
+            .and_then(|text| text.trim().parse().ok())
+            .unwrap_or(1);
         // The files of earlier sessions are no longer needed.
         for other in fs::read_dir(directory).into_iter().flatten().flatten() {
             let other_name = other.file_name();
-            if other_name.to_str().is_some_and(|other| other.starts_with("log-bundles-") && other != name(session)) {
+            if other_name
+                .to_str()
+                .is_some_and(|other| other.starts_with("log-bundles-") && other != name(session))
+            {
                 let _ = fs::remove_file(other.path());
             }
         }
-        Numbers { file, next, reserved: next }
+        Numbers {
+            file,
+            next,
+            reserved: next,
+        }
     }
 
     fn next(&mut self) -> u32 {

@@ -18,11 +18,18 @@ impl Stage {
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {
         if manifest.encoded_len() <= MAX_INLINE {
-            return Ok(v1::Manifest { entry_count: manifest.entries.len() as u32, ..manifest });
+            return Ok(v1::Manifest {
+                entry_count: manifest.entries.len() as u32,
+                ..manifest
+            });
         }
         let encoded = manifest.encode_to_vec();
         let hash = blake3::hash(&encoded);
-        self.put_object(&format!("{grid_prefix}manifests/{}", hash.to_hex()), encoded.into()).await?;
+        self.put_object(
+            &format!("{grid_prefix}manifests/{}", hash.to_hex()),
+            encoded.into(),
+        )
+        .await?;
         Ok(v1::Manifest {
             entries: Vec::new(),
             hash: hash.as_bytes().to_vec().into(),
@@ -45,24 +52,36 @@ impl Stage {
             .map_err(|_| StageFailure::permanent("manifest", "its hash is not a BLAKE3 hash"))?;
         let url = format!("{grid_prefix}manifests/{}", hash.to_hex());
         let body = self.get_by_hash(&url, &manifest.hash).await?;
-        let stored = v1::Manifest::decode(body).map_err(|error| StageFailure::permanent(&url, error))?;
+        let stored =
+            v1::Manifest::decode(body).map_err(|error| StageFailure::permanent(&url, error))?;
         Ok(stored.entries)
     }
 
     /// Stores the ETags of completed objects whose manifest isn't inline; returns the hash that names them.
-    pub(super) async fn store_etags(&self, etags: Vec<String>, grid_prefix: &str) -> Result<String, StageFailure> {
+    pub(super) async fn store_etags(
+        &self,
+        etags: Vec<String>,
+        grid_prefix: &str,
+    ) -> Result<String, StageFailure> {
         let encoded = v1::Published { etags }.encode_to_vec();
         let hash = blake3::hash(&encoded).to_hex();
-        self.put_object(&format!("{grid_prefix}manifests/{hash}"), encoded.into()).await?;
+        self.put_object(&format!("{grid_prefix}manifests/{hash}"), encoded.into())
+            .await?;
         Ok(hash.to_string())
     }
 
     /// The objects of another task whose manifest isn't inline, pinned to the versions that were published.
-    pub async fn stored_outputs(&self, stored: &v1::StoredManifest) -> Result<Vec<v1::OutputObject>, StageFailure> {
+    pub async fn stored_outputs(
+        &self,
+        stored: &v1::StoredManifest,
+    ) -> Result<Vec<v1::OutputObject>, StageFailure> {
         let manifest = self.get_by_hash(&stored.url, &stored.hash).await?;
         let etags = match stored.etags_url.is_empty() {
             true => None,
-            false => Some(self.get_by_hash(&stored.etags_url, &stored.etags_hash).await?),
+            false => Some(
+                self.get_by_hash(&stored.etags_url, &stored.etags_hash)
+                    .await?,
+            ),
         };
         proto::outputs::objects(stored, &manifest, etags.as_deref())
             .map_err(|error| StageFailure::permanent(&stored.url, error))
@@ -71,7 +90,10 @@ impl Stage {
     async fn get_by_hash(&self, url: &str, hash: &[u8]) -> Result<Bytes, StageFailure> {
         let body = self.get_object(url, MAX_STORED).await?;
         if blake3::hash(&body).as_bytes() != hash {
-            return Err(StageFailure::transient(url, "its content doesn't match its hash"));
+            return Err(StageFailure::transient(
+                url,
+                "its content doesn't match its hash",
+            ));
         }
         Ok(body)
     }

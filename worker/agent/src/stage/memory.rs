@@ -6,7 +6,10 @@
 pub fn return_large_buffers() {
     // The second threshold lets the buffers of connections, which are smaller, be used again without page faults.
     #[cfg(target_env = "gnu")]
-    for (threshold, bytes) in [(libc::M_MMAP_THRESHOLD, 1 << 20), (libc::M_TRIM_THRESHOLD, 16 << 20)] {
+    for (threshold, bytes) in [
+        (libc::M_MMAP_THRESHOLD, 1 << 20),
+        (libc::M_TRIM_THRESHOLD, 16 << 20),
+    ] {
         // SAFETY: plain numbers.
         unsafe { libc::mallopt(threshold, bytes) };
     }

@@ -20,24 +20,45 @@ impl ObjectUrl {
             .strip_prefix("s3://")
             .and_then(|rest| rest.split_once('/'))
             .filter(|(bucket, _)| !bucket.is_empty())
-            .ok_or_else(|| StageFailure::permanent(&web::name(url), "not an address of the form s3://BUCKET/KEY"))?;
-        Ok(ObjectUrl { bucket: bucket.into(), key: key.into() })
+            .ok_or_else(|| {
+                StageFailure::permanent(
+                    &web::name(url),
+                    "not an address of the form s3://BUCKET/KEY",
+                )
+            })?;
+        Ok(ObjectUrl {
+            bucket: bucket.into(),
+            key: key.into(),
+        })
     }
 
     /// Whether the object is among this job's results in the grid's place. The cluster's id isn't compared, because a job
     /// keeps its place when a restore changes that.
     pub fn is_result_of(&self, job: u64, grid_prefix: &str) -> bool {
-        let (url, area) = (self.to_string(), format!("{grid_prefix}{}", proto::results::PUBLISHED));
-        let found = url.strip_prefix(&area).and_then(|rest| rest.split('/').nth(2));
+        let (url, area) = (
+            self.to_string(),
+            format!("{grid_prefix}{}", proto::results::PUBLISHED),
+        );
+        let found = url
+            .strip_prefix(&area)
+            .and_then(|rest| rest.split('/').nth(2));
         found == Some(&job.to_string())
-            && Folders { limited: true, write: vec![area], ..Folders::default() }.allow(Use::Write, &url)
+            && Folders {
+                limited: true,
+                write: vec![area],
+                ..Folders::default()
+            }
+            .allow(Use::Write, &url)
     }
 
     /// Refuses the grid's own objects: the logs and results of others.
     pub fn check_free(&self, grid_prefix: &str) -> Result<(), StageFailure> {
         let url = self.to_string();
         match proto::reserved::is_reserved(grid_prefix, &url) {
-            true => Err(StageFailure::permanent(&url, "is among the grid's own objects; use another prefix")),
+            true => Err(StageFailure::permanent(
+                &url,
+                "is among the grid's own objects; use another prefix",
+            )),
             false => Ok(()),
         }
     }

@@ -39,11 +39,17 @@ impl Stage {
         directory: &Path,
         user: u32,
         outputs: &[ResolvedOutput],
-        EarlierUploads { former, mut streamed, node_start, quota_bytes }: EarlierUploads,
+        EarlierUploads {
+            former,
+            mut streamed,
+            node_start,
+            quota_bytes,
+        }: EarlierUploads,
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {
-        let rights = move || Rights::of(user).map_err(|error| StageFailure::of_disk("outputs", &error));
+        let rights =
+            move || Rights::of(user).map_err(|error| StageFailure::of_disk("outputs", &error));
         if rights().map(|_rights| select::leaves_nothing(directory, outputs))? {
             return Ok(v1::Manifest::default());
         }
@@ -52,22 +58,49 @@ impl Stage {
             let _rights = rights()?;
             let mut selected = select::select(&walked, &wanted)?;
             if let Some(start) = node_start {
-                selected
-                    .retain(|file| !walked.join(&file.path).metadata().is_ok_and(|found| start.finds_staged(&found)));
+                selected.retain(|file| {
+                    !walked
+                        .join(&file.path)
+                        .metadata()
+                        .is_ok_and(|found| start.finds_staged(&found))
+                });
             }
             Ok::<_, StageFailure>(selected)
         });
-        let selected = selected.await.map_err(|stopped| StageFailure::transient("outputs", stopped))??;
+        let selected = selected
+            .await
+            .map_err(|stopped| StageFailure::transient("outputs", stopped))??;
         let stage_of = |file: &Selected| {
-            self.for_object(Use::Write, &file.object, file.to_grid.then_some(labels.job), grid_prefix)
+            self.for_object(
+                Use::Write,
+                &file.object,
+                file.to_grid.then_some(labels.job),
+                grid_prefix,
+            )
         };
-        let stages = selected.iter().map(stage_of).collect::<Result<Vec<Stage>, _>>()?;
+        let stages = selected
+            .iter()
+            .map(stage_of)
+            .collect::<Result<Vec<Stage>, _>>()?;
         if let Some(quota_bytes) = quota_bytes {
-            check_size(selected.iter().filter(|file| file.object.is_result_of(labels.job, grid_prefix)), quota_bytes)?;
+            check_size(
+                selected
+                    .iter()
+                    .filter(|file| file.object.is_result_of(labels.job, grid_prefix)),
+                quota_bytes,
+            )?;
         }
 
         if !former.is_empty() {
-            self.abort_former(&selected, outputs, &former, &streamed.upload_ids(), labels.job, grid_prefix).await;
+            self.abort_former(
+                &selected,
+                outputs,
+                &former,
+                &streamed.upload_ids(),
+                labels.job,
+                grid_prefix,
+            )
+            .await;
         }
         selected.iter().for_each(|file| progress::expect(file.size));
         let mut uploads = stream::iter(selected.into_iter().zip(stages))
@@ -91,33 +124,59 @@ impl Stage {
         let stored = match failed {
             Some(failure) => Err(failure),
             None => {
-                self.store_manifest(v1::Manifest { entries: entries.clone(), ..Default::default() }, grid_prefix).await
+                self.store_manifest(
+                    v1::Manifest {
+                        entries: entries.clone(),
+                        ..Default::default()
+                    },
+                    grid_prefix,
+                )
+                .await
             }
         };
         if stored.is_err() {
             let (stage, job, grid_prefix) = (self.clone(), labels.job, grid_prefix.to_owned());
-            let aborts = tokio::spawn(async move { stage.take_back(entries, job, &grid_prefix).await });
+            let aborts =
+                tokio::spawn(async move { stage.take_back(entries, job, &grid_prefix).await });
             let _ = tokio::time::timeout(ABORT_TIMEOUT, aborts).await;
         }
         stored
     }
 
     /// Aborts the uploads of a job's task.
-    pub(super) async fn take_back(&self, entries: Vec<v1::ManifestEntry>, job: u64, grid_prefix: &str) {
+    pub(super) async fn take_back(
+        &self,
+        entries: Vec<v1::ManifestEntry>,
+        job: u64,
+        grid_prefix: &str,
+    ) {
         let abort = |entry: v1::ManifestEntry| async move {
-            let object = ObjectUrl { bucket: entry.bucket, key: entry.key };
+            let object = ObjectUrl {
+                bucket: entry.bucket,
+                key: entry.key,
+            };
             if let Ok(stage) = self.for_object(Use::Write, &object, Some(job), grid_prefix) {
                 stage.abort(&object, &entry.upload_id).await;
             }
         };
-        stream::iter(entries).for_each_concurrent(MAX_TRANSFERS, abort).await;
+        stream::iter(entries)
+            .for_each_concurrent(MAX_TRANSFERS, abort)
+            .await;
     }
 
     /// Begins and aborts an upload at an output's destination. The key is made from the glob, since a policy may allow only
     /// certain names.
-    pub async fn probe(&self, output: &ResolvedOutput, job: u64, grid_prefix: &str) -> Result<(), StageFailure> {
+    pub async fn probe(
+        &self,
+        output: &ResolvedOutput,
+        job: u64,
+        grid_prefix: &str,
+    ) -> Result<(), StageFailure> {
         let glob = output.parse_glob()?;
-        let mut path = worker_core::outputs::parts(&output.glob).unwrap_or_default().join("/").replace('\\', "");
+        let mut path = worker_core::outputs::parts(&output.glob)
+            .unwrap_or_default()
+            .join("/")
+            .replace('\\', "");
         if output.glob.ends_with('/') {
             path.push_str("/*");
         }
@@ -126,19 +185,29 @@ impl Stage {
             path.replace_range(choice.., "*");
         }
         let object = output.object(&glob, &path)?;
-        let stage = self.for_object(Use::Write, &object, output.to_grid.then_some(job), grid_prefix)?;
+        let stage = self.for_object(
+            Use::Write,
+            &object,
+            output.to_grid.then_some(job),
+            grid_prefix,
+        )?;
         let upload_id = stage.begin_upload(&object, HashMap::new()).await?.keep();
         stage.abort(&object, &upload_id).await;
         Ok(())
     }
 }
 
-fn check_size<'a>(results: impl Iterator<Item = &'a Selected>, quota_bytes: u64) -> Result<(), StageFailure> {
+fn check_size<'a>(
+    results: impl Iterator<Item = &'a Selected>,
+    quota_bytes: u64,
+) -> Result<(), StageFailure> {
     let bytes = results.map(|file| file.size).fold(0, u64::saturating_add);
     if bytes <= quota_bytes {
         return Ok(());
     }
     let (mib, quota_mib) = (bytes.div_ceil(1 << 20), quota_bytes >> 20);
-    let what = format!("{mib} MiB exceed the quota of {quota_mib} MiB; use `--out GLOB=s3://BUCKET/PREFIX/`");
+    let what = format!(
+        "{mib} MiB exceed the quota of {quota_mib} MiB; use `--out GLOB=s3://BUCKET/PREFIX/`"
+    );
     Err(StageFailure::permanent("outputs", what))
 }

@@ -67,11 +67,22 @@ impl Stage {
             return Ok(self.clone());
         }
         let answers = Arc::clone(&self.inner.folders);
-        let source = Source { grid: Arc::clone(grid), answers, session: grounds.session, attempt };
+        let source = Source {
+            grid: Arc::clone(grid),
+            answers,
+            session: grounds.session,
+            attempt,
+        };
         let folders = source.folders().await?;
-        let owner =
-            Owner { source: folders.credentials.is_some().then_some(source), folders, buckets: OnceLock::new() };
-        Ok(Stage { owner: Some(Arc::new(owner)), ..self.clone() })
+        let owner = Owner {
+            source: folders.credentials.is_some().then_some(source),
+            folders,
+            buckets: OnceLock::new(),
+        };
+        Ok(Stage {
+            owner: Some(Arc::new(owner)),
+            ..self.clone()
+        })
     }
 
     /// The owner's credentials for the task itself. While no coordinator answers, the last ones are used until they expire.
@@ -81,22 +92,43 @@ impl Stage {
         session: u64,
         attempt: Key,
     ) -> Result<folders::Credentials, StageFailure> {
-        let source = Source { grid: Arc::clone(grid), answers: Arc::clone(&self.inner.folders), session, attempt };
-        let folders = match source.last_answer().filter(|(_, last)| expiry(last) > Some(SystemTime::now())) {
+        let source = Source {
+            grid: Arc::clone(grid),
+            answers: Arc::clone(&self.inner.folders),
+            session,
+            attempt,
+        };
+        let folders = match source
+            .last_answer()
+            .filter(|(_, last)| expiry(last) > Some(SystemTime::now()))
+        {
             Some((_, last)) => match timeout(RENEWAL_TIMEOUT, source.folders()).await {
-                Err(_) | Ok(Err(StageFailure { retryable: true, .. })) => last,
+                Err(_)
+                | Ok(Err(StageFailure {
+                    retryable: true, ..
+                })) => last,
                 Ok(answer) => answer?,
             },
             None => source.folders().await?,
         };
-        folders.credentials.clone().ok_or_else(|| StageFailure { detail: NO_ROLE.to_owned(), retryable: false })
+        folders.credentials.clone().ok_or_else(|| StageFailure {
+            detail: NO_ROLE.to_owned(),
+            retryable: false,
+        })
     }
 
     /// The stage of an owner with these folders, and with the worker's credentials.
     #[cfg(test)]
     pub(super) fn within(&self, folders: Folders) -> Stage {
-        let owner = Owner { folders: Arc::new(folders), source: None, buckets: OnceLock::new() };
-        Stage { owner: Some(Arc::new(owner)), ..self.clone() }
+        let owner = Owner {
+            folders: Arc::new(folders),
+            source: None,
+            buckets: OnceLock::new(),
+        };
+        Stage {
+            owner: Some(Arc::new(owner)),
+            ..self.clone()
+        }
     }
 
     /// The stage with which a task may use an object. The results of the job `results_of` in the grid's place are reached
@@ -117,23 +149,36 @@ impl Stage {
 
     /// Refuses an object outside the owner's folders.
     pub(super) fn check_folder(&self, wanted: Use, object: &ObjectUrl) -> Result<(), StageFailure> {
-        let Some(owner) = &self.owner else { return Ok(()) };
+        let Some(owner) = &self.owner else {
+            return Ok(());
+        };
         let url = object.to_string();
         if owner.folders.allow(wanted, &url) {
             return Ok(());
         }
-        Err(StageFailure::permanent(&url, format!("access denied: {}", owner.folders.describe(wanted))))
+        Err(StageFailure::permanent(
+            &url,
+            format!("access denied: {}", owner.folders.describe(wanted)),
+        ))
     }
 }
 
 impl Owner {
     /// The worker's clients with the owner's credentials, where the grid hands some out. Both share their connections.
     pub fn buckets<'a>(&'a self, own: &'a Buckets) -> &'a Buckets {
-        let Some(source) = &self.source else { return own };
+        let Some(source) = &self.source else {
+            return own;
+        };
         self.buckets.get_or_init(|| {
             // The SDK's cache would keep an entry for every attempt, for ever.
-            let config = own.home().config().to_builder().identity_cache(IdentityCache::no_cache());
-            own.with_client(Client::from_conf(config.credentials_provider(source.clone()).build()))
+            let config = own
+                .home()
+                .config()
+                .to_builder()
+                .identity_cache(IdentityCache::no_cache());
+            own.with_client(Client::from_conf(
+                config.credentials_provider(source.clone()).build(),
+            ))
         })
     }
 }
@@ -144,26 +189,49 @@ fn expiry(folders: &Folders) -> Option<SystemTime> {
 
 impl Source {
     fn last_answer(&self) -> Option<(Instant, Arc<Folders>)> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).get(&(self.session, self.attempt.job)).cloned()
+        self.answers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&(self.session, self.attempt.job))
+            .cloned()
     }
 
     async fn folders(&self) -> Result<Arc<Folders>, StageFailure> {
-        if let Some((_, folders)) = self.last_answer().filter(|(since, _)| since.elapsed() < REUSE) {
+        if let Some((_, folders)) = self
+            .last_answer()
+            .filter(|(since, _)| since.elapsed() < REUSE)
+        {
             return Ok(folders);
         }
         let answer = self.grid.call(|channel| {
-            let request = request_of(self.attempt, GetFoldersRequest { credentials: true, queue: String::new() });
-            async move { IdentityServiceClient::new(channel).get_folders(request).await }
+            let request = request_of(
+                self.attempt,
+                GetFoldersRequest {
+                    credentials: true,
+                    queue: String::new(),
+                },
+            );
+            async move {
+                IdentityServiceClient::new(channel)
+                    .get_folders(request)
+                    .await
+            }
         });
         let folders = Arc::new(answer.await.map_err(|refused| {
             let failure = refused.failure("its S3 prefixes and credentials");
-            StageFailure { detail: failure.detail, retryable: failure.retryable }
+            StageFailure {
+                detail: failure.detail,
+                retryable: failure.retryable,
+            }
         })?);
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         if answers.len() >= MAX_JOBS {
             answers.clear();
         }
-        answers.insert((self.session, self.attempt.job), (Instant::now(), Arc::clone(&folders)));
+        answers.insert(
+            (self.session, self.attempt.job),
+            (Instant::now(), Arc::clone(&folders)),
+        );
         Ok(folders)
     }
 }
@@ -174,7 +242,10 @@ impl ProvideCredentials for Source {
         Self: 'a,
     {
         future::ProvideCredentials::new(async {
-            let folders = self.folders().await.map_err(CredentialsError::provider_error)?;
+            let folders = self
+                .folders()
+                .await
+                .map_err(CredentialsError::provider_error)?;
             let given = folders.credentials.clone();
             let given = given.ok_or_else(|| CredentialsError::not_loaded(NO_ROLE))?;
             Ok(Credentials::new(

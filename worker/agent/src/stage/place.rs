@@ -8,7 +8,9 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, linkat, openat, openat2, renameat, unlinkat};
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, ResolveFlags, linkat, openat, openat2, renameat, unlinkat,
+};
 use worker_core::outputs::parts;
 
 use crate::files;
@@ -25,13 +27,20 @@ pub(super) struct Placer {
 impl Placer {
     /// Like [`place`]; it may take as long as a copy.
     pub fn place(&self, source: &Path, directory: &Path, path: &str) -> io::Result<()> {
-        place(source, directory, path).map(|way| self.lacks_reflinks.store(way == PlacementMethod::HardLink, Relaxed))
+        place(source, directory, path).map(|way| {
+            self.lacks_reflinks
+                .store(way == PlacementMethod::HardLink, Relaxed)
+        })
     }
 
     /// Makes a hard link at a free name in a folder that exists, where nothing better can be had. Returns whether it did.
     pub fn link(&self, source: &Path, directory: &Path, path: &str) -> bool {
-        let parts = parts(path).filter(|_| self.lacks_reflinks.load(Relaxed)).unwrap_or_default();
-        let Some((name, folders)) = parts.split_last() else { return false };
+        let parts = parts(path)
+            .filter(|_| self.lacks_reflinks.load(Relaxed))
+            .unwrap_or_default();
+        let Some((name, folders)) = parts.split_last() else {
+            return false;
+        };
         let folder = files::directory(&directory.join(folders.join("/")));
         folder.is_ok_and(|folder| linkat(CWD, source, folder, *name, AtFlags::empty()).is_ok())
     }
@@ -129,10 +138,21 @@ mod tests {
         fs::write(root.path().join("source"), "content").unwrap();
         fs::create_dir(root.path().join("task")).unwrap();
         for _ in 0..2 {
-            place(&root.path().join("source"), &root.path().join("task"), "a/b/c").unwrap();
+            place(
+                &root.path().join("source"),
+                &root.path().join("task"),
+                "a/b/c",
+            )
+            .unwrap();
         }
-        assert_eq!(fs::read_to_string(root.path().join("task/a/b/c")).unwrap(), "content");
-        assert_eq!(fs::read_dir(root.path().join("task/a/b")).unwrap().count(), 1);
+        assert_eq!(
+            fs::read_to_string(root.path().join("task/a/b/c")).unwrap(),
+            "content"
+        );
+        assert_eq!(
+            fs::read_dir(root.path().join("task/a/b")).unwrap().count(),
+            1
+        );
     }
 
     #[test]
@@ -146,7 +166,10 @@ mod tests {
         symlink("../source", task.join("file")).unwrap();
 
         place(&root.path().join("source"), &task, "link/c").unwrap_err();
-        assert_eq!(fs::read_dir(root.path().join("outside")).unwrap().count(), 0);
+        assert_eq!(
+            fs::read_dir(root.path().join("outside")).unwrap().count(),
+            0
+        );
         open_beneath(&task, "file").unwrap_err();
         // A link is replaced, not written through.
         symlink("../outside/x", task.join("x")).unwrap();

@@ -60,7 +60,10 @@ impl LastFailure {
 impl StagingTracker {
     /// Each piece of work waits up to `outage_timeout` for a service that is away.
     pub fn new(outage_timeout: Duration) -> Self {
-        Self { all: Arc::default(), outage_timeout }
+        Self {
+            all: Arc::default(),
+            outage_timeout,
+        }
     }
 
     /// Does something for an attempt; `activity` is a part of a sentence about it, e.g. `fetches its inputs`.
@@ -82,7 +85,10 @@ impl StagingTracker {
     /// Ends the waits of the attempts that `is_cancelled` selects.
     pub fn give_up(&self, is_cancelled: impl Fn(&Key) -> bool) {
         let works: Vec<Arc<Work>> = lock(&self.all).iter().filter_map(Weak::upgrade).collect();
-        works.iter().filter(|work| is_cancelled(&work.key)).for_each(|work| work.limit.give_up());
+        works
+            .iter()
+            .filter(|work| is_cancelled(&work.key))
+            .for_each(|work| work.limit.give_up());
     }
 
     /// The work that has lasted at least [`REPORT_THRESHOLD`]. Call it every few seconds: it also logs failures and forgets
@@ -115,9 +121,13 @@ impl Work {
             tracing::warn!(attempt = %self.key, seconds, activity, "staging is delayed: {why}");
             trouble.logged = Some(Instant::now());
         }
-        let [arrived, expected] = [&self.arrived, &self.expected].map(|bytes| bytes.load(Ordering::Relaxed) >> 20);
-        let amount =
-            if expected == 0 { String::new() } else { format!(" ({} of {expected} MiB)", arrived.min(expected)) };
+        let [arrived, expected] =
+            [&self.arrived, &self.expected].map(|bytes| bytes.load(Ordering::Relaxed) >> 20);
+        let amount = if expected == 0 {
+            String::new()
+        } else {
+            format!(" ({} of {expected} MiB)", arrived.min(expected))
+        };
         v1::Staging {
             attempt: Some(self.key.into()),
             activity: format!("{activity}{amount}"),
@@ -131,7 +141,9 @@ impl Work {
 pub fn doing(activity: &'static str) {
     let _ = WORK.try_with(|work| {
         *lock(&work.activity) = activity;
-        [&work.expected, &work.arrived].iter().for_each(|bytes| bytes.store(0, Ordering::Relaxed));
+        [&work.expected, &work.arrived]
+            .iter()
+            .for_each(|bytes| bytes.store(0, Ordering::Relaxed));
     });
 }
 
@@ -142,7 +154,8 @@ pub fn tried(trouble: Option<String>) {
 
 /// Records the wait of the current work for a service, or its end. Returns false outside [`StagingTracker::follow`].
 pub fn waiting(message: Option<&str>) -> bool {
-    WORK.try_with(|work| lock(&work.trouble).wait = message.map(str::to_owned)).is_ok()
+    WORK.try_with(|work| lock(&work.trouble).wait = message.map(str::to_owned))
+        .is_ok()
 }
 
 /// A download that starts over when it is retried. Its bytes stop counting if it is dropped before [`Transfer::finish`].
@@ -155,7 +168,10 @@ impl Transfer {
     /// Starts a download of `expected` bytes.
     pub fn start(expected: u64) -> Self {
         expect(expected);
-        Self { expected, arrived: 0 }
+        Self {
+            expected,
+            arrived: 0,
+        }
     }
 
     /// Counts bytes that have arrived.
@@ -200,13 +216,23 @@ mod tests {
     #[tokio::test]
     async fn what_is_over_is_forgotten_and_what_is_quick_not_told() {
         let works = StagingTracker::new(Duration::ZERO);
-        let key = Key { job: 1, ordinal: 0, attempt: 1 };
+        let key = Key {
+            job: 1,
+            ordinal: 0,
+            attempt: 1,
+        };
         let work = works.follow(key, "fetches its inputs", async {
             tried(Some("S3 answers with 503".to_owned()));
             let entry = WORK.with(Arc::clone);
-            assert!(works.lasting().is_empty() || entry.since.elapsed() >= REPORT_THRESHOLD, "it has only begun");
+            assert!(
+                works.lasting().is_empty() || entry.since.elapsed() >= REPORT_THRESHOLD,
+                "it has only begun"
+            );
             let told = entry.tell();
-            assert_eq!((told.activity.as_str(), told.trouble.as_str()), ("fetches its inputs", "S3 answers with 503"));
+            assert_eq!(
+                (told.activity.as_str(), told.trouble.as_str()),
+                ("fetches its inputs", "S3 answers with 503")
+            );
             tried(None);
             assert_eq!(entry.tell().trouble, "");
             expect(64 << 20);

@@ -28,7 +28,11 @@ pub(super) struct Completed {
 impl Completed {
     pub fn now(etag: String, version: Option<String>) -> Self {
         // A bucket whose versioning is suspended names every new version `null`.
-        Self { etag, version: version.filter(|version| version != "null"), time: SystemTime::now() }
+        Self {
+            etag,
+            version: version.filter(|version| version != "null"),
+            time: SystemTime::now(),
+        }
     }
 }
 
@@ -44,7 +48,9 @@ impl Stage {
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<Vec<String>, StageFailure> {
-        Limit::none().apply(self.complete_all(manifest, labels, grid_prefix)).await
+        Limit::none()
+            .apply(self.complete_all(manifest, labels, grid_prefix))
+            .await
     }
 
     async fn complete_all(
@@ -55,20 +61,37 @@ impl Stage {
     ) -> Result<Vec<String>, StageFailure> {
         // Another attempt writes another manifest.
         let entries = self.load_manifest(manifest, grid_prefix).await;
-        let entries = entries.map_err(|failure| StageFailure { retryable: true, ..failure })?;
+        let entries = entries.map_err(|failure| StageFailure {
+            retryable: true,
+            ..failure
+        })?;
         let stage_of = |entry: &v1::ManifestEntry| {
-            let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
+            let object = ObjectUrl {
+                bucket: entry.bucket.clone(),
+                key: entry.key.clone(),
+            };
             self.for_object(Use::Write, &object, Some(labels.job), grid_prefix)
         };
-        let stages = entries.iter().map(stage_of).collect::<Result<Vec<Stage>, _>>()?;
+        let stages = entries
+            .iter()
+            .map(stage_of)
+            .collect::<Result<Vec<Stage>, _>>()?;
         let recorded = (!manifest.reuse_key.is_empty()).then(|| entries.clone());
-        let etags: Result<Vec<String>, StageFailure> = stream::iter(entries.into_iter().zip(stages))
-            .map(|(entry, stage)| async move { stage.complete(&entry, labels).await })
-            .buffered(MAX_REQUESTS)
-            .try_collect()
-            .await;
+        let etags: Result<Vec<String>, StageFailure> =
+            stream::iter(entries.into_iter().zip(stages))
+                .map(|(entry, stage)| async move { stage.complete(&entry, labels).await })
+                .buffered(MAX_REQUESTS)
+                .try_collect()
+                .await;
         if let Some(entries) = recorded {
-            self.update_record(manifest, entries, etags.as_deref().ok(), labels.job, grid_prefix).await;
+            self.update_record(
+                manifest,
+                entries,
+                etags.as_deref().ok(),
+                labels.job,
+                grid_prefix,
+            )
+            .await;
         }
         let etags = etags?;
         if manifest.hash.is_empty() {
@@ -76,15 +99,25 @@ impl Stage {
         }
         // Any error is retried. The objects are visible already, so failing would rerun the task for nothing.
         let store = || self.store_etags(etags.clone(), grid_prefix);
-        Ok(vec![outage::retry(store, |failure: &StageFailure| Some(failure.detail.clone())).await?])
+        Ok(vec![
+            outage::retry(store, |failure: &StageFailure| Some(failure.detail.clone())).await?,
+        ])
     }
 
-    async fn complete(&self, entry: &v1::ManifestEntry, labels: &UploadLabels) -> Result<String, StageFailure> {
+    async fn complete(
+        &self,
+        entry: &v1::ManifestEntry,
+        labels: &UploadLabels,
+    ) -> Result<String, StageFailure> {
         if entry.upload_id.is_empty() {
             return self.check_recorded(entry).await;
         }
         match self.complete_upload(entry, labels).await? {
-            Completed { etag, version: None, .. } => Ok(etag),
+            Completed {
+                etag,
+                version: None,
+                ..
+            } => Ok(etag),
             completed => Box::pin(self.make_current(entry, completed, labels)).await,
         }
     }
@@ -97,7 +130,10 @@ impl Stage {
         if let Some(completed) = self.try_complete(entry).await {
             return Ok(completed);
         }
-        let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
+        let object = ObjectUrl {
+            bucket: entry.bucket.clone(),
+            key: entry.key.clone(),
+        };
         let request = |client: Client| {
             client
                 .complete_multipart_upload()
@@ -110,28 +146,46 @@ impl Stage {
                 .send()
         };
         let error = match self.ask(&object.bucket, request).await {
-            Ok(output) => return Ok(Completed::now(output.e_tag.unwrap_or_default(), output.version_id)),
+            Ok(output) => {
+                return Ok(Completed::now(
+                    output.e_tag.unwrap_or_default(),
+                    output.version_id,
+                ));
+            }
             Err(error) => error,
         };
         if let Some(etag) = Box::pin(self.completed_before(&object, labels)).await {
             return Ok(Completed::now(etag, None));
         }
-        let failure =
-            StageFailure::permanent(&object.to_string(), format!("cannot be completed: {}", describe(&error)));
-        let is_lost = trouble(&error) == S3ErrorKind::Missing && error.code() != Some("NoSuchBucket");
-        let retryable = is_lost || error.code().is_some_and(|code| UPLOAD_ERRORS.contains(&code));
-        Err(StageFailure { retryable, ..failure })
+        let failure = StageFailure::permanent(
+            &object.to_string(),
+            format!("cannot be completed: {}", describe(&error)),
+        );
+        let is_lost =
+            trouble(&error) == S3ErrorKind::Missing && error.code() != Some("NoSuchBucket");
+        let retryable = is_lost
+            || error
+                .code()
+                .is_some_and(|code| UPLOAD_ERRORS.contains(&code));
+        Err(StageFailure {
+            retryable,
+            ..failure
+        })
     }
 
     /// The ETag of the object at this key, if it is the one that the upload was to become.
     async fn completed_before(&self, object: &ObjectUrl, labels: &UploadLabels) -> Option<String> {
         let output = self.head_object(object, None, None).await.ok()?;
-        labels.are_in(output.metadata()?).then(|| output.e_tag().unwrap_or_default().to_owned())
+        labels
+            .are_in(output.metadata()?)
+            .then(|| output.e_tag().unwrap_or_default().to_owned())
     }
 }
 
 impl UploadLabels {
     pub(super) fn are_in(&self, found: &std::collections::HashMap<String, String>) -> bool {
-        self.metadata().iter().all(|(name, value)| found.get(name) == Some(value))
+        self.metadata()
+            .iter()
+            .all(|(name, value)| found.get(name) == Some(value))
     }
 }

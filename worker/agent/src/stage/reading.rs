@@ -19,11 +19,21 @@ use super::{
 
 impl Stage {
     /// Begins to read an object that a job has named, past the cache. The caller retries, since the body can fail too.
-    pub async fn read_object(&self, url: &str, grid_prefix: &str) -> Result<ByteStream, StageFailure> {
+    pub async fn read_object(
+        &self,
+        url: &str,
+        grid_prefix: &str,
+    ) -> Result<ByteStream, StageFailure> {
         let object = ObjectUrl::parse(url)?;
         object.check_free(grid_prefix)?;
         self.check_folder(Use::Read, &object)?;
-        let request = |client: Client| client.get_object().bucket(&object.bucket).key(&object.key).send();
+        let request = |client: Client| {
+            client
+                .get_object()
+                .bucket(&object.bucket)
+                .key(&object.key)
+                .send()
+        };
         let turn = self.turn().await;
         let error = match self.buckets().await.read(&object.bucket, request).await {
             Ok(output) => return Ok(output.body),
@@ -42,20 +52,41 @@ impl Stage {
     ) -> Result<HeadObjectOutput, StageFailure> {
         let ObjectUrl { bucket, key } = object;
         let head = |client: Client| {
-            let request = client.head_object().bucket(bucket).key(key).set_if_match(etag.map(str::to_owned));
+            let request = client
+                .head_object()
+                .bucket(bucket)
+                .key(key)
+                .set_if_match(etag.map(str::to_owned));
             request.set_checksum_mode(checksum.clone()).send()
         };
         match self.ask_to_read(bucket, head).await {
             Err(error) if matches!(status(&error), Some(400 | 403)) => {}
-            answer => return answer.map_err(|error| StageFailure::of_request(&object.to_string(), &error)),
+            answer => {
+                return answer
+                    .map_err(|error| StageFailure::of_request(&object.to_string(), &error));
+            }
         }
         // The answer to a HEAD has no body. A GET gets the reason, and waits if that can pass, as an expired token does.
-        let probe = |client: Client| client.get_object().bucket(bucket).key(key).range("bytes=0-0").send();
+        let probe = |client: Client| {
+            client
+                .get_object()
+                .bucket(bucket)
+                .key(key)
+                .range("bytes=0-0")
+                .send()
+        };
         // An empty object has no such range, which S3 checks last.
-        if let Some(error) = self.ask_to_read(bucket, probe).await.err().filter(|error| status(error) != Some(416)) {
+        if let Some(error) = self
+            .ask_to_read(bucket, probe)
+            .await
+            .err()
+            .filter(|error| status(error) != Some(416))
+        {
             return Err(self.read_failure(object, &error).await);
         }
-        self.ask_to_read(bucket, head).await.map_err(|error| StageFailure::of_request(&object.to_string(), &error))
+        self.ask_to_read(bucket, head)
+            .await
+            .map_err(|error| StageFailure::of_request(&object.to_string(), &error))
     }
 
     /// The failure of a `GetObject`. Tells a missing key from a denial where S3 answers both with 403, and an archived
@@ -87,7 +118,11 @@ impl Stage {
 
     /// Whether a restore was requested. One that has finished meanwhile counts too.
     async fn is_being_restored(&self, ObjectUrl { bucket, key }: &ObjectUrl) -> bool {
-        let head = self.ask_to_read(bucket, |client| client.head_object().bucket(bucket).key(key).send()).await;
+        let head = self
+            .ask_to_read(bucket, |client| {
+                client.head_object().bucket(bucket).key(key).send()
+            })
+            .await;
         head.is_ok_and(|head| head.restore.is_some())
     }
 }

@@ -29,16 +29,28 @@ impl Stage {
     /// Waits for the right to hold so many bytes in memory. A part that is larger than the whole bound travels alone.
     pub(super) async fn transfer(&self, bytes: u64) -> SemaphorePermit<'_> {
         let mib = bytes.div_ceil(1 << 20).clamp(1, TRANSFER_MIB) as u32;
-        self.inner.transfers.acquire_many(mib).await.expect("the semaphore is never closed")
+        self.inner
+            .transfers
+            .acquire_many(mib)
+            .await
+            .expect("the semaphore is never closed")
     }
 
     /// Waits for the right to send a request.
     pub(super) async fn turn(&self) -> SemaphorePermit<'_> {
-        self.inner.requests.acquire().await.expect("the semaphore is never closed")
+        self.inner
+            .requests
+            .acquire()
+            .await
+            .expect("the semaphore is never closed")
     }
 
     /// Sends a request to a bucket, and retries it while S3 is away.
-    pub(super) async fn ask<T, E, F>(&self, bucket: &str, request: impl Fn(Client) -> F) -> F::Output
+    pub(super) async fn ask<T, E, F>(
+        &self,
+        bucket: &str,
+        request: impl Fn(Client) -> F,
+    ) -> F::Output
     where
         E: ProvideErrorMetadata + Error + 'static,
         F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
@@ -48,7 +60,11 @@ impl Stage {
     }
 
     /// Like [`Self::ask`], for a request that only reads, which a public bucket also takes unsigned.
-    pub(super) async fn ask_to_read<T, E, F>(&self, bucket: &str, request: impl Fn(Client) -> F) -> F::Output
+    pub(super) async fn ask_to_read<T, E, F>(
+        &self,
+        bucket: &str,
+        request: impl Fn(Client) -> F,
+    ) -> F::Output
     where
         E: ProvideErrorMetadata + Error + 'static,
         F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
@@ -72,74 +88,134 @@ impl Stage {
             keep(answer.as_ref().is_err_and(is_throttled).then_some(turn));
             answer
         };
-        outage::retry(send, |error| (trouble(error) == S3ErrorKind::Transient).then(|| describe(error))).await
+        outage::retry(send, |error| {
+            (trouble(error) == S3ErrorKind::Transient).then(|| describe(error))
+        })
+        .await
     }
 
     /// Reads an object of the grid's own that has at most `max_bytes`, and retries while S3 is away.
-    pub(super) async fn get_object(&self, url: &str, max_bytes: usize) -> Result<Bytes, StageFailure> {
+    pub(super) async fn get_object(
+        &self,
+        url: &str,
+        max_bytes: usize,
+    ) -> Result<Bytes, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let request = |client: Client| client.get_object().bucket(&bucket).key(&key).send();
         let read = || async {
             let _turn = self.turn().await;
             let answer = self.own_buckets().await.send(&bucket, request).await;
-            let mut body = answer.map_err(|error| StageFailure::of_request(url, &error))?.body;
+            let mut body = answer
+                .map_err(|error| StageFailure::of_request(url, &error))?
+                .body;
             let mut content = BytesMut::new();
             loop {
-                let more = timeout(READ_TIMEOUT, body.try_next()).await.map_err(|_| StageFailure::of_silence(url))?;
+                let more = timeout(READ_TIMEOUT, body.try_next())
+                    .await
+                    .map_err(|_| StageFailure::of_silence(url))?;
                 let Some(bytes) = more.map_err(|error| StageFailure::of_body(url, &error))? else {
                     return Ok(content.freeze());
                 };
                 if content.len() + bytes.len() > max_bytes {
-                    return Err(StageFailure::permanent(url, format!("larger than {max_bytes} bytes")));
+                    return Err(StageFailure::permanent(
+                        url,
+                        format!("larger than {max_bytes} bytes"),
+                    ));
                 }
                 content.extend_from_slice(&bytes);
             }
         };
-        outage::retry(read, |failure: &StageFailure| failure.retryable.then(|| failure.detail.clone())).await
+        outage::retry(read, |failure: &StageFailure| {
+            failure.retryable.then(|| failure.detail.clone())
+        })
+        .await
     }
 
     /// The objects below a prefix, in the order of their keys.
     pub(super) async fn list(&self, url: &str) -> Result<Vec<ObjectUrl>, StageFailure> {
-        Ok(self.list_with_heads(url).await?.into_iter().map(|(object, _)| object).collect())
+        Ok(self
+            .list_with_heads(url)
+            .await?
+            .into_iter()
+            .map(|(object, _)| object)
+            .collect())
     }
 
     /// Like `list`, with size and ETag where the list has both.
-    pub(super) async fn list_with_heads(&self, url: &str) -> Result<Vec<(ObjectUrl, Option<Head>)>, StageFailure> {
+    pub(super) async fn list_with_heads(
+        &self,
+        url: &str,
+    ) -> Result<Vec<(ObjectUrl, Option<Head>)>, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let (mut objects, mut token) = (Vec::new(), None);
         while objects.len() < MAX_LISTED {
             let request = |client: Client| {
-                client.list_objects_v2().bucket(&bucket).prefix(&key).set_continuation_token(token.clone()).send()
+                client
+                    .list_objects_v2()
+                    .bucket(&bucket)
+                    .prefix(&key)
+                    .set_continuation_token(token.clone())
+                    .send()
             };
-            let page =
-                self.ask_to_read(&bucket, request).await.map_err(|error| StageFailure::of_request(url, &error))?;
+            let page = self
+                .ask_to_read(&bucket, request)
+                .await
+                .map_err(|error| StageFailure::of_request(url, &error))?;
             objects.extend(page.contents.into_iter().flatten().filter_map(|object| {
                 let size = object.size.and_then(|size| u64::try_from(size).ok());
-                let head =
-                    size.zip(object.e_tag).map(|(size, etag)| Head { size, etag, checksum: None, executable: false });
-                Some((ObjectUrl { bucket: bucket.clone(), key: object.key? }, head))
+                let head = size.zip(object.e_tag).map(|(size, etag)| Head {
+                    size,
+                    etag,
+                    checksum: None,
+                    executable: false,
+                });
+                Some((
+                    ObjectUrl {
+                        bucket: bucket.clone(),
+                        key: object.key?,
+                    },
+                    head,
+                ))
             }));
             token = page.next_continuation_token;
             if token.is_none() {
                 return Ok(objects);
             }
         }
-        Err(StageFailure::permanent(url, format!("more than {MAX_LISTED} objects; use a longer prefix")))
+        Err(StageFailure::permanent(
+            url,
+            format!("more than {MAX_LISTED} objects; use a longer prefix"),
+        ))
     }
 
     /// Deletes objects of the grid's own.
     pub(super) async fn delete(&self, objects: Vec<ObjectUrl>) -> Result<(), StageFailure> {
         let delete = |object: ObjectUrl| async move {
-            let request = |client: Client| client.delete_object().bucket(&object.bucket).key(&object.key).send();
+            let request = |client: Client| {
+                client
+                    .delete_object()
+                    .bucket(&object.bucket)
+                    .key(&object.key)
+                    .send()
+            };
             let deleted = self.as_worker().ask(&object.bucket, request).await;
-            deleted.map(drop).map_err(|error| StageFailure::of_request(&object.to_string(), &error))
+            deleted
+                .map(drop)
+                .map_err(|error| StageFailure::of_request(&object.to_string(), &error))
         };
-        stream::iter(objects).map(delete).buffer_unordered(MAX_REQUESTS).try_collect().await
+        stream::iter(objects)
+            .map(delete)
+            .buffer_unordered(MAX_REQUESTS)
+            .try_collect()
+            .await
     }
 }
 
 fn is_throttled<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>) -> bool {
-    match error.raw_response().map(|response| response.status().as_u16()) {
+    match error
+        .raw_response()
+        .map(|response| response.status().as_u16())
+    {
         Some(429) => true,
         // The answer to a HEAD has no body, and so no code.
         Some(503) => error.code().is_none_or(|code| code == "SlowDown"),

@@ -12,7 +12,8 @@ use proto::{
 };
 
 use super::{
-    MAX_REQUESTS, ResolvedInput, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, upload::Original,
+    MAX_REQUESTS, ResolvedInput, ResolvedOutput, Stage, StageFailure, UploadLabels,
+    object::ObjectUrl, upload::Original,
 };
 
 /// A longer record is neither written nor read.
@@ -63,31 +64,70 @@ impl Stage {
                 for object in self.list(&input.source).await? {
                     if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                         let source = object.to_string();
-                        let path = format!("{}/{}", input.path, source.strip_prefix(&input.source).unwrap_or(&source));
-                        objects.push(ResolvedInput { source, path, etag: None, job: None });
+                        let path = format!(
+                            "{}/{}",
+                            input.path,
+                            source.strip_prefix(&input.source).unwrap_or(&source)
+                        );
+                        objects.push(ResolvedInput {
+                            source,
+                            path,
+                            etag: None,
+                            job: None,
+                        });
                     }
                 }
             } else {
                 objects.push(input);
             }
             if objects.len() > INPUT_OBJECTS {
-                return Err(StageFailure::permanent("inputs", format!("more than {INPUT_OBJECTS} objects")));
+                return Err(StageFailure::permanent(
+                    "inputs",
+                    format!("more than {INPUT_OBJECTS} objects"),
+                ));
             }
         }
-        stream::iter(objects).map(|input| self.version(input, grid_prefix)).buffered(MAX_REQUESTS).try_collect().await
+        stream::iter(objects)
+            .map(|input| self.version(input, grid_prefix))
+            .buffered(MAX_REQUESTS)
+            .try_collect()
+            .await
     }
 
-    async fn version(&self, input: ResolvedInput, grid_prefix: &str) -> Result<InputVersion, StageFailure> {
-        let ResolvedInput { source, path, etag: pinned, job } = input;
+    async fn version(
+        &self,
+        input: ResolvedInput,
+        grid_prefix: &str,
+    ) -> Result<InputVersion, StageFailure> {
+        let ResolvedInput {
+            source,
+            path,
+            etag: pinned,
+            job,
+        } = input;
         if source.starts_with(proto::web::SCHEME) {
-            return Ok(InputVersion { path, source, ..InputVersion::default() });
+            return Ok(InputVersion {
+                path,
+                source,
+                ..InputVersion::default()
+            });
         }
         let object = ObjectUrl::parse(&source)?;
         let stage = self.for_object(Use::Read, &object, job, grid_prefix)?;
         let (etag, head) = stage.inspect(&object, pinned.as_deref()).await?;
-        let source = if pinned.is_some() { String::new() } else { source };
+        let source = if pinned.is_some() {
+            String::new()
+        } else {
+            source
+        };
         let executable = is_executable(head.metadata());
-        Ok(InputVersion { path, source, etag, executable, written: (head.last_modified, head.version_id) })
+        Ok(InputVersion {
+            path,
+            source,
+            etag,
+            executable,
+            written: (head.last_modified, head.version_id),
+        })
     }
 
     /// The ETag and the head of an object; fails unless the owner may read it and it has the `expected` ETag.
@@ -99,21 +139,40 @@ impl Stage {
         self.check_folder(Use::Read, object)?;
         let url = object.to_string();
         let head = Box::pin(self.head_object(object, None, None)).await?;
-        let etag = head.e_tag.clone().ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag"))?;
+        let etag = head
+            .e_tag
+            .clone()
+            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag"))?;
         if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
-            return Err(StageFailure::permanent(&url, "the object has been replaced"));
+            return Err(StageFailure::permanent(
+                &url,
+                "the object has been replaced",
+            ));
         }
         Ok((etag, head))
     }
 
     /// The ETag of a recorded object that is still as it was published. After a failure another attempt can run the task.
-    pub(super) async fn check_recorded(&self, entry: &ManifestEntry) -> Result<String, StageFailure> {
+    pub(super) async fn check_recorded(
+        &self,
+        entry: &ManifestEntry,
+    ) -> Result<String, StageFailure> {
         let found = self.inspect_recorded(entry).await;
-        found.map(|(etag, _)| etag).map_err(|failure| StageFailure { retryable: true, ..failure })
+        found.map(|(etag, _)| etag).map_err(|failure| StageFailure {
+            retryable: true,
+            ..failure
+        })
     }
 
-    async fn inspect_recorded(&self, entry: &ManifestEntry) -> Result<(String, HeadObjectOutput), StageFailure> {
-        self.inspect(&address(entry), Some(entry.part_etags.first().map_or("", String::as_str))).await
+    async fn inspect_recorded(
+        &self,
+        entry: &ManifestEntry,
+    ) -> Result<(String, HeadObjectOutput), StageFailure> {
+        self.inspect(
+            &address(entry),
+            Some(entry.part_etags.first().map_or("", String::as_str)),
+        )
+        .await
     }
 
     /// A manifest that gives a task the outputs recorded under `key`. Objects that belong at other keys now are copied, and
@@ -131,14 +190,23 @@ impl Stage {
             return Ok(None);
         }
         if record.job == labels.job {
-            return Err(StageFailure::permanent("the recorded outputs are this job's own", "a retry runs again"));
+            return Err(StageFailure::permanent(
+                "the recorded outputs are this job's own",
+                "a retry runs again",
+            ));
         }
-        let copied = self.copy_recorded(&record, outputs, labels, grid_prefix).await;
+        let copied = self
+            .copy_recorded(&record, outputs, labels, grid_prefix)
+            .await;
         let manifest = copied.map_err(|failure| StageFailure {
             detail: format!("the outputs of job {} can't be used: {failure}", record.job),
             ..failure
         })?;
-        Ok(Some(Manifest { reuse_key: key.to_vec().into(), reused_job_id: record.job, ..manifest }))
+        Ok(Some(Manifest {
+            reuse_key: key.to_vec().into(),
+            reused_job_id: record.job,
+            ..manifest
+        }))
     }
 
     async fn copy_recorded(
@@ -151,23 +219,55 @@ impl Stage {
         let targets = targets(&record.objects, outputs)?;
         let checks = stream::iter(targets).map(|(entry, target, to_grid)| async move {
             // A record's key covers the owner, so the recorded job is this owner's.
-            let reader = self.for_object(Use::Read, &address(&entry), Some(record.job), grid_prefix)?;
-            let writer = self.for_object(Use::Write, &target, to_grid.then_some(labels.job), grid_prefix)?;
+            let reader =
+                self.for_object(Use::Read, &address(&entry), Some(record.job), grid_prefix)?;
+            let writer = self.for_object(
+                Use::Write,
+                &target,
+                to_grid.then_some(labels.job),
+                grid_prefix,
+            )?;
             let (etag, head) = reader.inspect_recorded(&entry).await?;
             Ok::<_, StageFailure>((entry, etag, is_executable(head.metadata()), target, writer))
         });
         let checked: Vec<_> = checks.buffered(MAX_REQUESTS).try_collect().await?;
-        let copies = stream::iter(checked).map(|(entry, etag, executable, target, writer)| async move {
-            if address(&entry) == target {
-                return Ok(ManifestEntry { upload_id: String::new(), ..entry });
-            }
-            writer.upload_copy(Original { entry: &entry, etag: &etag, version: None, executable }, target, labels).await
-        });
+        let copies =
+            stream::iter(checked).map(|(entry, etag, executable, target, writer)| async move {
+                if address(&entry) == target {
+                    return Ok(ManifestEntry {
+                        upload_id: String::new(),
+                        ..entry
+                    });
+                }
+                writer
+                    .upload_copy(
+                        Original {
+                            entry: &entry,
+                            etag: &etag,
+                            version: None,
+                            executable,
+                        },
+                        target,
+                        labels,
+                    )
+                    .await
+            });
         let mut entries = Vec::new();
-        let copied = copies.buffered(MAX_REQUESTS).map_ok(|entry| entries.push(entry)).try_collect().await;
+        let copied = copies
+            .buffered(MAX_REQUESTS)
+            .map_ok(|entry| entries.push(entry))
+            .try_collect()
+            .await;
         let stored = match copied {
             Ok(()) => {
-                self.store_manifest(Manifest { entries: entries.clone(), ..Manifest::default() }, grid_prefix).await
+                self.store_manifest(
+                    Manifest {
+                        entries: entries.clone(),
+                        ..Manifest::default()
+                    },
+                    grid_prefix,
+                )
+                .await
             }
             Err(failure) => Err(failure),
         };
@@ -214,7 +314,8 @@ impl Stage {
             if record.len() > RECORD_BYTES {
                 return Err(StageFailure::permanent(&url, "too many outputs"));
             }
-            let put = tokio::time::timeout(RECORD_TIMEOUT, self.put_object(&url, record.into())).await;
+            let put =
+                tokio::time::timeout(RECORD_TIMEOUT, self.put_object(&url, record.into())).await;
             put.map_err(|elapsed| StageFailure::transient(&url, elapsed))?
         };
         if let Err(failure) = stored.await {
@@ -228,29 +329,46 @@ fn targets(
     objects: &[ManifestEntry],
     outputs: &[ResolvedOutput],
 ) -> Result<Vec<(ManifestEntry, ObjectUrl, bool)>, StageFailure> {
-    let files: BTreeMap<&str, &ManifestEntry> = objects.iter().map(|entry| (entry.path.as_str(), entry)).collect();
+    let files: BTreeMap<&str, &ManifestEntry> = objects
+        .iter()
+        .map(|entry| (entry.path.as_str(), entry))
+        .collect();
     let mut targets = BTreeMap::new();
     for output in outputs {
         let glob = output.parse_glob()?;
         for (path, entry) in files.iter().filter(|(path, _)| glob.names(Path::new(path))) {
             let target = output.object(&glob, path)?;
-            let other = targets.insert(target.to_string(), ((*entry).clone(), target, output.to_grid));
-            if other.is_some_and(|(other, ..)| other.path != *path) || targets.len() > objects.len() {
-                return Err(StageFailure::permanent(path, "has no key of its own among the outputs"));
+            let other = targets.insert(
+                target.to_string(),
+                ((*entry).clone(), target, output.to_grid),
+            );
+            if other.is_some_and(|(other, ..)| other.path != *path) || targets.len() > objects.len()
+            {
+                return Err(StageFailure::permanent(
+                    path,
+                    "has no key of its own among the outputs",
+                ));
             }
         }
     }
     if targets.len() < objects.len() {
-        return Err(StageFailure::permanent("reuse", "the record holds files that no output names"));
+        return Err(StageFailure::permanent(
+            "reuse",
+            "the record holds files that no output names",
+        ));
     }
     Ok(targets.into_values().collect())
 }
 
 fn address(entry: &ManifestEntry) -> ObjectUrl {
-    ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() }
+    ObjectUrl {
+        bucket: entry.bucket.clone(),
+        key: entry.key.clone(),
+    }
 }
 
 fn record_url(key: &[u8], grid_prefix: &str) -> Result<String, StageFailure> {
-    let key = blake3::Hash::from_slice(key).map_err(|error| StageFailure::permanent("reuse", error))?;
+    let key =
+        blake3::Hash::from_slice(key).map_err(|error| StageFailure::permanent("reuse", error))?;
     Ok(format!("{grid_prefix}manifests/reuse/{}", key.to_hex()))
 }

@@ -39,19 +39,26 @@ pub(super) struct Selected {
 pub(super) fn leaves_nothing(directory: &Path, outputs: &[ResolvedOutput]) -> bool {
     let nothing = |output: &ResolvedOutput| {
         let folder = outputs::folder(&output.glob);
-        output.optional && folder.is_some_and(|folder| !folder.is_empty() && !directory.join(folder).exists())
+        output.optional
+            && folder.is_some_and(|folder| !folder.is_empty() && !directory.join(folder).exists())
     };
     outputs.iter().all(nothing)
 }
 
 /// All outputs, in the order of their definitions and then of their paths.
-pub(super) fn select(directory: &Path, outputs: &[ResolvedOutput]) -> Result<Vec<Selected>, StageFailure> {
+pub(super) fn select(
+    directory: &Path,
+    outputs: &[ResolvedOutput],
+) -> Result<Vec<Selected>, StageFailure> {
     let (mut all, mut taken) = (Vec::new(), HashMap::new());
     for output in outputs {
         let pattern = Pattern::parse(output)?;
         let found = pattern.matches(directory)?;
         if found.is_empty() && !output.optional {
-            return Err(StageFailure::permanent(&output.glob, "no file matches this output"));
+            return Err(StageFailure::permanent(
+                &output.glob,
+                "no file matches this output",
+            ));
         }
         for selected in found {
             match taken.entry(selected.object.to_string()) {
@@ -60,9 +67,14 @@ pub(super) fn select(directory: &Path, outputs: &[ResolvedOutput]) -> Result<Vec
                     all.push(selected);
                 }
                 // One output may name a directory, and another a file in it.
-                Entry::Occupied(other) if output.current_staging && *other.get() == selected.path => {}
+                Entry::Occupied(other)
+                    if output.current_staging && *other.get() == selected.path => {}
                 Entry::Occupied(other) => {
-                    let what = format!("both `{}` and `{}` would be stored there", other.get(), selected.path);
+                    let what = format!(
+                        "both `{}` and `{}` would be stored there",
+                        other.get(),
+                        selected.path
+                    );
                     return Err(StageFailure::permanent(other.key(), what));
                 }
             }
@@ -100,7 +112,10 @@ impl Pattern<'_> {
         let mut found = Vec::new();
         // The depth of the link being followed, and the entries seen behind links: a few links can make a huge tree.
         let (mut link, mut behind) = (usize::MAX, 0);
-        let mut walk = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
+        let mut walk = WalkDir::new(root)
+            .follow_links(true)
+            .sort_by_file_name()
+            .into_iter();
         while let Some(entry) = walk.next() {
             let entry = match entry {
                 Ok(entry) => entry,
@@ -109,9 +124,15 @@ impl Pattern<'_> {
                     continue;
                 }
             };
-            let Ok(path) = entry.path().strip_prefix(directory) else { continue };
+            let Ok(path) = entry.path().strip_prefix(directory) else {
+                continue;
+            };
             let is_folder = entry.file_type().is_dir();
-            let is_wanted = if is_folder { self.glob.reaches(path) } else { self.glob.names(path) };
+            let is_wanted = if is_folder {
+                self.glob.reaches(path)
+            } else {
+                self.glob.names(path)
+            };
             if !is_wanted || (entry.path_is_symlink() && is_image_link(entry.path())) {
                 if is_folder {
                     walk.skip_current_dir();
@@ -132,7 +153,9 @@ impl Pattern<'_> {
                 link = link.min(entry.depth());
             }
             if behind.max(found.len()) > MAX_FILES {
-                let what = format!("too many files; at most {MAX_FILES} are allowed, those behind links included");
+                let what = format!(
+                    "too many files; at most {MAX_FILES} are allowed, those behind links included"
+                );
                 return Err(StageFailure::permanent(&self.output.glob, what));
             }
             if entry.file_type().is_file() {
@@ -149,7 +172,9 @@ impl Pattern<'_> {
         };
         let object = self.output.object(&self.glob, path)?;
         if let Some(character) = object.key.chars().find(|character| !is_xml(*character)) {
-            let what = format!("a key can't contain {character:?}, because S3 answers in XML; rename {path:?}");
+            let what = format!(
+                "a key can't contain {character:?}, because S3 answers in XML; rename {path:?}"
+            );
             return Err(StageFailure::permanent("outputs", what));
         }
         if object.key.len() > MAX_KEY_BYTES {
@@ -175,8 +200,12 @@ impl Pattern<'_> {
         match place::leads_inside(directory, path) {
             Ok(true) => Ok(()),
             Ok(false) => {
-                let name = path.strip_prefix(directory).unwrap_or(path).to_string_lossy();
-                let what = "is a link that leads out of the task's directory; copy what it points to";
+                let name = path
+                    .strip_prefix(directory)
+                    .unwrap_or(path)
+                    .to_string_lossy();
+                let what =
+                    "is a link that leads out of the task's directory; copy what it points to";
                 Err(StageFailure::permanent(name.trim_end_matches('/'), what))
             }
             Err(error) => Err(StageFailure::of_disk(&self.output.glob, &error)),
@@ -185,7 +214,10 @@ impl Pattern<'_> {
 
     /// Handles an error of the walk. Link cycles, and broken links that the glob doesn't match, are ignored.
     fn pass_over(&self, directory: &Path, error: &walkdir::Error) -> Result<(), StageFailure> {
-        let is_link = |path: &&Path| path.symlink_metadata().is_ok_and(|found| found.is_symlink());
+        let is_link = |path: &&Path| {
+            path.symlink_metadata()
+                .is_ok_and(|found| found.is_symlink())
+        };
         let Some(path) = error.path().filter(is_link) else {
             return Err(StageFailure::transient(&self.output.glob, error));
         };
@@ -203,7 +235,8 @@ impl Pattern<'_> {
 /// Whether a link points to one of its own ancestors, whose files are reachable without it.
 fn holds_itself(link: &Path) -> bool {
     let parent = link.parent().and_then(|parent| parent.canonicalize().ok());
-    link.canonicalize().is_ok_and(|folder| parent.is_some_and(|parent| parent.starts_with(folder)))
+    link.canonicalize()
+        .is_ok_and(|folder| parent.is_some_and(|parent| parent.starts_with(folder)))
 }
 
 #[cfg(test)]
@@ -228,7 +261,14 @@ mod tests {
 
     fn directory() -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
-        for file in ["a.txt", "b.bam", "res/1.bam", "res/2.bam", "res/deep/3.bam", "res/deep/3.log"] {
+        for file in [
+            "a.txt",
+            "b.bam",
+            "res/1.bam",
+            "res/2.bam",
+            "res/deep/3.bam",
+            "res/deep/3.log",
+        ] {
             let path = directory.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, file).unwrap();
@@ -240,7 +280,14 @@ mod tests {
     fn check(glob: &str, expected: &[&str]) {
         let directory = directory();
         let selected = select(directory.path(), &[output(glob, "s3://out/p/")]).unwrap();
-        assert_eq!(selected.iter().map(|file| file.object.to_string()).collect::<Vec<_>>(), expected, "{glob}");
+        assert_eq!(
+            selected
+                .iter()
+                .map(|file| file.object.to_string())
+                .collect::<Vec<_>>(),
+            expected,
+            "{glob}"
+        );
     }
 
     #[test]
@@ -255,11 +302,35 @@ mod tests {
     fn only_two_stars_cross_folders() {
         check(
             "**/*.bam",
-            &["s3://out/p/b.bam", "s3://out/p/res/1.bam", "s3://out/p/res/2.bam", "s3://out/p/res/deep/3.bam"],
+            &[
+                "s3://out/p/b.bam",
+                "s3://out/p/res/1.bam",
+                "s3://out/p/res/2.bam",
+                "s3://out/p/res/deep/3.bam",
+            ],
         );
-        check("res/**", &["s3://out/p/1.bam", "s3://out/p/2.bam", "s3://out/p/deep/3.bam", "s3://out/p/deep/3.log"]);
-        check("res/", &["s3://out/p/1.bam", "s3://out/p/2.bam", "s3://out/p/deep/3.bam", "s3://out/p/deep/3.log"]);
-        check("res/{1,deep/3}.bam", &["s3://out/p/1.bam", "s3://out/p/deep/3.bam"]);
+        check(
+            "res/**",
+            &[
+                "s3://out/p/1.bam",
+                "s3://out/p/2.bam",
+                "s3://out/p/deep/3.bam",
+                "s3://out/p/deep/3.log",
+            ],
+        );
+        check(
+            "res/",
+            &[
+                "s3://out/p/1.bam",
+                "s3://out/p/2.bam",
+                "s3://out/p/deep/3.bam",
+                "s3://out/p/deep/3.log",
+            ],
+        );
+        check(
+            "res/{1,deep/3}.bam",
+            &["s3://out/p/1.bam", "s3://out/p/deep/3.bam"],
+        );
     }
 
     #[test]
@@ -268,10 +339,25 @@ mod tests {
         check("res/deep", &deep);
         check("res/d*", &deep);
         check("res/{deep,none}", &deep);
-        check("res/*", &["s3://out/p/1.bam", "s3://out/p/2.bam", deep[0], deep[1]]);
-        check("**/deep", &["s3://out/p/res/deep/3.bam", "s3://out/p/res/deep/3.log"]);
-        let stored = |glob| ResolvedOutput { current_staging: false, ..output(glob, "s3://o/") };
-        assert_eq!(select(directory().path(), &[stored("res/*")]).unwrap().len(), 2, "a job of rules 7 has files only");
+        check(
+            "res/*",
+            &["s3://out/p/1.bam", "s3://out/p/2.bam", deep[0], deep[1]],
+        );
+        check(
+            "**/deep",
+            &["s3://out/p/res/deep/3.bam", "s3://out/p/res/deep/3.log"],
+        );
+        let stored = |glob| ResolvedOutput {
+            current_staging: false,
+            ..output(glob, "s3://o/")
+        };
+        assert_eq!(
+            select(directory().path(), &[stored("res/*")])
+                .unwrap()
+                .len(),
+            2,
+            "a job of rules 7 has files only"
+        );
         refused(&[stored("res")], "res: no file matches this output");
     }
 
@@ -285,14 +371,29 @@ mod tests {
     #[track_caller]
     fn refused(outputs: &[ResolvedOutput], expected: &str) {
         let failure = select(directory().path(), outputs).unwrap_err();
-        assert_eq!(failure, StageFailure { detail: expected.into(), retryable: false });
+        assert_eq!(
+            failure,
+            StageFailure {
+                detail: expected.into(),
+                retryable: false
+            }
+        );
     }
 
     #[test]
     fn an_output_that_matches_nothing_fails_unless_it_is_optional() {
-        refused(&[output("*.cram", "s3://o/")], "*.cram: no file matches this output");
-        refused(&[output("none/*.cram", "s3://o/")], "none/*.cram: no file matches this output");
-        let optional = ResolvedOutput { optional: true, ..output("*.cram", "s3://o/") };
+        refused(
+            &[output("*.cram", "s3://o/")],
+            "*.cram: no file matches this output",
+        );
+        refused(
+            &[output("none/*.cram", "s3://o/")],
+            "none/*.cram: no file matches this output",
+        );
+        let optional = ResolvedOutput {
+            optional: true,
+            ..output("*.cram", "s3://o/")
+        };
         assert_eq!(select(directory().path(), &[optional]).unwrap(), []);
     }
 
@@ -300,11 +401,22 @@ mod tests {
     fn without_its_folder_an_optional_output_is_not_looked_for() {
         let directory = directory();
         let nothing = |glob: &str, optional| {
-            leaves_nothing(directory.path(), &[ResolvedOutput { optional, ..output(glob, "s3://o/") }])
+            leaves_nothing(
+                directory.path(),
+                &[ResolvedOutput {
+                    optional,
+                    ..output(glob, "s3://o/")
+                }],
+            )
         };
-        assert!(nothing("none/*.bam", true) && nothing("none/", true) && nothing("res/none/**", true));
+        assert!(
+            nothing("none/*.bam", true) && nothing("none/", true) && nothing("res/none/**", true)
+        );
         assert!(!nothing("none/*.bam", false), "its absence is an error");
-        assert!(!nothing("res/*.cram", true) && !nothing("*.cram", true) && !nothing("none", true), "a walk decides");
+        assert!(
+            !nothing("res/*.cram", true) && !nothing("*.cram", true) && !nothing("none", true),
+            "a walk decides"
+        );
         assert!(!nothing("../*", true), "it is an error");
         assert!(leaves_nothing(directory.path(), &[]));
     }
@@ -312,7 +424,10 @@ mod tests {
     #[test]
     fn an_output_stays_in_the_directory() {
         for glob in ["../*", "/etc/*", "a/../../b"] {
-            refused(&[output(glob, "s3://o/")], &format!("{glob}: an output must be relative and without `..`"));
+            refused(
+                &[output(glob, "s3://o/")],
+                &format!("{glob}: an output must be relative and without `..`"),
+            );
         }
     }
 
@@ -324,18 +439,37 @@ mod tests {
             output("b.bam", "s3://o/deep/3.bam"),
         ];
         assert_eq!(select(directory().path(), &outputs).unwrap().len(), 4);
-        let outputs = [output("res/*", "s3://o/"), output("res/deep/*", "s3://o/deep/")];
-        assert_eq!(select(directory().path(), &outputs).unwrap().len(), 4, "a file that is named twice counts once");
+        let outputs = [
+            output("res/*", "s3://o/"),
+            output("res/deep/*", "s3://o/deep/"),
+        ];
+        assert_eq!(
+            select(directory().path(), &outputs).unwrap().len(),
+            4,
+            "a file that is named twice counts once"
+        );
         let directory = directory();
         fs::write(directory.path().join("res/b.bam"), "").unwrap();
-        let failure = select(directory.path(), &[output("b.bam", "s3://o/"), output("res/b.bam", "s3://o/")]);
-        assert_eq!(failure.unwrap_err().detail, "s3://o/b.bam: both `b.bam` and `res/b.bam` would be stored there");
+        let failure = select(
+            directory.path(),
+            &[output("b.bam", "s3://o/"), output("res/b.bam", "s3://o/")],
+        );
+        assert_eq!(
+            failure.unwrap_err().detail,
+            "s3://o/b.bam: both `b.bam` and `res/b.bam` would be stored there"
+        );
     }
 
     #[test]
     fn a_value_in_a_glob_is_text() {
         let directory = tempfile::tempdir().unwrap();
-        for name in ["s[1].txt", "s1.txt", "a*{b},c\\d.txt", "s[1]/x.bam", "s1/x.bam"] {
+        for name in [
+            "s[1].txt",
+            "s1.txt",
+            "a*{b},c\\d.txt",
+            "s[1]/x.bam",
+            "s1/x.bam",
+        ] {
             fs::create_dir_all(directory.path().join(name).parent().unwrap()).unwrap();
             fs::write(directory.path().join(name), "").unwrap();
         }
@@ -344,10 +478,20 @@ mod tests {
             (format!("{}.*", escaped("a*{b},c\\d")), "a*{b},c\\d.txt"),
             // A folder that is named, not matched, isn't in the key.
             (format!("{}/*.bam", escaped("s[1]")), "x.bam"),
-            (format!("{{{},{}}}.txt", escaped("s[1]"), escaped("x,s1")), "s[1].txt"),
+            (
+                format!("{{{},{}}}.txt", escaped("s[1]"), escaped("x,s1")),
+                "s[1].txt",
+            ),
         ] {
             let selected = select(directory.path(), &[output(&glob, "s3://o/")]).unwrap();
-            assert_eq!(selected.iter().map(|file| file.object.key.as_str()).collect::<Vec<_>>(), [key], "{glob}");
+            assert_eq!(
+                selected
+                    .iter()
+                    .map(|file| file.object.key.as_str())
+                    .collect::<Vec<_>>(),
+                [key],
+                "{glob}"
+            );
         }
     }
 
@@ -363,7 +507,14 @@ mod tests {
         symlink("nowhere", root.join("res/dangling")).unwrap();
         let check = |glob: &str, expected: &[&str]| {
             let selected = select(root, &[output(glob, "s3://o/")]).unwrap();
-            assert_eq!(selected.iter().map(|file| file.path.as_str()).collect::<Vec<_>>(), expected, "{glob}");
+            assert_eq!(
+                selected
+                    .iter()
+                    .map(|file| file.path.as_str())
+                    .collect::<Vec<_>>(),
+                expected,
+                "{glob}"
+            );
         };
         check("*.txt", &["a.txt", "b.txt"]);
         check("link/*.bam", &["link/1.bam", "link/2.bam"]);
@@ -380,14 +531,23 @@ mod tests {
         symlink(outside.path(), root.join("away")).unwrap();
         symlink(outside.path().join("x.bam"), root.join("res/x.bam")).unwrap();
         symlink("nowhere", root.join("res/gone.log")).unwrap();
-        for (glob, name) in
-            [("away/*", "away:"), ("aw*/*", "away:"), ("res/*.bam", "res/x.bam:"), ("res/*.log", "res/gone.log:")]
-        {
+        for (glob, name) in [
+            ("away/*", "away:"),
+            ("aw*/*", "away:"),
+            ("res/*.bam", "res/x.bam:"),
+            ("res/*.log", "res/gone.log:"),
+        ] {
             let failure = select(root, &[output(glob, "s3://o/")]).unwrap_err();
-            assert!(!failure.retryable && failure.detail.starts_with(name), "{glob}: {failure}");
+            assert!(
+                !failure.retryable && failure.detail.starts_with(name),
+                "{glob}: {failure}"
+            );
         }
         // Bad links are harmless when the glob doesn't match them.
-        assert_eq!(select(root, &[output("*.txt", "s3://o/")]).unwrap().len(), 1);
+        assert_eq!(
+            select(root, &[output("*.txt", "s3://o/")]).unwrap().len(),
+            1
+        );
     }
 
     #[test]

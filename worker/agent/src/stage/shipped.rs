@@ -29,26 +29,45 @@ impl Stage {
             proto::archives::PROJECT_PATH => "the shipped project".to_owned(),
             path => format!("the uploaded input `{path}`"),
         };
-        let url = format!("{grid_prefix}{}", proto::archives::key(owner, &archive.hash, archive.size));
+        let url = format!(
+            "{grid_prefix}{}",
+            proto::archives::key(owner, &archive.hash, archive.size)
+        );
         let content = Box::pin(self.cached_archive(&url, archive)).await;
-        let content =
-            content.map_err(|failure| StageFailure { detail: format!("{subject}: {}", failure.detail), ..failure })?;
-        check_room(&content, archive.size).map_err(|error| StageFailure::of_disk(&subject, &error))?;
+        let content = content.map_err(|failure| StageFailure {
+            detail: format!("{subject}: {}", failure.detail),
+            ..failure
+        })?;
+        check_room(&content, archive.size)
+            .map_err(|error| StageFailure::of_disk(&subject, &error))?;
         // The thread stops when this future is dropped: the directory may then go to another task.
         let waiting = Arc::new(());
-        let (directory, archive, wanted) = (directory.to_owned(), archive.clone(), Arc::downgrade(&waiting));
-        let copied = spawn_blocking(move || unpack::copy(content, &archive, &directory, &wanted)).await;
-        copied.map_err(io::Error::other).flatten().map_err(|error| match unpack::is_permanent(&error) {
-            true => StageFailure::permanent(&subject, error),
-            false => StageFailure::of_disk(&subject, &error),
+        let (directory, archive, wanted) = (
+            directory.to_owned(),
+            archive.clone(),
+            Arc::downgrade(&waiting),
+        );
+        let copied =
+            spawn_blocking(move || unpack::copy(content, &archive, &directory, &wanted)).await;
+        copied.map_err(io::Error::other).flatten().map_err(|error| {
+            match unpack::is_permanent(&error) {
+                true => StageFailure::permanent(&subject, error),
+                false => StageFailure::of_disk(&subject, &error),
+            }
         })
     }
 
     /// The archive's verified content. An open file stays readable if it is evicted, so no claim outlives this call.
     async fn cached_archive(&self, url: &str, archive: &Archive) -> Result<File, StageFailure> {
-        let (object, disk) = (ObjectUrl::parse(url)?, |error: io::Error| StageFailure::of_disk(url, &error));
+        let (object, disk) = (ObjectUrl::parse(url)?, |error: io::Error| {
+            StageFailure::of_disk(url, &error)
+        });
         // The key has the owner and the hash, so a cached archive needs no request.
-        let mut claim = self.inner.cache.claim(&object.bucket, &object.key, "").await;
+        let mut claim = self
+            .inner
+            .cache
+            .claim(&object.bucket, &object.key, "")
+            .await;
         if let Some(path) = claim.file() {
             return files::open(&path).map_err(disk);
         }
@@ -61,10 +80,20 @@ impl Stage {
             hasher.update_reader(&*read)?;
             Ok::<_, io::Error>((hasher.finalize(), hasher.count()))
         });
-        let (hash, size) = hashed.await.map_err(io::Error::other).flatten().map_err(disk)?;
+        let (hash, size) = hashed
+            .await
+            .map_err(io::Error::other)
+            .flatten()
+            .map_err(disk)?;
         if hash.as_bytes()[..] != archive.hash[..] || size != archive.size {
-            return Err(StageFailure::permanent("its content on S3 doesn't match its hash", url));
+            return Err(StageFailure::permanent(
+                "its content on S3 doesn't match its hash",
+                url,
+            ));
         }
-        claim.keep(&file, size).and_then(|path| files::open(&path)).map_err(disk)
+        claim
+            .keep(&file, size)
+            .and_then(|path| files::open(&path))
+            .map_err(disk)
     }
 }

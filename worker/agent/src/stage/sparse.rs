@@ -26,8 +26,18 @@ pub(super) fn extents(file: &File, size: u64, budget: &mut usize) -> io::Result<
     while end < size {
         let data = find(SeekFrom::Data(end))?;
         *budget = budget.saturating_sub(1);
-        end = if *budget == 0 { size } else { find(SeekFrom::Hole(data))?.next_multiple_of(BLOCK).min(size) };
-        extents.push(if data == size { size..size } else { data - data % BLOCK..end });
+        end = if *budget == 0 {
+            size
+        } else {
+            find(SeekFrom::Hole(data))?
+                .next_multiple_of(BLOCK)
+                .min(size)
+        };
+        extents.push(if data == size {
+            size..size
+        } else {
+            data - data % BLOCK..end
+        });
     }
     Ok(extents)
 }
@@ -42,7 +52,9 @@ pub(super) fn describe(header: &mut Header, extents: &[Range<u64>]) -> Vec<u8> {
     let (first, others) = extents.split_at(extents.len().min(IN_HEADER));
     header.set_entry_type(EntryType::GNUSparse);
     header.set_size(length(extents));
-    let gnu = header.as_gnu_mut().expect("archives are written with GNU headers");
+    let gnu = header
+        .as_gnu_mut()
+        .expect("archives are written with GNU headers");
     gnu.set_real_size(extents.last().map_or(0, |last| last.end));
     gnu.set_is_extended(!others.is_empty());
     list(&mut gnu.sparse, first);

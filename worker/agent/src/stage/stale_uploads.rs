@@ -37,38 +37,65 @@ impl Stage {
         grid_prefix: &str,
     ) {
         let aborted = async {
-            for (output, former) in outputs.iter().zip(former).filter(|(_, former)| !former.is_empty()) {
+            for (output, former) in outputs
+                .iter()
+                .zip(former)
+                .filter(|(_, former)| !former.is_empty())
+            {
                 let keys = keys(selected, output, former);
                 if !keys.is_empty()
                     && let Ok(prefix) = ObjectUrl::parse(former)
-                    && let Ok(stage) = self.for_object(Use::Write, &prefix, output.to_grid.then_some(job), grid_prefix)
+                    && let Ok(stage) = self.for_object(
+                        Use::Write,
+                        &prefix,
+                        output.to_grid.then_some(job),
+                        grid_prefix,
+                    )
                 {
-                    stage.abort_left(former, |key: &str, id: &str| keys.contains(key) && !own.contains(id)).await;
+                    stage
+                        .abort_left(former, |key: &str, id: &str| {
+                            keys.contains(key) && !own.contains(id)
+                        })
+                        .await;
                 }
             }
         };
-        if tokio::time::timeout(CLEANUP_TIMEOUT, aborted).await.is_err() {
+        if tokio::time::timeout(CLEANUP_TIMEOUT, aborted)
+            .await
+            .is_err()
+        {
             tracing::debug!("uploads of earlier attempts are left to the bucket's lifecycle rule");
         }
     }
 
     /// Aborts the uploads below `prefix` that `is_left` selects by key and id, as far as S3 allows it within [`CLEANUP_TIMEOUT`].
     pub(super) async fn abort_left(&self, prefix: &str, is_left: impl Fn(&str, &str) -> bool) {
-        match tokio::time::timeout(CLEANUP_TIMEOUT, Box::pin(self.abort_among(prefix, is_left))).await {
+        match tokio::time::timeout(CLEANUP_TIMEOUT, Box::pin(self.abort_among(prefix, is_left)))
+            .await
+        {
             Ok(Ok(())) => {}
-            Ok(Err(failure)) => tracing::debug!(%failure, "cannot look for uploads of earlier attempts"),
+            Ok(Err(failure)) => {
+                tracing::debug!(%failure, "cannot look for uploads of earlier attempts")
+            }
             Err(_) => tracing::debug!(prefix, "uploads are left to the bucket's lifecycle rule"),
         }
     }
 
-    async fn abort_among(&self, prefix: &str, is_left: impl Fn(&str, &str) -> bool) -> Result<(), StageFailure> {
+    async fn abort_among(
+        &self,
+        prefix: &str,
+        is_left: impl Fn(&str, &str) -> bool,
+    ) -> Result<(), StageFailure> {
         self.check_folder(Use::Write, &ObjectUrl::parse(prefix)?)?;
         let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
         let (mut key_marker, mut upload_marker) = (None, None);
         for _ in 0..PAGES {
             let request = |client: Client| {
                 let request = client.list_multipart_uploads().bucket(&bucket).prefix(&key);
-                request.set_key_marker(key_marker.clone()).set_upload_id_marker(upload_marker.clone()).send()
+                request
+                    .set_key_marker(key_marker.clone())
+                    .set_upload_id_marker(upload_marker.clone())
+                    .send()
             };
             let page = match self.buckets().await.send(&bucket, request).await {
                 Ok(page) => page,
@@ -82,7 +109,14 @@ impl Stage {
                 if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
                     && is_left(key, upload_id)
                 {
-                    self.abort(&ObjectUrl { bucket: bucket.clone(), key: key.to_owned() }, upload_id).await;
+                    self.abort(
+                        &ObjectUrl {
+                            bucket: bucket.clone(),
+                            key: key.to_owned(),
+                        },
+                        upload_id,
+                    )
+                    .await;
                 }
             }
             if !page.is_truncated().unwrap_or(false) {
@@ -96,7 +130,11 @@ impl Stage {
 
     /// Logs, once for each bucket, that S3 denies an action which the cleanup needs.
     pub(super) fn warn_of_uploads(&self, bucket: &str, action: &str) {
-        let mut warned = self.inner.uncleaned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = self
+            .inner
+            .uncleaned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if warned.len() < MAX_WARNINGS && warned.insert(bucket.to_owned()) {
             tracing::warn!(
                 bucket,
@@ -109,7 +147,17 @@ impl Stage {
 
 /// The keys that the files of an output had below its former prefix.
 fn keys(selected: &[Selected], output: &ResolvedOutput, former: &str) -> BTreeSet<String> {
-    let below = |file: &Selected| file.object.to_string().strip_prefix(&output.prefix).map(str::to_owned);
+    let below = |file: &Selected| {
+        file.object
+            .to_string()
+            .strip_prefix(&output.prefix)
+            .map(str::to_owned)
+    };
     let url = |below: String| ObjectUrl::parse(&format!("{former}{below}")).ok();
-    selected.iter().filter_map(below).filter_map(url).map(|object| object.key).collect()
+    selected
+        .iter()
+        .filter_map(below)
+        .filter_map(url)
+        .map(|object| object.key)
+        .collect()
 }

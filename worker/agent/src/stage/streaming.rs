@@ -125,11 +125,17 @@ impl Drop for Streamer {
 
 impl Streamed {
     pub(super) fn take(&mut self, file: &Selected) -> Option<StartedUpload> {
-        self.0.remove(&file.object.to_string())?.begun.filter(|begun| begun.executable == file.executable)
+        self.0
+            .remove(&file.object.to_string())?
+            .begun
+            .filter(|begun| begun.executable == file.executable)
     }
 
     pub(super) fn upload_ids(&self) -> BTreeSet<String> {
-        self.0.values().filter_map(|seen| Some(seen.begun.as_ref()?.upload.id().to_owned())).collect()
+        self.0
+            .values()
+            .filter_map(|seen| Some(seen.begun.as_ref()?.upload.id().to_owned()))
+            .collect()
     }
 }
 
@@ -150,7 +156,9 @@ impl Stage {
                 let seen = before.remove(&url);
                 async move { (url, stage.advance(source, &file, seen, stopped).await) }
             };
-            let mut advanced = stream::iter(files).map(advance).buffer_unordered(MAX_TRANSFERS);
+            let mut advanced = stream::iter(files)
+                .map(advance)
+                .buffer_unordered(MAX_TRANSFERS);
             while let Some((url, seen)) = advanced.next().await {
                 match seen {
                     Ok(seen) => drop(streamed.0.insert(url, seen)),
@@ -175,39 +183,67 @@ impl Stage {
     ) -> Result<ObservedFile, StageFailure> {
         let (size, full) = (file.size, file.size / PART_LEN);
         let rests = seen.as_ref().is_some_and(|seen| seen.size == size);
-        let begun = seen.and_then(|seen| seen.begun).filter(|begun| begun.executable == file.executable);
+        let begun = seen
+            .and_then(|seen| seen.begun)
+            .filter(|begun| begun.executable == file.executable);
         let sent = begun.as_ref().map_or(&[][..], |begun| &begun.parts);
-        let was_short = sent.last().is_some_and(|(part, _)| (part.length as u64) < PART_LEN);
+        let was_short = sent
+            .last()
+            .is_some_and(|(part, _)| (part.length as u64) < PART_LEN);
         let first = sent.len() as u64 - u64::from(was_short && sent.len() as u64 <= full);
         let due = first..if rests { size.div_ceil(PART_LEN) } else { full };
         // The parts of a file that outgrows S3's number of parts have other borders.
         if due.is_empty() || part_len(size) != PART_LEN || *stopped.borrow() {
             return Ok(ObservedFile { size, begun });
         }
-        let opened = open(&source.directory, source.user, &file.path).ok().filter(|(_, now)| *now >= size);
-        let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else { return Ok(ObservedFile { size, begun }) };
+        let opened = open(&source.directory, source.user, &file.path)
+            .ok()
+            .filter(|(_, now)| *now >= size);
+        let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else {
+            return Ok(ObservedFile { size, begun });
+        };
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
                 let results_of = file.to_grid.then_some(source.labels.job);
-                let stage = self.for_object(Use::Write, &file.object, results_of, &source.grid_prefix)?;
-                let upload = stage.begin_upload(&file.object, source.labels.with_mode(file.executable)).await?;
-                StartedUpload { upload, since: Instant::now(), executable: file.executable, parts: Vec::new() }
+                let stage =
+                    self.for_object(Use::Write, &file.object, results_of, &source.grid_prefix)?;
+                let upload = stage
+                    .begin_upload(&file.object, source.labels.with_mode(file.executable))
+                    .await?;
+                StartedUpload {
+                    upload,
+                    since: Instant::now(),
+                    executable: file.executable,
+                    parts: Vec::new(),
+                }
             }
         };
         begun.parts.truncate(first as usize);
         let due = stream::iter(due).take_while(|_| ready(!*stopped.borrow()));
-        let more: Vec<_> =
-            due.map(|number| begun.part(&opened, size, number)).buffered(MAX_TRANSFERS).try_collect().await?;
+        let more: Vec<_> = due
+            .map(|number| begun.part(&opened, size, number))
+            .buffered(MAX_TRANSFERS)
+            .try_collect()
+            .await?;
         begun.parts.extend(more);
-        Ok(ObservedFile { size, begun: Some(begun) })
+        Ok(ObservedFile {
+            size,
+            begun: Some(begun),
+        })
     }
 }
 
 impl Source {
     fn files(&self) -> Option<Vec<Selected>> {
         let _rights = Rights::of(self.user).ok()?;
-        Some(select(&self.directory, &self.outputs).ok()?.into_iter().take(MAX_FILES).collect())
+        Some(
+            select(&self.directory, &self.outputs)
+                .ok()?
+                .into_iter()
+                .take(MAX_FILES)
+                .collect(),
+        )
     }
 }
 
@@ -219,15 +255,29 @@ impl StartedUpload {
             self.parts.truncate(part_count(size) as usize - 1);
         }
         let sends = stream::iter(0..part_count(size)).map(|number| self.part(file, size, number));
-        let parts = sends.buffered(MAX_TRANSFERS).map_ok(|(part, _)| part).try_collect().await;
-        let parts = parts.inspect_err(|failure| tracing::warn!(%failure, "uploading a streamed output again"));
+        let parts = sends
+            .buffered(MAX_TRANSFERS)
+            .map_ok(|(part, _)| part)
+            .try_collect()
+            .await;
+        let parts = parts
+            .inspect_err(|failure| tracing::warn!(%failure, "uploading a streamed output again"));
         Some((self.upload, parts.ok()?))
     }
 
     /// Reads a part, and sends it unless S3 has just these bytes.
-    async fn part(&self, file: &Arc<File>, size: u64, number: u64) -> Result<(Part, blake3::Hash), StageFailure> {
+    async fn part(
+        &self,
+        file: &Arc<File>,
+        size: u64,
+        number: u64,
+    ) -> Result<(Part, blake3::Hash), StageFailure> {
         let (_permit, bytes, hash) = self.upload.read(file, size, number, blake3::hash).await?;
-        if let Some(sent) = self.parts.get(number as usize).filter(|(_, sent)| *sent == hash) {
+        if let Some(sent) = self
+            .parts
+            .get(number as usize)
+            .filter(|(_, sent)| *sent == hash)
+        {
             progress::arrived(bytes.len() as u64);
             return Ok(sent.clone());
         }

@@ -49,8 +49,11 @@ impl Stage {
         let (upload, parts) = match streamed {
             Some(streamed) => streamed,
             None => {
-                let upload = self.begin_upload(object, labels.with_mode(selected.executable)).await?;
-                let sends = stream::iter(0..part_count(size)).map(|number| upload.send_of(&file, size, number));
+                let upload = self
+                    .begin_upload(object, labels.with_mode(selected.executable))
+                    .await?;
+                let sends = stream::iter(0..part_count(size))
+                    .map(|number| upload.send_of(&file, size, number));
                 let parts: Vec<Part> = sends.buffered(MAX_TRANSFERS).try_collect().await?;
                 (upload, parts)
             }
@@ -74,7 +77,11 @@ impl Stage {
     ) -> Result<Upload, StageFailure> {
         self.check_folder(Use::Write, object)?;
         if let Some(id) = self.try_begin(object, &metadata).await {
-            return Ok(Upload { stage: self.clone(), object: object.clone(), id });
+            return Ok(Upload {
+                stage: self.clone(),
+                object: object.clone(),
+                id,
+            });
         }
         let url = object.to_string();
         let request = |client: Client| {
@@ -87,23 +94,39 @@ impl Stage {
                 .checksum_type(ChecksumType::FullObject)
                 .send()
         };
-        let created =
-            self.ask(&object.bucket, request).await.map_err(|error| StageFailure::of_request(&url, &error))?;
-        let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 returned no upload ID"))?;
-        Ok(Upload { stage: self.clone(), object: object.clone(), id })
+        let created = self
+            .ask(&object.bucket, request)
+            .await
+            .map_err(|error| StageFailure::of_request(&url, &error))?;
+        let id = created
+            .upload_id
+            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no upload ID"))?;
+        Ok(Upload {
+            stage: self.clone(),
+            object: object.clone(),
+            id,
+        })
     }
 
     /// Aborts a multipart upload. If that fails, the bucket's lifecycle rule does it.
     pub(super) async fn abort(&self, object: &ObjectUrl, upload_id: &str) {
         let ObjectUrl { bucket, key } = object;
-        let abort =
-            |client: Client| client.abort_multipart_upload().bucket(bucket).key(key).upload_id(upload_id).send();
+        let abort = |client: Client| {
+            client
+                .abort_multipart_upload()
+                .bucket(bucket)
+                .key(key)
+                .upload_id(upload_id)
+                .send()
+        };
         match self.ask(bucket, abort).await {
             Ok(_) => {}
             Err(error) if trouble(&error) == S3ErrorKind::Denied => {
                 self.warn_of_uploads(bucket, "s3:AbortMultipartUpload")
             }
-            Err(error) => tracing::debug!(%object, error = %describe(&error), "cannot abort an upload"),
+            Err(error) => {
+                tracing::debug!(%object, error = %describe(&error), "cannot abort an upload")
+            }
         }
     }
 }
@@ -120,15 +143,28 @@ impl Upload {
     /// Sends the part of this number, from 0. The caller holds a [`Stage::transfer`] for its bytes.
     pub async fn send(&self, number: u64, bytes: Bytes) -> Result<Part, StageFailure> {
         let (checksum, length) = (crc_fast::crc32_iscsi(&bytes), bytes.len());
-        let etag = match self.stage.try_part(&self.object, &self.id, number + 1, bytes.clone(), checksum).await {
+        let etag = match self
+            .stage
+            .try_part(&self.object, &self.id, number + 1, bytes.clone(), checksum)
+            .await
+        {
             Some(etag) => etag,
             None => self.send_by_sdk(number, bytes, checksum).await?,
         };
         progress::arrived(length as u64);
-        Ok(Part { etag, checksum, length })
+        Ok(Part {
+            etag,
+            checksum,
+            length,
+        })
     }
 
-    async fn send_by_sdk(&self, number: u64, bytes: Bytes, checksum: u32) -> Result<String, StageFailure> {
+    async fn send_by_sdk(
+        &self,
+        number: u64,
+        bytes: Bytes,
+        checksum: u32,
+    ) -> Result<String, StageFailure> {
         let url = self.object.to_string();
         let request = |client: Client| {
             client
@@ -147,10 +183,17 @@ impl Upload {
             .ask(&self.object.bucket, request)
             .await
             .map_err(|error| StageFailure::of_request(&url, &error))?;
-        output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
+        output
+            .e_tag
+            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
     }
 
-    async fn send_of(&self, file: &Arc<File>, size: u64, number: u64) -> Result<Part, StageFailure> {
+    async fn send_of(
+        &self,
+        file: &Arc<File>,
+        size: u64,
+        number: u64,
+    ) -> Result<Part, StageFailure> {
         let (_permit, bytes, ()) = self.read(file, size, number, |_| ()).await?;
         self.send(number, bytes).await
     }
@@ -177,7 +220,9 @@ impl Upload {
             bytes.truncate(length as usize);
             Ok((digest(&bytes), bytes))
         });
-        let (digest, bytes) = read.await.map_err(|error| StageFailure::of_disk(&self.object.to_string(), &error))?;
+        let (digest, bytes) = read
+            .await
+            .map_err(|error| StageFailure::of_disk(&self.object.to_string(), &error))?;
         Ok((permit, bytes.into(), digest))
     }
 
@@ -216,7 +261,11 @@ impl Drop for Upload {
         if !self.id.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (stage, object, id) = (self.stage.clone(), self.object.clone(), std::mem::take(&mut self.id));
+            let (stage, object, id) = (
+                self.stage.clone(),
+                self.object.clone(),
+                std::mem::take(&mut self.id),
+            );
             runtime.spawn(async move { stage.abort(&object, &id).await });
         }
     }
@@ -225,19 +274,30 @@ impl Drop for Upload {
 impl UploadLabels {
     /// The labels as an object's user metadata.
     pub(super) fn metadata(&self) -> HashMap<String, String> {
-        let UploadLabels { cluster, job, index, attempt } = self;
+        let UploadLabels {
+            cluster,
+            job,
+            index,
+            attempt,
+        } = self;
         let pairs = [
             ("millgrid-cluster", cluster.clone()),
             ("millgrid-job", job.to_string()),
             ("millgrid-index", index.to_string()),
             ("millgrid-attempt", attempt.to_string()),
         ];
-        pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+        pairs
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 
     /// The user metadata of an output: the labels, and whether its file is executable.
     pub(super) fn with_mode(&self, executable: bool) -> HashMap<String, String> {
-        self.metadata().into_iter().chain(millgrid_aws::objects::metadata(executable)).collect()
+        self.metadata()
+            .into_iter()
+            .chain(millgrid_aws::objects::metadata(executable))
+            .collect()
     }
 }
 
@@ -249,14 +309,25 @@ pub(super) struct Part {
 }
 
 fn checksum_of(parts: &[Part]) -> u32 {
-    let Some((first, others)) = parts.split_first() else { return 0 };
-    others.iter().fold(first.checksum, |whole, part| crc32c::crc32c_combine(whole, part.checksum, part.length))
+    let Some((first, others)) = parts.split_first() else {
+        return 0;
+    };
+    others.iter().fold(first.checksum, |whole, part| {
+        crc32c::crc32c_combine(whole, part.checksum, part.length)
+    })
 }
 
 /// The parts with these ETags, as a completion names them.
 pub(super) fn completed<'a>(etags: impl Iterator<Item = &'a String>) -> CompletedMultipartUpload {
-    let parts = etags.zip(1..).map(|(etag, number)| CompletedPart::builder().part_number(number).e_tag(etag).build());
-    CompletedMultipartUpload::builder().set_parts(Some(parts.collect())).build()
+    let parts = etags.zip(1..).map(|(etag, number)| {
+        CompletedPart::builder()
+            .part_number(number)
+            .e_tag(etag)
+            .build()
+    });
+    CompletedMultipartUpload::builder()
+        .set_parts(Some(parts.collect()))
+        .build()
 }
 
 /// A CRC as S3 writes it.
@@ -278,12 +349,15 @@ pub(super) fn part_count(size: u64) -> u64 {
 /// Opens an output with its task's rights; returns its size too.
 pub(super) fn open(directory: &Path, user: u32, path: &str) -> Result<(File, u64), StageFailure> {
     let _rights = Rights::of(user).map_err(|error| StageFailure::of_disk(path, &error))?;
-    let file = place::open_beneath(directory, path).map_err(|error| match error.raw_os_error() {
-        Some(libc::EXDEV) => StageFailure::permanent(path, "leads out of the task's directory"),
-        Some(libc::ELOOP | libc::EACCES | libc::ENOENT) => StageFailure::permanent(path, error),
-        _ => StageFailure::of_disk(path, &error),
-    })?;
-    let metadata = file.metadata().map_err(|error| StageFailure::of_disk(path, &error))?;
+    let file =
+        place::open_beneath(directory, path).map_err(|error| match error.raw_os_error() {
+            Some(libc::EXDEV) => StageFailure::permanent(path, "leads out of the task's directory"),
+            Some(libc::ELOOP | libc::EACCES | libc::ENOENT) => StageFailure::permanent(path, error),
+            _ => StageFailure::of_disk(path, &error),
+        })?;
+    let metadata = file
+        .metadata()
+        .map_err(|error| StageFailure::of_disk(path, &error))?;
     if !metadata.is_file() {
         return Err(StageFailure::permanent(path, "not a regular file"));
     }
@@ -296,9 +370,19 @@ mod tests {
 
     #[test]
     fn there_are_never_too_many_parts() {
-        for size in [0, 1, PART_LEN, PART_LEN * MAX_PARTS, PART_LEN * MAX_PARTS + 1, 5 << 40] {
+        for size in [
+            0,
+            1,
+            PART_LEN,
+            PART_LEN * MAX_PARTS,
+            PART_LEN * MAX_PARTS + 1,
+            5 << 40,
+        ] {
             let length = part_len(size);
-            assert!(size.div_ceil(length) <= MAX_PARTS && length >= PART_LEN, "{size}: {length}");
+            assert!(
+                size.div_ceil(length) <= MAX_PARTS && length >= PART_LEN,
+                "{size}: {length}"
+            );
         }
         assert_eq!(part_len(PART_LEN * MAX_PARTS), PART_LEN);
     }

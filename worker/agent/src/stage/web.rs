@@ -30,22 +30,30 @@ impl Stage {
         downloads: &Allowance,
     ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
         let is_outage = |error: &WebError| match error {
-            WebError::Server(failure) if failure.is_outage() => Some(format!("{}: {failure}", name(source))),
+            WebError::Server(failure) if failure.is_outage() => {
+                Some(format!("{}: {failure}", name(source)))
+            }
             WebError::Server(_) | WebError::Local(_) => None,
         };
         // Each try takes the claim and the connection again, so that a wait blocks no other task.
         let fetched = outage::retry(|| Box::pin(self.download(source, downloads)), is_outage).await;
         fetched.map_err(|error| match error {
-            WebError::Server(failure) if failure.may_pass() => StageFailure::transient(&name(source), failure),
+            WebError::Server(failure) if failure.may_pass() => {
+                StageFailure::transient(&name(source), failure)
+            }
             WebError::Server(failure) => StageFailure::permanent(&name(source), failure),
             WebError::Local(failure) => failure,
         })
     }
 
-    async fn download(&self, source: &str, downloads: &Allowance) -> Result<(Claim<'_>, PathBuf), WebError> {
+    async fn download(
+        &self,
+        source: &str,
+        downloads: &Allowance,
+    ) -> Result<(Claim<'_>, PathBuf), WebError> {
         let name = &name(source);
-        let (url, expected) =
-            proto::web::split(source).ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
+        let (url, expected) = proto::web::split(source)
+            .ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
         let expected = expected.to_ascii_lowercase();
         // The URL is part of the key, so that knowing the checksum of another user's file is not enough to get it.
         let mut claim = self.inner.cache.claim("", url, &expected).await;
@@ -66,7 +74,11 @@ impl Stage {
             connection
         };
         let disk = |error: io::Error| StageFailure::of_disk(name, &error);
-        let mut download = self.inner.input_servers.get(url, self.inner.cache.limit, Options::default()).await?;
+        let mut download = self
+            .inner
+            .input_servers
+            .get(url, self.inner.cache.limit, Options::default())
+            .await?;
         let mut transfer = Transfer::start(download.length().unwrap_or_default());
         // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
         let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);
@@ -75,12 +87,21 @@ impl Stage {
             size += length;
             claim.reserve(size);
             transfer.add(length);
-            let write = move || check_room(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
-            tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|done| done).map_err(disk)?;
+            let write =
+                move || check_room(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
+            tokio::task::spawn_blocking(write)
+                .await
+                .map_err(io::Error::other)
+                .and_then(|done| done)
+                .map_err(disk)?;
         }
         let read = Arc::clone(&file);
-        let found = tokio::task::spawn_blocking(move || digest(&read, ChecksumAlgorithm::Sha256)).await;
-        let found = found.map_err(io::Error::other).and_then(|found| found).map_err(disk)?;
+        let found =
+            tokio::task::spawn_blocking(move || digest(&read, ChecksumAlgorithm::Sha256)).await;
+        let found = found
+            .map_err(io::Error::other)
+            .and_then(|found| found)
+            .map_err(disk)?;
         let found: String = hex::encode(found);
         if found != expected {
             let mismatch = format!("its sha256 is {found}, but the job expects {expected}");
@@ -95,7 +116,12 @@ impl Stage {
 /// A source as messages name it: without a user and a password, and without its query, which may be a signature.
 pub(super) fn name(source: &str) -> String {
     let source = source.split(['?', '#']).next().unwrap_or(source);
-    let Some((scheme, rest)) = source.split_once("://") else { return source.to_owned() };
+    let Some((scheme, rest)) = source.split_once("://") else {
+        return source.to_owned();
+    };
     let authority = rest.split('/').next().unwrap_or(rest);
-    format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
+    format!(
+        "{scheme}://{}",
+        &rest[authority.rfind('@').map_or(0, |at| at + 1)..]
+    )
 }

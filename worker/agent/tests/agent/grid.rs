@@ -9,9 +9,10 @@ use std::{
 };
 
 use proto::v1::{
-    Acknowledged, AttemptKey, Cause, CheckSecretsRequest, CheckSecretsResponse, CoordinatorMessage, Ended,
-    FetchBlobRequest, FetchBlobResponse, Grant, GrantedJob, Instructions, JobSpec, LogData, LogStream, Manifest,
-    OpenSession, Publish, ReadLog, Renewed, ReportItem, Resources, SessionOpened, WorkerMessage,
+    Acknowledged, AttemptKey, Cause, CheckSecretsRequest, CheckSecretsResponse, CoordinatorMessage,
+    Ended, FetchBlobRequest, FetchBlobResponse, Grant, GrantedJob, Instructions, JobSpec, LogData,
+    LogStream, Manifest, OpenSession, Publish, ReadLog, Renewed, ReportItem, Resources,
+    SessionOpened, WorkerMessage,
     coordinator_message::Message as Down,
     report_item::Item,
     worker_message::Message as Up,
@@ -74,19 +75,34 @@ impl WorkerSessionService for Service {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (down, stream) = unbounded_channel();
         let (up, at) = (request.into_inner(), self.at);
-        let connection = Connection { up, down, at, renews: true, items: Vec::new(), wants: Vec::new() };
+        let connection = Connection {
+            up,
+            down,
+            at,
+            renews: true,
+            items: Vec::new(),
+            wants: Vec::new(),
+        };
         self.connections.send(connection).unwrap();
-        let mut response: Response<Self::SessionStream> = Response::new(Box::pin(UnboundedReceiverStream::new(stream)));
+        let mut response: Response<Self::SessionStream> =
+            Response::new(Box::pin(UnboundedReceiverStream::new(stream)));
         if let Some(leader) = &self.leader {
-            response.metadata_mut().insert("millgrid-leader", leader.parse().unwrap());
+            response
+                .metadata_mut()
+                .insert("millgrid-leader", leader.parse().unwrap());
         }
         Ok(response)
     }
 
-    async fn fetch_blob(&self, request: Request<FetchBlobRequest>) -> Result<Response<FetchBlobResponse>, Status> {
+    async fn fetch_blob(
+        &self,
+        request: Request<FetchBlobRequest>,
+    ) -> Result<Response<FetchBlobResponse>, Status> {
         if let Some(attempt) = request.metadata().get(proto::inside::ATTEMPT_HEADER) {
             // A task's call is answered with the attempt in whose name it arrived.
-            return Ok(Response::new(FetchBlobResponse { data: attempt.as_bytes().to_vec().into() }));
+            return Ok(Response::new(FetchBlobResponse {
+                data: attempt.as_bytes().to_vec().into(),
+            }));
         }
         let name = hex::encode(&request.get_ref().hash);
         match fs::read(self.blobs.join(name)) {
@@ -138,17 +154,35 @@ impl Grid {
         }
         for (at, incoming) in listeners.into_iter().enumerate() {
             let leader = (at != leader).then(|| endpoints[leader].clone());
-            let service = Service { at, leader, connections: sender.clone(), blobs: blobs.clone() };
+            let service = Service {
+                at,
+                leader,
+                connections: sender.clone(),
+                blobs: blobs.clone(),
+            };
             let server = Server::builder().tls_config(tls.clone()).unwrap();
-            tokio::spawn(server.serve_with_incoming(WorkerSessionServiceServer::new(service), incoming));
+            tokio::spawn(
+                server.serve_with_incoming(WorkerSessionServiceServer::new(service), incoming),
+            );
         }
-        Self { folder, endpoints, connections }
+        Self {
+            folder,
+            endpoints,
+            connections,
+        }
     }
 
     /// Stores a blob; its hash.
     pub fn put_blob(&self, data: &[u8]) -> Vec<u8> {
         let hash = blake3::hash(data);
-        fs::write(self.folder.path().join("blobs").join(hash.to_hex().as_str()), data).unwrap();
+        fs::write(
+            self.folder
+                .path()
+                .join("blobs")
+                .join(hash.to_hex().as_str()),
+            data,
+        )
+        .unwrap();
         hash.as_bytes().to_vec()
     }
 
@@ -158,15 +192,19 @@ impl Grid {
 
     /// The directory of an attempt on the worker.
     pub fn directory(&self, key: AttemptKey) -> PathBuf {
-        self.state_dir().join("tasks").join(format!("{}.{}.{}", key.job_id, key.ordinal, key.attempt))
+        self.state_dir()
+            .join("tasks")
+            .join(format!("{}.{}.{}", key.job_id, key.ordinal, key.attempt))
     }
 
     /// Whether nothing is left of an attempt. Its empty folder and its empty spools may be kept for another one.
     pub fn is_swept(&self, key: AttemptKey) -> bool {
         let directory = self.directory(key);
-        let empty = |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+        let empty =
+            |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
         let spool = |name| fs::metadata(directory.join(name)).map_or(0, |spool| spool.len());
-        !directory.exists() || (spool("stdout") + spool("stderr") == 0 && empty(&directory.join("work")))
+        !directory.exists()
+            || (spool("stdout") + spool("stderr") == 0 && empty(&directory.join("work")))
     }
 
     /// Serves an S3 folder; its endpoint. Bucket `dev` is the folder [`Self::bucket`].
@@ -174,9 +212,16 @@ impl Grid {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         fs::create_dir_all(self.bucket()).unwrap();
-        let credentials = dev_s3::Credentials { access_key: S3_ACCESS_KEY.into(), secret_key: S3_SECRET_KEY.into() };
+        let credentials = dev_s3::Credentials {
+            access_key: S3_ACCESS_KEY.into(),
+            secret_key: S3_SECRET_KEY.into(),
+        };
         let root = self.folder.path().join("s3");
-        tokio::spawn(async { dev_s3::serve(listener, root, credentials, std::future::pending()).await.unwrap() });
+        tokio::spawn(async {
+            dev_s3::serve(listener, root, credentials, std::future::pending())
+                .await
+                .unwrap()
+        });
         endpoint
     }
 
@@ -193,7 +238,11 @@ impl Grid {
     pub fn start_worker_with(&self, extra: &str, variables: &[(&str, &str)]) -> Agent {
         let at = self.folder.path().display();
         // Most tests have tasks use files outside their directories, which needs the worker's user.
-        let users = if extra.contains("task_users") { "" } else { "task_users = 'none'\n" };
+        let users = if extra.contains("task_users") {
+            ""
+        } else {
+            "task_users = 'none'\n"
+        };
         let config = format!(
             "name = 'w1'\npool = 'local'\nendpoints = ['{}']\nca = '{at}/ca.pem'\ncert = '{at}/w.pem'\n\
              key = '{at}/w.key'\nstate_dir = '{at}/state'\ncpus = 2\nmemory = '1G'\n{users}{extra}",
@@ -210,7 +259,11 @@ impl Grid {
             .envs(variables.iter().copied())
             .env("MILLGRID_LOG", "debug,h2=info,hyper_util=info,tower=info")
             .stderr(Stdio::from(
-                fs::OpenOptions::new().create(true).append(true).open(self.folder.path().join("agent.log")).unwrap(),
+                fs::OpenOptions::new()
+                    .create(true)
+                    .append(true)
+                    .open(self.folder.path().join("agent.log"))
+                    .unwrap(),
             ))
             .spawn()
             .unwrap();
@@ -220,7 +273,9 @@ impl Grid {
     /// The next stream that a worker opens, and what it says first.
     pub async fn connection(&mut self) -> (Connection, OpenSession) {
         let next = timeout(TIMEOUT, self.connections.recv()).await;
-        let mut connection = next.unwrap_or_else(|_| panic!("no worker came\n{}", self.log())).unwrap();
+        let mut connection = next
+            .unwrap_or_else(|_| panic!("no worker came\n{}", self.log()))
+            .unwrap();
         match connection.message().await {
             Up::Open(open) => (connection, open),
             other => panic!("a stream begins with `open`, not {other:?}"),
@@ -242,7 +297,11 @@ impl Grid {
     }
 
     pub fn keeper_pid(&self) -> Option<i32> {
-        fs::read_to_string(self.state_dir().join("keeper.pid")).ok()?.trim().parse().ok()
+        fs::read_to_string(self.state_dir().join("keeper.pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 }
 
@@ -279,7 +338,11 @@ impl Drop for Agent {
 
 impl Connection {
     pub fn send(&self, message: Down) {
-        self.down.send(Ok(CoordinatorMessage { message: Some(message) })).unwrap();
+        self.down
+            .send(Ok(CoordinatorMessage {
+                message: Some(message),
+            }))
+            .unwrap();
     }
 
     pub fn open(&self, session: u64, connection: u64, applied_sequence: u64) {
@@ -304,8 +367,15 @@ impl Connection {
 
     pub async fn message(&mut self) -> Up {
         loop {
-            let next = timeout(TIMEOUT, self.up.next()).await.expect("the worker says nothing");
-            match next.expect("the worker hung up").expect("the stream broke").message.unwrap() {
+            let next = timeout(TIMEOUT, self.up.next())
+                .await
+                .expect("the worker says nothing");
+            match next
+                .expect("the worker hung up")
+                .expect("the stream broke")
+                .message
+                .unwrap()
+            {
                 Up::Renew(renew) => {
                     if self.renews {
                         self.send(Down::Renewed(Renewed { nonce: renew.nonce }));
@@ -356,7 +426,11 @@ impl Connection {
     }
 
     pub fn acknowledge(&self, sequence: u64) {
-        self.send(Down::Acknowledged(Acknowledged { sequence, gap: false, verdicts: Vec::new() }));
+        self.send(Down::Acknowledged(Acknowledged {
+            sequence,
+            gap: false,
+            verdicts: Vec::new(),
+        }));
     }
 
     pub fn grant(&self, index: u64, spec: JobSpec, keys: &[AttemptKey]) {
@@ -369,7 +443,10 @@ impl Connection {
         let job = GrantedJob {
             job_id: keys[0].job_id,
             time_limit_ms: (limit.seconds * 1000) as u64 + (limit.nanos / 1_000_000) as u64,
-            resources: Some(spec.resources.unwrap_or(Resources { cpu_milli: 1000, ..Default::default() })),
+            resources: Some(spec.resources.unwrap_or(Resources {
+                cpu_milli: 1000,
+                ..Default::default()
+            })),
             spec: Some(spec),
             owner: owner.into(),
             ..GrantedJob::default()
@@ -394,10 +471,20 @@ impl Connection {
             task_index: u64::from(key.ordinal),
             has_checkpoint: false,
         };
-        self.send(Down::Instructions(Instructions { index, publications: vec![publish], ..Default::default() }));
+        self.send(Down::Instructions(Instructions {
+            index,
+            publications: vec![publish],
+            ..Default::default()
+        }));
     }
 
-    pub async fn log(&mut self, key: AttemptKey, stream: LogStream, offset: i64, follow: bool) -> LogData {
+    pub async fn log(
+        &mut self,
+        key: AttemptKey,
+        stream: LogStream,
+        offset: i64,
+        follow: bool,
+    ) -> LogData {
         let attempt = Some(key);
         let request = ReadLog {
             request: 77,
@@ -419,11 +506,18 @@ impl Connection {
 }
 
 pub fn key(job_id: u64, ordinal: u32) -> AttemptKey {
-    AttemptKey { job_id, ordinal, attempt: 1 }
+    AttemptKey {
+        job_id,
+        ordinal,
+        attempt: 1,
+    }
 }
 
 pub fn command(words: &[&str]) -> JobSpec {
-    JobSpec { command: words.iter().map(|word| word.to_string()).collect(), ..Default::default() }
+    JobSpec {
+        command: words.iter().map(|word| word.to_string()).collect(),
+        ..Default::default()
+    }
 }
 
 /// The fields of an end that tests compare.
@@ -455,17 +549,25 @@ impl Pki {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca_pem = params.self_signed(&key).unwrap().pem();
-        Self { ca_pem, issuer: Issuer::new(params, key) }
+        Self {
+            ca_pem,
+            issuer: Issuer::new(params, key),
+        }
     }
 
     fn issue(&self, name: &str, server: bool) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
         params.extended_key_usages = match server {
             true => vec![ExtendedKeyUsagePurpose::ServerAuth],
             false => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
-        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
+        (
+            params.signed_by(&key, &self.issuer).unwrap().pem(),
+            key.serialize_pem(),
+        )
     }
 }

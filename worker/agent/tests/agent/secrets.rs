@@ -33,16 +33,26 @@ async fn answer(mut stream: TcpStream) {
         let length = stream.read(&mut buffer).await.unwrap();
         asked.push_str(std::str::from_utf8(&buffer[..length]).unwrap());
     }
-    let wanted = ["x-amz-target: AmazonSSM.GetParameter", "/us-east-1/ssm/aws4_request", "\"WithDecryption\":true"];
-    let signs_target = asked.lines().any(|line| line.contains("SignedHeaders=") && line.contains("x-amz-target"));
+    let wanted = [
+        "x-amz-target: AmazonSSM.GetParameter",
+        "/us-east-1/ssm/aws4_request",
+        "\"WithDecryption\":true",
+    ];
+    let signs_target = asked
+        .lines()
+        .any(|line| line.contains("SignedHeaders=") && line.contains("x-amz-target"));
     let (status, body) = match wanted.iter().all(|part| asked.contains(part)) && signs_target {
         false => ("400 Bad Request", r#"{"__type":"ValidationException"}"#),
-        true if asked.contains(r#""Name":"/lab/db""#) => {
-            ("200 OK", r#"{"Parameter":{"Name":"/lab/db","Type":"SecureString","Value":"hunter=2 \"x\""}}"#)
-        }
+        true if asked.contains(r#""Name":"/lab/db""#) => (
+            "200 OK",
+            r#"{"Parameter":{"Name":"/lab/db","Type":"SecureString","Value":"hunter=2 \"x\""}}"#,
+        ),
         true => ("400 Bad Request", r#"{"__type":"ParameterNotFound"}"#),
     };
-    let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let response = format!(
+        "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
     stream.write_all(response.as_bytes()).await.unwrap();
 }
 
@@ -53,7 +63,12 @@ fn files_with(folder: &Path, text: &[u8]) -> Vec<String> {
         let kind = entry.file_type().unwrap();
         if kind.is_dir() {
             found.extend(files_with(&entry.path(), text));
-        } else if kind.is_file() && fs::read(entry.path()).unwrap().windows(text.len()).any(|part| part == text) {
+        } else if kind.is_file()
+            && fs::read(entry.path())
+                .unwrap()
+                .windows(text.len())
+                .any(|part| part == text)
+        {
             found.push(entry.file_name().into_string().unwrap());
         }
     }
@@ -61,8 +76,18 @@ fn files_with(folder: &Path, text: &[u8]) -> Vec<String> {
 }
 
 fn with(secrets: &[(&str, &str)]) -> JobSpec {
-    let secrets = secrets.iter().map(|(name, source)| (name.to_string(), source.to_string())).collect();
-    JobSpec { secrets, ..command(&["sh", "-c", "echo \"$KEY|$DB\" >&2; test \"$KEY$DB\"; exec env -u KEY -u DB"]) }
+    let secrets = secrets
+        .iter()
+        .map(|(name, source)| (name.to_string(), source.to_string()))
+        .collect();
+    JobSpec {
+        secrets,
+        ..command(&[
+            "sh",
+            "-c",
+            "echo \"$KEY|$DB\" >&2; test \"$KEY$DB\"; exec env -u KEY -u DB",
+        ])
+    }
 }
 
 #[tokio::test]
@@ -76,23 +101,38 @@ async fn values_come_from_files_and_from_aws_and_stay_in_the_task() {
     let extra = format!("secrets_dir = '{}'\n", vault.display());
     let _agent = grid.start_worker_with(&extra, &[("AWS_ENDPOINT_URL_SSM", &url)]);
     let mut session = grid.session().await;
-    session.grant(1, with(&[("KEY", "file:key"), ("DB", "ssm:/lab/db")]), &[key(1, 0)]);
+    session.grant(
+        1,
+        with(&[("KEY", "file:key"), ("DB", "ssm:/lab/db")]),
+        &[key(1, 0)],
+    );
     let (_, ended) = session.ended().await;
     assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{}", grid.log());
-    assert_eq!(read(&grid.directory(key(1, 0)).join("stderr")), "s3same|hunter=2 \"x\"\n");
+    assert_eq!(
+        read(&grid.directory(key(1, 0)).join("stderr")),
+        "s3same|hunter=2 \"x\"\n"
+    );
     // The values appear in no file but the task's own output.
     fs::remove_file(vault.join("key")).unwrap();
     for value in ["s3same", "hunter=2"] {
         assert_eq!(files_with(&folder, value.as_bytes()), ["stderr"]);
     }
     for (job, secrets, expected) in [
-        (WITHOUT_SECRETS, [("KEY", "file:key")], "nobody granted them"),
+        (
+            WITHOUT_SECRETS,
+            [("KEY", "file:key")],
+            "nobody granted them",
+        ),
         (2, [("KEY", "file:key")], "`file:key`"),
         (3, [("DB", "ssm:/lab/other")], "ParameterNotFound"),
     ] {
         session.grant(job, with(&secrets), &[key(job, 0)]);
         let (_, ended) = session.ended().await;
-        assert_eq!((ended.cause(), ended.retryable), (Cause::StageIn, false), "{ended:?}");
+        assert_eq!(
+            (ended.cause(), ended.retryable),
+            (Cause::StageIn, false),
+            "{ended:?}"
+        );
         assert!(ended.detail.contains(expected), "{ended:?}");
     }
 }

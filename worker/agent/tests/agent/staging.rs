@@ -6,11 +6,19 @@ use crate::grid::{Connection, Grid, await_true, command, key, read, summary};
 use proto::v1::{AttemptKey, Cause, Ended, Input, JobSpec, Output, report_item::Item};
 
 fn input(source: &str, path: &str) -> Input {
-    Input { source: source.into(), path: path.into(), jobs_back: 0 }
+    Input {
+        source: source.into(),
+        path: path.into(),
+        jobs_back: 0,
+    }
 }
 
 fn output(glob: &str, prefix: &str) -> Output {
-    Output { glob: glob.into(), prefix: prefix.into(), ..Output::default() }
+    Output {
+        glob: glob.into(),
+        prefix: prefix.into(),
+        ..Output::default()
+    }
 }
 
 /// The next end, not acknowledged.
@@ -33,21 +41,40 @@ async fn inputs_come_and_outputs_appear_when_they_are_published() {
     fs::write(grid.bucket().join("in/3.txt"), "one two three").unwrap();
     let mut session = grid.session().await;
     let spec = JobSpec {
-        inputs: vec![input("s3://dev/in/{index}.txt", "words.txt"), input("s3://dev/in/", "all")],
+        inputs: vec![
+            input("s3://dev/in/{index}.txt", "words.txt"),
+            input("s3://dev/in/", "all"),
+        ],
         outputs: vec![output("res/*.txt", "s3://dev/out/{job}/{index}-")],
-        ..command(&["sh", "-c", "cmp words.txt all/3.txt && mkdir res && wc -w <words.txt >res/count.txt"])
+        ..command(&[
+            "sh",
+            "-c",
+            "cmp words.txt all/3.txt && mkdir res && wc -w <words.txt >res/count.txt",
+        ])
     };
     session.grant(1, spec, &[key(5, 3)]);
     let (sequence, ended_key, ended) = end(&mut session).await;
-    assert_eq!((ended_key, summary(&ended)), (key(5, 3), (Cause::ExitCode, 0, 0)), "{ended:?}");
+    assert_eq!(
+        (ended_key, summary(&ended)),
+        (key(5, 3), (Cause::ExitCode, 0, 0)),
+        "{ended:?}"
+    );
     let manifest = ended.manifest.expect("it has outputs");
-    assert_eq!((manifest.entries.len(), manifest.entries[0].path.as_str()), (1, "res/count.txt"));
+    assert_eq!(
+        (manifest.entries.len(), manifest.entries[0].path.as_str()),
+        (1, "res/count.txt")
+    );
     let published = grid.bucket().join("out/5/3-count.txt");
-    assert!(!published.exists(), "nobody sees it before the attempt is accepted");
+    assert!(
+        !published.exists(),
+        "nobody sees it before the attempt is accepted"
+    );
     session.acknowledge(sequence);
     session.publish(2, key(5, 3), manifest.clone());
     let (sequence, _, item) = session.item().await;
-    let Item::Published(first) = item else { panic!("{item:?}") };
+    let Item::Published(first) = item else {
+        panic!("{item:?}")
+    };
     assert_eq!((first.etags.len(), read(&published).trim()), (1, "3"));
     session.acknowledge(sequence);
     // Another worker, or this one after a restart, may be asked to do it again.
@@ -65,27 +92,47 @@ async fn what_can_not_be_staged_ends_the_attempt_and_names_the_key() {
     for (job, spec, cause, named) in [
         (
             1,
-            JobSpec { inputs: vec![input("s3://dev/in/absent", "x")], ..command(&["true"]) },
+            JobSpec {
+                inputs: vec![input("s3://dev/in/absent", "x")],
+                ..command(&["true"])
+            },
             Cause::StageIn,
             "s3://dev/in/absent",
         ),
         (
             2,
-            JobSpec { outputs: vec![output("*.bam", "s3://dev/out/")], ..command(&["true"]) },
+            JobSpec {
+                outputs: vec![output("*.bam", "s3://dev/out/")],
+                ..command(&["true"])
+            },
             Cause::StageOut,
             "*.bam",
         ),
-        (3, JobSpec { outputs: vec![output("*.bam", "s3://dev/out/")], ..command(&["false"]) }, Cause::ExitCode, ""),
+        (
+            3,
+            JobSpec {
+                outputs: vec![output("*.bam", "s3://dev/out/")],
+                ..command(&["false"])
+            },
+            Cause::ExitCode,
+            "",
+        ),
         (
             4,
-            JobSpec { outputs: vec![output("*.bam", "s3://absent/")], ..command(&["false"]) },
+            JobSpec {
+                outputs: vec![output("*.bam", "s3://absent/")],
+                ..command(&["false"])
+            },
             Cause::StageOut,
             "not started: s3://absent/*.bam: no such bucket",
         ),
         (
             5,
             JobSpec {
-                outputs: vec![Output { optional: true, ..output("*.bam", "s3://absent/") }],
+                outputs: vec![Output {
+                    optional: true,
+                    ..output("*.bam", "s3://absent/")
+                }],
                 ..command(&["false"])
             },
             Cause::ExitCode,
@@ -94,7 +141,10 @@ async fn what_can_not_be_staged_ends_the_attempt_and_names_the_key() {
     ] {
         session.grant(job, spec, &[key(job, 0)]);
         let (_, ended) = session.ended().await;
-        assert_eq!((ended.cause(), ended.retryable, ended.manifest), (cause, cause == Cause::ExitCode, None));
+        assert_eq!(
+            (ended.cause(), ended.retryable, ended.manifest),
+            (cause, cause == Cause::ExitCode, None)
+        );
         assert!(ended.detail.contains(named), "{}", ended.detail);
     }
 }
@@ -105,8 +155,16 @@ async fn logs_go_to_s3_and_their_spools_stay_until_then() {
     let endpoint = grid.start_s3().await;
     let _agent = grid.start_worker(&format!("s3_endpoint = '{endpoint}'"));
     let mut session = grid.session().await;
-    session.grant(1, command(&["sh", "-c", "echo small; echo worse >&2"]), &[key(1, 0)]);
-    session.grant(2, command(&["sh", "-c", "yes | head -c 1000000"]), &[key(2, 0)]);
+    session.grant(
+        1,
+        command(&["sh", "-c", "echo small; echo worse >&2"]),
+        &[key(1, 0)],
+    );
+    session.grant(
+        2,
+        command(&["sh", "-c", "yes | head -c 1000000"]),
+        &[key(2, 0)],
+    );
     let mut bundle = 0;
     for _ in 0..2 {
         let (ended_key, ended) = session.ended().await;
@@ -121,10 +179,17 @@ async fn logs_go_to_s3_and_their_spools_stay_until_then() {
     assert_ne!(bundle, 0);
     let logs = grid.bucket().join(".millgrid/logs/1");
     await_true(|| logs.join(bundle.to_string()).exists());
-    let text = String::from_utf8_lossy(&fs::read(logs.join(bundle.to_string())).unwrap()).into_owned();
-    assert!(text.starts_with("small\nworse\n") && text.contains(r#""stream":"stdout""#), "{text}");
+    let text =
+        String::from_utf8_lossy(&fs::read(logs.join(bundle.to_string())).unwrap()).into_owned();
+    assert!(
+        text.starts_with("small\nworse\n") && text.contains(r#""stream":"stdout""#),
+        "{text}"
+    );
     await_true(|| logs.join("2.0.1.stdout").exists());
-    assert_eq!(fs::metadata(logs.join("2.0.1.stdout")).unwrap().len(), 1_000_000);
+    assert_eq!(
+        fs::metadata(logs.join("2.0.1.stdout")).unwrap().len(),
+        1_000_000
+    );
     for job in [1, 2] {
         await_true(|| grid.is_swept(key(job, 0)));
     }
@@ -138,10 +203,18 @@ async fn a_restarted_agent_uploads_what_its_predecessor_did_not() {
     let agent = grid.start_worker(&extra);
     let mut session = grid.session().await;
     let go_on = grid.state_dir().join("go-on");
-    let script = format!("echo x; while ! [ -e {} ]; do sleep 0.01; done; echo done >result", go_on.display());
-    let spec = JobSpec { outputs: vec![output("result", "s3://dev/out/")], ..command(&["sh", "-c", &script]) };
+    let script = format!(
+        "echo x; while ! [ -e {} ]; do sleep 0.01; done; echo done >result",
+        go_on.display()
+    );
+    let spec = JobSpec {
+        outputs: vec![output("result", "s3://dev/out/")],
+        ..command(&["sh", "-c", &script])
+    };
     session.grant(1, spec, &[key(1, 0)]);
-    session.log(key(1, 0), proto::v1::LogStream::Stdout, 0, true).await;
+    session
+        .log(key(1, 0), proto::v1::LogStream::Stdout, 0, true)
+        .await;
     agent.kill();
     fs::write(&go_on, "").unwrap();
     let _agent = grid.start_worker(&extra);

@@ -3,7 +3,8 @@
 use crate::grid::{Grid, TIMEOUT, await_true, command, key, read};
 use proto::inside::{ATTEMPT_HEADER, TOKEN_HEADER};
 use proto::v1::{
-    AttemptKey, FetchBlobRequest, Instructions, Kill, WorkerMessage, coordinator_message::Message as Down,
+    AttemptKey, FetchBlobRequest, Instructions, Kill, WorkerMessage,
+    coordinator_message::Message as Down,
     worker_session_service_client::WorkerSessionServiceClient,
 };
 use tokio::time::timeout;
@@ -22,19 +23,34 @@ fn told(grid: &Grid, key: AttemptKey) -> (String, String) {
 }
 
 async fn connect(endpoint: &str) -> WorkerSessionServiceClient<Channel> {
-    WorkerSessionServiceClient::new(Endpoint::from_shared(endpoint.to_owned()).unwrap().connect().await.unwrap())
+    WorkerSessionServiceClient::new(
+        Endpoint::from_shared(endpoint.to_owned())
+            .unwrap()
+            .connect()
+            .await
+            .unwrap(),
+    )
 }
 
 fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert(TOKEN_HEADER, token.parse().unwrap());
+    request
+        .metadata_mut()
+        .insert(TOKEN_HEADER, token.parse().unwrap());
     // The worker must ignore an attempt header that the task sets itself.
-    request.metadata_mut().insert(ATTEMPT_HEADER, "7.7.7".parse().unwrap());
+    request
+        .metadata_mut()
+        .insert(ATTEMPT_HEADER, "7.7.7".parse().unwrap());
     request
 }
 
-async fn whose(client: &mut WorkerSessionServiceClient<Channel>, token: &str) -> Result<String, Status> {
-    let answer = client.fetch_blob(with(token, FetchBlobRequest::default())).await?;
+async fn whose(
+    client: &mut WorkerSessionServiceClient<Channel>,
+    token: &str,
+) -> Result<String, Status> {
+    let answer = client
+        .fetch_blob(with(token, FetchBlobRequest::default()))
+        .await?;
     Ok(String::from_utf8(answer.into_inner().data.to_vec()).unwrap())
 }
 
@@ -52,7 +68,11 @@ async fn a_tasks_calls_are_handed_on_until_it_ends() {
     assert_eq!(whose(&mut client, &token).await.unwrap(), "1.0.1");
     assert_eq!(whose(&mut client, &other).await.unwrap(), "1.1.1");
     for wrong in ["", "1.0.1", &token.replacen("1.0.1", "1.1.1", 1)] {
-        assert_eq!(whose(&mut client, wrong).await.unwrap_err().code(), Code::Unauthenticated, "{wrong}");
+        assert_eq!(
+            whose(&mut client, wrong).await.unwrap_err().code(),
+            Code::Unauthenticated,
+            "{wrong}"
+        );
     }
 
     // A restarted agent accepts the same secrets on the same socket.
@@ -60,18 +80,41 @@ async fn a_tasks_calls_are_handed_on_until_it_ends() {
     let _agent = grid.start_worker("");
     let (session, open) = grid.connection().await;
     session.open(1, open.resume.unwrap().connection, 0);
-    await_true(|| std::os::unix::net::UnixStream::connect(endpoint.trim_start_matches("unix:")).is_ok());
+    await_true(|| {
+        std::os::unix::net::UnixStream::connect(endpoint.trim_start_matches("unix:")).is_ok()
+    });
     let mut client = connect(&endpoint).await;
     assert_eq!(whose(&mut client, &token).await.unwrap(), "1.0.1");
 
     // A stream is open when its task ends.
     let (_messages, stream) = tokio::sync::mpsc::channel::<WorkerMessage>(1);
     let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-    let mut answers = client.session(with(&token, stream)).await.unwrap().into_inner();
-    let kill = Kill { attempt: Some(key(1, 0)), ..Kill::default() };
-    session.send(Down::Instructions(Instructions { index: 2, kills: vec![kill], ..Default::default() }));
-    let ended = timeout(TIMEOUT, answers.message()).await.unwrap().unwrap_err();
+    let mut answers = client
+        .session(with(&token, stream))
+        .await
+        .unwrap()
+        .into_inner();
+    let kill = Kill {
+        attempt: Some(key(1, 0)),
+        ..Kill::default()
+    };
+    session.send(Down::Instructions(Instructions {
+        index: 2,
+        kills: vec![kill],
+        ..Default::default()
+    }));
+    let ended = timeout(TIMEOUT, answers.message())
+        .await
+        .unwrap()
+        .unwrap_err();
     assert_eq!(ended.code(), Code::PermissionDenied, "{ended}");
-    assert_eq!(whose(&mut client, &token).await.unwrap_err().code(), Code::PermissionDenied);
-    assert_eq!(whose(&mut client, &other).await.unwrap(), "1.1.1", "others go on");
+    assert_eq!(
+        whose(&mut client, &token).await.unwrap_err().code(),
+        Code::PermissionDenied
+    );
+    assert_eq!(
+        whose(&mut client, &other).await.unwrap(),
+        "1.1.1",
+        "others go on"
+    );
 }

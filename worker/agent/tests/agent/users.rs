@@ -8,7 +8,10 @@ use std::{
 };
 
 use crate::grid::{Agent, Grid, await_true, command, key, read, summary};
-use proto::v1::{Blob, Cause, ForkServer, Input, JobSpec, LocalFile, LogStream, Output, Resources, report_item::Item};
+use proto::v1::{
+    Blob, Cause, ForkServer, Input, JobSpec, LocalFile, LogStream, Output, Resources,
+    report_item::Item,
+};
 
 /// The default configuration of a worker that root starts.
 const DEFAULT_CONFIG: &str = "# no task_users\n";
@@ -20,39 +23,69 @@ async fn start() -> Option<(Grid, impl Fn(&Grid) -> Agent)> {
         return None;
     }
     let grid = Grid::start().await;
-    fs::set_permissions(grid.state_dir().parent().unwrap(), Permissions::from_mode(0o711)).unwrap();
+    fs::set_permissions(
+        grid.state_dir().parent().unwrap(),
+        Permissions::from_mode(0o711),
+    )
+    .unwrap();
     let endpoint = grid.start_s3().await;
-    let worker = move |grid: &Grid| grid.start_worker(&format!("{DEFAULT_CONFIG}s3_endpoint = '{endpoint}'"));
+    let worker = move |grid: &Grid| {
+        grid.start_worker(&format!("{DEFAULT_CONFIG}s3_endpoint = '{endpoint}'"))
+    };
     Some((grid, worker))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_has_its_files_and_its_user_until_its_outputs_are_taken() {
-    let Some((mut grid, start_worker)) = start().await else { return };
+    let Some((mut grid, start_worker)) = start().await else {
+        return;
+    };
     let agent = start_worker(&grid);
     fs::write(grid.bucket().join("words.txt"), "one two").unwrap();
     let mut session = grid.session().await;
     let script = "set -e; id -u; cat words.txt; mkdir res; touch \"$HOME/a\" \"$TMPDIR/b\" \"$MILLGRID_SCRATCH/c\"; \
                   [ \"$(pwd)\" != \"$HOME\" ]; mv words.txt res/moved; echo end; until [ -e go ]; do sleep 0.01; done";
     let spec = JobSpec {
-        inputs: vec![Input { source: "s3://dev/words.txt".into(), path: "words.txt".into(), jobs_back: 0 }],
-        outputs: vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }],
+        inputs: vec![Input {
+            source: "s3://dev/words.txt".into(),
+            path: "words.txt".into(),
+            jobs_back: 0,
+        }],
+        outputs: vec![Output {
+            glob: "res/*".into(),
+            prefix: "s3://dev/out/".into(),
+            ..Output::default()
+        }],
         script: script.into(),
-        resources: Some(Resources { cpu_milli: 1_000, memory_mib: 64, scratch_gib: 1, ..Default::default() }),
+        resources: Some(Resources {
+            cpu_milli: 1_000,
+            memory_mib: 64,
+            scratch_gib: 1,
+            ..Default::default()
+        }),
         ..command(&[])
     };
     session.grant(1, spec, &[key(1, 0)]);
     let mut told = String::new();
     while !told.ends_with("end\n") {
-        let data = session.log(key(1, 0), LogStream::Stdout, told.len() as i64, true).await;
-        assert!(!data.end, "{told}{}", read(&grid.directory(key(1, 0)).join("stderr")));
+        let data = session
+            .log(key(1, 0), LogStream::Stdout, told.len() as i64, true)
+            .await;
+        assert!(
+            !data.end,
+            "{told}{}",
+            read(&grid.directory(key(1, 0)).join("stderr"))
+        );
         told += std::str::from_utf8(&data.data).unwrap();
     }
     let user: u32 = told.lines().next().unwrap().parse().unwrap();
     assert!(user >= 2_001_000_000, "{told}");
     let directory = grid.directory(key(1, 0));
     let found = fs::metadata(&directory).unwrap();
-    assert_eq!((found.uid(), found.gid(), found.mode() & 0o777), (0, user, 0o710));
+    assert_eq!(
+        (found.uid(), found.gid(), found.mode() & 0o777),
+        (0, user, 0o710)
+    );
     // The next agent knows the task's user.
     agent.kill();
     let _agent = start_worker(&grid);
@@ -68,16 +101,33 @@ async fn a_task_has_its_files_and_its_user_until_its_outputs_are_taken() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_reads_no_output_that_its_task_could_not_read() {
-    let Some((mut grid, start_worker)) = start().await else { return };
+    let Some((mut grid, start_worker)) = start().await else {
+        return;
+    };
     let _agent = start_worker(&grid);
     let mut session = grid.session().await;
-    let outputs = vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }];
+    let outputs = vec![Output {
+        glob: "res/*".into(),
+        prefix: "s3://dev/out/".into(),
+        ..Output::default()
+    }];
     for (job, script, cause) in [
         (1, "mkdir res; echo x > res/file", Cause::ExitCode),
         // The file is unreadable, as a link to another user's file would be.
-        (2, "mkdir res; echo x > res/file; chmod 0 res/file", Cause::StageOut),
+        (
+            2,
+            "mkdir res; echo x > res/file; chmod 0 res/file",
+            Cause::StageOut,
+        ),
     ] {
-        session.grant(job, JobSpec { outputs: outputs.clone(), ..command(&["sh", "-c", script]) }, &[key(job, 0)]);
+        session.grant(
+            job,
+            JobSpec {
+                outputs: outputs.clone(),
+                ..command(&["sh", "-c", script])
+            },
+            &[key(job, 0)],
+        );
         let (_, ended) = session.ended().await;
         assert_eq!(ended.cause(), cause, "{ended:?}");
     }
@@ -85,7 +135,9 @@ async fn the_agent_reads_no_output_that_its_task_could_not_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_tasks_each_have_another_user_and_an_empty_folder() {
-    let Some((mut grid, start_worker)) = start().await else { return };
+    let Some((mut grid, start_worker)) = start().await else {
+        return;
+    };
     let _agent = start_worker(&grid);
     let mut session = grid.session().await;
     let script = "[ -z \"$(ls -A . \"$HOME\" | grep -v :)\" ] || exit 3; id -u; touch a \"$HOME/b\"; chmod 777 .";
@@ -93,7 +145,9 @@ async fn many_tasks_each_have_another_user_and_an_empty_folder() {
     for job in 1..=60 {
         session.grant(job, command(&["sh", "-c", script]), &[key(job, 0)]);
         let (sequence, ended_key, item) = session.item().await;
-        let Item::Ended(ended) = item else { panic!("{item:?}") };
+        let Item::Ended(ended) = item else {
+            panic!("{item:?}")
+        };
         assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{ended:?}");
         assert!(users.insert(read(&grid.directory(ended_key).join("stdout"))));
         session.acknowledge(sequence);
@@ -121,26 +175,54 @@ while tasks:
 /// The Python package's fork server, as one file.
 fn runner() -> String {
     let first = "from __future__ import annotations\n";
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src/millgrid/_calls");
-    let part = |name| fs::read_to_string(format!("{folder}/{name}.py")).unwrap().replacen(first, "", 1);
-    let parts = ["pickles", "failures", "ending", "runner", "traces", "returning", "server"].map(part);
+    let folder = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../python/src/millgrid/_calls"
+    );
+    let part = |name| {
+        fs::read_to_string(format!("{folder}/{name}.py"))
+            .unwrap()
+            .replacen(first, "", 1)
+    };
+    let parts = [
+        "pickles",
+        "failures",
+        "ending",
+        "runner",
+        "traces",
+        "returning",
+        "server",
+    ]
+    .map(part);
     first.to_owned() + &parts.concat()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_that_share_processes_share_their_owners_user() {
-    let Some((mut grid, start_worker)) = start().await else { return };
+    let Some((mut grid, start_worker)) = start().await else {
+        return;
+    };
     let _agent = start_worker(&grid);
     let mut session = grid.session().await;
     let file = |path: &str, text: &str| LocalFile {
         path: path.into(),
-        blob: Some(Blob { chunk_hashes: vec![grid.put_blob(text.as_bytes()).into()], size: text.len() as u64 }),
+        blob: Some(Blob {
+            chunk_hashes: vec![grid.put_blob(text.as_bytes()).into()],
+            size: text.len() as u64,
+        }),
         executable: false,
     };
     let files = vec![file("serve.py", SERVE), file("runner.txt", &runner())];
     let names = vec!["serve.py".to_owned(), "runner.txt".to_owned()];
-    let fork_server = Some(ForkServer { files: names, group: "all".into() });
-    let spec = JobSpec { files, fork_server, ..command(&["python3", "-u", "serve.py"]) };
+    let fork_server = Some(ForkServer {
+        files: names,
+        group: "all".into(),
+    });
+    let spec = JobSpec {
+        files,
+        fork_server,
+        ..command(&["python3", "-u", "serve.py"])
+    };
     let mut users = std::collections::BTreeMap::new();
     let (mut job, mut forked) = (0, 0);
     while forked < 6 {
@@ -149,11 +231,17 @@ async fn tasks_that_share_processes_share_their_owners_user() {
         let owner = if job % 2 == 0 { "ada" } else { "bob" };
         session.grant_of(owner, job, spec.clone(), &[key(job, 0)]);
         let (sequence, ended_key, item) = session.item().await;
-        let Item::Ended(ended) = item else { panic!("{item:?}") };
+        let Item::Ended(ended) = item else {
+            panic!("{item:?}")
+        };
         let told = read(&grid.directory(ended_key).join("stdout"));
         assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{ended:?} {told}");
         let (how, user) = told.trim_end().split_once(' ').unwrap();
-        assert_eq!(users.entry(owner).or_insert_with(|| user.to_owned()), user, "whoever has made the process");
+        assert_eq!(
+            users.entry(owner).or_insert_with(|| user.to_owned()),
+            user,
+            "whoever has made the process"
+        );
         forked += usize::from(how == "forked");
         session.acknowledge(sequence);
     }
@@ -166,7 +254,10 @@ struct SmallDisk(PathBuf);
 impl SmallDisk {
     fn mount(path: PathBuf) -> Option<Self> {
         fs::create_dir_all(&path).unwrap();
-        let status = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(&path).status();
+        let status = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"])
+            .arg(&path)
+            .status();
         status.unwrap().success().then(|| Self(path))
     }
 }
@@ -183,14 +274,31 @@ impl Drop for SmallDisk {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shared_home_that_fills_the_disk_ends_its_task_and_is_deleted() {
-    let Some((mut grid, start_worker)) = start().await else { return };
-    let Some(_disk) = SmallDisk::mount(grid.state_dir()) else { return eprintln!("SKIPPED: mounting is refused") };
+    let Some((mut grid, start_worker)) = start().await else {
+        return;
+    };
+    let Some(_disk) = SmallDisk::mount(grid.state_dir()) else {
+        return eprintln!("SKIPPED: mounting is refused");
+    };
     let _agent = start_worker(&grid);
     let mut session = grid.session().await;
-    let script = "[ -z \"$MILLGRID_FORK_SERVER\" ] || exit; head -c 62M /dev/zero > $HOME/large; sleep 100";
-    let spec = JobSpec { fork_server: Some(ForkServer::default()), ..command(&["sh", "-c", script]) };
+    let script =
+        "[ -z \"$MILLGRID_FORK_SERVER\" ] || exit; head -c 62M /dev/zero > $HOME/large; sleep 100";
+    let spec = JobSpec {
+        fork_server: Some(ForkServer::default()),
+        ..command(&["sh", "-c", script])
+    };
     session.grant(1, spec, &[key(1, 0)]);
     let (_, ended) = session.ended().await;
-    assert!(ended.cause() == Cause::Signal && ended.detail.contains("this task's shared home directory"), "{ended:?}");
-    await_true(|| fs::read_dir(grid.state_dir().join("homes")).unwrap().next().is_none());
+    assert!(
+        ended.cause() == Cause::Signal
+            && ended.detail.contains("this task's shared home directory"),
+        "{ended:?}"
+    );
+    await_true(|| {
+        fs::read_dir(grid.state_dir().join("homes"))
+            .unwrap()
+            .next()
+            .is_none()
+    });
 }

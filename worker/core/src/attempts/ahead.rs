@@ -48,9 +48,9 @@ impl AttemptState {
     pub(super) fn room(&self) -> ResourceHold {
         match self {
             Self::Waiting { .. } | Self::Reported => ResourceHold::None,
-            Self::PreparingAhead { after, .. } | Self::Ordered { after } | Self::Withdrawn { after } => {
-                ResourceHold::Awaited(*after)
-            }
+            Self::PreparingAhead { after, .. }
+            | Self::Ordered { after }
+            | Self::Withdrawn { after } => ResourceHold::Awaited(*after),
             Self::Preparing { .. }
             | Self::Ready { .. }
             | Self::Spawning
@@ -65,8 +65,10 @@ impl AttemptState {
 impl Attempt {
     /// Whether this attempt's exit immediately frees exactly `resources`, so that a successor can start.
     fn precedes(&self, resources: &Resources) -> bool {
-        matches!(self.stage, AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. })
-            && self.kill.is_none()
+        matches!(
+            self.stage,
+            AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. }
+        ) && self.kill.is_none()
             && !self.outputs
             && !self.is_node
             && self.checkpoint.is_none()
@@ -96,16 +98,25 @@ impl Attempt {
 impl Attempts {
     /// The first waiting attempt that has no predecessor yet.
     fn next_in_line(&self) -> Option<(Key, &Attempt, &Arc<Task>)> {
-        self.waiting.iter().chain(self.ahead.iter().map(|(_, key)| key)).find_map(|key| {
-            let attempt = self.all.get(key)?;
-            let AttemptState::Waiting { task } = &attempt.stage else { return None };
-            Some((*key, attempt, task))
-        })
+        self.waiting
+            .iter()
+            .chain(self.ahead.iter().map(|(_, key)| key))
+            .find_map(|key| {
+                let attempt = self.all.get(key)?;
+                let AttemptState::Waiting { task } = &attempt.stage else {
+                    return None;
+                };
+                Some((*key, attempt, task))
+            })
     }
 
     /// The attempt that this one is being prepared to follow.
     fn prepared_after(&self, key: &Key) -> Option<Key> {
-        if let AttemptState::PreparingAhead { after, .. } = self.all.get(key)?.stage { Some(after) } else { None }
+        if let AttemptState::PreparingAhead { after, .. } = self.all.get(key)?.stage {
+            Some(after)
+        } else {
+            None
+        }
     }
 
     /// An attempt whose room nobody awaits, and behind which a chain would be no longer than `length`.
@@ -117,7 +128,9 @@ impl Attempts {
         let free = |(key, attempt): &(&Key, &Attempt)| {
             attempt.precedes(resources)
                 && !self.successors.0.contains_key(key)
-                && std::iter::successors(Some(**key), before).nth(length).is_none()
+                && std::iter::successors(Some(**key), before)
+                    .nth(length)
+                    .is_none()
         };
         self.all.iter().find(free).map(|(key, _)| *key)
     }
@@ -128,17 +141,28 @@ impl Core {
     pub(super) fn prepare_ahead(&mut self) {
         while let Some((key, attempt, task)) = self.attempts.next_in_line() {
             let most = self.keeper.follows();
-            let length = if self.attempts.tiny_job == Some(key.job) { most } else { most.min(1) };
+            let length = if self.attempts.tiny_job == Some(key.job) {
+                most
+            } else {
+                most.min(1)
+            };
             // Each chain begins at an attempt that holds a room.
-            if self.attempts.successors.0.len() >= self.slots.taken() * length || !attempt.is_plain(task) {
+            if self.attempts.successors.0.len() >= self.slots.taken() * length
+                || !attempt.is_plain(task)
+            {
                 return;
             }
-            let Some(after) = self.attempts.predecessor(&attempt.resources, length) else { return };
+            let Some(after) = self.attempts.predecessor(&attempt.resources, length) else {
+                return;
+            };
             let task = Arc::clone(task);
             self.attempts.successors.insert(after, key);
             if let Some(attempt) = self.attempts.all.get_mut(&key) {
                 attempt.directory = true;
-                attempt.stage = AttemptState::PreparingAhead { task: Arc::clone(&task), after };
+                attempt.stage = AttemptState::PreparingAhead {
+                    task: Arc::clone(&task),
+                    after,
+                };
             }
             self.effects.push(Effect::Prepare { task });
         }
@@ -166,10 +190,17 @@ impl Core {
 
     /// Whether an attempt is being prepared to follow one that was withdrawn or stopped before its turn.
     pub(super) fn follows_leaver(&self, key: &Key) -> bool {
-        self.attempts.prepared_after(key).is_some_and(|after| match self.attempts.all.get(&after) {
-            Some(attempt) => attempt.stage.room() != ResourceHold::Held && !self.attempts.waits(&after),
-            None => self.dying.get(&after).is_some_and(|dying| dying.room != ResourceHold::Held),
-        })
+        self.attempts
+            .prepared_after(key)
+            .is_some_and(|after| match self.attempts.all.get(&after) {
+                Some(attempt) => {
+                    attempt.stage.room() != ResourceHold::Held && !self.attempts.waits(&after)
+                }
+                None => self
+                    .dying
+                    .get(&after)
+                    .is_some_and(|dying| dying.room != ResourceHold::Held),
+            })
     }
 
     /// Closes a gap in a chain, as the keeper does.
@@ -179,7 +210,11 @@ impl Core {
             AttemptState::PreparingAhead { after, .. }
             | AttemptState::Ordered { after }
             | AttemptState::Withdrawn { after },
-        ) = self.attempts.all.get_mut(&key).map(|attempt| &mut attempt.stage)
+        ) = self
+            .attempts
+            .all
+            .get_mut(&key)
+            .map(|attempt| &mut attempt.stage)
         {
             *after = predecessor;
         } else if let Some(dying) = self.dying.get_mut(&key) {
@@ -192,7 +227,9 @@ impl Core {
         if let Some(attempt) = self.attempts.all.get_mut(&key) {
             attempt.stage = match std::mem::replace(&mut attempt.stage, AttemptState::Reported) {
                 AttemptState::PreparingAhead { task, .. } => AttemptState::Preparing { task },
-                AttemptState::Ordered { .. } | AttemptState::Withdrawn { .. } => AttemptState::Spawning,
+                AttemptState::Ordered { .. } | AttemptState::Withdrawn { .. } => {
+                    AttemptState::Spawning
+                }
                 stage => unreachable!("{key} awaits no room: {stage:?}"),
             };
         } else if let Some(dying) = self.dying.get_mut(&key) {
@@ -202,8 +239,11 @@ impl Core {
 
     /// Gives a free room to an attempt that was waiting for its predecessor's.
     pub(super) fn start_now(&mut self, key: Key) {
-        let ordered =
-            self.attempts.all.get(&key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Ordered { .. }));
+        let ordered = self
+            .attempts
+            .all
+            .get(&key)
+            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Ordered { .. }));
         self.take_own_room(key);
         if ordered {
             self.order_now(key);
@@ -212,15 +252,24 @@ impl Core {
 
     /// Notes that the keeper has started an attempt, even if the end of its predecessor is not known here.
     pub(super) fn note_start(&mut self, key: Key) {
-        if self.attempts.all.get(&key).is_some_and(|attempt| attempt.stage.has_process()) {
+        if self
+            .attempts
+            .all
+            .get(&key)
+            .is_some_and(|attempt| attempt.stage.has_process())
+        {
             self.take_own_room(key);
         }
     }
 
     /// Lets an attempt that awaits a room hold one of its own.
     fn take_own_room(&mut self, key: Key) {
-        let Some(attempt) = self.attempts.all.get(&key) else { return };
-        let ResourceHold::Awaited(predecessor) = attempt.stage.room() else { return };
+        let Some(attempt) = self.attempts.all.get(&key) else {
+            return;
+        };
+        let ResourceHold::Awaited(predecessor) = attempt.stage.room() else {
+            return;
+        };
         self.slots.take(&attempt.resources);
         self.attempts.successors.remove(predecessor);
         self.succeed(key);
@@ -229,13 +278,18 @@ impl Core {
     /// Tells the keeper to start an attempt now that was ordered for later.
     pub(crate) fn order_now(&mut self, key: Key) {
         if let Some(session) = &self.session {
-            self.effects.push(Effect::SpawnNow { key, session: session.id });
+            self.effects.push(Effect::SpawnNow {
+                key,
+                session: session.id,
+            });
         }
     }
 
     /// Returns an unstarted attempt to the grid. If it was ordered ahead, the keeper must confirm the withdrawal.
     pub(crate) fn give_back(&mut self, key: Key) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
         match &attempt.stage {
             AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {}
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
@@ -256,8 +310,14 @@ impl Core {
         }
         if attempt.is_node && self.reclaim.is_some() {
             // The other nodes are stopped because of this one, and the job's owner should learn why.
-            return self
-                .end_with(key, AttemptError { cause: Cause::SpotReclaimed, detail: String::new(), retryable: true });
+            return self.end_with(
+                key,
+                AttemptError {
+                    cause: Cause::SpotReclaimed,
+                    detail: String::new(),
+                    retryable: true,
+                },
+            );
         }
         self.report(key, Item::Returned(Returned {}));
     }

@@ -24,12 +24,18 @@ impl Bound {
 impl Core {
     /// Bounds what is left of an attempt. A later bound can only shorten that.
     pub(super) fn set_bound(&mut self, key: Key, length_ms: u64) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let is_stopping = attempt.stage.has_process() || matches!(attempt.stage, AttemptState::Saving { .. });
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+        let is_stopping =
+            attempt.stage.has_process() || matches!(attempt.stage, AttemptState::Saving { .. });
         if !is_stopping {
             return;
         }
-        let bound = attempt.bound.get_or_insert(Bound { length_ms, due_ms: u64::MAX });
+        let bound = attempt.bound.get_or_insert(Bound {
+            length_ms,
+            due_ms: u64::MAX,
+        });
         bound.length_ms = bound.length_ms.min(length_ms);
         if self.now_ms.saturating_add(length_ms) < bound.due_ms {
             self.renew_bound(key);
@@ -39,15 +45,32 @@ impl Core {
 
     /// Tells the keeper how much time a bounded process has left.
     pub(super) fn limit_grace(&mut self, key: Key) {
-        let attempt = self.attempts.all.get(&key).filter(|attempt| attempt.stage.has_process());
-        if let Some(bound) = attempt.and_then(|attempt| attempt.bound).filter(|bound| !bound.is_over(self.now_ms)) {
-            self.effects.push(Effect::LimitGrace { key, max_grace_ms: bound.due_ms - self.now_ms });
+        let attempt = self
+            .attempts
+            .all
+            .get(&key)
+            .filter(|attempt| attempt.stage.has_process());
+        if let Some(bound) = attempt
+            .and_then(|attempt| attempt.bound)
+            .filter(|bound| !bound.is_over(self.now_ms))
+        {
+            self.effects.push(Effect::LimitGrace {
+                key,
+                max_grace_ms: bound.due_ms - self.now_ms,
+            });
         }
     }
 
     /// Starts the time of an attempt's next step, if it has a bound.
     pub(super) fn renew_bound(&mut self, key: Key) {
-        let Some(bound) = self.attempts.all.get_mut(&key).and_then(|attempt| attempt.bound.as_mut()) else { return };
+        let Some(bound) = self
+            .attempts
+            .all
+            .get_mut(&key)
+            .and_then(|attempt| attempt.bound.as_mut())
+        else {
+            return;
+        };
         self.attempts.bounds.remove(&(bound.due_ms, key));
         bound.due_ms = self.now_ms.saturating_add(bound.length_ms);
         self.attempts.bounds.insert((bound.due_ms, key));
@@ -55,11 +78,20 @@ impl Core {
 
     /// Kills the processes, and gives up the saves, whose time is over.
     pub(crate) fn enforce_bounds(&mut self) {
-        while let Some((_, key)) = self.attempts.bounds.first().copied().filter(|(at_ms, _)| *at_ms <= self.now_ms) {
+        while let Some((_, key)) = self
+            .attempts
+            .bounds
+            .first()
+            .copied()
+            .filter(|(at_ms, _)| *at_ms <= self.now_ms)
+        {
             self.attempts.bounds.pop_first();
             match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
                 Some(AttemptState::Saving { .. }) => self.break_off_saving(key, Cause::Preempted),
-                Some(stage) if stage.has_process() => self.effects.push(Effect::Stop { key, immediately: true }),
+                Some(stage) if stage.has_process() => self.effects.push(Effect::Stop {
+                    key,
+                    immediately: true,
+                }),
                 _ => {}
             }
         }

@@ -33,7 +33,8 @@ impl Core {
         if !attempt.stage.has_process() {
             return;
         }
-        let withdrawn = matches!(attempt.stage, AttemptState::Withdrawn { .. }) && exit.end == End::NotStarted;
+        let withdrawn =
+            matches!(attempt.stage, AttemptState::Withdrawn { .. }) && exit.end == End::NotStarted;
         if withdrawn && attempt.kill.is_none_or(may_be_retried) {
             attempt.kept = false;
             return self.report(key, Item::Returned(Returned {}));
@@ -47,7 +48,12 @@ impl Core {
             Some(cause) if yields_to_own_end(cause) && exit.end != End::Stopped => None,
             // Node 0 has succeeded, and this node only kept its sandbox open.
             Some(Cause::ExitCode) => {
-                exit = Exit { end: End::ExitCode, exit_code: 0, signal: 0, ..exit };
+                exit = Exit {
+                    end: End::ExitCode,
+                    exit_code: 0,
+                    signal: 0,
+                    ..exit
+                };
                 None
             }
             Some(Cause::WorkerLost) if attempt.is_node => {
@@ -55,15 +61,24 @@ impl Core {
                 attempt.kill
             }
             // A previous agent ordered the stop.
-            None if exit.end == End::Stopped && self.reclaim.is_some() => Some(Cause::SpotReclaimed),
+            None if exit.end == End::Stopped && self.reclaim.is_some() => {
+                Some(Cause::SpotReclaimed)
+            }
             kill => kill,
         };
-        let success = kill.is_none() && exit.end == End::ExitCode && exit.exit_code == 0 && exit.lost_bytes == 0;
+        let success = kill.is_none()
+            && exit.end == End::ExitCode
+            && exit.exit_code == 0
+            && exit.lost_bytes == 0;
         self.attempts.tiny_job = (success && exit.run_ms <= TINY_MS).then_some(key.job);
         if success && attempt.outputs && attempt.kill != Some(Cause::Gang) {
             attempt.stage = AttemptState::StagingOut { exit };
             self.effects.push(Effect::StageOut { key });
-        } else if !success && attempt.checkpoint.is_some() && ended_in_order(&exit) && self.disks.full().is_empty() {
+        } else if !success
+            && attempt.checkpoint.is_some()
+            && ended_in_order(&exit)
+            && self.disks.full().is_empty()
+        {
             attempt.stage = AttemptState::Saving { exit, kill };
             self.effects.push(Effect::SaveCheckpoint { key });
             self.renew_bound(key);
@@ -76,15 +91,22 @@ impl Core {
     }
 
     pub(crate) fn staged_out(&mut self, key: Key, result: Result<Manifest, AttemptError>) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let AttemptState::StagingOut { exit } = &mut attempt.stage else { return };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+        let AttemptState::StagingOut { exit } = &mut attempt.stage else {
+            return;
+        };
         let exit = std::mem::take(exit);
         self.report_staging(key, exit, result);
     }
 
     pub(crate) fn reused(&mut self, key: Key, manifest: Manifest) {
         let stage = self.attempts.all.get(&key).map(|attempt| &attempt.stage);
-        if matches!(stage, Some(AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. })) {
+        if matches!(
+            stage,
+            Some(AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. })
+        ) {
             let ended = Ended {
                 cause: Cause::ExitCode.into(),
                 start_time_ms: self.wall_ms,
@@ -97,7 +119,12 @@ impl Core {
     }
 
     /// Reports the end of a process together with what became of its uploads.
-    pub(super) fn report_staging(&mut self, key: Key, exit: Exit, result: Result<Manifest, AttemptError>) {
+    pub(super) fn report_staging(
+        &mut self,
+        key: Key,
+        exit: Exit,
+        result: Result<Manifest, AttemptError>,
+    ) {
         let unproven = exit.unproven;
         let mut ended = ended(exit, None);
         match result {
@@ -114,7 +141,11 @@ impl Core {
     pub(super) fn report_exit(&mut self, key: Key, exit: Exit, kill: Option<Cause>) {
         let unproven = exit.unproven;
         let ended = ended(exit, kill);
-        let ended = if kill.is_none() { self.disks.blamed(ended) } else { ended };
+        let ended = if kill.is_none() {
+            self.disks.blamed(ended)
+        } else {
+            ended
+        };
         self.keep_files_and_report(key, ended, unproven);
     }
 
@@ -126,13 +157,23 @@ impl Core {
         if !self.free_slot(key) {
             return;
         }
-        let Ended { stdout_bytes, stderr_bytes, .. } = ended;
-        self.effects.push(Effect::ProveLogs { key, stdout_bytes, stderr_bytes });
+        let Ended {
+            stdout_bytes,
+            stderr_bytes,
+            ..
+        } = ended;
+        self.effects.push(Effect::ProveLogs {
+            key,
+            stdout_bytes,
+            stderr_bytes,
+        });
         self.attempts.unproven.insert(key, ended);
     }
 
     pub(crate) fn logs_proven(&mut self, key: Key, log_proof: Bytes) {
-        let Some(ended) = self.attempts.unproven.remove(&key) else { return };
+        let Some(ended) = self.attempts.unproven.remove(&key) else {
+            return;
+        };
         // The session may have ended while the proof was computed.
         if self.attempts.contains(&key) {
             self.push_end(key, Ended { log_proof, ..ended });
@@ -140,9 +181,24 @@ impl Core {
     }
 
     pub(crate) fn build_failed(&mut self, key: Key, failure: AttemptError, logs: Exit) {
-        if self.attempts.all.get(&key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Preparing { .. })) {
-            let Exit { stderr_bytes, log_bundle, log_proof, .. } = logs;
-            let ended = Ended { stderr_bytes, log_bundle, log_proof, ..unstarted(failure, self.wall_ms) };
+        if self
+            .attempts
+            .all
+            .get(&key)
+            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Preparing { .. }))
+        {
+            let Exit {
+                stderr_bytes,
+                log_bundle,
+                log_proof,
+                ..
+            } = logs;
+            let ended = Ended {
+                stderr_bytes,
+                log_bundle,
+                log_proof,
+                ..unstarted(failure, self.wall_ms)
+            };
             let ended = self.disks.blamed(ended);
             self.report(key, Item::Ended(ended));
         }
@@ -150,11 +206,25 @@ impl Core {
 
     /// The keeper has lost the process, or never got it.
     pub(crate) fn process_lost(&mut self, key: Key) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
         attempt.kept = false;
-        let cause = attempt.kill.filter(|cause| !matches!(cause, Cause::ExitCode | Cause::Gang));
-        let (cause, retryable) = (cause.unwrap_or(Cause::WorkerLost), cause.is_none_or(may_be_retried));
-        self.end_with(key, AttemptError { cause, detail: "the worker's keeper died".to_owned(), retryable });
+        let cause = attempt
+            .kill
+            .filter(|cause| !matches!(cause, Cause::ExitCode | Cause::Gang));
+        let (cause, retryable) = (
+            cause.unwrap_or(Cause::WorkerLost),
+            cause.is_none_or(may_be_retried),
+        );
+        self.end_with(
+            key,
+            AttemptError {
+                cause,
+                detail: "the worker's keeper died".to_owned(),
+                retryable,
+            },
+        );
     }
 
     /// Ends an attempt that has no exit to tell of.
@@ -163,20 +233,31 @@ impl Core {
             Some(AttemptState::Running { start_time_ms }) => *start_time_ms,
             _ => 0,
         };
-        let ended = self.disks.blamed(Ended { start_time_ms, ..unstarted(failure, self.wall_ms) });
+        let ended = self.disks.blamed(Ended {
+            start_time_ms,
+            ..unstarted(failure, self.wall_ms)
+        });
         self.report(key, Item::Ended(ended));
     }
 
     /// Frees the slot and puts the end, or the return, into the upstream.
     pub(crate) fn report(&mut self, key: Key, item: Item) {
         if self.free_slot(key) {
-            self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(item) }, self.now_ms);
+            self.upstream.push(
+                ReportItem {
+                    attempt: Some(key.into()),
+                    item: Some(item),
+                },
+                self.now_ms,
+            );
         }
     }
 
     /// Frees the attempt's slot and marks it as reported; returns false if the attempt is unknown.
     fn free_slot(&mut self, key: Key) -> bool {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return false };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return false;
+        };
         let (room, resources) = (attempt.stage.room(), attempt.resources);
         attempt.stage = AttemptState::Reported;
         self.leave_room(key, room, &resources);
@@ -184,12 +265,20 @@ impl Core {
     }
 
     pub(super) fn push_end(&mut self, key: Key, ended: Ended) {
-        self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(Item::Ended(ended)) }, self.now_ms);
+        self.upstream.push(
+            ReportItem {
+                attempt: Some(key.into()),
+                item: Some(Item::Ended(ended)),
+            },
+            self.now_ms,
+        );
     }
 
     /// Forgets an attempt whose end was acknowledged.
     pub(crate) fn let_go(&mut self, key: Key, logs: bool) {
-        let Some(attempt) = self.attempts.all.remove(&key) else { return };
+        let Some(attempt) = self.attempts.all.remove(&key) else {
+            return;
+        };
         self.ended.insert(key);
         if attempt.kept {
             self.forget.push(key);
@@ -201,7 +290,9 @@ impl Core {
 
     /// Cancels a repeated stage-out: the grid accepted the attempt's end before this agent started.
     pub(crate) fn end_was_accepted(&mut self, key: Key) {
-        let Some(attempt) = self.attempts.all.get(&key) else { return };
+        let Some(attempt) = self.attempts.all.get(&key) else {
+            return;
+        };
         if matches!(attempt.stage, AttemptState::StagingOut { .. }) {
             let (room, resources) = (attempt.stage.room(), attempt.resources);
             self.effects.push(Effect::BreakOff { key });
@@ -212,12 +303,16 @@ impl Core {
 
     /// Drops an attempt that this worker no longer holds: kills it at once and reports nothing.
     pub(crate) fn abandon(&mut self, key: Key) {
-        let Some(attempt) = self.attempts.all.remove(&key) else { return };
+        let Some(attempt) = self.attempts.all.remove(&key) else {
+            return;
+        };
         self.ended.insert(key);
         let room = attempt.stage.room();
         match attempt.stage {
             AttemptState::Waiting { .. } => {}
-            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } | AttemptState::Ready { .. } => {
+            AttemptState::Preparing { .. }
+            | AttemptState::PreparingAhead { .. }
+            | AttemptState::Ready { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.effects.push(Effect::Discard { key, logs: false });
@@ -227,10 +322,21 @@ impl Core {
             | AttemptState::Spawning
             | AttemptState::Running { .. } => {
                 // The slot stays occupied until the keeper reports the exit.
-                self.effects.push(Effect::Stop { key, immediately: true });
-                self.dying.insert(key, DyingProcess { room, resources: attempt.resources });
+                self.effects.push(Effect::Stop {
+                    key,
+                    immediately: true,
+                });
+                self.dying.insert(
+                    key,
+                    DyingProcess {
+                        room,
+                        resources: attempt.resources,
+                    },
+                );
             }
-            AttemptState::StagingOut { .. } | AttemptState::Saving { .. } | AttemptState::KeepingFiles { .. } => {
+            AttemptState::StagingOut { .. }
+            | AttemptState::Saving { .. }
+            | AttemptState::KeepingFiles { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.forget.push(key);
@@ -254,7 +360,9 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
     let (cause, retryable) = match (kill, exit.end) {
         (Some(cause), _) => (cause, may_be_retried(cause)),
         // The task succeeded but this machine lost some of its output; a retry may work.
-        (None, End::ExitCode) if exit.exit_code == 0 && exit.lost_bytes > 0 => (Cause::StageOut, true),
+        (None, End::ExitCode) if exit.exit_code == 0 && exit.lost_bytes > 0 => {
+            (Cause::StageOut, true)
+        }
         (None, End::ExitCode) => (Cause::ExitCode, true),
         (None, End::Signal) => (Cause::Signal, true),
         (None, End::TimeLimit) => (Cause::TimeLimit, true),

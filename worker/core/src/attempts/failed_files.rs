@@ -16,9 +16,16 @@ impl Core {
             && self.reclaim.is_none()
             && leaves_files(&ended)
         {
-            self.effects.push(Effect::KeepFiles { key, cause: ended.cause(), exit_code: ended.exit_code });
+            self.effects.push(Effect::KeepFiles {
+                key,
+                cause: ended.cause(),
+                exit_code: ended.exit_code,
+            });
             if !attempt.is_node {
-                attempt.stage = AttemptState::KeepingFiles { ended: Box::new(ended), unproven };
+                attempt.stage = AttemptState::KeepingFiles {
+                    ended: Box::new(ended),
+                    unproven,
+                };
                 return;
             }
         }
@@ -26,8 +33,12 @@ impl Core {
     }
 
     pub(crate) fn files_kept(&mut self, key: Key, note: &str) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let AttemptState::KeepingFiles { ended, unproven } = &mut attempt.stage else { return };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+        let AttemptState::KeepingFiles { ended, unproven } = &mut attempt.stage else {
+            return;
+        };
         let (mut ended, unproven) = (std::mem::take(&mut **ended), *unproven);
         ended.detail = clip(crate::details::join(&ended.detail, note));
         self.report_end(key, ended, unproven);
@@ -44,6 +55,9 @@ fn leaves_files(ended: &Ended) -> bool {
         Cause::ExitCode => ended.exit_code != 0,
         // After a retryable failure S3 is probably away, and the task runs again anyway.
         Cause::StageOut => !ended.retryable,
-        cause => matches!(cause, Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Gang),
+        cause => matches!(
+            cause,
+            Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Gang
+        ),
     }
 }

@@ -16,28 +16,55 @@ pub(super) struct Limit {
 
 impl Limit {
     pub(super) fn granted(milliseconds: u64) -> Self {
-        Self { milliseconds, changed: false }
+        Self {
+            milliseconds,
+            changed: false,
+        }
     }
 }
 
 impl Core {
     /// Sets the limit for all attempts of the job from now on: those that run, those that wait, and those to come.
     pub(super) fn set_time_limit(&mut self, limit: TimeLimit) {
-        let TimeLimit { job_id: job, time_limit_ms } = limit;
+        let TimeLimit {
+            job_id: job,
+            time_limit_ms,
+        } = limit;
         self.specs.set_time_limit(job, time_limit_ms);
-        let of_the_job = Key { job, ordinal: 0, attempt: 0 }..=Key { job, ordinal: u32::MAX, attempt: u32::MAX };
+        let of_the_job = Key {
+            job,
+            ordinal: 0,
+            attempt: 0,
+        }..=Key {
+            job,
+            ordinal: u32::MAX,
+            attempt: u32::MAX,
+        };
         for (key, attempt) in self.attempts.all.range_mut(of_the_job) {
-            attempt.limit = Limit { milliseconds: time_limit_ms, changed: true };
+            attempt.limit = Limit {
+                milliseconds: time_limit_ms,
+                changed: true,
+            };
             if attempt.stage.has_process() {
-                self.effects.push(Effect::SetTimeLimit { key: *key, time_limit_ms });
+                self.effects.push(Effect::SetTimeLimit {
+                    key: *key,
+                    time_limit_ms,
+                });
             }
         }
     }
 
     /// Resends a changed time limit, which may have been lost with the previous connection to the keeper.
     pub(crate) fn repeat_time_limit(&mut self, key: Key) {
-        if let Some(Limit { milliseconds, changed: true }) = self.attempts.all.get(&key).map(|attempt| attempt.limit) {
-            self.effects.push(Effect::SetTimeLimit { key, time_limit_ms: milliseconds });
+        if let Some(Limit {
+            milliseconds,
+            changed: true,
+        }) = self.attempts.all.get(&key).map(|attempt| attempt.limit)
+        {
+            self.effects.push(Effect::SetTimeLimit {
+                key,
+                time_limit_ms: milliseconds,
+            });
         }
     }
 }

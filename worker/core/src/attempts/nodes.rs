@@ -9,12 +9,17 @@ use super::AttemptState;
 use crate::{Adopted, Core, End, Key};
 
 /// The detail of a node that ends because of [`Adopted::lost_command`].
-pub(super) const LOST_COMMAND: &str = "a restart of the worker's agent killed a command that the job ran on this node";
+pub(super) const LOST_COMMAND: &str =
+    "a restart of the worker's agent killed a command that the job ran on this node";
 
 impl Adopted {
     /// Whether the node can't go on, or may have failed, for lack of a command that the previous agent ran.
     pub(super) fn is_lost(&self) -> bool {
-        self.lost_command && self.exit.as_ref().is_none_or(|exit| exit.end != End::ExitCode || exit.exit_code != 0)
+        self.lost_command
+            && self
+                .exit
+                .as_ref()
+                .is_none_or(|exit| exit.end != End::ExitCode || exit.exit_code != 0)
     }
 }
 
@@ -39,20 +44,35 @@ impl Core {
     }
 
     pub(crate) fn node_ready(&mut self, key: Key, ready: NodeReady) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let AttemptState::Preparing { task } = &attempt.stage else { return };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+        let AttemptState::Preparing { task } = &attempt.stage else {
+            return;
+        };
         let task = Arc::clone(task);
         // A restarted agent gets the start together with the grant.
         if attempt.start.is_some() {
             return self.spawn(task, None);
         }
         attempt.stage = AttemptState::Ready { task };
-        self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(Item::Ready(ready)) }, self.now_ms);
+        self.upstream.push(
+            ReportItem {
+                attempt: Some(key.into()),
+                item: Some(Item::Ready(ready)),
+            },
+            self.now_ms,
+        );
     }
 
     /// Takes the grid's order to start; a repeat changes nothing.
     pub(super) fn start_node(&mut self, start: StartNode) {
-        let Some(attempt) = start.attempt.and_then(|key| self.attempts.all.get_mut(&Key::from(key))) else { return };
+        let Some(attempt) = start
+            .attempt
+            .and_then(|key| self.attempts.all.get_mut(&Key::from(key)))
+        else {
+            return;
+        };
         attempt.start = Some(Box::new(start));
         if let AttemptState::Ready { task } = &attempt.stage {
             let task = Arc::clone(task);

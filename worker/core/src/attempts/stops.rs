@@ -17,11 +17,17 @@ impl Core {
             Cause::Unspecified => Cause::Cancelled,
             cause => cause,
         };
-        let Some(key) = kill.attempt.map(Key::from) else { return };
+        let Some(key) = kill.attempt.map(Key::from) else {
+            return;
+        };
         if self.ended.contains(&key) || self.dying.contains_key(&key) {
             return;
         }
-        let failure = || AttemptError { cause, detail: String::new(), retryable: may_be_retried(cause) };
+        let failure = || AttemptError {
+            cause,
+            detail: String::new(),
+            retryable: may_be_retried(cause),
+        };
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             // The grant never arrived, or was lost with the previous agent. The grid still needs an end.
             let attempt = Attempt {
@@ -48,7 +54,9 @@ impl Core {
             attempt.kill = Some(cause);
         }
         match &mut attempt.stage {
-            AttemptState::Waiting { .. } | AttemptState::Ready { .. } => self.end_with(key, failure()),
+            AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {
+                self.end_with(key, failure())
+            }
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.end_with(key, failure());
@@ -58,7 +66,10 @@ impl Core {
             | AttemptState::Spawning
             | AttemptState::Running { .. } => {
                 if first && kill.max_grace_ms != Some(0) {
-                    self.effects.push(Effect::Stop { key, immediately: cause == Cause::ExitCode });
+                    self.effects.push(Effect::Stop {
+                        key,
+                        immediately: cause == Cause::ExitCode,
+                    });
                 }
             }
             // The process has succeeded, and its work would be lost.
@@ -82,8 +93,16 @@ impl Core {
 
     /// Repeats the order to stop an attempt, which may have been lost with the previous connection to the keeper.
     pub(crate) fn repeat_stop(&mut self, key: Key) {
-        let Some(Attempt { kill: Some(cause), bound, .. }) = self.attempts.all.get(&key) else { return };
-        let immediately = *cause == Cause::ExitCode || bound.is_some_and(|bound| bound.is_over(self.now_ms));
+        let Some(Attempt {
+            kill: Some(cause),
+            bound,
+            ..
+        }) = self.attempts.all.get(&key)
+        else {
+            return;
+        };
+        let immediately =
+            *cause == Cause::ExitCode || bound.is_some_and(|bound| bound.is_over(self.now_ms));
         self.effects.push(Effect::Stop { key, immediately });
         self.limit_grace(key);
     }
@@ -91,9 +110,14 @@ impl Core {
     /// Asks running attempts to stop for a Spot reclaim. Attempts already stopping keep their cause and grace period.
     pub(crate) fn reclaim_running(&mut self) {
         for key in self.attempts.with_process().collect::<Vec<_>>() {
-            let Some(attempt) = self.attempts.all.get_mut(&key) else { continue };
+            let Some(attempt) = self.attempts.all.get_mut(&key) else {
+                continue;
+            };
             if *attempt.kill.get_or_insert(Cause::SpotReclaimed) == Cause::SpotReclaimed {
-                self.effects.push(Effect::Stop { key, immediately: false });
+                self.effects.push(Effect::Stop {
+                    key,
+                    immediately: false,
+                });
             }
         }
     }
@@ -101,13 +125,18 @@ impl Core {
     /// Ends what is left, because the machine is taken back: processes, and uploads that nobody could complete.
     pub(crate) fn kill_reclaimed(&mut self) {
         for key in self.attempts.keys().collect::<Vec<_>>() {
-            let Some(attempt) = self.attempts.all.get_mut(&key) else { continue };
+            let Some(attempt) = self.attempts.all.get_mut(&key) else {
+                continue;
+            };
             match &mut attempt.stage {
                 AttemptState::Ordered { .. }
                 | AttemptState::Withdrawn { .. }
                 | AttemptState::Spawning
                 | AttemptState::Running { .. } => {
-                    self.effects.push(Effect::Stop { key, immediately: true });
+                    self.effects.push(Effect::Stop {
+                        key,
+                        immediately: true,
+                    });
                 }
                 AttemptState::StagingOut { exit } => {
                     let exit = std::mem::take(exit);
@@ -128,10 +157,16 @@ impl Core {
 
 /// Whether a task that was told to stop for this may run elsewhere.
 pub(super) fn may_be_retried(kill: Cause) -> bool {
-    matches!(kill, Cause::SpotReclaimed | Cause::Preempted | Cause::Gang | Cause::WorkerLost)
+    matches!(
+        kill,
+        Cause::SpotReclaimed | Cause::Preempted | Cause::Gang | Cause::WorkerLost
+    )
 }
 
 /// Whether a process that ends by itself before such a stop reaches it is reported with its own end.
 pub(super) fn yields_to_own_end(kill: Cause) -> bool {
-    matches!(kill, Cause::SpotReclaimed | Cause::Preempted | Cause::Gang | Cause::ExitCode)
+    matches!(
+        kill,
+        Cause::SpotReclaimed | Cause::Preempted | Cause::Gang | Cause::ExitCode
+    )
 }

@@ -7,19 +7,33 @@ use crate::Key;
 impl<T> Table<T> {
     /// Takes back a process that waits for another; its end is told and not kept.
     pub fn withdraw(&mut self, key: Key) {
-        let Some(Process { order: Order { after: after @ Some(_), weight, .. }, .. }) = self.processes.get(&key) else {
+        let Some(Process {
+            order:
+                Order {
+                    after: after @ Some(_),
+                    weight,
+                    ..
+                },
+            ..
+        }) = self.processes.get(&key)
+        else {
             return;
         };
         let after = *after;
         self.kept -= weight;
         self.processes.remove(&key);
-        self.deeds.push_back(Effect::Exited(key, not_started("withdrawn before its turn came")));
+        self.deeds.push_back(Effect::Exited(
+            key,
+            not_started("withdrawn before its turn came"),
+        ));
         self.over(key, after);
     }
 
     /// Whether the process is known and has not ended.
     pub(super) fn lives(&self, key: &Key) -> bool {
-        self.processes.get(key).is_some_and(|process| !matches!(process.phase, Phase::Ended(_)))
+        self.processes
+            .get(key)
+            .is_some_and(|process| !matches!(process.phase, Phase::Ended(_)))
     }
 
     /// Whether an order ahead was refused, and has not been accepted since.
@@ -29,7 +43,11 @@ impl<T> Table<T> {
 
     /// Orders a process that waited for another, if it did.
     pub(super) fn wait_no_more(&mut self, key: Key) {
-        if let Some(after) = self.processes.get_mut(&key).and_then(|waiting| waiting.order.after.take()) {
+        if let Some(after) = self
+            .processes
+            .get_mut(&key)
+            .and_then(|waiting| waiting.order.after.take())
+        {
             self.remove_next(after, key);
             self.waiting.push_back(key);
         }
@@ -37,17 +55,25 @@ impl<T> Table<T> {
 
     /// Whether at least so many processes wait behind this one, each for the one before.
     pub fn has_chain(&self, key: Key, length: usize) -> bool {
-        std::iter::successors(Some(key), |key| self.next.get(key)?.first().copied()).nth(length).is_some()
+        std::iter::successors(Some(key), |key| self.next.get(key)?.first().copied())
+            .nth(length)
+            .is_some()
     }
 
     /// A process has ended or won't start. Its successors start now, unless it was still waiting `after` another process:
     /// then they wait for that one.
     pub(super) fn over(&mut self, key: Key, after: Option<Key>) {
         let successors = self.next.remove(&key).unwrap_or_default();
-        let Some(after) = after else { return successors.into_iter().for_each(|next| self.wait_no_more(next)) };
+        let Some(after) = after else {
+            return successors
+                .into_iter()
+                .for_each(|next| self.wait_no_more(next));
+        };
         self.remove_next(after, key);
         for next in successors {
-            self.processes.entry(next).and_modify(|process| process.order.after = Some(after));
+            self.processes
+                .entry(next)
+                .and_modify(|process| process.order.after = Some(after));
             self.next.entry(after).or_default().push(next);
         }
     }

@@ -23,9 +23,24 @@ pub struct OrderProgress {
 impl<T> Process<T> {
     /// The order's progress; none while its process is starting or ending: part of its state is then with the driver.
     pub fn course(&self) -> Option<OrderProgress> {
-        let Self { order: _, ref phase, start_time_ms, start_boot_ms, reason, signal, timer } = *self;
+        let Self {
+            order: _,
+            ref phase,
+            start_time_ms,
+            start_boot_ms,
+            reason,
+            signal,
+            timer,
+        } = *self;
         let (number, exit, told) = (self.number(), self.exit().cloned(), reason.zip(signal));
-        let course = OrderProgress { number, exit, start_time_ms, start_boot_ms, told, timer };
+        let course = OrderProgress {
+            number,
+            exit,
+            start_time_ms,
+            start_boot_ms,
+            told,
+            timer,
+        };
         (!matches!(phase, Phase::Starting | Phase::Leaving)).then_some(course)
     }
 }
@@ -33,9 +48,19 @@ impl<T> Process<T> {
 impl<T> Table<T> {
     /// Enters a process of an earlier table as it was there, in any order. Nothing is told to the agent.
     pub fn restore(&mut self, order: Order<T>, course: OrderProgress) {
-        let OrderProgress { number, exit, start_time_ms, start_boot_ms, told, timer } = course;
+        let OrderProgress {
+            number,
+            exit,
+            start_time_ms,
+            start_boot_ms,
+            told,
+            timer,
+        } = course;
         let (key, (reason, signal)) = (order.key, told.unzip());
-        let phase = exit.map(Phase::Ended).or(number.map(Phase::Running)).unwrap_or(Phase::Waiting);
+        let phase = exit
+            .map(Phase::Ended)
+            .or(number.map(Phase::Running))
+            .unwrap_or(Phase::Waiting);
         if matches!(phase, Phase::Waiting) {
             match order.after {
                 Some(after) => self.next.entry(after).or_default().push(key),
@@ -43,7 +68,18 @@ impl<T> Table<T> {
             }
         }
         self.kept += order.weight;
-        self.processes.insert(key, Process { order, phase, start_time_ms, start_boot_ms, reason, signal, timer: None });
+        self.processes.insert(
+            key,
+            Process {
+                order,
+                phase,
+                start_time_ms,
+                start_boot_ms,
+                reason,
+                signal,
+                timer: None,
+            },
+        );
         self.set_timer(key, timer);
     }
 }

@@ -48,30 +48,57 @@ impl Group {
         let below = |root: &PathBuf, is_wanted: bool| is_wanted.then(|| root.join(name));
         let mut group = Group::default();
         (group.is_unified, group.memory, group.cpu, group.pids) = match hierarchy {
-            Hierarchy::Split { memory, cpu, pids } => {
-                (false, below(memory, with_memory), below(cpu, true), below(pids, true))
-            }
-            Hierarchy::Unified { root, has_cpu, has_pids } => {
-                (true, below(root, true), below(root, *has_cpu), below(root, *has_pids))
-            }
+            Hierarchy::Split { memory, cpu, pids } => (
+                false,
+                below(memory, with_memory),
+                below(cpu, true),
+                below(pids, true),
+            ),
+            Hierarchy::Unified {
+                root,
+                has_cpu,
+                has_pids,
+            } => (
+                true,
+                below(root, true),
+                below(root, *has_cpu),
+                below(root, *has_pids),
+            ),
         };
         name.clone_into(&mut group.name);
         for folder in group.folders() {
             fs::create_dir_all(&folder)?;
             // A thread that moves itself through `tasks` spares the kernel a lock on all processes.
-            group.entrances.push(File::options().write(true).open(folder.join(group.either("tasks", "cgroup.procs")))?);
+            group.entrances.push(
+                File::options()
+                    .write(true)
+                    .open(folder.join(group.either("tasks", "cgroup.procs")))?,
+            );
         }
-        let open =
-            |folder: &Option<PathBuf>, name| folder.as_ref().map(|folder| File::open(folder.join(name))).transpose();
-        group.memory_events = open(&group.memory, group.either("memory.oom_control", "memory.events"))?;
+        let open = |folder: &Option<PathBuf>, name| {
+            folder
+                .as_ref()
+                .map(|folder| File::open(folder.join(name)))
+                .transpose()
+        };
+        group.memory_events = open(
+            &group.memory,
+            group.either("memory.oom_control", "memory.events"),
+        )?;
         group.pids_events = open(&group.pids, "pids.events")?;
-        group.population =
-            open(group.either(&group.pids, &group.memory), group.either("pids.current", "cgroup.events"))?;
+        group.population = open(
+            group.either(&group.pids, &group.memory),
+            group.either("pids.current", "cgroup.events"),
+        )?;
         if group.is_unified {
             write(&group.memory, "memory.oom.group", "1")?;
         }
         // A task must not escape into swap. A kernel without swap has no such file.
-        match write(&group.memory, group.either("memory.swappiness", "memory.swap.max"), "0") {
+        match write(
+            &group.memory,
+            group.either("memory.swappiness", "memory.swap.max"),
+            "0",
+        ) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(group),
         }
@@ -81,10 +108,20 @@ impl Group {
         if self.limits == limits {
             return Ok(());
         }
-        let or = |value: u64, none: &str| if value > 0 { value.to_string() } else { none.to_owned() };
+        let or = |value: u64, none: &str| {
+            if value > 0 {
+                value.to_string()
+            } else {
+                none.to_owned()
+            }
+        };
         let unlimited = self.either("-1", "max");
         let bytes = or(limits.memory_mib.saturating_mul(1 << 20), unlimited);
-        write(&self.memory, self.either("memory.limit_in_bytes", "memory.max"), &bytes)?;
+        write(
+            &self.memory,
+            self.either("memory.limit_in_bytes", "memory.max"),
+            &bytes,
+        )?;
         write(&self.pids, "pids.max", &or(limits.processes.into(), "max"))?;
         let quota_us = match limits.cpu_milli {
             0 => 0,
@@ -93,7 +130,9 @@ impl Group {
         let quota = self.either("cpu.cfs_quota_us", "cpu.max");
         match write(&self.cpu, quota, &or(quota_us, unlimited)) {
             // Version 1 refuses a quota above the worker's own, which then is the limit.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => write(&self.cpu, quota, unlimited)?,
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                write(&self.cpu, quota, unlimited)?
+            }
             written => written?,
         }
         self.limits = limits;
@@ -105,7 +144,9 @@ impl Group {
     }
 
     pub fn admit(&self, pid: i32) -> io::Result<()> {
-        self.folders().iter().try_for_each(|folder| fs::write(folder.join("cgroup.procs"), pid.to_string()))
+        self.folders()
+            .iter()
+            .try_for_each(|folder| fs::write(folder.join("cgroup.procs"), pid.to_string()))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -118,8 +159,16 @@ impl Group {
             return;
         }
         let _ = write(&self.pids, "pids.max", "0");
-        let listed = self.folders().pop().and_then(|folder| fs::read_to_string(folder.join("cgroup.procs")).ok());
-        for pid in listed.unwrap_or_default().lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 1) {
+        let listed = self
+            .folders()
+            .pop()
+            .and_then(|folder| fs::read_to_string(folder.join("cgroup.procs")).ok());
+        for pid in listed
+            .unwrap_or_default()
+            .lines()
+            .filter_map(|line| line.parse().ok())
+            .filter(|pid| *pid > 1)
+        {
             process::signal(pid, libc::SIGKILL);
         }
     }
@@ -137,19 +186,33 @@ impl Group {
     /// The most memory that the cgroup has had, less the files that it has in the page cache now.
     pub fn peak_kib(&self) -> Option<u64> {
         let text = |name| fs::read_to_string(self.memory.as_ref()?.join(name)).ok();
-        let peak = field(&text(self.either("memory.max_usage_in_bytes", "memory.peak"))?, "")?;
+        let peak = field(
+            &text(self.either("memory.max_usage_in_bytes", "memory.peak"))?,
+            "",
+        )?;
         let stat = text("memory.stat")?;
-        Some(peak.saturating_sub(field(&stat, "active_file ")? + field(&stat, "inactive_file ")?) >> 10)
+        Some(
+            peak.saturating_sub(field(&stat, "active_file ")? + field(&stat, "inactive_file ")?)
+                >> 10,
+        )
     }
 
     fn folders(&self) -> Vec<PathBuf> {
-        let mut folders: Vec<PathBuf> = [&self.memory, &self.cpu, &self.pids].into_iter().flatten().cloned().collect();
+        let mut folders: Vec<PathBuf> = [&self.memory, &self.cpu, &self.pids]
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect();
         folders.dedup();
         folders
     }
 
     fn either<T>(&self, in_version_1: T, in_version_2: T) -> T {
-        if self.is_unified { in_version_2 } else { in_version_1 }
+        if self.is_unified {
+            in_version_2
+        } else {
+            in_version_1
+        }
     }
 }
 
@@ -164,7 +227,11 @@ impl Drop for Group {
 /// Writes a file of a controller, if the cgroup has that controller.
 fn write(folder: &Option<PathBuf>, name: &str, value: &str) -> io::Result<()> {
     let Some(folder) = folder else { return Ok(()) };
-    File::options().write(true).truncate(true).open(folder.join(name))?.write_all_at(value.as_bytes(), 0)
+    File::options()
+        .write(true)
+        .truncate(true)
+        .open(folder.join(name))?
+        .write_all_at(value.as_bytes(), 0)
 }
 
 fn read(file: &Option<File>, prefix: &str) -> Option<u64> {
@@ -175,7 +242,8 @@ fn read(file: &Option<File>, prefix: &str) -> Option<u64> {
 
 /// The number in the line that begins with this prefix.
 fn field(text: &str, prefix: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+    text.lines()
+        .find_map(|line| line.strip_prefix(prefix)?.parse().ok())
 }
 
 #[cfg(test)]
@@ -190,26 +258,53 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("task");
         fs::create_dir(&folder).unwrap();
-        let written =
-            [("memory.max", "67108864"), ("cpu.max", "50000"), ("pids.max", "max"), ("memory.oom.group", "1")];
+        let written = [
+            ("memory.max", "67108864"),
+            ("cpu.max", "50000"),
+            ("pids.max", "max"),
+            ("memory.oom.group", "1"),
+        ];
         let given = [
             ("cgroup.procs", ""),
             ("cgroup.events", "populated 0\nfrozen 0\n"),
-            ("memory.events", "low 0\nhigh 3\nmax 7\noom 2\noom_kill 4\noom_group_kill 1\n"),
+            (
+                "memory.events",
+                "low 0\nhigh 3\nmax 7\noom 2\noom_kill 4\noom_group_kill 1\n",
+            ),
             ("memory.peak", "10240\n"),
-            ("memory.stat", "anon 0\ninactive_file 2048\nactive_file 1024\n"),
+            (
+                "memory.stat",
+                "anon 0\ninactive_file 2048\nactive_file 1024\n",
+            ),
             ("pids.events", "max 3\n"),
         ];
         for (name, text) in given.into_iter().chain(written.map(|(name, _)| (name, ""))) {
             fs::write(folder.join(name), text).unwrap();
         }
-        let hierarchy = Hierarchy::Unified { root: root.path().into(), has_cpu: true, has_pids: true };
+        let hierarchy = Hierarchy::Unified {
+            root: root.path().into(),
+            has_cpu: true,
+            has_pids: true,
+        };
         let mut group = Group::make(&hierarchy, "task", true).unwrap();
-        group.set(Limits { memory_mib: 64, cpu_milli: 500, processes: 0 }).unwrap();
+        group
+            .set(Limits {
+                memory_mib: 64,
+                cpu_milli: 500,
+                processes: 0,
+            })
+            .unwrap();
         for (name, expected) in written {
-            assert_eq!(fs::read_to_string(folder.join(name)).unwrap(), expected, "{name}");
+            assert_eq!(
+                fs::read_to_string(folder.join(name)).unwrap(),
+                expected,
+                "{name}"
+            );
         }
-        assert_eq!((group.oom_kills(), group.refused_forks(), group.peak_kib()), (4, 3, Some(7)));
+        assert_eq!(
+            (group.oom_kills(), group.refused_forks(), group.peak_kib()),
+            (4, 3, Some(7))
+        );
         assert!(group.is_empty() && group.entrances().len() == 1);
     }
 }

@@ -17,9 +17,17 @@ const PREFIX: &str = "millgrid-task-";
 #[derive(Debug)]
 pub(crate) enum Hierarchy {
     /// Version 1: a tree for each controller.
-    Split { memory: PathBuf, cpu: PathBuf, pids: PathBuf },
+    Split {
+        memory: PathBuf,
+        cpu: PathBuf,
+        pids: PathBuf,
+    },
     /// Version 2: one tree, with the memory controller and perhaps these others.
-    Unified { root: PathBuf, has_cpu: bool, has_pids: bool },
+    Unified {
+        root: PathBuf,
+        has_cpu: bool,
+        has_pids: bool,
+    },
 }
 
 impl Hierarchy {
@@ -27,21 +35,44 @@ impl Hierarchy {
     pub fn find() -> Option<Hierarchy> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
-        let own =
-            |controller| own(&mounts, &memberships, controller).filter(|path| access(path, Access::WRITE_OK).is_ok());
-        let split = || Some(Hierarchy::Split { memory: own("memory")?, cpu: own("cpu")?, pids: own("pids")? });
+        let own = |controller| {
+            own(&mounts, &memberships, controller)
+                .filter(|path| access(path, Access::WRITE_OK).is_ok())
+        };
+        let split = || {
+            Some(Hierarchy::Split {
+                memory: own("memory")?,
+                cpu: own("cpu")?,
+                pids: own("pids")?,
+            })
+        };
         own("").and_then(Hierarchy::unified).or_else(split)
     }
 
     /// Version 2 is used only when the cgroup holds nothing but this worker, as under systemd with `Delegate=yes`.
     fn unified(own: PathBuf) -> Option<Hierarchy> {
         // An earlier keeper has moved the agent into the leaf.
-        let root = if own.ends_with(WORKER_LEAF) { own.parent()?.to_owned() } else { own };
+        let root = if own.ends_with(WORKER_LEAF) {
+            own.parent()?.to_owned()
+        } else {
+            own
+        };
         let offered = fs::read_to_string(root.join("cgroup.controllers")).ok()?;
-        let has = |controller| offered.split_whitespace().any(|offered| offered == controller);
-        let is_usable =
-            has("memory") && fs::read_to_string(root.join("cgroup.procs")).ok()?.lines().all(is_of_this_worker);
-        is_usable.then(|| Hierarchy::Unified { root, has_cpu: has("cpu"), has_pids: has("pids") })
+        let has = |controller| {
+            offered
+                .split_whitespace()
+                .any(|offered| offered == controller)
+        };
+        let is_usable = has("memory")
+            && fs::read_to_string(root.join("cgroup.procs"))
+                .ok()?
+                .lines()
+                .all(is_of_this_worker);
+        is_usable.then(|| Hierarchy::Unified {
+            root,
+            has_cpu: has("cpu"),
+            has_pids: has("pids"),
+        })
     }
 
     pub fn version(&self) -> u8 {
@@ -53,12 +84,23 @@ impl Hierarchy {
 
     /// Hands the controllers down. Version 2 allows that only in a cgroup without processes, so these move to a leaf.
     pub(super) fn delegate(&self) -> io::Result<()> {
-        let Hierarchy::Unified { root, has_cpu, has_pids } = self else { return Ok(()) };
+        let Hierarchy::Unified {
+            root,
+            has_cpu,
+            has_pids,
+        } = self
+        else {
+            return Ok(());
+        };
         fs::create_dir_all(root.join(WORKER_LEAF))?;
         for pid in fs::read_to_string(root.join("cgroup.procs"))?.lines() {
             fs::write(root.join(WORKER_LEAF).join("cgroup.procs"), pid)?;
         }
-        let wanted = ["+memory", if *has_cpu { " +cpu" } else { "" }, if *has_pids { " +pids" } else { "" }];
+        let wanted = [
+            "+memory",
+            if *has_cpu { " +cpu" } else { "" },
+            if *has_pids { " +pids" } else { "" },
+        ];
         fs::write(root.join("cgroup.subtree_control"), wanted.concat())
     }
 
@@ -72,19 +114,38 @@ impl Hierarchy {
     /// The names of this keeper's cgroups.
     pub(super) fn names(&self) -> BTreeSet<String> {
         let own = format!("{PREFIX}{}-", std::process::id());
-        let entries = self.roots().into_iter().flat_map(fs::read_dir).flatten().flatten();
-        entries.flat_map(|entry| entry.file_name().into_string()).filter(|name| name.starts_with(&own)).collect()
+        let entries = self
+            .roots()
+            .into_iter()
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten();
+        entries
+            .flat_map(|entry| entry.file_name().into_string())
+            .filter(|name| name.starts_with(&own))
+            .collect()
     }
 
     /// Removes the empty cgroups of keepers that have ended.
     pub fn sweep(&self) {
         // A zombie has no program.
         let has_ended = |keeper: &str| {
-            fs::read_link(format!("/proc/{keeper}/exe")).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            fs::read_link(format!("/proc/{keeper}/exe"))
+                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
-        for entry in self.roots().into_iter().flat_map(fs::read_dir).flatten().flatten() {
+        for entry in self
+            .roots()
+            .into_iter()
+            .flat_map(fs::read_dir)
+            .flatten()
+            .flatten()
+        {
             let name = entry.file_name();
-            if name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split('-').next()).is_some_and(has_ended) {
+            if name
+                .to_str()
+                .and_then(|name| name.strip_prefix(PREFIX)?.split('-').next())
+                .is_some_and(has_ended)
+            {
                 let _ = fs::remove_dir(entry.path());
             }
         }
@@ -94,11 +155,17 @@ impl Hierarchy {
 /// The slice and the service of systemd in whose own cgroup a keeper, if this process started one, would hand controllers down.
 /// That cgroup would take no new process, so systemd could not start the service again while the keeper lives.
 pub fn delegated_service() -> Option<(String, String)> {
-    let Hierarchy::Unified { .. } = Hierarchy::find()? else { return None };
+    let Hierarchy::Unified { .. } = Hierarchy::find()? else {
+        return None;
+    };
     let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let mut units = memberships.lines().find_map(|line| line.strip_prefix("0::"))?.rsplit('/');
+    let mut units = memberships
+        .lines()
+        .find_map(|line| line.strip_prefix("0::"))?
+        .rsplit('/');
     let (service, slice) = (units.next()?, units.next()?);
-    (service.ends_with(".service") && slice.ends_with(".slice")).then(|| (slice.to_owned(), service.to_owned()))
+    (service.ends_with(".service") && slice.ends_with(".slice"))
+        .then(|| (slice.to_owned(), service.to_owned()))
 }
 
 /// The name of this keeper's cgroup with that number.
@@ -116,7 +183,9 @@ fn is_of_this_worker(pid: &str) -> bool {
 /// proc_pid_mountinfo(5) and cgroups(7).
 pub(crate) fn own(mounts: &str, memberships: &str, controller: &str) -> Option<PathBuf> {
     let is_in = |list: &str| list.split(',').any(|listed| listed == controller);
-    let mut memberships = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let mut memberships = memberships
+        .lines()
+        .filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, path) = memberships.find(|(controllers, _)| is_in(controllers))?;
     mounts.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
@@ -150,7 +219,11 @@ mod tests {
             ("", Some("/cg/unified/c")),
             ("pids", None),
         ] {
-            assert_eq!(own(mounts, memberships, controller), expected.map(PathBuf::from), "{controller}");
+            assert_eq!(
+                own(mounts, memberships, controller),
+                expected.map(PathBuf::from),
+                "{controller}"
+            );
         }
     }
 }

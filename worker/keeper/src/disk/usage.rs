@@ -60,33 +60,68 @@ pub(super) struct Shortage {
 impl Shortage {
     /// The shortages of the disk that holds a path.
     pub fn at(path: &Path) -> Vec<Self> {
-        let (Ok(disk), Some(device)) = (statvfs(path), device_of(path)) else { return Vec::new() };
+        let (Ok(disk), Some(device)) = (statvfs(path), device_of(path)) else {
+            return Vec::new();
+        };
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         // A file system without a limit on inodes reports a total of 0, and so has no reserve.
         let amounts = [
-            (Unit::Bytes, bytes(disk.f_blocks), bytes(disk.f_bavail), disk_reserve(bytes(disk.f_blocks))),
-            (Unit::Files, disk.f_files, disk.f_favail, RESERVED_FILES.min(disk.f_files / 20)),
+            (
+                Unit::Bytes,
+                bytes(disk.f_blocks),
+                bytes(disk.f_bavail),
+                disk_reserve(bytes(disk.f_blocks)),
+            ),
+            (
+                Unit::Files,
+                disk.f_files,
+                disk.f_favail,
+                RESERVED_FILES.min(disk.f_files / 20),
+            ),
         ];
-        let short = amounts.into_iter().filter(|(_, _, free, reserve)| free < reserve);
-        short.map(|(unit, total, free, reserve)| Self { device, unit, reserve, used: total - free }).collect()
+        let short = amounts
+            .into_iter()
+            .filter(|(_, _, free, reserve)| free < reserve);
+        short
+            .map(|(unit, total, free, reserve)| Self {
+                device,
+                unit,
+                reserve,
+                used: total - free,
+            })
+            .collect()
     }
 
     /// The shortages of the disks that a task writes to.
     pub fn around(disk: &Disk) -> Vec<Self> {
-        [&disk.directory, &disk.scratch].into_iter().flat_map(|path| Self::at(Path::new(path))).collect()
+        [&disk.directory, &disk.scratch]
+            .into_iter()
+            .flat_map(|path| Self::at(Path::new(path)))
+            .collect()
     }
 
     /// A folder's usage of this disk; 0 if it is missing or on another.
     pub fn held(&self, folder: impl AsRef<Path>, walk: Walk) -> u64 {
         let folder = folder.as_ref();
-        if device_of(folder) == Some(self.device) { measure(folder, self.unit, walk) } else { 0 }
+        if device_of(folder) == Some(self.device) {
+            measure(folder, self.unit, walk)
+        } else {
+            0
+        }
     }
 
     /// The usage of a task's own folders and its `deleted` files beyond its reservation.
     pub fn unreserved(&self, disk: &Disk, deleted: u64, walk: Walk) -> u64 {
-        let has_reserved = self.unit == Unit::Bytes && device_of(&disk.scratch) == Some(self.device);
-        let reserved = if has_reserved { disk.scratch_mib.saturating_mul(1 << 20) } else { 0 };
-        let named = self.held(&disk.directory, walk).saturating_add(self.held(&disk.scratch, walk));
+        let has_reserved =
+            self.unit == Unit::Bytes && device_of(&disk.scratch) == Some(self.device);
+        let reserved = if has_reserved {
+            disk.scratch_mib.saturating_mul(1 << 20)
+        } else {
+            0
+        };
+        let named = self
+            .held(&disk.directory, walk)
+            .saturating_add(self.held(&disk.scratch, walk));
         named.saturating_add(deleted).saturating_sub(reserved)
     }
 
@@ -98,7 +133,9 @@ impl Shortage {
                  ask for space with --scratch"
             ),
             Unit::Files => {
-                format!("the worker's disk is nearly out of inodes, and {holder} has the most; write fewer files")
+                format!(
+                    "the worker's disk is nearly out of inodes, and {holder} has the most; write fewer files"
+                )
             }
         }
     }
@@ -116,7 +153,9 @@ pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
         if walk == Walk::Brief && step == MAX_BRIEF_WALK_ENTRIES {
             return sum;
         }
-        let Some(current) = path.last_mut() else { return sum };
+        let Some(current) = path.last_mut() else {
+            return sum;
+        };
         let (Some(Ok(entry)), Ok(parent)) = (current.read(), current.fd()) else {
             path.pop();
             continue;
@@ -125,10 +164,16 @@ pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
         if name == c"." || name == c".." {
             continue;
         }
-        let Ok(found) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        let Ok(found) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else {
+            continue;
+        };
         let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
         // A file's size is divided among its hard links.
-        let names = if is_folder { 1 } else { found.st_nlink.max(1) as i64 };
+        let names = if is_folder {
+            1
+        } else {
+            found.st_nlink.max(1) as i64
+        };
         sum = sum.saturating_add(unit.of_file((found.st_blocks * 512 / names) as u64));
         if is_folder && let Some(inner) = open(parent, name) {
             path.push(inner);
@@ -141,7 +186,16 @@ pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
 }
 
 fn open(parent: impl AsFd, name: impl Arg) -> Option<Dir> {
-    Dir::new(openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?).ok()
+    Dir::new(
+        openat(
+            parent,
+            name,
+            OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+        .ok()?,
+    )
+    .ok()
 }
 
 #[cfg(test)]
@@ -153,7 +207,10 @@ mod tests {
     #[test]
     fn a_file_counts_once_and_a_link_leads_nowhere() {
         let root = tempfile::tempdir().unwrap();
-        let (at, used) = (|name: &str| root.path().join(name), || measure(root.path(), Unit::Bytes, Walk::Whole));
+        let (at, used) = (
+            |name: &str| root.path().join(name),
+            || measure(root.path(), Unit::Bytes, Walk::Whole),
+        );
         fs::create_dir_all(at("a/b")).unwrap();
         fs::write(at("a/b/file"), vec![1; 2 << 20]).unwrap();
         fs::hard_link(at("a/b/file"), at("again")).unwrap();

@@ -52,7 +52,9 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &UnixListener) -> ! {
     loop {
         let shared = Arc::clone(shared);
         let begin = |(control, _)| {
-            thread::Builder::new().name("guest".into()).spawn(move || serve(&shared, &Arc::new(control)))
+            thread::Builder::new()
+                .name("guest".into())
+                .spawn(move || serve(&shared, &Arc::new(control)))
         };
         if listener.accept().and_then(begin).is_err() {
             thread::sleep(ACCEPT_RETRY_DELAY);
@@ -61,7 +63,9 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &UnixListener) -> ! {
 }
 
 fn serve(shared: &Shared, control: &Arc<UnixStream>) {
-    let Some(order) = read_order(control) else { return };
+    let Some(order) = read_order(control) else {
+        return;
+    };
     if order.measure {
         // The agent may be gone.
         let _ = (&**control).write_all(&memory::readings(shared).encode_to_vec());
@@ -76,9 +80,14 @@ fn serve(shared: &Shared, control: &Arc<UnixStream>) {
 }
 
 fn connect(shared: &Shared, order: &Exec) -> io::Result<OwnedFd> {
-    let port = order.forward_port.try_into().map_err(|_| io::Error::other("a port must be from 1 to 65535"))?;
+    let port = order
+        .forward_port
+        .try_into()
+        .map_err(|_| io::Error::other("a port must be from 1 to 65535"))?;
     let tasks = shared.lock().watched(Watch::All);
-    let task = tasks.into_iter().find(|task| order.key == Some(task.key.into()));
+    let task = tasks
+        .into_iter()
+        .find(|task| order.key == Some(task.key.into()));
     port::connect(&task.ok_or_else(|| io::Error::other(NO_PROCESS))?, port).map(OwnedFd::from)
 }
 
@@ -102,7 +111,14 @@ fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
 
 fn refuse(control: &UnixStream, error: &io::Error) {
     send_descriptors(control, &[]);
-    tell(control, Exit { end: End::NotStarted, detail: error.to_string(), ..Exit::default() });
+    tell(
+        control,
+        Exit {
+            end: End::NotStarted,
+            detail: error.to_string(),
+            ..Exit::default()
+        },
+    );
 }
 
 fn read_order(mut control: &UnixStream) -> Option<Exec> {
@@ -120,35 +136,65 @@ fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<
     let visit = order.key.and_then(|key| shared.lock().visit(key.into()));
     let visit = visit.ok_or_else(|| io::Error::other(NO_PROCESS))?;
     let is_part = order.is_part;
-    let (spawned, Ends { of_guest: [_, stdout, stderr], of_agent }) =
-        spawn(&visit, order).map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;
+    let (
+        spawned,
+        Ends {
+            of_guest: [_, stdout, stderr],
+            of_agent,
+        },
+    ) = spawn(&visit, order)
+        .map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;
     send_descriptors(control, &of_agent);
-    shared.lock().admit_guest(visit, spawned, is_part, Arc::clone(control));
+    shared
+        .lock()
+        .admit_guest(visit, spawned, is_part, Arc::clone(control));
     Ok([stdout, stderr])
 }
 
 fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
-    let mut spawn = Spawn { argv: order.argv, ..visit.spawn.clone() };
+    let mut spawn = Spawn {
+        argv: order.argv,
+        ..visit.spawn.clone()
+    };
     if !order.term.is_empty() {
         spawn.env.retain(|entry| !entry.starts_with(b"TERM="));
         spawn.env.push(format!("TERM={}", order.term).into());
     }
     let mut prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
     prepared.has_terminal = order.terminal.is_some();
-    visit.quarters.cell.iter().try_for_each(|cell| cell.receive_guest())?;
-    let ends = order.terminal.map_or_else(pipes, |window| terminal_in(&visit.quarters, window))?;
-    ends.of_guest.iter().try_for_each(|end| prepared.room.own(end))?;
-    ends.of_agent.iter().try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
+    visit
+        .quarters
+        .cell
+        .iter()
+        .try_for_each(|cell| cell.receive_guest())?;
+    let ends = order
+        .terminal
+        .map_or_else(pipes, |window| terminal_in(&visit.quarters, window))?;
+    ends.of_guest
+        .iter()
+        .try_for_each(|end| prepared.room.own(end))?;
+    ends.of_agent
+        .iter()
+        .try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
     let [stdin, stdout, stderr] = ends.of_guest.each_ref().map(AsRawFd::as_raw_fd);
-    let spawned =
-        visit.quarters.spawn(prepared, Some(stdin), [stdout, stderr], visit.mark, None, &mut Stack::new()?)?;
+    let spawned = visit.quarters.spawn(
+        prepared,
+        Some(stdin),
+        [stdout, stderr],
+        visit.mark,
+        None,
+        &mut Stack::new()?,
+    )?;
     Ok((spawned, ends))
 }
 
 fn pipes() -> io::Result<Ends> {
     let pipe = || pipe_with(PipeFlags::CLOEXEC);
     let (stdin, stdout, stderr) = (pipe()?, pipe()?, pipe()?);
-    Ok(Ends { of_guest: [stdin.0, stdout.1, stderr.1], of_agent: vec![stdin.1, stdout.0, stderr.0] })
+    Ok(Ends {
+        of_guest: [stdin.0, stdout.1, stderr.1],
+        of_agent: vec![stdin.1, stdout.0, stderr.0],
+    })
 }
 
 /// A sandbox has terminals of its own, and programs look theirs up by name.
@@ -157,7 +203,10 @@ fn terminal_in(quarters: &Confinement, window: Window) -> io::Result<Ends> {
         Some(cell) => cell.run(move |_| terminal::open(window))?,
         None => terminal::open(window)?,
     };
-    Ok(Ends { of_guest: [slave.try_clone()?, slave.try_clone()?, slave], of_agent: vec![master.try_clone()?, master] })
+    Ok(Ends {
+        of_guest: [slave.try_clone()?, slave.try_clone()?, slave],
+        of_agent: vec![master.try_clone()?, master],
+    })
 }
 
 fn send_descriptors(control: &UnixStream, files: &[OwnedFd]) {
@@ -166,5 +215,10 @@ fn send_descriptors(control: &UnixStream, files: &[OwnedFd]) {
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     ancillary.push(SendAncillaryMessage::ScmRights(&files));
     // An agent that is gone is noticed by the next read.
-    let _ = sendmsg(control, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL);
+    let _ = sendmsg(
+        control,
+        &[IoSlice::new(&[0])],
+        &mut ancillary,
+        SendFlags::NOSIGNAL,
+    );
 }

@@ -39,18 +39,31 @@ pub(super) fn connect(task: &Watched, port: u16) -> io::Result<TcpStream> {
     let sockets = sockets_on(task.main, port)?;
     // A task that shares the worker's user is known only by its processes.
     let held = (task.user == 0).then(|| inodes_of(task));
-    let is_own = |socket: &Socket| held.as_ref().map_or(socket.user == task.user, |held| held.contains(&socket.inode));
-    let mut problem = format!("the task doesn't listen on port {port}; start its server on localhost");
-    for address in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
+    let is_own = |socket: &Socket| {
+        held.as_ref().map_or(socket.user == task.user, |held| {
+            held.contains(&socket.inode)
+        })
+    };
+    let mut problem =
+        format!("the task doesn't listen on port {port}; start its server on localhost");
+    for address in [
+        IpAddr::from(Ipv4Addr::LOCALHOST),
+        Ipv6Addr::LOCALHOST.into(),
+    ] {
         let listeners = listeners_for(&sockets, address);
         if !listeners.iter().copied().all(is_own) {
-            problem =
-                format!("port {port} belongs to another program on the worker; give the task's server another port");
+            problem = format!(
+                "port {port} belongs to another program on the worker; give the task's server another port"
+            );
         } else if !listeners.is_empty() {
             let target = SocketAddr::new(address, port);
             match dial(task, target) {
-                Ok(stream) => return confirm(task, stream.local_addr()?, target, &listeners).map(|()| stream),
-                Err(error) => problem = format!("can't connect to port {port} of the task: {error}"),
+                Ok(stream) => {
+                    return confirm(task, stream.local_addr()?, target, &listeners).map(|()| stream);
+                }
+                Err(error) => {
+                    problem = format!("can't connect to port {port} of the task: {error}")
+                }
             }
         }
     }
@@ -59,8 +72,13 @@ pub(super) fn connect(task: &Watched, port: u16) -> io::Result<TcpStream> {
 
 /// The user of the open TCP socket with these two addresses in the caller's network.
 pub fn socket_user(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
-    let mut sockets = (0..MAX_READINGS).flat_map(|_| sockets_on("self", local.port()).unwrap_or_default());
-    Some(sockets.find(|socket| (socket.local, socket.remote) == (local, remote) && socket.inode != 0)?.user)
+    let mut sockets =
+        (0..MAX_READINGS).flat_map(|_| sockets_on("self", local.port()).unwrap_or_default());
+    Some(
+        sockets
+            .find(|socket| (socket.local, socket.remote) == (local, remote) && socket.inode != 0)?
+            .user,
+    )
 }
 
 /// The sockets with this local port in the network of a process.
@@ -82,9 +100,19 @@ fn sockets_on(process: impl Display, port: u16) -> io::Result<Vec<Socket>> {
 /// The inodes of the sockets that the task's processes have open.
 fn inodes_of(task: &Watched) -> BTreeSet<u64> {
     let members = memory::members(std::slice::from_ref(task)).concat();
-    let descriptors = members.iter().flat_map(|(pid, _)| fs::read_dir(format!("/proc/{pid}/fd"))).flatten().flatten();
+    let descriptors = members
+        .iter()
+        .flat_map(|(pid, _)| fs::read_dir(format!("/proc/{pid}/fd")))
+        .flatten()
+        .flatten();
     let inode = |entry: fs::DirEntry| {
-        fs::read_link(entry.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+        fs::read_link(entry.path())
+            .ok()?
+            .to_str()?
+            .strip_prefix("socket:[")?
+            .strip_suffix(']')?
+            .parse()
+            .ok()
     };
     descriptors.filter_map(inode).collect()
 }
@@ -92,17 +120,35 @@ fn inodes_of(task: &Watched) -> BTreeSet<u64> {
 /// The sockets among which the kernel chooses for a connection to this address: those that name it most exactly.
 fn listeners_for(sockets: &[Socket], address: IpAddr) -> BTreeSet<&Socket> {
     let any_ipv4 = address.is_ipv4().then_some(Ipv4Addr::UNSPECIFIED.into());
-    let bound_to =
-        |ip: IpAddr| sockets.iter().filter(|socket| socket.is_listening && socket.local.ip() == ip).collect();
-    let candidates = [Some(address), any_ipv4, Some(Ipv6Addr::UNSPECIFIED.into())].into_iter().flatten();
-    candidates.map(bound_to).find(|found: &BTreeSet<_>| !found.is_empty()).unwrap_or_default()
+    let bound_to = |ip: IpAddr| {
+        sockets
+            .iter()
+            .filter(|socket| socket.is_listening && socket.local.ip() == ip)
+            .collect()
+    };
+    let candidates = [Some(address), any_ipv4, Some(Ipv6Addr::UNSPECIFIED.into())]
+        .into_iter()
+        .flatten();
+    candidates
+        .map(bound_to)
+        .find(|found: &BTreeSet<_>| !found.is_empty())
+        .unwrap_or_default()
 }
 
 fn dial(task: &Watched, target: SocketAddr) -> io::Result<TcpStream> {
-    let family = if target.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let family = if target.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
     let open = move || socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
     // A socket stays in the network of the thread that made it.
-    let socket = match task.quarters.cell.as_ref().filter(|cell| cell.sandbox().network() == Network::None) {
+    let socket = match task
+        .quarters
+        .cell
+        .as_ref()
+        .filter(|cell| cell.sandbox().network() == Network::None)
+    {
         Some(cell) => cell.receive_guest().map(|()| cell.run(move |_| open()))?,
         None => open(),
     };
@@ -115,10 +161,18 @@ fn dial(task: &Watched, target: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Checks that the connection from `source` has reached one of `listeners`.
-fn confirm(task: &Watched, source: SocketAddr, target: SocketAddr, listeners: &BTreeSet<&Socket>) -> io::Result<()> {
+fn confirm(
+    task: &Watched,
+    source: SocketAddr,
+    target: SocketAddr,
+    listeners: &BTreeSet<&Socket>,
+) -> io::Result<()> {
     for _ in 0..MAX_READINGS {
         let sockets = sockets_on(task.main, target.port())?;
-        let Some(peer) = sockets.iter().find(|socket| (socket.local, socket.remote) == (target, source)) else {
+        let Some(peer) = sockets
+            .iter()
+            .find(|socket| (socket.local, socket.remote) == (target, source))
+        else {
             continue;
         };
         let is_unchanged = listeners_for(&sockets, target.ip()) == *listeners;
@@ -141,7 +195,9 @@ fn confirm(task: &Watched, source: SocketAddr, target: SocketAddr, listeners: &B
 /// Reads a line in the format of the kernel's `networking/proc_net_tcp.rst`.
 fn parse(line: &str) -> Option<Socket> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    let [_, local, remote, state, _, _, _, user, _, inode, ..] = fields[..] else { return None };
+    let [_, local, remote, state, _, _, _, user, _, inode, ..] = fields[..] else {
+        return None;
+    };
     Some(Socket {
         local: parse_address(local)?,
         remote: parse_address(remote)?,
@@ -154,10 +210,19 @@ fn parse(line: &str) -> Option<Socket> {
 /// An address is printed as 32-bit words in the machine's byte order.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
-    let word = |start: usize| u32::from_str_radix(words.get(start..start + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let word = |start: usize| {
+        u32::from_str_radix(words.get(start..start + 8)?, 16)
+            .ok()
+            .map(u32::to_ne_bytes)
+    };
     let address = match words.len() {
         8 => IpAddr::from(word(0)?),
-        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
+        _ => IpAddr::from(
+            <[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?,
+        ),
     };
-    Some(SocketAddr::new(address.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+    Some(SocketAddr::new(
+        address.to_canonical(),
+        u16::from_str_radix(port, 16).ok()?,
+    ))
 }

@@ -19,15 +19,25 @@ pub(super) fn open(window: Window) -> io::Result<(OwnedFd, OwnedFd)> {
     // SAFETY: an open descriptor and plain numbers; the result is a new descriptor.
     let slave = unsafe {
         checked(libc::unlockpt(master.as_raw_fd()))?;
-        OwnedFd::from_raw_fd(checked(libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags.bits()))?)
+        OwnedFd::from_raw_fd(checked(libc::ioctl(
+            master.as_raw_fd(),
+            libc::TIOCGPTPEER,
+            flags.bits(),
+        ))?)
     };
     Ok((master, slave))
 }
 
 /// Sets the size of a terminal; the kernel tells its programs.
 pub fn resize(master: &OwnedFd, window: Window) -> io::Result<()> {
-    let [ws_row, ws_col] = [window.rows, window.columns].map(|count| u16::try_from(count).unwrap_or(u16::MAX));
-    let size = libc::winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 };
+    let [ws_row, ws_col] =
+        [window.rows, window.columns].map(|count| u16::try_from(count).unwrap_or(u16::MAX));
+    let size = libc::winsize {
+        ws_row,
+        ws_col,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
     // SAFETY: an open descriptor, and the structure that this request reads.
     checked(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &size) }).map(drop)
 }

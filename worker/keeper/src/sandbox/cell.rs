@@ -19,8 +19,8 @@ use std::{
 };
 
 use super::{
-    ServerOverlay, checked, during, firewall::Firewall, init::Init, landlock, mounts, overlay::Overlay, seccomp,
-    traces::Traces,
+    ServerOverlay, checked, during, firewall::Firewall, init::Init, landlock, mounts,
+    overlay::Overlay, seccomp, traces::Traces,
 };
 use crate::{
     protocol::{self, Network, RootAccess},
@@ -89,21 +89,26 @@ impl Sandbox {
         let (tell, built) = mpsc::sync_channel(1);
         let (wanted, mut stack) = (sandbox.clone(), Stack::new()?);
         let (kept, moved) = (firewall.clone(), occupant.clone());
-        thread::Builder::new().name("sandbox".into()).stack_size(STACK_LEN).spawn(move || {
-            let confined = confine(&wanted, &moved);
-            let end = confined.as_ref().ok().map(|(init, _)| init.end());
-            let _ = tell.send(confined);
-            orders.into_iter().for_each(|work| work(&mut stack));
-            if let Some(end) = end {
-                end.wait();
-            }
-            drop(kept);
-        })?;
+        thread::Builder::new()
+            .name("sandbox".into())
+            .stack_size(STACK_LEN)
+            .spawn(move || {
+                let confined = confine(&wanted, &moved);
+                let end = confined.as_ref().ok().map(|(init, _)| init.end());
+                let _ = tell.send(confined);
+                orders.into_iter().for_each(|work| work(&mut stack));
+                if let Some(end) = end {
+                    end.wait();
+                }
+                drop(kept);
+            })?;
         let (init, traces) = built.recv().map_err(io::Error::other)??;
         Ok(Sandbox {
             sandbox: sandbox.clone(),
             tenant: occupant.tenant,
-            server_overlay: occupant.shares_overlay(sandbox).then(|| ServerOverlay::new(occupant.overlay.clone())),
+            server_overlay: occupant
+                .shares_overlay(sandbox)
+                .then(|| ServerOverlay::new(occupant.overlay.clone())),
             init,
             traces: Some(traces),
             firewall,
@@ -122,13 +127,18 @@ impl Sandbox {
 
     /// Like `run`, without waiting for the function.
     pub fn begin(&self, work: impl FnOnce(&mut Stack) + Send + 'static) {
-        self.work.send(Box::new(work)).expect("the thread lives as long as its cell");
+        self.work
+            .send(Box::new(work))
+            .expect("the thread lives as long as its cell");
     }
 
     /// Must succeed before anything is run for a guest.
     pub fn receive_guest(&self) -> io::Result<()> {
         self.had_guest.store(true, Ordering::SeqCst);
-        self.entered.as_ref().copied().map_err(|error| io::Error::other(error.to_string()))
+        self.entered
+            .as_ref()
+            .copied()
+            .map_err(|error| io::Error::other(error.to_string()))
     }
 
     pub fn sandbox(&self) -> &protocol::Sandbox {
@@ -166,7 +176,11 @@ impl Sandbox {
 
     /// The usage of the orphans of the task that has ended here.
     pub fn take_usage(&self) -> Usage {
-        if self.counts_orphans() { self.init.take_usage() } else { Usage::default() }
+        if self.counts_orphans() {
+            self.init.take_usage()
+        } else {
+            Usage::default()
+        }
     }
 
     /// Whether the cell's init has ended, and with it every other process.
@@ -192,9 +206,12 @@ impl Sandbox {
 fn confine(sandbox: &protocol::Sandbox, occupant: &Occupant) -> io::Result<(Init, Traces)> {
     let has_overlay = sandbox.root_access() == RootAccess::Overlay;
     let overlay = has_overlay.then(|| Overlay::prepare(Path::new(&sandbox.root), occupant));
-    let overlay = overlay.transpose().map_err(during("prepare the image's overlay"))?;
+    let overlay = overlay
+        .transpose()
+        .map_err(during("prepare the image's overlay"))?;
     let is_offline = sandbox.network() == Network::None;
-    let namespaces = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
+    let namespaces =
+        libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
     // SAFETY: plain numbers. The table of descriptors stays shared with the other threads.
     checked(unsafe { libc::unshare(namespaces | if is_offline { libc::CLONE_NEWNET } else { 0 }) })
         .map_err(during("make namespaces"))?;
@@ -211,20 +228,37 @@ fn confine(sandbox: &protocol::Sandbox, occupant: &Occupant) -> io::Result<(Init
 /// Takes the rights of the calling thread, which is in the cell's namespaces.
 fn restrict(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
     bound_capabilities().map_err(during("drop capabilities"))?;
-    let mounted = sandbox.mounts.iter().filter(|mount| mount.writable).map(|mount| &mount.target);
-    let writable =
-        sandbox.writable.iter().chain(mounted).map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
-    let writable = if sandbox.has_writable_root() { vec!["/"] } else { writable.collect() };
+    let mounted = sandbox
+        .mounts
+        .iter()
+        .filter(|mount| mount.writable)
+        .map(|mount| &mount.target);
+    let writable = sandbox
+        .writable
+        .iter()
+        .chain(mounted)
+        .map(String::as_str)
+        .chain(mounts::TEMPORARY)
+        .chain(["/dev", "/proc"]);
+    let writable = if sandbox.has_writable_root() {
+        vec!["/"]
+    } else {
+        writable.collect()
+    };
     landlock::restrict(writable.into_iter()).map_err(during("apply Landlock"))?;
-    seccomp::install(tenant == Tenant::Server, !sandbox.root.is_empty()).map_err(during("install the seccomp filter"))
+    seccomp::install(tenant == Tenant::Server, !sandbox.root.is_empty())
+        .map_err(during("install the seccomp filter"))
 }
 
 /// Keeps programs from gaining capabilities. A new process loses those of this thread when it becomes its user.
 pub(crate) fn bound_capabilities() -> io::Result<()> {
     let none: c_long = 0;
     // SAFETY: plain numbers.
-    let control = |option, value: c_long| checked(unsafe { libc::prctl(option, value, none, none, none) });
-    for capability in (0..).take_while(|capability| control(libc::PR_CAPBSET_READ, *capability).is_ok()) {
+    let control =
+        |option, value: c_long| checked(unsafe { libc::prctl(option, value, none, none, none) });
+    for capability in
+        (0..).take_while(|capability| control(libc::PR_CAPBSET_READ, *capability).is_ok())
+    {
         control(libc::PR_CAPBSET_DROP, capability)?;
     }
     control(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL.into())?;
@@ -238,6 +272,11 @@ fn raise_loopback() -> io::Result<()> {
         let mut request: libc::ifreq = mem::zeroed();
         request.ifr_name[..2].copy_from_slice(&[b'l' as libc::c_char, b'o' as libc::c_char]);
         request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
-        checked(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request)).map(drop)
+        checked(libc::ioctl(
+            socket.as_raw_fd(),
+            libc::SIOCSIFFLAGS as _,
+            &request,
+        ))
+        .map(drop)
     }
 }

@@ -16,8 +16,14 @@ pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
     let is_shown = |name: &&str| {
         let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         match card(name) {
-            Some(number) => gpus.iter().any(|gpu| cards[*gpu as usize % cards.len()] == number),
-            None => BASIC.contains(name) || begins(&UNCOUNTED) || (!gpus.is_empty() && begins(&SHARED_GPU_PREFIXES)),
+            Some(number) => gpus
+                .iter()
+                .any(|gpu| cards[*gpu as usize % cards.len()] == number),
+            None => {
+                BASIC.contains(name)
+                    || begins(&UNCOUNTED)
+                    || (!gpus.is_empty() && begins(&SHARED_GPU_PREFIXES))
+            }
         }
     };
     names.iter().map(String::as_str).filter(is_shown).collect()
@@ -26,7 +32,9 @@ pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
 /// The number of GPUs that have a node `nvidiaN` in this folder of devices.
 pub fn count_gpus(devices: &Path) -> u32 {
     let entries = fs::read_dir(devices).into_iter().flatten().flatten();
-    entries.filter_map(|entry| card(entry.file_name().to_str()?)).count() as u32
+    entries
+        .filter_map(|entry| card(entry.file_name().to_str()?))
+        .count() as u32
 }
 
 fn card(name: &str) -> Option<u32> {
@@ -49,8 +57,18 @@ mod tests {
 
     #[test]
     fn a_sandbox_has_the_nodes_of_its_own_gpus() {
-        let names = ["null", "sda", "infiniband", "kfd", "nvidiactl", "nvidia10", "nvidia2"].map(String::from);
-        let check = |gpus: &[u32], expected: &str| assert_eq!(shown(&names, gpus).join(" "), expected);
+        let names = [
+            "null",
+            "sda",
+            "infiniband",
+            "kfd",
+            "nvidiactl",
+            "nvidia10",
+            "nvidia2",
+        ]
+        .map(String::from);
+        let check =
+            |gpus: &[u32], expected: &str| assert_eq!(shown(&names, gpus).join(" "), expected);
         check(&[], "null infiniband");
         check(&[0], "null infiniband kfd nvidiactl nvidia2");
         check(&[0, 1], "null infiniband kfd nvidiactl nvidia10 nvidia2");

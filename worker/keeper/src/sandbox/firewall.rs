@@ -11,7 +11,9 @@ use std::{
     os::fd::OwnedFd,
 };
 
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
+};
 
 /// The instance's metadata, and the credentials of containers on ECS and EKS.
 const ADDRESSES: [IpAddr; 5] = [
@@ -38,20 +40,44 @@ pub(super) struct Firewall {
 
 impl Firewall {
     pub fn install(users: RangeInclusive<u32>) -> io::Result<Firewall> {
-        let socket =
-            socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::NETFILTER))?;
-        let table = name(1, &format!("millgrid-{}", rustix::fs::fstat(&socket)?.st_ino));
-        let hook = nested(4, &[number(1, libc::NF_INET_LOCAL_OUT), number(2, PRIORITY)]);
+        let socket = socket_with(
+            AddressFamily::NETLINK,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC,
+            Some(netlink::NETFILTER),
+        )?;
+        let table = name(
+            1,
+            &format!("millgrid-{}", rustix::fs::fstat(&socket)?.st_ino),
+        );
+        let hook = nested(
+            4,
+            &[number(1, libc::NF_INET_LOCAL_OUT), number(2, PRIORITY)],
+        );
         let mut requests = vec![
-            request(libc::NFT_MSG_NEWTABLE, &[table.clone(), number(2, TABLE_IS_OWNED)]),
-            request(libc::NFT_MSG_NEWCHAIN, &[table.clone(), name(3, CHAIN), hook, name(7, "filter")]),
+            request(
+                libc::NFT_MSG_NEWTABLE,
+                &[table.clone(), number(2, TABLE_IS_OWNED)],
+            ),
+            request(
+                libc::NFT_MSG_NEWCHAIN,
+                &[table.clone(), name(3, CHAIN), hook, name(7, "filter")],
+            ),
         ];
         for address in ADDRESSES {
-            let rule = [table.clone(), name(2, CHAIN), nested(4, &rule(address, &users))];
+            let rule = [
+                table.clone(),
+                name(2, CHAIN),
+                nested(4, &rule(address, &users)),
+            ];
             requests.push(request(libc::NFT_MSG_NEWRULE, &rule));
         }
         let edge = |kind| message(kind, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8]);
-        let batch = [edge(libc::NFNL_MSG_BATCH_BEGIN), requests.concat(), edge(libc::NFNL_MSG_BATCH_END)];
+        let batch = [
+            edge(libc::NFNL_MSG_BATCH_BEGIN),
+            requests.concat(),
+            edge(libc::NFNL_MSG_BATCH_END),
+        ];
         send(&socket, &batch.concat(), SendFlags::empty())?;
         // The kernel has answered each request by now, with an error number behind the header.
         for _ in &requests {
@@ -62,7 +88,10 @@ impl Firewall {
                 return Err(io::Error::from_raw_os_error(-errno));
             }
         }
-        Ok(Firewall { users, owner: socket })
+        Ok(Firewall {
+            users,
+            owner: socket,
+        })
     }
 }
 
@@ -74,41 +103,87 @@ fn rule(address: IpAddr, users: &RangeInclusive<u32>) -> Vec<Vec<u8>> {
     let expression = |kind, fields: &[Vec<u8>]| nested(1, &[name(1, kind), nested(2, fields)]);
     // The attributes of these expressions are numbered from 1.
     let plain = |kind, values: &[i32]| {
-        expression(kind, &(1..).zip(values).map(|(field, value)| number(field, *value)).collect::<Vec<_>>())
+        expression(
+            kind,
+            &(1..)
+                .zip(values)
+                .map(|(field, value)| number(field, *value))
+                .collect::<Vec<_>>(),
+        )
     };
     let compare = |operator, value: &[u8]| {
-        expression("cmp", &[number(1, REGISTER), number(2, operator), nested(3, &[attribute(1, value)])])
+        expression(
+            "cmp",
+            &[
+                number(1, REGISTER),
+                number(2, operator),
+                nested(3, &[attribute(1, value)]),
+            ],
+        )
     };
     vec![
         plain("meta", &[REGISTER, libc::NFT_META_NFPROTO]),
         compare(libc::NFT_CMP_EQ, &[protocol as u8]),
-        plain("payload", &[REGISTER, libc::NFT_PAYLOAD_NETWORK_HEADER, offset, octets.len() as i32]),
+        plain(
+            "payload",
+            &[
+                REGISTER,
+                libc::NFT_PAYLOAD_NETWORK_HEADER,
+                offset,
+                octets.len() as i32,
+            ],
+        ),
         compare(libc::NFT_CMP_EQ, &octets),
         plain("meta", &[REGISTER, libc::NFT_META_SKUID]),
         // Comparisons go byte by byte.
-        plain("byteorder", &[REGISTER, REGISTER, libc::NFT_BYTEORDER_HTON, 4, 4]),
+        plain(
+            "byteorder",
+            &[REGISTER, REGISTER, libc::NFT_BYTEORDER_HTON, 4, 4],
+        ),
         compare(libc::NFT_CMP_GTE, &users.start().to_be_bytes()),
         compare(libc::NFT_CMP_LTE, &users.end().to_be_bytes()),
         // Packets are rejected, not dropped: an SDK that looks for credentials goes on at once.
         expression(
             "reject",
-            &[number(1, libc::NFT_REJECT_ICMPX_UNREACH), attribute(2, &[libc::NFT_REJECT_ICMPX_PORT_UNREACH as u8])],
+            &[
+                number(1, libc::NFT_REJECT_ICMPX_UNREACH),
+                attribute(2, &[libc::NFT_REJECT_ICMPX_PORT_UNREACH as u8]),
+            ],
         ),
     ]
 }
 
 fn request(kind: i32, attributes: &[Vec<u8>]) -> Vec<u8> {
     let body = [vec![libc::NFPROTO_INET as u8, 0, 0, 0], attributes.concat()].concat();
-    message((libc::NFNL_SUBSYS_NFTABLES << 8) | kind, libc::NLM_F_CREATE | libc::NLM_F_ACK, &body)
+    message(
+        (libc::NFNL_SUBSYS_NFTABLES << 8) | kind,
+        libc::NLM_F_CREATE | libc::NLM_F_ACK,
+        &body,
+    )
 }
 
 fn message(kind: i32, flags: i32, body: &[u8]) -> Vec<u8> {
-    let (length, flags) = ((HEADER_LEN + body.len()) as u32, (libc::NLM_F_REQUEST | flags) as u16);
-    [&length.to_ne_bytes()[..], &(kind as u16).to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat()
+    let (length, flags) = (
+        (HEADER_LEN + body.len()) as u32,
+        (libc::NLM_F_REQUEST | flags) as u16,
+    );
+    [
+        &length.to_ne_bytes()[..],
+        &(kind as u16).to_ne_bytes(),
+        &flags.to_ne_bytes(),
+        &[0; 8],
+        body,
+    ]
+    .concat()
 }
 
 fn attribute(field: u16, value: &[u8]) -> Vec<u8> {
-    let mut bytes = [&(4 + value.len() as u16).to_ne_bytes(), &field.to_ne_bytes(), value].concat();
+    let mut bytes = [
+        &(4 + value.len() as u16).to_ne_bytes(),
+        &field.to_ne_bytes(),
+        value,
+    ]
+    .concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
     bytes
 }

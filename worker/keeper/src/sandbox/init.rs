@@ -18,7 +18,9 @@ use rustix::{
     fs::{MemfdFlags, Mode, OFlags, memfd_create, openat},
     io::retry_on_intr,
     pipe::{PipeFlags, pipe_with},
-    process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid},
+    process::{
+        Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid,
+    },
 };
 
 use super::{checked, tally};
@@ -54,7 +56,12 @@ impl Init {
         drop(writer);
         let pidfd = Arc::new(pidfd_open(pid, PidfdFlags::empty())?);
         let path = format!("{0}/task/{0}/children", pid.as_raw_nonzero());
-        let children = openat(machines_proc, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+        let children = openat(
+            machines_proc,
+            path,
+            OFlags::RDONLY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
         let init = Init {
             pid: pid.as_raw_nonzero().get(),
             pidfd,
@@ -73,7 +80,10 @@ impl Init {
     /// An init from before an upgrade. It can't be reaped before the tasks in its namespace are.
     pub fn restore(pid: i32, pidfd: OwnedFd) -> io::Result<Init> {
         let children = File::open(format!("/proc/{pid}/task/{pid}/children"))?;
-        let tally = File::options().read(true).write(true).open(format!("/proc/{pid}/fd/{TALLY_FD}"));
+        let tally = File::options()
+            .read(true)
+            .write(true)
+            .open(format!("/proc/{pid}/fd/{TALLY_FD}"));
         Ok(Init {
             pid,
             pidfd: Arc::new(pidfd),
@@ -85,7 +95,10 @@ impl Init {
 
     /// The init's children, by the ids that the keeper sees.
     pub fn children(&self) -> Vec<i32> {
-        self.children.lock().expect("a panic ends the process").look()
+        self.children
+            .lock()
+            .expect("a panic ends the process")
+            .look()
     }
 
     fn kill(&self) {
@@ -106,7 +119,14 @@ impl Init {
     /// Kills all other processes of the namespace. An init with a tally lives on, to count them.
     pub fn kill_others(&self) {
         self.killed.store(true, Ordering::SeqCst);
-        let _ = pidfd_send_signal(&self.pidfd, if self.has_tally() { Signal::TERM } else { Signal::KILL });
+        let _ = pidfd_send_signal(
+            &self.pidfd,
+            if self.has_tally() {
+                Signal::TERM
+            } else {
+                Signal::KILL
+            },
+        );
     }
 
     pub fn was_killed(&self) -> bool {
@@ -114,7 +134,10 @@ impl Init {
     }
 
     pub fn has_ended(&self) -> bool {
-        poll(&mut [PollFd::new(&self.pidfd, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
+        poll(
+            &mut [PollFd::new(&self.pidfd, PollFlags::IN)],
+            Some(&Timespec::default()),
+        ) != Ok(0)
     }
 
     pub fn end(&self) -> End {
@@ -155,8 +178,17 @@ fn live(report: RawFd, tally: RawFd) -> ! {
         libc::dup2(report, 0);
         libc::dup2(tally, TALLY_FD);
         libc::syscall(libc::SYS_close_range, TALLY_FD + 1, libc::c_uint::MAX, 0);
-        let (proc, flags) = (c"proc".as_ptr(), libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC);
-        let errno = match libc::mount(proc, c"/proc".as_ptr(), proc, flags, c"hidepid=2".as_ptr().cast()) {
+        let (proc, flags) = (
+            c"proc".as_ptr(),
+            libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC,
+        );
+        let errno = match libc::mount(
+            proc,
+            c"/proc".as_ptr(),
+            proc,
+            flags,
+            c"hidepid=2".as_ptr().cast(),
+        ) {
             0 => [0],
             _ => [*libc::__errno_location() as u8],
         };
@@ -167,7 +199,8 @@ fn live(report: RawFd, tally: RawFd) -> ! {
         loop {
             reap_orphans();
             // For pid 1, the target -1 means all other processes of its namespace, and none can escape by forking.
-            if libc::sigwaitinfo(&awaited, ptr::null_mut()) == libc::SIGTERM && libc::getpid() == 1 {
+            if libc::sigwaitinfo(&awaited, ptr::null_mut()) == libc::SIGTERM && libc::getpid() == 1
+            {
                 libc::kill(-1, libc::SIGKILL);
             }
         }
@@ -182,7 +215,14 @@ fn reap_orphans() {
         unsafe {
             let (mut child, mut usage): (libc::siginfo_t, libc::rusage) = mem::zeroed();
             // Only the raw call reports the usage of a child without reaping it.
-            let result = libc::syscall(libc::SYS_waitid, libc::P_ALL, 0, &raw mut child, options, &raw mut usage);
+            let result = libc::syscall(
+                libc::SYS_waitid,
+                libc::P_ALL,
+                0,
+                &raw mut child,
+                options,
+                &raw mut usage,
+            );
             if result != 0 || child.si_pid() == 0 {
                 return;
             }

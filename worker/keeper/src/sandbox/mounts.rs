@@ -62,30 +62,51 @@ enum Layer {
 
 /// The paths that the root of this sandbox must have, each with whether it is a folder.
 pub fn mount_points(sandbox: &protocol::Sandbox) -> Vec<(PathBuf, bool)> {
-    let own = KERNEL.into_iter().chain(TEMPORARY).map(|path| (path.into(), true));
-    let shared = sandbox.readable.iter().chain(&sandbox.writable).map(|path| (path.into(), Path::new(path).is_dir()));
+    let own = KERNEL
+        .into_iter()
+        .chain(TEMPORARY)
+        .map(|path| (path.into(), true));
+    let shared = sandbox
+        .readable
+        .iter()
+        .chain(&sandbox.writable)
+        .map(|path| (path.into(), Path::new(path).is_dir()));
     own.chain(shared).collect()
 }
 
 /// Arranges the mounts of the calling thread's new namespace; returns the root of the tmpfs of [`TEMPORARY`].
-pub(super) fn arrange(sandbox: &protocol::Sandbox, overlay: Option<Overlay<'_>>, user: u32) -> io::Result<File> {
+pub(super) fn arrange(
+    sandbox: &protocol::Sandbox,
+    overlay: Option<Overlay<'_>>,
+    user: u32,
+) -> io::Result<File> {
     // The thread has had a mask of its own since it left the machine's namespace.
     rustix::process::umask(Mode::empty());
     stop_propagation()?;
     let of_machine = layers(sandbox)?;
-    let volumes = sandbox.volumes.iter().map(|volume| Volume::open(volume, user)).collect::<io::Result<Vec<_>>>()?;
+    let volumes = sandbox
+        .volumes
+        .iter()
+        .map(|volume| Volume::open(volume, user))
+        .collect::<io::Result<Vec<_>>>()?;
     enter_root(sandbox, overlay)?;
     make_dev()?;
     let temporary = make_temporary(sandbox)?;
     let needed: Vec<PathBuf> = of_machine.iter().map(|(path, _)| path.clone()).collect();
     for (path, layer) in of_machine {
         match layer {
-            Layer::Tree(tree) => attach(&tree, &path).map_err(during(format!("mount `{}`", path.display())))?,
-            Layer::Cover if path.is_dir() => mount(c"tmpfs", &path, libc::MS_NOSUID, c"mode=711,size=4k")?,
+            Layer::Tree(tree) => {
+                attach(&tree, &path).map_err(during(format!("mount `{}`", path.display())))?
+            }
+            Layer::Cover if path.is_dir() => {
+                mount(c"tmpfs", &path, libc::MS_NOSUID, c"mode=711,size=4k")?
+            }
             Layer::Cover => {}
         }
     }
-    volumes.iter().try_for_each(|volume| volume.attach(&needed, user))?;
+    volumes
+        .iter()
+        .try_for_each(|volume| volume.attach(&needed, user))?;
     Ok(temporary)
 }
 
@@ -99,14 +120,20 @@ fn enter_root(sandbox: &protocol::Sandbox, overlay: Option<Overlay<'_>>) -> io::
         overlay.mount().map_err(during("make the image writable"))?;
     }
     if !sandbox.root.is_empty() {
-        let root = if overlay.is_some() { overlay::ROOT } else { &sandbox.root };
+        let root = if overlay.is_some() {
+            overlay::ROOT
+        } else {
+            &sandbox.root
+        };
         change_root(Path::new(root)).map_err(during("enter the image"))?;
     }
     if sandbox.has_writable_root() {
         return Ok(());
     }
     let targets = sandbox.mounts.iter().map(|mount| Path::new(&mount.target));
-    let missing: Vec<&Path> = targets.filter(|path| path.parent() == Some(Path::new("/")) && !path.exists()).collect();
+    let missing: Vec<&Path> = targets
+        .filter(|path| path.parent() == Some(Path::new("/")) && !path.exists())
+        .collect();
     if !missing.is_empty() {
         extend_root(&missing).map_err(during("add a directory to the root"))?;
     }
@@ -116,30 +143,56 @@ fn enter_root(sandbox: &protocol::Sandbox, overlay: Option<Overlay<'_>>) -> io::
 
 /// Copies what the sandbox takes from the machine before any of it is covered; parents come before their children.
 fn layers(sandbox: &protocol::Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
-    let mut shown: Vec<(PathBuf, u64)> = sandbox.readable.iter().map(|path| (path.into(), READ_ONLY)).collect();
+    let mut shown: Vec<(PathBuf, u64)> = sandbox
+        .readable
+        .iter()
+        .map(|path| (path.into(), READ_ONLY))
+        .collect();
     shown.extend(sandbox.writable.iter().map(|path| (path.into(), 0)));
     if !sandbox.root.is_empty() {
         shown.extend(KERNEL.map(|path| (path.into(), READ_ONLY)));
     }
-    let names: Vec<String> =
-        fs::read_dir("/dev")?.flatten().flat_map(|entry| entry.file_name().into_string()).collect();
+    let names: Vec<String> = fs::read_dir("/dev")?
+        .flatten()
+        .flat_map(|entry| entry.file_name().into_string())
+        .collect();
     // A device can be written to on a read-only mount, but its node can't be changed.
     shown.extend(
-        devices::shown(&names, &sandbox.gpus).into_iter().map(|name| (Path::new("/dev").join(name), READ_ONLY)),
+        devices::shown(&names, &sandbox.gpus)
+            .into_iter()
+            .map(|name| (Path::new("/dev").join(name), READ_ONLY)),
     );
-    let mut layers: Vec<_> = sandbox.hidden.iter().map(|path| (PathBuf::from(path), Layer::Cover)).collect();
+    let mut layers: Vec<_> = sandbox
+        .hidden
+        .iter()
+        .map(|path| (PathBuf::from(path), Layer::Cover))
+        .collect();
     for (path, access) in shown {
-        match copy(&path, access | NO_SETUID | if path.starts_with("/dev") { 0 } else { NO_DEVICES }) {
+        match copy(
+            &path,
+            access
+                | NO_SETUID
+                | if path.starts_with("/dev") {
+                    0
+                } else {
+                    NO_DEVICES
+                },
+        ) {
             Ok(tree) => layers.push((path, Layer::Tree(tree))),
             // A path that was removed must not fail the tasks that don't need it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(during(format!("share `{}`", path.display()))(error)),
         }
     }
-    for protocol::Mount { source, target, writable } in &sandbox.mounts {
+    for protocol::Mount {
+        source,
+        target,
+        writable,
+    } in &sandbox.mounts
+    {
         let access = if *writable { 0 } else { READ_ONLY };
-        let tree =
-            copy(Path::new(source), access | NO_SETUID | NO_DEVICES).map_err(during(format!("share `{source}`")))?;
+        let tree = copy(Path::new(source), access | NO_SETUID | NO_DEVICES)
+            .map_err(during(format!("share `{source}`")))?;
         layers.push((target.into(), Layer::Tree(tree)));
     }
     layers.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -174,13 +227,25 @@ fn extend_root(directories: &[&Path]) -> io::Result<()> {
             Ok(tree) => trees.push((tree, place)),
             // A broken mount must not fail the tasks that don't need it.
             Err(error)
-                if matches!(error.kind(), NotConnected | NotFound | PermissionDenied | StaleNetworkFileHandle) => {}
+                if matches!(
+                    error.kind(),
+                    NotConnected | NotFound | PermissionDenied | StaleNetworkFileHandle
+                ) => {}
             Err(error) => return Err(error),
         }
     }
-    mount(c"tmpfs", "/tmp", libc::MS_NOSUID | libc::MS_NODEV, c"mode=755")?;
-    trees.iter().try_for_each(|(tree, place)| attach(tree, place))?;
-    links.iter().try_for_each(|(target, place)| symlink(target, place))?;
+    mount(
+        c"tmpfs",
+        "/tmp",
+        libc::MS_NOSUID | libc::MS_NODEV,
+        c"mode=755",
+    )?;
+    trees
+        .iter()
+        .try_for_each(|(tree, place)| attach(tree, place))?;
+    links
+        .iter()
+        .try_for_each(|(target, place)| symlink(target, place))?;
     for name in directories.iter().filter_map(|path| path.file_name()) {
         fs::create_dir_all(Path::new("/tmp").join(name))?;
     }
@@ -190,28 +255,55 @@ fn extend_root(directories: &[&Path]) -> io::Result<()> {
 fn make_dev() -> io::Result<()> {
     let flags = libc::MS_NOSUID | libc::MS_NOEXEC;
     mount(c"tmpfs", "/dev", flags, c"mode=755,size=64k")?;
-    ["/dev/pts", SHM, QUEUES].iter().try_for_each(|path| DirBuilder::new().mode(0o755).create(path))?;
-    mount(c"devpts", "/dev/pts", flags, c"newinstance,ptmxmode=666,mode=600,max=64")?;
+    ["/dev/pts", SHM, QUEUES]
+        .iter()
+        .try_for_each(|path| DirBuilder::new().mode(0o755).create(path))?;
+    mount(
+        c"devpts",
+        "/dev/pts",
+        flags,
+        c"newinstance,ptmxmode=666,mode=600,max=64",
+    )?;
     mount(c"mqueue", QUEUES, flags, c"")?;
-    LINKS.iter().try_for_each(|(link, target)| symlink(target, link))
+    LINKS
+        .iter()
+        .try_for_each(|(link, target)| symlink(target, link))
 }
 
 fn make_temporary(sandbox: &protocol::Sandbox) -> io::Result<File> {
-    let shared = (!sandbox.has_writable_root()).then(mount_temporary).transpose()?;
+    let shared = (!sandbox.has_writable_root())
+        .then(mount_temporary)
+        .transpose()?;
     if shared.is_none() || sandbox.shm_mib > 0 {
-        let size = if sandbox.shm_mib > 0 { format!("size={}m", sandbox.shm_mib) } else { String::new() };
-        mount(c"tmpfs", SHM, libc::MS_NOSUID | libc::MS_NODEV, &CString::new(size)?)?;
+        let size = if sandbox.shm_mib > 0 {
+            format!("size={}m", sandbox.shm_mib)
+        } else {
+            String::new()
+        };
+        mount(
+            c"tmpfs",
+            SHM,
+            libc::MS_NOSUID | libc::MS_NODEV,
+            &CString::new(size)?,
+        )?;
     }
     if let Some(shared) = shared {
         return Ok(shared);
     }
-    TEMPORARY.iter().try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o1777)))?;
+    TEMPORARY
+        .iter()
+        .try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o1777)))?;
     File::open(SHM)
 }
 
 /// Puts all of [`TEMPORARY`] on one tmpfs, and returns its root.
 fn mount_temporary() -> io::Result<File> {
-    mount(c"tmpfs", "/tmp", libc::MS_NOSUID | libc::MS_NODEV, c"mode=755")?;
+    mount(
+        c"tmpfs",
+        "/tmp",
+        libc::MS_NOSUID | libc::MS_NODEV,
+        c"mode=755",
+    )?;
     let root = File::open("/tmp")?;
     // `/tmp` itself comes last, since it covers the root of the tmpfs.
     for (number, path) in TEMPORARY.iter().map(Path::new).enumerate().rev() {
@@ -224,11 +316,26 @@ fn mount_temporary() -> io::Result<File> {
     Ok(root)
 }
 
-pub(super) fn mount(kind: &CStr, path: impl AsRef<Path>, flags: c_ulong, options: &CStr) -> io::Result<()> {
+pub(super) fn mount(
+    kind: &CStr,
+    path: impl AsRef<Path>,
+    flags: c_ulong,
+    options: &CStr,
+) -> io::Result<()> {
     let target = text(path.as_ref())?;
     // SAFETY: null-terminated strings.
-    let result = unsafe { libc::mount(kind.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, options.as_ptr().cast()) };
-    checked(result).map(drop).map_err(during(format!("mount `{}`", path.as_ref().display())))
+    let result = unsafe {
+        libc::mount(
+            kind.as_ptr(),
+            target.as_ptr(),
+            kind.as_ptr(),
+            flags,
+            options.as_ptr().cast(),
+        )
+    };
+    checked(result)
+        .map(drop)
+        .map_err(during(format!("mount `{}`", path.as_ref().display())))
 }
 
 /// A detached copy of the mounts at and below a path, with these restrictions.
@@ -246,12 +353,20 @@ pub(super) fn copy_private(source: &OwnedFd, access: u64) -> io::Result<File> {
 fn clone_tree(directory: RawFd, path: &CStr, flags: c_int) -> io::Result<File> {
     let flags = flags | OPEN_TREE_CLONE | libc::O_CLOEXEC | libc::AT_RECURSIVE;
     // SAFETY: a null-terminated string; the result is a new descriptor.
-    Ok(unsafe { File::from_raw_fd(checked(libc::syscall(libc::SYS_open_tree, directory, path.as_ptr(), flags))?) })
+    Ok(unsafe {
+        File::from_raw_fd(checked(libc::syscall(
+            libc::SYS_open_tree,
+            directory,
+            path.as_ptr(),
+            flags,
+        ))?)
+    })
 }
 
 /// Translates the owners of a detached copy's files by the map of a user namespace.
 pub(super) fn map_ids(tree: &File, namespace: &File) -> io::Result<()> {
-    set_attributes(tree, [ID_MAPPED, 0, 0, namespace.as_raw_fd() as u64]).map_err(during("make an idmapped mount"))
+    set_attributes(tree, [ID_MAPPED, 0, 0, namespace.as_raw_fd() as u64])
+        .map_err(during("make an idmapped mount"))
 }
 
 /// `change` holds the attributes to set, those to clear, the propagation and a user namespace.
@@ -259,7 +374,14 @@ fn set_attributes(tree: &File, change: [u64; 4]) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
     // SAFETY: `change` has the layout of `struct mount_attr`, and its size is passed.
     checked(unsafe {
-        libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), flags, &change, size_of_val(&change))
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            tree.as_raw_fd(),
+            c"".as_ptr(),
+            flags,
+            &change,
+            size_of_val(&change),
+        )
     })
     .map(drop)
 }
@@ -287,7 +409,14 @@ fn move_mount(tree: &File, directory: RawFd, path: &CStr, flags: c_int) -> io::R
     let flags = flags | MOVE_MOUNT_F_EMPTY_PATH;
     // SAFETY: an open descriptor and null-terminated strings.
     checked(unsafe {
-        libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), c"".as_ptr(), directory, path.as_ptr(), flags)
+        libc::syscall(
+            libc::SYS_move_mount,
+            tree.as_raw_fd(),
+            c"".as_ptr(),
+            directory,
+            path.as_ptr(),
+            flags,
+        )
     })
     .map(drop)
 }

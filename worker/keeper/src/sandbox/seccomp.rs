@@ -40,7 +40,12 @@ const FORBIDDEN: &[c_long] = &[
 /// Calls refused with `ENOSYS`, on which libraries fall back to older calls. A filter can't see what they request.
 const ABSENT: [c_long; 2] = [libc::SYS_clone3, libc::SYS_io_uring_setup];
 /// Other families of sockets pass by the firewall (vsock), or have the kernel load rarely used modules.
-const FAMILIES: [i32; 4] = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
+const FAMILIES: [i32; 4] = [
+    libc::AF_UNIX,
+    libc::AF_INET,
+    libc::AF_INET6,
+    libc::AF_NETLINK,
+];
 /// Calls that succeed without any effect for the root of an image, whose namespace has no other user.
 const FAKED: &[c_long] = &[
     #[cfg(target_arch = "x86_64")]
@@ -95,8 +100,17 @@ pub(crate) struct FakeRoot(Vec<sock_filter>);
 impl FakeRoot {
     pub fn new() -> Self {
         // The error number 0 skips the call and reports success.
-        let faked = FAKED.iter().flat_map(|number| when(BPF_JEQ, *number as u32, &[answer(libc::SECCOMP_RET_ERRNO)]));
-        Self([vec![load(NUMBER)], faked.collect(), vec![answer(libc::SECCOMP_RET_ALLOW)]].concat())
+        let faked = FAKED
+            .iter()
+            .flat_map(|number| when(BPF_JEQ, *number as u32, &[answer(libc::SECCOMP_RET_ERRNO)]));
+        Self(
+            [
+                vec![load(NUMBER)],
+                faked.collect(),
+                vec![answer(libc::SECCOMP_RET_ALLOW)],
+            ]
+            .concat(),
+        )
     }
 
     /// Filters the calling process, without allocating.
@@ -116,24 +130,54 @@ pub fn seal(user: u32) -> io::Result<()> {
             checked(libc::setresuid(user, user, user))?;
         }
         checked(libc::prctl(libc::PR_SET_DUMPABLE, none, none, none, none))?;
-        checked(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1 as c_long, none, none, none))?;
+        checked(libc::prctl(
+            libc::PR_SET_NO_NEW_PRIVS,
+            1 as c_long,
+            none,
+            none,
+            none,
+        ))?;
     }
     let mut native = vec![load(NUMBER)];
-    native.extend(SEALED.iter().flat_map(|number| when(BPF_JEQ, *number as u32, &[answer(libc::SECCOMP_RET_ALLOW)])));
+    native.extend(
+        SEALED
+            .iter()
+            .flat_map(|number| when(BPF_JEQ, *number as u32, &[answer(libc::SECCOMP_RET_ALLOW)])),
+    );
     let refuse = answer(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
     native.push(refuse);
-    apply(&[vec![load(ARCHITECTURE)], when(BPF_JEQ, architecture()?, &native), vec![refuse]].concat())
+    apply(
+        &[
+            vec![load(ARCHITECTURE)],
+            when(BPF_JEQ, architecture()?, &native),
+            vec![refuse],
+        ]
+        .concat(),
+    )
 }
 
 fn architecture() -> io::Result<u32> {
-    let known = ARCHITECTURES.iter().find(|(name, _)| *name == std::env::consts::ARCH);
+    let known = ARCHITECTURES
+        .iter()
+        .find(|(name, _)| *name == std::env::consts::ARCH);
     Ok(known.ok_or(io::ErrorKind::Unsupported)?.1)
 }
 
 fn apply(filter: &[sock_filter]) -> io::Result<()> {
-    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_ptr().cast_mut() };
+    let program = libc::sock_fprog {
+        len: filter.len() as u16,
+        filter: filter.as_ptr().cast_mut(),
+    };
     // SAFETY: the program points to as many instructions as it says, and the kernel copies them.
-    checked(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &program) }).map(drop)
+    checked(unsafe {
+        libc::syscall(
+            libc::SYS_seccomp,
+            libc::SECCOMP_SET_MODE_FILTER,
+            0,
+            &program,
+        )
+    })
+    .map(drop)
 }
 
 fn filter(architecture: u32, may_make_siblings: bool, has_aliases: bool) -> Vec<sock_filter> {
@@ -141,36 +185,91 @@ fn filter(architecture: u32, may_make_siblings: bool, has_aliases: bool) -> Vec<
     let refuse = |errno: i32| answer(libc::SECCOMP_RET_ERRNO | errno as u32);
     let call = |number: c_long, body: &[sock_filter]| when(BPF_JEQ, number as u32, body);
     // Every other kind of namespace takes a capability, which only a new user namespace would give.
-    let flags = libc::CLONE_NEWUSER | if may_make_siblings { 0 } else { libc::CLONE_PARENT };
-    let by_flags = [vec![load(FIRST_ARGUMENT)], when(BPF_JSET, flags as u32, &[refuse(libc::EPERM)]), vec![allow]];
-    let families = FAMILIES.iter().flat_map(|family| when(BPF_JEQ, *family as u32, &[allow])).collect();
-    let by_family = [vec![load(FIRST_ARGUMENT)], families, vec![refuse(libc::EAFNOSUPPORT)]];
+    let flags = libc::CLONE_NEWUSER
+        | if may_make_siblings {
+            0
+        } else {
+            libc::CLONE_PARENT
+        };
+    let by_flags = [
+        vec![load(FIRST_ARGUMENT)],
+        when(BPF_JSET, flags as u32, &[refuse(libc::EPERM)]),
+        vec![allow],
+    ];
+    let families = FAMILIES
+        .iter()
+        .flat_map(|family| when(BPF_JEQ, *family as u32, &[allow]))
+        .collect();
+    let by_family = [
+        vec![load(FIRST_ARGUMENT)],
+        families,
+        vec![refuse(libc::EAFNOSUPPORT)],
+    ];
 
     let mut native = vec![load(NUMBER)];
     native.extend(when(BPF_JGE, X32, &[refuse(libc::ENOSYS)]));
-    native.extend([libc::SYS_clone, libc::SYS_unshare].iter().flat_map(|number| call(*number, &by_flags.concat())));
-    native
-        .extend([libc::SYS_socket, libc::SYS_socketpair].iter().flat_map(|number| call(*number, &by_family.concat())));
+    native.extend(
+        [libc::SYS_clone, libc::SYS_unshare]
+            .iter()
+            .flat_map(|number| call(*number, &by_flags.concat())),
+    );
+    native.extend(
+        [libc::SYS_socket, libc::SYS_socketpair]
+            .iter()
+            .flat_map(|number| call(*number, &by_family.concat())),
+    );
     if has_aliases {
         native.extend(call(libc::SYS_setns, &[allow]));
     }
-    native.extend(ABSENT.iter().flat_map(|number| call(*number, &[refuse(libc::ENOSYS)])));
-    native.extend(FORBIDDEN.iter().flat_map(|number| call(*number, &[refuse(libc::EPERM)])));
+    native.extend(
+        ABSENT
+            .iter()
+            .flat_map(|number| call(*number, &[refuse(libc::ENOSYS)])),
+    );
+    native.extend(
+        FORBIDDEN
+            .iter()
+            .flat_map(|number| call(*number, &[refuse(libc::EPERM)])),
+    );
     native.push(allow);
     let foreign = answer(libc::SECCOMP_RET_KILL_PROCESS);
-    [vec![load(ARCHITECTURE)], when(BPF_JEQ, architecture, &native), vec![foreign]].concat()
+    [
+        vec![load(ARCHITECTURE)],
+        when(BPF_JEQ, architecture, &native),
+        vec![foreign],
+    ]
+    .concat()
 }
 
 /// Runs the body, which must end in an answer, if the loaded word passes the test; skips it otherwise.
 fn when(test: u32, value: u32, body: &[sock_filter]) -> Vec<sock_filter> {
     let skipped = u8::try_from(body.len()).expect("the filter is short");
-    [&[sock_filter { code: (libc::BPF_JMP | test) as u16, jt: 0, jf: skipped, k: value }], body].concat()
+    [
+        &[sock_filter {
+            code: (libc::BPF_JMP | test) as u16,
+            jt: 0,
+            jf: skipped,
+            k: value,
+        }],
+        body,
+    ]
+    .concat()
 }
 
 fn load(offset: u32) -> sock_filter {
-    sock_filter { code: (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16, jt: 0, jf: 0, k: offset }
+    sock_filter {
+        code: (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16,
+        jt: 0,
+        jf: 0,
+        k: offset,
+    }
 }
 
 fn answer(action: u32) -> sock_filter {
-    sock_filter { code: libc::BPF_RET as u16, jt: 0, jf: 0, k: action }
+    sock_filter {
+        code: libc::BPF_RET as u16,
+        jt: 0,
+        jf: 0,
+        k: action,
+    }
 }

@@ -34,7 +34,11 @@ pub(crate) struct ServerOverlay {
 impl ServerOverlay {
     /// Call it once the sandbox is built, and before anything runs there.
     pub(super) fn new(directory: PathBuf) -> Self {
-        Self { when_new: list(&directory), directory, is_claimed: false.into() }
+        Self {
+            when_new: list(&directory),
+            directory,
+            is_claimed: false.into(),
+        }
     }
 
     pub fn is_claimed(&self) -> bool {
@@ -67,7 +71,10 @@ fn list(overlay: &Path) -> Option<Listing> {
     while let Some(path) = pending.pop() {
         let found = overlay.join(&path).symlink_metadata().ok()?;
         if found.is_dir() {
-            for entry in fs::read_dir(overlay.join(&path)).ok()?.take(COMPARED_ENTRIES) {
+            for entry in fs::read_dir(overlay.join(&path))
+                .ok()?
+                .take(COMPARED_ENTRIES)
+            {
                 pending.push(path.join(entry.ok()?.file_name()));
             }
         }
@@ -85,6 +92,12 @@ fn list(overlay: &Path) -> Option<Listing> {
 fn count_attributes(path: &Path) -> Option<usize> {
     let mut names = [0_u8; 1_024];
     let length = rustix::fs::llistxattr(path, &mut names[..]).ok()?;
-    let is_internal = |name: &[u8]| name.starts_with(b"trusted.overlay.") || name.starts_with(b"user.overlay.");
-    Some(names[..length].split_inclusive(|byte| *byte == 0).filter(|name| !is_internal(name)).count())
+    let is_internal =
+        |name: &[u8]| name.starts_with(b"trusted.overlay.") || name.starts_with(b"user.overlay.");
+    Some(
+        names[..length]
+            .split_inclusive(|byte| *byte == 0)
+            .filter(|name| !is_internal(name))
+            .count(),
+    )
 }

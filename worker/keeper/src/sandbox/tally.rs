@@ -13,8 +13,17 @@ use crate::usage::Usage;
 
 /// Adds to the sum. This makes only system calls, as the init must.
 pub(super) fn add(file: BorrowedFd<'_>, usage: Usage) {
-    let Usage { cpu_us, max_memory_kib } = read(file) + usage;
-    let _ = pwrite(file, [cpu_us, max_memory_kib].map(u64::to_le_bytes).as_flattened(), 0);
+    let Usage {
+        cpu_us,
+        max_memory_kib,
+    } = read(file) + usage;
+    let _ = pwrite(
+        file,
+        [cpu_us, max_memory_kib]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+        0,
+    );
 }
 
 /// Returns the sum, and resets it for the sandbox's next task.
@@ -31,5 +40,8 @@ fn read(file: BorrowedFd<'_>) -> Usage {
     let mut words = [[0_u8; 8]; 2];
     let _ = pread(file, words.as_flattened_mut(), 0);
     let [cpu_us, max_memory_kib] = words.map(u64::from_le_bytes);
-    Usage { cpu_us, max_memory_kib }
+    Usage {
+        cpu_us,
+        max_memory_kib,
+    }
 }

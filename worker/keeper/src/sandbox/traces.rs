@@ -7,7 +7,11 @@ use rustix::fs::fstatvfs;
 use super::mounts::QUEUES;
 
 /// Each table stays bound to the IPC namespace in which it was opened.
-const TABLES: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"];
+const TABLES: [&str; 3] = [
+    "/proc/sysvipc/shm",
+    "/proc/sysvipc/sem",
+    "/proc/sysvipc/msg",
+];
 
 /// Descriptors through which any thread can look at these places.
 #[derive(Debug)]
@@ -22,8 +26,16 @@ impl Traces {
     /// Opens the descriptors; call it in the new sandbox. `temporary` is on the file system of its temporary folders.
     pub fn open(temporary: File) -> io::Result<Traces> {
         let tables = TABLES.iter().map(File::open).collect::<io::Result<_>>()?;
-        let traces = Traces { temporary, queues: File::open(QUEUES)?, tables, when_new: [0; 3] };
-        Ok(Traces { when_new: traces.measure()?, ..traces })
+        let traces = Traces {
+            temporary,
+            queues: File::open(QUEUES)?,
+            tables,
+            when_new: [0; 3],
+        };
+        Ok(Traces {
+            when_new: traces.measure()?,
+            ..traces
+        })
     }
 
     pub fn are_absent(&self) -> bool {
@@ -32,7 +44,15 @@ impl Traces {
 
     /// Free inodes, the size of the folder of queues and the length of the tables: each changes with the first object.
     fn measure(&self) -> io::Result<[u64; 3]> {
-        let listed: io::Result<usize> = self.tables.iter().map(|table| table.read_at(&mut [0; 512], 0)).sum();
-        Ok([fstatvfs(&self.temporary)?.f_ffree, self.queues.metadata()?.len(), listed? as u64])
+        let listed: io::Result<usize> = self
+            .tables
+            .iter()
+            .map(|table| table.read_at(&mut [0; 512], 0))
+            .sum();
+        Ok([
+            fstatvfs(&self.temporary)?.f_ffree,
+            self.queues.metadata()?.len(),
+            listed? as u64,
+        ])
     }
 }

@@ -45,31 +45,59 @@ pub(super) struct Volume<'a> {
 impl<'a> Volume<'a> {
     /// Copies the source's mounts. The calling thread must still see the machine's files.
     pub fn open(volume: &'a protocol::Volume, user: u32) -> io::Result<Self> {
-        let protocol::Volume { directory, below, target, writable } = volume;
+        let protocol::Volume {
+            directory,
+            below,
+            target,
+            writable,
+        } = volume;
         if directory.is_empty() {
             return Ok(Self { target, tree: None });
         }
         // `DIRECTORY` triggers an automount.
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let listed = openat2(CWD, directory, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
-        let listed = listed.map_err(|error| during(format!("share `{directory}`"))(error.into()))?;
+        let listed = openat2(
+            CWD,
+            directory,
+            flags,
+            Mode::empty(),
+            ResolveFlags::NO_SYMLINKS,
+        );
+        let listed =
+            listed.map_err(|error| during(format!("share `{directory}`"))(error.into()))?;
         let path = Path::new(".").join(below);
-        let source = as_user(user, || open(&listed, &path, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS))?;
+        let source = as_user(user, || {
+            open(
+                &listed,
+                &path,
+                ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
+            )
+        })?;
         let source = source.map_err(|error| match error {
-            Errno::XDEV => io::Error::other("a link in its source is absolute or leaves the listed directory"),
+            Errno::XDEV => {
+                io::Error::other("a link in its source is absolute or leaves the listed directory")
+            }
             error => during(format!("open its source `{below:.60}` on the worker"))(error.into()),
         });
         let access = if *writable { 0 } else { mounts::READ_ONLY };
         let tree = mounts::copy_private(&source.map_err(blame(target))?, access)?;
-        Ok(Self { target, tree: Some(tree) })
+        Ok(Self {
+            target,
+            tree: Some(tree),
+        })
     }
 
     /// Mounts the source in the calling thread's root. `needed` are the worker's own mount points.
     pub fn attach(&self, needed: &[PathBuf], user: u32) -> io::Result<()> {
         let attach = || -> io::Result<()> {
-            let Some(tree) = &self.tree else { return make_private_directory(self.target, user) };
+            let Some(tree) = &self.tree else {
+                return make_private_directory(self.target, user);
+            };
             let place = mount_point(self.target, tree.metadata()?.is_dir(), user)?;
-            if let Some(hidden) = needed.iter().find(|path| path.starts_with(&place) && **path != place) {
+            if let Some(hidden) = needed
+                .iter()
+                .find(|path| path.starts_with(&place) && **path != place)
+            {
                 return Err(io::Error::other(format!(
                     "it would hide the worker's `{}`; choose another path",
                     hidden.display()
@@ -83,19 +111,34 @@ impl<'a> Volume<'a> {
 
 /// Makes sure that a path is a directory of the task's own root. Inside another mount, its files would outlast the task.
 fn make_private_directory(target: &str, user: u32) -> io::Result<()> {
-    let opened = open(CWD, &mount_point(target, true, user)?, ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS);
-    opened.map(drop).map_err(|_| io::Error::other("a private directory can't be inside another mount"))
+    let opened = open(
+        CWD,
+        &mount_point(target, true, user)?,
+        ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS,
+    );
+    opened
+        .map(drop)
+        .map_err(|_| io::Error::other("a private directory can't be inside another mount"))
 }
 
 /// Resolves the image's links in a path, and creates its missing parts.
 fn mount_point(target: &str, is_directory: bool, user: u32) -> io::Result<PathBuf> {
-    let (mut place, mut parts) = (PathBuf::from("/"), Path::new(target).iter().skip(1).peekable());
+    let (mut place, mut parts) = (
+        PathBuf::from("/"),
+        Path::new(target).iter().skip(1).peekable(),
+    );
     while let Some(part) = parts.next() {
         let next = place.join(part);
         if next.symlink_metadata().is_err() {
             // Nothing runs in this root yet, so a path that stays on its mount can't change.
-            open(CWD, &place, ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS)
-                .map_err(|_| io::Error::other("a path inside another mount must exist there already"))?;
+            open(
+                CWD,
+                &place,
+                ResolveFlags::NO_XDEV | ResolveFlags::NO_SYMLINKS,
+            )
+            .map_err(|_| {
+                io::Error::other("a path inside another mount must exist there already")
+            })?;
             match is_directory || parts.peek().is_some() {
                 true => DirBuilder::new().mode(0o755).create(&next)?,
                 false => fs::write(&next, "")?,
@@ -104,18 +147,33 @@ fn mount_point(target: &str, is_directory: bool, user: u32) -> io::Result<PathBu
         }
         place = next.canonicalize()?;
         if RESERVED.iter().any(|reserved| place.starts_with(reserved)) {
-            return Err(io::Error::other("the path leads into /proc, /sys or /dev; choose another"));
+            return Err(io::Error::other(
+                "the path leads into /proc, /sys or /dev; choose another",
+            ));
         }
     }
     if place.is_dir() != is_directory {
-        return Err(io::Error::other("the source and the path must both be directories, or both files"));
+        return Err(io::Error::other(
+            "the source and the path must both be directories, or both files",
+        ));
     }
     Ok(place)
 }
 
 fn open(directory: impl AsFd, path: &Path, how: ResolveFlags) -> rustix::io::Result<OwnedFd> {
-    let open = |_| openat2(&directory, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how);
-    (0..LOOKUPS).map(open).find(|opened| !matches!(opened, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
+    let open = |_| {
+        openat2(
+            &directory,
+            path,
+            OFlags::PATH | OFlags::CLOEXEC,
+            Mode::empty(),
+            how,
+        )
+    };
+    (0..LOOKUPS)
+        .map(open)
+        .find(|opened| !matches!(opened, Err(Errno::AGAIN)))
+        .unwrap_or(Err(Errno::AGAIN))
 }
 
 /// Runs `work` with a user's file permissions, so that a mount can't skip a directory that is closed to that user.
@@ -127,7 +185,10 @@ fn as_user<T>(user: u32, work: impl FnOnce() -> T) -> io::Result<T> {
     checked(unsafe { libc::syscall(libc::SYS_setgroups, 0 as c_long, 0 as c_long) })?;
     // SAFETY: plain numbers. Each call returns the previous id.
     let set = |[user, group]: [c_long; 2]| unsafe {
-        [libc::syscall(libc::SYS_setfsuid, user), libc::syscall(libc::SYS_setfsgid, group)]
+        [
+            libc::syscall(libc::SYS_setfsuid, user),
+            libc::syscall(libc::SYS_setfsgid, group),
+        ]
     };
     let own = set([user.into(); 2]);
     let result = work();
@@ -136,5 +197,10 @@ fn as_user<T>(user: u32, work: impl FnOnce() -> T) -> io::Result<T> {
 }
 
 fn blame(target: &str) -> impl FnOnce(io::Error) -> io::Error {
-    move |reason| io::Error::other(VolumeError { target: target.to_owned(), reason })
+    move |reason| {
+        io::Error::other(VolumeError {
+            target: target.to_owned(),
+            reason,
+        })
+    }
 }

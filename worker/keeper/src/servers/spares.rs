@@ -14,8 +14,8 @@ use bytes::Bytes;
 use rustix::{
     io::Errno,
     net::{
-        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
-        recv, recvmsg, sendmsg, sockopt::set_socket_passcred,
+        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+        SendAncillaryMessage, SendFlags, recv, recvmsg, sendmsg, sockopt::set_socket_passcred,
     },
 };
 use worker_core::End;
@@ -90,7 +90,12 @@ pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
-    sendmsg(control, &[io::IoSlice::new(b"f")], &mut ancillary, SendFlags::NOSIGNAL | SendFlags::DONTWAIT)?;
+    sendmsg(
+        control,
+        &[io::IoSlice::new(b"f")],
+        &mut ancillary,
+        SendFlags::NOSIGNAL | SendFlags::DONTWAIT,
+    )?;
     Ok(ours)
 }
 
@@ -102,8 +107,14 @@ impl ForkedProcess {
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         // The message is one small write, so it arrives whole.
-        let length =
-            recvmsg(stream, &mut [io::IoSliceMut::new(&mut said)], &mut ancillary, RecvFlags::DONTWAIT).ok()?.bytes;
+        let length = recvmsg(
+            stream,
+            &mut [io::IoSliceMut::new(&mut said)],
+            &mut ancillary,
+            RecvFlags::DONTWAIT,
+        )
+        .ok()?
+        .bytes;
         let writer = ancillary.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmCredentials(writer) => Some(writer.pid.as_raw_nonzero().get()),
             _ => None,
@@ -111,10 +122,16 @@ impl ForkedProcess {
         let [one, two, three, four, _] = said;
         let is_child = move || process::is_child_of_this_thread(writer);
         let (own_id, is_child) = match cell {
-            Some(cell) => (process_tree::inner_pid(writer)?, cell.run(move |_| is_child())),
+            Some(cell) => (
+                process_tree::inner_pid(writer)?,
+                cell.run(move |_| is_child()),
+            ),
             None => (writer, is_child()),
         };
-        (length == 4 && i32::from_le_bytes([one, two, three, four]) == own_id).then_some(Self { pid: writer, is_child })
+        (length == 4 && i32::from_le_bytes([one, two, three, four]) == own_id).then_some(Self {
+            pid: writer,
+            is_child,
+        })
     }
 }
 
@@ -145,9 +162,16 @@ impl Spare {
     }
 
     /// Sends the spare its task and the paths of its output; gives the spare back if the write fails.
-    pub fn become_task(mut self, spawn: &Spawn, [stdout, stderr]: [String; 2]) -> Result<AssignedSpare, Self> {
+    pub fn become_task(
+        mut self,
+        spawn: &Spawn,
+        [stdout, stderr]: [String; 2],
+    ) -> Result<AssignedSpare, Self> {
         let paths = [&spawn.directory, &stdout, &stderr];
-        let strings = paths.into_iter().map(|path| path.as_bytes()).chain(spawn.env.iter().map(|entry| &entry[..]));
+        let strings = paths
+            .into_iter()
+            .map(|path| path.as_bytes())
+            .chain(spawn.env.iter().map(|entry| &entry[..]));
         let mut request = (3 + spawn.env.len() as u32).to_le_bytes().to_vec();
         for string in strings {
             request.extend_from_slice(&(string.len() as u32).to_le_bytes());
@@ -155,8 +179,14 @@ impl Spare {
         }
         match self.stream.write_all(&request) {
             Ok(()) => {
-                let spare = Self { group: spawn.group.clone(), ..self };
-                Ok(AssignedSpare { spare, directory: spawn.directory.clone() })
+                let spare = Self {
+                    group: spawn.group.clone(),
+                    ..self
+                };
+                Ok(AssignedSpare {
+                    spare,
+                    directory: spawn.directory.clone(),
+                })
             }
             Err(_) => Err(self),
         }
@@ -166,13 +196,34 @@ impl Spare {
 impl AssignedSpare {
     /// The process's state, for an upgrade.
     pub fn save(&self, passed: &mut InheritedDescriptors) -> SavedLent {
-        SavedLent { stream_fd: passed.add(self.stream()), spent_ms: self.spent_ms() }
+        SavedLent {
+            stream_fd: passed.add(self.stream()),
+            spent_ms: self.spent_ms(),
+        }
     }
 
     /// The same process after an upgrade. It has no server any more, and ends with its task.
-    pub fn restore(pid: i32, directory: &str, saved: SavedLent, files: &Inherited) -> io::Result<AssignedSpare> {
-        let spare = Spare::new(pid, None, Bytes::new(), None, files.take(saved.stream_fd)?.into(), 0);
-        Ok(AssignedSpare { spare: Spare { spent_ms: saved.spent_ms, ..spare }, directory: directory.to_owned() })
+    pub fn restore(
+        pid: i32,
+        directory: &str,
+        saved: SavedLent,
+        files: &Inherited,
+    ) -> io::Result<AssignedSpare> {
+        let spare = Spare::new(
+            pid,
+            None,
+            Bytes::new(),
+            None,
+            files.take(saved.stream_fd)?.into(),
+            0,
+        );
+        Ok(AssignedSpare {
+            spare: Spare {
+                spent_ms: saved.spent_ms,
+                ..spare
+            },
+            directory: directory.to_owned(),
+        })
     }
 
     pub fn pid(&self) -> i32 {
@@ -205,20 +256,29 @@ impl AssignedSpare {
             Ok((length, _)) => length,
             // The process closed its stream with the request unread.
             Err(Errno::CONNRESET) => {
-                return TaskMessage::Unable(End::NotStarted, "its process ended before it had read its command".into());
+                return TaskMessage::Unable(
+                    End::NotStarted,
+                    "its process ended before it had read its command".into(),
+                );
             }
             Err(_) => 0,
         };
-        let number =
-            |at: usize| said.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_le_bytes(*bytes));
+        let number = |at: usize| {
+            said.get(at..)
+                .and_then(<[u8]>::first_chunk)
+                .map_or(0, |bytes| u32::from_le_bytes(*bytes))
+        };
         let unable = |step, errno: u32| {
             let (end, detail) = explain("", &self.directory, step, errno.cast_signed());
             TaskMessage::Unable(end, detail)
         };
         match (length, [number(0), number(4), number(8)]) {
-            (12, [0, cpu_ms, kib]) => {
-                TaskMessage::Over(Reaped { exit_code: 0, signal: 0, cpu_ms: cpu_ms.into(), max_memory_kib: kib.into() })
-            }
+            (12, [0, cpu_ms, kib]) => TaskMessage::Over(Reaped {
+                exit_code: 0,
+                signal: 0,
+                cpu_ms: cpu_ms.into(),
+                max_memory_kib: kib.into(),
+            }),
             (12, [1, errno, _]) => unable(Step::Stdout, errno),
             (12, [2, errno, _]) => unable(Step::Directory, errno),
             _ => TaskMessage::Nothing,
@@ -237,6 +297,10 @@ impl AssignedSpare {
 
     /// Turns the process back into a spare.
     pub fn back(self, used: Reaped, now_ms: u64) -> Spare {
-        Spare { since_ms: now_ms, spent_ms: self.spare.spent_ms + used.cpu_ms, ..self.spare }
+        Spare {
+            since_ms: now_ms,
+            spent_ms: self.spare.spent_ms + used.cpu_ms,
+            ..self.spare
+        }
     }
 }

@@ -41,7 +41,8 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
                         (table.servers.definition(&id), table.begin_making())
                     };
                     let started = definition.ok_or_else(|| io::ErrorKind::NotFound.into());
-                    let started = started.and_then(|definition| start(shared, definition, number, &mut stack));
+                    let started = started
+                        .and_then(|definition| start(shared, definition, number, &mut stack));
                     let mut table = shared.lock();
                     table.servers.started(&id, started, boottime_ms());
                     table.end_making(number);
@@ -59,7 +60,9 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
         for (id, stream) in ready.into_iter().filter_map(|number| coming.get(number)) {
             let cell = shared.lock().servers.cell(id);
             let born = ForkedProcess::hear(stream, cell.as_deref());
-            shared.lock().came(id, born, shared.next_mark(), boottime_ms());
+            shared
+                .lock()
+                .came(id, born, shared.next_mark(), boottime_ms());
         }
         shared.forked.notify_all();
     }
@@ -69,13 +72,22 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
 fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>) -> Vec<usize> {
     let served = shared.servers_fd();
     let mut files: Vec<PollFd<'_>> = vec![PollFd::new(&served, PollFlags::IN)];
-    files.extend(coming.iter().map(|(_, stream)| PollFd::new(stream, PollFlags::IN)));
+    files.extend(
+        coming
+            .iter()
+            .map(|(_, stream)| PollFd::new(stream, PollFlags::IN)),
+    );
     let timeout = due_ms.map(|due| Duration::from_millis(due.saturating_sub(boottime_ms()) + 1));
     let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
     // An interruption is as good as a wake.
     let _ = poll(&mut files, timeout.as_ref());
     let spoke = |file: &PollFd<'_>| !file.revents().is_empty();
-    let ready = files[1..].iter().enumerate().filter(|(_, file)| spoke(file)).map(|(number, _)| number).collect();
+    let ready = files[1..]
+        .iter()
+        .enumerate()
+        .filter(|(_, file)| spoke(file))
+        .map(|(number, _)| number)
+        .collect();
     let woken = spoke(&files[0]);
     drop(files);
     if woken {
@@ -92,14 +104,39 @@ fn start(
     number: u64,
     stack: &mut Stack,
 ) -> io::Result<(i32, UnixStream, Confinement, Arc<File>)> {
-    let SetForkServer { argv, mut env, directory, log_path, room, .. } = definition;
+    let SetForkServer {
+        argv,
+        mut env,
+        directory,
+        log_path,
+        room,
+        ..
+    } = definition;
     env.push(format!("{VARIABLE}={}", super::CONTROL).into());
-    let log = File::options().append(true).create(true).mode(0o644).open(log_path)?;
+    let log = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o644)
+        .open(log_path)?;
     let overlay = format!("{directory}.overlay-{}-{number}", boottime_ms());
-    let spawn = Spawn { argv, env, directory, room, overlay, ..Spawn::default() };
+    let spawn = Spawn {
+        argv,
+        env,
+        directory,
+        room,
+        overlay,
+        ..Spawn::default()
+    };
     let prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
     let (ours, theirs) = UnixStream::pair()?;
     let quarters = shared.quarters(&spawn, Tenant::Server)?;
-    let spawned = quarters.spawn(prepared, None, [log.as_raw_fd(); 2], None, Some(theirs.as_raw_fd()), stack)?;
+    let spawned = quarters.spawn(
+        prepared,
+        None,
+        [log.as_raw_fd(); 2],
+        None,
+        Some(theirs.as_raw_fd()),
+        stack,
+    )?;
     Ok((spawned.pid, ours, quarters, Arc::new(log)))
 }

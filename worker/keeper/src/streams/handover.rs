@@ -20,13 +20,20 @@ pub(crate) struct PauseGuard<'a> {
 
 impl Written {
     /// Standard output and standard error, which are not read until `held` is dropped.
-    pub fn save<'a>(&'a self, held: &mut Vec<PauseGuard<'a>>, passed: &mut InheritedDescriptors) -> [SavedPipe; 2] {
+    pub fn save<'a>(
+        &'a self,
+        held: &mut Vec<PauseGuard<'a>>,
+        passed: &mut InheritedDescriptors,
+    ) -> [SavedPipe; 2] {
         self.pipes.each_ref().map(|(_, pipe)| {
             let spool = pipe.spool();
             let saved = SavedPipe {
                 reader_fd: passed.add(&pipe.reader),
                 writer_fd: passed.add(&pipe.writer),
-                name: pipe.name.as_ref().map(|name| name.to_string_lossy().into_owned()),
+                name: pipe
+                    .name
+                    .as_ref()
+                    .map(|name| name.to_string_lossy().into_owned()),
                 path: spool.path.to_string_lossy().into_owned(),
                 lost_bytes: spool.lost.map_or(0, |lost| lost.bytes),
                 lost_errno: spool.lost.map(|lost| lost.errno),
@@ -39,18 +46,42 @@ impl Written {
 
 impl Streams {
     /// Goes on emptying the pipes of a task.
-    pub fn restore(&self, [stdout, stderr]: [SavedPipe; 2], files: &Inherited) -> io::Result<Written> {
+    pub fn restore(
+        &self,
+        [stdout, stderr]: [SavedPipe; 2],
+        files: &Inherited,
+    ) -> io::Result<Written> {
         let pipe = |saved: SavedPipe| -> io::Result<(u64, Arc<Pipe>)> {
             let (reader, writer) = (files.take(saved.reader_fd)?, files.take(saved.writer_fd)?);
             let number = self.newest.fetch_add(1, Ordering::Relaxed);
-            epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
-            let lost = saved.lost_errno.map(|errno| LostOutput { bytes: saved.lost_bytes, errno });
+            epoll::add(
+                &self.epoll,
+                &reader,
+                epoll::EventData::new_u64(number),
+                epoll::EventFlags::IN,
+            )?;
+            let lost = saved.lost_errno.map(|errno| LostOutput {
+                bytes: saved.lost_bytes,
+                errno,
+            });
             let times = super::times::Times::resume(saved.path.as_ref());
-            let spool = Mutex::new(Spool { path: saved.path.into(), file: None, lost, times });
-            let pipe = Arc::new(Pipe { name: saved.name.map(Into::into), reader, writer, spool });
+            let spool = Mutex::new(Spool {
+                path: saved.path.into(),
+                file: None,
+                lost,
+                times,
+            });
+            let pipe = Arc::new(Pipe {
+                name: saved.name.map(Into::into),
+                reader,
+                writer,
+                spool,
+            });
             self.all().insert(number, Arc::clone(&pipe));
             Ok((number, pipe))
         };
-        Ok(Written { pipes: [pipe(stdout)?, pipe(stderr)?] })
+        Ok(Written {
+            pipes: [pipe(stdout)?, pipe(stderr)?],
+        })
     }
 }

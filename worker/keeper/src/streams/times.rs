@@ -31,16 +31,22 @@ pub(super) struct Times {
 impl Times {
     /// Continues the index of a spool that a keeper has written before its upgrade.
     pub fn resume(spool: &Path) -> Times {
-        Times { length: spool.symlink_metadata().map_or(0, |spool| spool.len()), ..Times::default() }
+        Times {
+            length: spool.symlink_metadata().map_or(0, |spool| spool.len()),
+            ..Times::default()
+        }
     }
 
     /// Takes note of bytes that are about to be appended to `spool`.
     pub fn note(&mut self, spool: &Path, data: &[u8]) {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
+        let now_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |now| now.as_millis() as u64);
         if let Some((time_ms, offset)) = self.advance(now_ms, data) {
             let index = super::open(&spool.with_added_extension("times"));
             // Without this mark a reader merely begins earlier.
-            let _ = index.and_then(|mut index| index.write_all(format!("{time_ms} {offset}\n").as_bytes()));
+            let _ = index
+                .and_then(|mut index| index.write_all(format!("{time_ms} {offset}\n").as_bytes()));
         }
     }
 
@@ -50,12 +56,18 @@ impl Times {
             self.marked_ms = now_ms;
         }
         let is_due = now_ms.abs_diff(self.marked_ms) >= STEP_MS * (1 + self.marks / MARKS_PER_STEP);
-        let mark = (is_due && self.line_start > self.marked).then_some((self.line_ms, self.line_start));
+        let mark =
+            (is_due && self.line_start > self.marked).then_some((self.line_ms, self.line_start));
         if mark.is_some() {
             (self.marked, self.marked_ms, self.marks) = (self.line_start, now_ms, self.marks + 1);
         }
         self.length += data.len() as u64;
-        if let Some(unfinished) = data.iter().rev().take(SEARCHED_BYTES).position(|byte| *byte == b'\n') {
+        if let Some(unfinished) = data
+            .iter()
+            .rev()
+            .take(SEARCHED_BYTES)
+            .position(|byte| *byte == b'\n')
+        {
             (self.line_start, self.line_ms) = (self.length - unfinished as u64, now_ms);
         }
         mark

@@ -50,7 +50,10 @@ impl EndingTask {
 
     /// Whether a guest of the task is being made, or has not been reaped.
     pub fn has_guests(&self) -> bool {
-        self.made.visits.as_ref().is_some_and(|visits| Arc::strong_count(visits) > 1)
+        self.made
+            .visits
+            .as_ref()
+            .is_some_and(|visits| Arc::strong_count(visits) > 1)
     }
 
     /// The task's sandbox.
@@ -60,7 +63,13 @@ impl EndingTask {
 
     /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
     pub fn settle(self, streams: &Streams, cells: &Sandboxes) -> EndedTask {
-        let EndingTask { key, mut used, failure, made, has_returned } = self;
+        let EndingTask {
+            key,
+            mut used,
+            failure,
+            made,
+            has_returned,
+        } = self;
         used.include(made.usage_of_others());
         let Confinement { cell, slot } = made.quarters;
         if !has_returned && let Some(slot) = &slot {
@@ -73,7 +82,15 @@ impl EndingTask {
         }
         let lost = streams.close(made.written);
         let input_read = made.input.and_then(|input| input.bytes_read());
-        EndedTask { key, used, failure, account, verdict: made.verdict, lost, input_read }
+        EndedTask {
+            key,
+            used,
+            failure,
+            account,
+            verdict: made.verdict,
+            lost,
+            input_read,
+        }
     }
 }
 
@@ -103,9 +120,20 @@ impl ProcessTable {
         }
         let spent_ms = self.servers.gone(pid);
         // Only an id that is no child of ours could fail, and `pids` has none of these.
-        let unknown = Reaped { exit_code: 0, signal: libc::SIGKILL, cpu_ms: 0, max_memory_kib: 0 };
+        let unknown = Reaped {
+            exit_code: 0,
+            signal: libc::SIGKILL,
+            cpu_ms: 0,
+            max_memory_kib: 0,
+        };
         let of_all = process::reap(pid).unwrap_or(unknown);
-        self.leave(pid, Reaped { cpu_ms: of_all.cpu_ms.saturating_sub(spent_ms), ..of_all })
+        self.leave(
+            pid,
+            Reaped {
+                cpu_ms: of_all.cpu_ms.saturating_sub(spent_ms),
+                ..of_all
+            },
+        )
     }
 
     /// Reads a forked task's message. If the task has succeeded and left nothing behind, it ends here and its process
@@ -118,8 +146,13 @@ impl ProcessTable {
         {
             match word {
                 // The process knows nothing of what a guest has left.
-                TaskMessage::Over(used) if made.visits.is_none() && self.servers.take_back(pid, used, now_ms) => {
-                    return self.leave(pid, used).map(|task| EndingTask { has_returned: true, ..task });
+                TaskMessage::Over(used)
+                    if made.visits.is_none() && self.servers.take_back(pid, used, now_ms) =>
+                {
+                    return self.leave(pid, used).map(|task| EndingTask {
+                        has_returned: true,
+                        ..task
+                    });
                 }
                 TaskMessage::Unable(end, detail) => *failure = Some((end, detail)),
                 TaskMessage::Over(_) | TaskMessage::Nothing => {}
@@ -142,7 +175,11 @@ impl ProcessTable {
 
     /// Adds the usage of an orphan to the running task that has this mark.
     pub fn count_orphan(&mut self, mark: TaskTag, usage: Usage) {
-        if let Some(Main { made, .. }) = self.pids.values_mut().find(|main| main.made.mark == Some(mark)) {
+        if let Some(Main { made, .. }) = self
+            .pids
+            .values_mut()
+            .find(|main| main.made.mark == Some(mark))
+        {
             made.reaped = made.reaped + usage;
         }
     }
@@ -154,12 +191,26 @@ impl ProcessTable {
         if made.visits.is_some() {
             self.dismiss_guests(key);
         }
-        Some(EndingTask { key, used, failure, made, has_returned: false })
+        Some(EndingTask {
+            key,
+            used,
+            failure,
+            made,
+            has_returned: false,
+        })
     }
 
     /// Reports the end of a task whose processes are all gone.
     pub fn ended(&mut self, left: EndedTask, now: Now) {
-        let EndedTask { key, used, failure, account, verdict, lost, input_read } = left;
+        let EndedTask {
+            key,
+            used,
+            failure,
+            account,
+            verdict,
+            lost,
+            input_read,
+        } = left;
         if let Some((end, detail)) = failure {
             return self.decide(|core| core.not_made(key, end, detail, now));
         }
@@ -177,7 +228,10 @@ impl ProcessTable {
             signal: used.signal,
             cpu_ms: used.cpu_ms,
             max_memory_kib: used.max_memory_kib.max(account.peak_kib),
-            detail: verdict.or(lost.map(explain)).or(crowded).unwrap_or_default(),
+            detail: verdict
+                .or(lost.map(explain))
+                .or(crowded)
+                .unwrap_or_default(),
             lost_bytes: lost.map_or(0, |lost| lost.bytes),
             input_read,
             ..Exit::default()

@@ -29,7 +29,9 @@ impl ProcessTable {
     }
 
     pub(super) fn feed_one(&mut self, pid: i32, step: impl FnOnce(&mut Input) -> Ready) {
-        let Some(Main { key, made, .. }) = self.pids.get_mut(&pid) else { return };
+        let Some(Main { key, made, .. }) = self.pids.get_mut(&pid) else {
+            return;
+        };
         match made.input.as_mut().map_or(Ready::Never, step) {
             Ready::For(offset) => {
                 let key = Some((*key).into());

@@ -44,7 +44,13 @@ impl ProcessTable {
     pub fn visit(&mut self, key: Key) -> Option<Visit> {
         let made = &mut self.pids.get_mut(&(self.core.number(&key)? as i32))?.made;
         let usage = Arc::clone(made.visits.get_or_insert_default());
-        Some(Visit { key, spawn: made.spawn.clone(), quarters: made.quarters.clone(), mark: made.mark, usage })
+        Some(Visit {
+            key,
+            spawn: made.spawn.clone(),
+            quarters: made.quarters.clone(),
+            mark: made.mark,
+            usage,
+        })
     }
 
     /// Enters a guest's process. Its task may have ended while it was made.
@@ -58,7 +64,15 @@ impl ProcessTable {
         if self.core.number(&visit.key).is_none() {
             process_tree::kill(pid);
         }
-        self.guests.insert(pid, ExecProcess { visit, failure, is_part, control });
+        self.guests.insert(
+            pid,
+            ExecProcess {
+                visit,
+                failure,
+                is_part,
+                control,
+            },
+        );
     }
 
     /// Kills the guest of this connection, if it still runs.
@@ -71,7 +85,11 @@ impl ProcessTable {
 
     /// Sends a signal to the guest of this connection, if it still runs.
     pub fn signal_guest(&self, control: &Arc<UnixStream>, signal: i32) {
-        if let Some((pid, _)) = self.guests.iter().find(|(_, guest)| Arc::ptr_eq(&guest.control, control)) {
+        if let Some((pid, _)) = self
+            .guests
+            .iter()
+            .find(|(_, guest)| Arc::ptr_eq(&guest.control, control))
+        {
             process::signal(*pid, signal);
         }
     }
@@ -93,23 +111,46 @@ impl ProcessTable {
 
     /// Tells the agent of a reaped child, if that was a guest.
     pub(super) fn guest_reaped(&mut self, pid: i32, reaped: Reaped) {
-        let Some(ExecProcess { visit, failure, is_part, control }) = self.guests.remove(&pid) else { return };
+        let Some(ExecProcess {
+            visit,
+            failure,
+            is_part,
+            control,
+        }) = self.guests.remove(&pid)
+        else {
+            return;
+        };
         if is_part {
             let mut usage = visit.usage.lock().expect("a panic ends the process");
             *usage = *usage + reaped.usage();
         }
-        let Reaped { exit_code, signal, .. } = reaped;
+        let Reaped {
+            exit_code, signal, ..
+        } = reaped;
         let (end, detail) = failure.unwrap_or_else(|| match signal {
             0 => (End::ExitCode, String::new()),
-            _ if self.core.number(&visit.key).is_none() => (End::Signal, "the task has ended".into()),
+            _ if self.core.number(&visit.key).is_none() => {
+                (End::Signal, "the task has ended".into())
+            }
             _ => (End::Signal, String::new()),
         });
-        tell(&control, Exit { end, exit_code, signal, detail, ..Exit::default() });
+        tell(
+            &control,
+            Exit {
+                end,
+                exit_code,
+                signal,
+                detail,
+                ..Exit::default()
+            },
+        );
     }
 }
 
 /// Sends a guest's end. It never waits: the socket has room for this one short message.
 pub(crate) fn tell(mut control: &UnixStream, mut exit: Exit) {
-    exit.detail.truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
-    let _ = control.write_all(&convert::exited(crate::protocol::Key::default().into(), exit).encode_to_vec());
+    exit.detail
+        .truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
+    let _ = control
+        .write_all(&convert::exited(crate::protocol::Key::default().into(), exit).encode_to_vec());
 }

@@ -27,29 +27,68 @@ use crate::{
 impl ProcessTable {
     /// The session, the processes and their sandboxes; none while another thread has part of that state. No pipe is read
     /// while the second result lives.
-    pub fn save(&self, passed: &mut InheritedDescriptors) -> Option<(Handover, Vec<PauseGuard<'_>>)> {
+    pub fn save(
+        &self,
+        passed: &mut InheritedDescriptors,
+    ) -> Option<(Handover, Vec<PauseGuard<'_>>)> {
         if !self.making.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
             return None;
         }
-        let KeptSession { session, connection, deadline_ms } = self.core.standing().unwrap_or_default();
-        let mut handover =
-            Handover { session: Some(SetSession { session, connection, deadline_ms }), ..Handover::default() };
+        let KeptSession {
+            session,
+            connection,
+            deadline_ms,
+        } = self.core.standing().unwrap_or_default();
+        let mut handover = Handover {
+            session: Some(SetSession {
+                session,
+                connection,
+                deadline_ms,
+            }),
+            ..Handover::default()
+        };
         let mut held = Vec::new();
         for process in self.core.processes() {
-            let OrderProgress { number, exit, start_time_ms, start_boot_ms, told, timer } = process.course()?;
-            let Order { key, session, after, time_limit_ms, grace_ms, weight: _, ref what } = process.order;
+            let OrderProgress {
+                number,
+                exit,
+                start_time_ms,
+                start_boot_ms,
+                told,
+                timer,
+            } = process.course()?;
+            let Order {
+                key,
+                session,
+                after,
+                time_limit_ms,
+                grace_ms,
+                weight: _,
+                ref what,
+            } = process.order;
             let (running, spawn) = match number.map(|pid| pid as i32) {
-                Some(pid) => {
-                    (Some(self.save_task(pid, &mut handover, &mut held, passed)?), &self.pids.get(&pid)?.made.spawn)
-                }
+                Some(pid) => (
+                    Some(self.save_task(pid, &mut handover, &mut held, passed)?),
+                    &self.pids.get(&pid)?.made.spawn,
+                ),
                 None => (None, what),
             };
             let after = after.map(Into::into);
             handover.processes.push(SavedProcess {
-                spawn: Some(Spawn { key: Some(key.into()), session, after, time_limit_ms, grace_ms, ..spawn.clone() }),
+                spawn: Some(Spawn {
+                    key: Some(key.into()),
+                    session,
+                    after,
+                    time_limit_ms,
+                    grace_ms,
+                    ..spawn.clone()
+                }),
                 start_time_ms,
                 start_boot_ms,
-                reason: told.map(|(reason, _)| convert::end_to_protocol(reason)).unwrap_or_default().into(),
+                reason: told
+                    .map(|(reason, _)| convert::end_to_protocol(reason))
+                    .unwrap_or_default()
+                    .into(),
                 killed: told.is_some_and(|(_, signal)| signal == Signal::Kill),
                 timer_ms: timer,
                 running,
@@ -81,9 +120,15 @@ impl ProcessTable {
             reaped: _,
         } = &main.made;
         let Confinement { cell, slot } = quarters;
-        handover.cells.extend(cell.as_ref().map(|cell| (cell.init_pid(), cell.save(passed))));
+        handover.cells.extend(
+            cell.as_ref()
+                .map(|cell| (cell.init_pid(), cell.save(passed))),
+        );
         let [stdout, stderr] = written.save(held, passed).map(Some);
-        let Usage { cpu_us, max_memory_kib } = main.made.usage_of_others();
+        let Usage {
+            cpu_us,
+            max_memory_kib,
+        } = main.made.usage_of_others();
         Some(SavedTask {
             pid,
             cpu_us,
@@ -101,21 +146,49 @@ impl ProcessTable {
     }
 
     /// Fills a new table; returns the ids of the tasks and of the inits of their sandboxes.
-    pub fn restore(&mut self, shared: &Shared, handover: Handover, files: &Inherited) -> io::Result<Vec<i32>> {
-        let SetSession { session, connection, deadline_ms } = handover.session.unwrap_or_default();
-        self.core.set_session(KeptSession { session, connection, deadline_ms }, now());
+    pub fn restore(
+        &mut self,
+        shared: &Shared,
+        handover: Handover,
+        files: &Inherited,
+    ) -> io::Result<Vec<i32>> {
+        let SetSession {
+            session,
+            connection,
+            deadline_ms,
+        } = handover.session.unwrap_or_default();
+        self.core.set_session(
+            KeptSession {
+                session,
+                connection,
+                deadline_ms,
+            },
+            now(),
+        );
         if let (Some(marks), Some(last)) = (&shared.marks, handover.last_mark) {
             marks.continue_below(TaskTag(last));
         }
         if let Some(cgroups) = &shared.cgroups {
-            let used = handover.processes.iter().filter_map(|process| process.running.as_ref()?.cgroup.as_ref());
-            cgroups.resume(handover.next_cgroup, &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>());
+            let used = handover
+                .processes
+                .iter()
+                .filter_map(|process| process.running.as_ref()?.cgroup.as_ref());
+            cgroups.resume(
+                handover.next_cgroup,
+                &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>(),
+            );
         }
-        let cells =
-            handover.cells.into_iter().map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
+        let cells = handover
+            .cells
+            .into_iter()
+            .map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
         let cells = cells.collect::<io::Result<HashMap<_, _>>>()?;
         for saved in handover.processes {
-            let signal = if saved.killed { Signal::Kill } else { Signal::Ask };
+            let signal = if saved.killed {
+                Signal::Kill
+            } else {
+                Signal::Ask
+            };
             let course = OrderProgress {
                 number: saved.running.as_ref().map(|task| task.pid as u32),
                 told: convert::end_from_protocol(saved.reason()).map(|reason| (reason, signal)),
@@ -124,10 +197,15 @@ impl ProcessTable {
                 start_boot_ms: saved.start_boot_ms,
                 timer: saved.timer_ms,
             };
-            let order = saved.spawn.and_then(order_of).ok_or(io::ErrorKind::InvalidData)?;
+            let order = saved
+                .spawn
+                .and_then(order_of)
+                .ok_or(io::ErrorKind::InvalidData)?;
             if let Some(task) = saved.running {
-                let cell =
-                    task.cell.map(|init| cells.get(&init).cloned().ok_or(io::ErrorKind::InvalidData)).transpose()?;
+                let cell = task
+                    .cell
+                    .map(|init| cells.get(&init).cloned().ok_or(io::ErrorKind::InvalidData))
+                    .transpose()?;
                 self.restore_task(shared, &order, task, cell, files)?;
             }
             self.core.restore(order, course);
@@ -154,20 +232,39 @@ impl ProcessTable {
             self.servers.lend(lent);
         }
         let made = RunningProcess {
-            quarters: Confinement { cell, slot: slot.transpose()? },
+            quarters: Confinement {
+                cell,
+                slot: slot.transpose()?,
+            },
             disk: task.disk.map(Arc::new),
             verdict: task.verdict,
-            input: task.input.map(|saved| Input::restore(Arc::clone(&shared.rooms), saved, files)).transpose()?,
-            written: shared.streams.restore([task.stdout, task.stderr].map(Option::unwrap_or_default), files)?,
+            input: task
+                .input
+                .map(|saved| Input::restore(Arc::clone(&shared.rooms), saved, files))
+                .transpose()?,
+            written: shared.streams.restore(
+                [task.stdout, task.stderr].map(Option::unwrap_or_default),
+                files,
+            )?,
             mark,
             memory_mib: spawn.memory_mib,
             spawn,
             visits: None,
-            reaped: Usage { cpu_us: task.cpu_us, max_memory_kib: task.max_memory_kib },
+            reaped: Usage {
+                cpu_us: task.cpu_us,
+                max_memory_kib: task.max_memory_kib,
+            },
         };
         self.marks.extend(mark);
         self.reading.extend(made.input.as_ref().map(|_| pid));
-        self.pids.insert(pid, Main { key: order.key, failure: None, made });
+        self.pids.insert(
+            pid,
+            Main {
+                key: order.key,
+                failure: None,
+                made,
+            },
+        );
         Ok(())
     }
 }

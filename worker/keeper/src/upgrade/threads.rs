@@ -35,7 +35,10 @@ struct Dumpable(libc::c_int);
 
 impl UnprivilegedThreads {
     pub fn begin() -> io::Result<UnprivilegedThreads> {
-        let powerless = UnprivilegedThreads { guardian: parent_id(), _dumpable: Dumpable::note() };
+        let powerless = UnprivilegedThreads {
+            guardian: parent_id(),
+            _dumpable: Dumpable::note(),
+        };
         // SAFETY: plain numbers. The C library changes every thread; the saved user allows the way back.
         checked(unsafe { libc::setresuid(STRANGER, STRANGER, 0) })?;
         set_user_of_thread(0)?;
@@ -46,7 +49,11 @@ impl UnprivilegedThreads {
 impl Drop for UnprivilegedThreads {
     fn drop(&mut self) {
         // SAFETY: plain numbers.
-        assert_eq!(unsafe { libc::setresuid(0, 0, 0) }, 0, "the saved user of every thread is root");
+        assert_eq!(
+            unsafe { libc::setresuid(0, 0, 0) },
+            0,
+            "the saved user of every thread is root"
+        );
         // A change of user has cleared the parent-death signal.
         if guardian::bind_to(self.guardian).is_err() {
             process::signal(std::process::id() as i32, libc::SIGTERM);
@@ -79,7 +86,14 @@ fn trial() -> io::Result<()> {
     let parent = thread::Builder::new().spawn(|| -> io::Result<(UnixStream, PathBuf)> {
         let child = bound_child()?;
         set_user_of_thread(STRANGER)?;
-        Ok((child, format!("/proc/self/task/{}", rustix::thread::gettid().as_raw_nonzero()).into()))
+        Ok((
+            child,
+            format!(
+                "/proc/self/task/{}",
+                rustix::thread::gettid().as_raw_nonzero()
+            )
+            .into(),
+        ))
     });
     let (child, entry) = parent?.join().expect("a panic ends the process")?;
     // A thread can be joined before the kernel has dealt with its children.
@@ -119,6 +133,13 @@ fn ping(mut stream: &UnixStream) -> io::Result<()> {
 
 fn set_user_of_thread(user: libc::uid_t) -> io::Result<()> {
     // SAFETY: plain numbers.
-    checked(unsafe { libc::syscall(libc::SYS_setresuid, c_long::from(user), c_long::from(user), 0 as c_long) })
-        .map(drop)
+    checked(unsafe {
+        libc::syscall(
+            libc::SYS_setresuid,
+            c_long::from(user),
+            c_long::from(user),
+            0 as c_long,
+        )
+    })
+    .map(drop)
 }

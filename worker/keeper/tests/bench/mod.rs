@@ -17,7 +17,9 @@ const WINDOW: u64 = 64;
 #[test]
 fn the_keeper_is_not_much_slower_than_bare_spawning() {
     let (bare, kept) = (bare(), kept());
-    println!("processes a second: {bare:.0} by posix_spawn on two threads, {kept:.0} through the keeper");
+    println!(
+        "processes a second: {bare:.0} by posix_spawn on two threads, {kept:.0} through the keeper"
+    );
     // Other tests run beside this one, so the bound is a loose one.
     assert!(kept > bare / 3.0, "{kept:.0} against {bare:.0}");
 }
@@ -27,16 +29,23 @@ fn kept() -> f64 {
     // One spool for all, as if spools were reused: to make and remove files is a file system's figure, and on
     // ext4, which looks far and wide for an inode that was not freed a moment ago, it can exceed the spawn's.
     let first = spawn(&keeper, 1, &["/bin/true"]);
-    let order = |job| Spawn { key: Some(key(job)), ..first.clone() };
+    let order = |job| Spawn {
+        key: Some(key(job)),
+        ..first.clone()
+    };
     let orders: Vec<Message> = (1..=COUNT).map(|job| Message::Spawn(order(job))).collect();
     let start = Instant::now();
     let mut orders = orders.into_iter();
     keeper.send(orders.by_ref().take(WINDOW as usize).collect::<Vec<_>>());
     let mut ended = 0;
     while ended < COUNT {
-        let from_keeper::Message::Exited(exited) = keeper.receive() else { continue };
+        let from_keeper::Message::Exited(exited) = keeper.receive() else {
+            continue;
+        };
         ended += 1;
-        let forget = Message::Forget(Forget { keys: vec![exited.key.unwrap()] });
+        let forget = Message::Forget(Forget {
+            keys: vec![exited.key.unwrap()],
+        });
         let next = orders.next();
         keeper.send(next.into_iter().chain([forget]).collect::<Vec<_>>());
     }

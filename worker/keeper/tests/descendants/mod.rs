@@ -7,7 +7,10 @@ use worker_keeper::protocol::{End, Spawn, Stop, from_agent::Message};
 use super::grid::{Keeper, exists, key, spawn, stdout, until};
 
 fn pids(keeper: &Keeper, job: u64) -> Vec<u32> {
-    stdout(keeper, job).lines().filter_map(|line| line.parse().ok()).collect()
+    stdout(keeper, job)
+        .lines()
+        .filter_map(|line| line.parse().ok())
+        .collect()
 }
 
 #[test]
@@ -24,14 +27,21 @@ fn all_that_a_task_leaves_is_gone_when_its_end_is_told() {
         keeper.send([Message::Spawn(spawn)]);
         assert_eq!(keeper.exited(key(job)).exit_code, 3);
         let left = pids(&keeper, job);
-        assert!(!left.is_empty() && !left.iter().any(|pid| exists(*pid)), "{script}: {left:?}");
+        assert!(
+            !left.is_empty() && !left.iter().any(|pid| exists(*pid)),
+            "{script}: {left:?}"
+        );
     }
 }
 
 #[test]
 fn a_daemon_lives_as_long_as_its_task() {
     let mut keeper = Keeper::start();
-    let long = spawn(&keeper, 1, &["sh", "-c", "(setsid sleep 1000 & echo $!); exec sleep 1000"]);
+    let long = spawn(
+        &keeper,
+        1,
+        &["sh", "-c", "(setsid sleep 1000 & echo $!); exec sleep 1000"],
+    );
     keeper.send([Message::Spawn(long)]);
     keeper.started(key(1));
     until("it has its daemon", || pids(&keeper, 1).len() == 1);
@@ -42,7 +52,10 @@ fn a_daemon_lives_as_long_as_its_task() {
     }
     let daemon = pids(&keeper, 1)[0];
     assert!(exists(daemon));
-    keeper.send([Message::Stop(Stop { key: Some(key(1)), immediately: true })]);
+    keeper.send([Message::Stop(Stop {
+        key: Some(key(1)),
+        immediately: true,
+    })]);
     keeper.exited(key(1));
     assert!(!exists(daemon));
 }
@@ -53,12 +66,22 @@ fn whoever_left_the_group_is_asked_to_end_too_and_has_the_grace() {
     // The shell in front ends at once, as shells do.
     let inner = "trap 'sleep 0.3; echo heard; exit' TERM; echo ready; while :; do sleep 0.01; done";
     let script = format!("timeout 900 sh -c \"{inner}\"; echo not reached");
-    let spawn = Spawn { grace_ms: 60_000, ..spawn(&keeper, 1, &["sh", "-c", &script]) };
+    let spawn = Spawn {
+        grace_ms: 60_000,
+        ..spawn(&keeper, 1, &["sh", "-c", &script])
+    };
     keeper.send([Message::Spawn(spawn)]);
     until("the trap is set", || stdout(&keeper, 1) == "ready\n");
-    keeper.send([Message::Stop(Stop { key: Some(key(1)), immediately: false })]);
+    keeper.send([Message::Stop(Stop {
+        key: Some(key(1)),
+        immediately: false,
+    })]);
     let exited = keeper.exited(key(1));
-    assert_eq!((exited.end(), exited.signal), (End::Stopped, libc::SIGTERM), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.signal),
+        (End::Stopped, libc::SIGTERM),
+        "{exited:?}"
+    );
     assert_eq!(stdout(&keeper, 1), "ready\nheard\n");
 }
 
@@ -67,14 +90,22 @@ fn the_grace_ends_for_all() {
     let mut keeper = Keeper::start();
     let script = "setsid sh -c 'trap \"\" TERM; echo $$; while :; do sleep 0.01; done' & wait";
     for (job, immediately) in [(1, false), (2, true)] {
-        let spawn =
-            Spawn { grace_ms: if immediately { 60_000 } else { 200 }, ..spawn(&keeper, job, &["sh", "-c", script]) };
+        let spawn = Spawn {
+            grace_ms: if immediately { 60_000 } else { 200 },
+            ..spawn(&keeper, job, &["sh", "-c", script])
+        };
         keeper.send([Message::Spawn(spawn)]);
         until("the trap is set", || pids(&keeper, job).len() == 1);
         std::thread::sleep(Duration::from_millis(50));
-        keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: false })]);
+        keeper.send([Message::Stop(Stop {
+            key: Some(key(job)),
+            immediately: false,
+        })]);
         if immediately {
-            keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately })]);
+            keeper.send([Message::Stop(Stop {
+                key: Some(key(job)),
+                immediately,
+            })]);
         }
         assert_eq!(keeper.exited(key(job)).end(), End::Stopped);
         assert!(!exists(pids(&keeper, job)[0]));
@@ -84,23 +115,49 @@ fn the_grace_ends_for_all() {
 #[test]
 fn the_next_task_starts_when_nothing_of_the_last_is_left() {
     let mut keeper = Keeper::start();
-    let first = spawn(&keeper, 1, &["sh", "-c", "setsid sleep 100 & echo $!; setsid sleep 99 & echo $!"]);
-    let second =
-        Spawn { after: first.key, ..spawn(&keeper, 2, &["sh", "-c", "for i in $(cat 1.stdout); do kill -0 $i; done"]) };
+    let first = spawn(
+        &keeper,
+        1,
+        &[
+            "sh",
+            "-c",
+            "setsid sleep 100 & echo $!; setsid sleep 99 & echo $!",
+        ],
+    );
+    let second = Spawn {
+        after: first.key,
+        ..spawn(
+            &keeper,
+            2,
+            &["sh", "-c", "for i in $(cat 1.stdout); do kill -0 $i; done"],
+        )
+    };
     keeper.send([Message::Spawn(first), Message::Spawn(second)]);
     keeper.exited(key(2));
     let told = fs::read_to_string(keeper.directory().join("2.stderr")).unwrap();
-    assert_eq!(told.to_lowercase().matches("no such process").count(), 2, "{told}");
+    assert_eq!(
+        told.to_lowercase().matches("no such process").count(),
+        2,
+        "{told}"
+    );
 }
 
 #[test]
 fn memory_and_time_of_whoever_left_the_group_count() {
     let mut keeper = Keeper::start();
-    let script = "timeout 900 sh -c \"x=\\$(head -c 67108864 /dev/zero | tr '\\\\0' x); sleep 100\"; exit 0";
-    let large = Spawn { memory_mib: 16, ..spawn(&keeper, 1, &["sh", "-c", script]) };
+    let script =
+        "timeout 900 sh -c \"x=\\$(head -c 67108864 /dev/zero | tr '\\\\0' x); sleep 100\"; exit 0";
+    let large = Spawn {
+        memory_mib: 16,
+        ..spawn(&keeper, 1, &["sh", "-c", script])
+    };
     keeper.send([Message::Spawn(large)]);
     let exited = keeper.exited(key(1));
-    assert_eq!((exited.end(), exited.signal), (End::OutOfMemory, libc::SIGKILL), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.signal),
+        (End::OutOfMemory, libc::SIGKILL),
+        "{exited:?}"
+    );
 
     let script =
         "mkfifo done; setsid sh -c 'i=0; while [ $i -lt 500000 ]; do i=$((i+1)); done; echo > done; sleep 100' &
@@ -117,15 +174,24 @@ fn what_never_stands_still_is_ended_too() {
     // Each process forks the next and exits, so all are short-lived orphans.
     let script = "f() { f & }; f & sleep 0.1; exit 4";
     let mut runner = spawn(&keeper, 1, &["sh", "-c", script]);
-    runner.env.push(format!("MARK={}", keeper.directory().display()).into());
+    runner
+        .env
+        .push(format!("MARK={}", keeper.directory().display()).into());
     let mark = runner.env.last().unwrap().clone();
     keeper.send([Message::Spawn(runner)]);
     assert_eq!(keeper.exited(key(1)).exit_code, 4);
     let has_mark = |entry: &fs::DirEntry| {
         let environment = fs::read(entry.path().join("environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|entry| entry == &mark[..])
+        environment
+            .split(|byte| *byte == 0)
+            .any(|entry| entry == &mark[..])
     };
-    let left: Vec<_> = fs::read_dir("/proc").unwrap().flatten().filter(has_mark).map(|entry| entry.path()).collect();
+    let left: Vec<_> = fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .filter(has_mark)
+        .map(|entry| entry.path())
+        .collect();
     assert!(left.is_empty(), "{left:?}");
 }
 

@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use worker_keeper::protocol::{End, Exited, SetForkServer, Spawn, Stop, from_agent::Message, from_keeper};
+use worker_keeper::protocol::{
+    End, Exited, SetForkServer, Spawn, Stop, from_agent::Message, from_keeper,
+};
 
 use super::grid::{Keeper, exists, key, signal, spawn, stdout, until};
 
@@ -25,10 +27,15 @@ while tasks:
     if "AGAIN" not in os.environ or not tasks.hand_in():
         os._exit(0)
 "#;
-const RUNNER: &str = concat!("RUNNER=", env!("CARGO_MANIFEST_DIR"), "/../../python/src/millgrid/_calls");
+const RUNNER: &str = concat!(
+    "RUNNER=",
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../python/src/millgrid/_calls"
+);
 pub const PATH: &str = "PATH=/usr/local/bin:/usr/bin:/bin";
 /// The body of a task that the server above forks.
-pub const FORKED: &str = "print('forked', os.getppid(), os.getpid(), os.getpgid(0), os.getcwd(), os.environ['A'])";
+pub const FORKED: &str =
+    "print('forked', os.getppid(), os.getpid(), os.getpgid(0), os.getcwd(), os.environ['A'])";
 
 fn set(keeper: &mut Keeper, program: &'static str) -> u32 {
     let definition = SetForkServer {
@@ -36,7 +43,12 @@ fn set(keeper: &mut Keeper, program: &'static str) -> u32 {
         argv: ["python3", "-u", "-c", program].map(Into::into).into(),
         env: vec![PATH.into(), RUNNER.into()],
         directory: "/".into(),
-        log_path: keeper.directory().join("server.log").to_str().unwrap().into(),
+        log_path: keeper
+            .directory()
+            .join("server.log")
+            .to_str()
+            .unwrap()
+            .into(),
         room: None,
     };
     keeper.send([Message::SetForkServer(definition)]);
@@ -65,19 +77,37 @@ fn warm(keeper: &mut Keeper, first: u64) -> u64 {
         let order = order(keeper, *job, FORKED);
         keeper.send([Message::Spawn(order)]);
         let exited = keeper.exited(key(*job));
-        assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+        assert_eq!(
+            (exited.end(), exited.exit_code),
+            (End::ExitCode, 0),
+            "{exited:?}"
+        );
         stdout(keeper, *job).starts_with("forked")
     });
-    forked.unwrap_or_else(|| panic!("{:?}", fs::read_to_string(keeper.directory().join("server.log"))))
+    forked.unwrap_or_else(|| {
+        panic!(
+            "{:?}",
+            fs::read_to_string(keeper.directory().join("server.log"))
+        )
+    })
 }
 
 fn processes_of(keeper: &Keeper) -> Vec<u32> {
     let children = format!("/proc/{0}/task", keeper.pid());
     let threads = fs::read_dir(children).unwrap().flatten();
-    let of_thread = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+    let of_thread = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("children")).unwrap_or_default()
+    };
     threads
-        .flat_map(|thread| of_thread(thread).split_whitespace().map(|pid| pid.parse().unwrap()).collect::<Vec<u32>>())
-        .filter(|pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"python3")))
+        .flat_map(|thread| {
+            of_thread(thread)
+                .split_whitespace()
+                .map(|pid| pid.parse().unwrap())
+                .collect::<Vec<u32>>()
+        })
+        .filter(|pid| {
+            fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"python3"))
+        })
         .collect()
 }
 
@@ -104,9 +134,15 @@ fn a_warm_task_ends_as_any_other() {
         keeper.send([Message::Spawn(order)]);
         keeper.exited(key(job))
     };
-    let (failed, crashed) = (exited(20_001, "os._exit(7)"), exited(20_002, "os.kill(os.getpid(), 11)"));
+    let (failed, crashed) = (
+        exited(20_001, "os._exit(7)"),
+        exited(20_002, "os.kill(os.getpid(), 11)"),
+    );
     assert_eq!((failed.end(), failed.exit_code), (End::ExitCode, 7));
-    assert_eq!((crashed.end(), crashed.signal), (End::Signal, libc::SIGSEGV));
+    assert_eq!(
+        (crashed.end(), crashed.signal),
+        (End::Signal, libc::SIGSEGV)
+    );
 }
 
 #[test]
@@ -114,18 +150,25 @@ fn a_warm_task_is_stopped_with_all_it_started_and_has_its_time_limit() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let body =
-        "import subprocess; print(subprocess.Popen(['sleep', '1000']).pid, flush=True); __import__('time').sleep(1000)";
+    let body = "import subprocess; print(subprocess.Popen(['sleep', '1000']).pid, flush=True); __import__('time').sleep(1000)";
     let long = order(&keeper, 20_001, body);
     keeper.send([Message::Spawn(long)]);
     let pid = keeper.started(key(20_001));
-    until("it has started its child", || stdout(&keeper, 20_001).ends_with('\n'));
+    until("it has started its child", || {
+        stdout(&keeper, 20_001).ends_with('\n')
+    });
     let child: u32 = stdout(&keeper, 20_001).trim().parse().unwrap();
-    keeper.send([Message::Stop(Stop { key: Some(key(20_001)), immediately: true })]);
+    keeper.send([Message::Stop(Stop {
+        key: Some(key(20_001)),
+        immediately: true,
+    })]);
     assert_eq!(keeper.exited(key(20_001)).end(), End::Stopped);
     until("both are gone", || !exists(pid) && !exists(child));
 
-    let limited = Spawn { time_limit_ms: 50, ..order(&keeper, 20_002, "__import__('time').sleep(1000)") };
+    let limited = Spawn {
+        time_limit_ms: 50,
+        ..order(&keeper, 20_002, "__import__('time').sleep(1000)")
+    };
     keeper.send([Message::Spawn(limited)]);
     assert_eq!(keeper.exited(key(20_002)).end(), End::TimeLimit);
 }
@@ -144,7 +187,11 @@ fn tasks_go_on_when_a_server_or_its_spare_is_killed() {
             let order = order(&keeper, job, FORKED);
             keeper.send([Message::Spawn(order)]);
             let exited = keeper.exited(key(job));
-            assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+            assert_eq!(
+                (exited.end(), exited.exit_code),
+                (End::ExitCode, 0),
+                "{exited:?}"
+            );
             job += 1;
         }
     }
@@ -177,7 +224,9 @@ fn a_server_that_hangs_is_killed_when_it_is_given_up() {
     keeper.exited(key(1));
     until("its program is there", || !processes_of(&keeper).is_empty());
     let used_ms = worker_keeper::boottime_ms();
-    until("the keeper's clock can tell which server is older", || worker_keeper::boottime_ms() > used_ms);
+    until("the keeper's clock can tell which server is older", || {
+        worker_keeper::boottime_ms() > used_ms
+    });
     // A keeper holds 16 servers, so these newer ones evict the first.
     let others = (0..16).map(|number: u8| SetForkServer {
         id: vec![number].into(),
@@ -199,7 +248,9 @@ fn a_killed_keeper_takes_its_servers_and_their_tasks_along() {
     let others = processes_of(&keeper);
     assert!(others.len() >= 2, "{others:?}");
     keeper.kill();
-    until("nothing is left", || !exists(pid) && !others.iter().any(|pid| exists(*pid)));
+    until("nothing is left", || {
+        !exists(pid) && !others.iter().any(|pid| exists(*pid))
+    });
 }
 
 #[test]
@@ -208,16 +259,24 @@ fn many_warm_tasks_end_each_once() {
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
     let (first, count) = (20_000, 300);
-    let orders: Vec<Message> = (first..first + count).map(|job| Message::Spawn(order(&keeper, job, FORKED))).collect();
+    let orders: Vec<Message> = (first..first + count)
+        .map(|job| Message::Spawn(order(&keeper, job, FORKED)))
+        .collect();
     keeper.send(orders);
     let mut ended = std::collections::BTreeSet::new();
     while ended.len() < count as usize {
         if let from_keeper::Message::Exited(exited) = keeper.receive() {
-            assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+            assert_eq!(
+                (exited.end(), exited.exit_code),
+                (End::ExitCode, 0),
+                "{exited:?}"
+            );
             assert!(ended.insert(exited.key.unwrap().job_id));
         }
     }
-    let forked = (first..first + count).filter(|job| stdout(&keeper, *job).starts_with("forked")).count();
+    let forked = (first..first + count)
+        .filter(|job| stdout(&keeper, *job).starts_with("forked"))
+        .count();
     assert!(forked as u64 > count * 9 / 10, "{forked}");
 }
 
@@ -232,7 +291,11 @@ fn done_in(keeper: &mut Keeper, job: u64, group: &'static str, body: &str) -> (S
     keeper.send([Message::Spawn(order)]);
     let exited = keeper.exited(key(job));
     let told = stdout(keeper, job).trim().to_owned();
-    if told == "loaded" { done_in(keeper, job + 1_000, group, body) } else { (told, exited) }
+    if told == "loaded" {
+        done_in(keeper, job + 1_000, group, body)
+    } else {
+        (told, exited)
+    }
 }
 
 #[test]
@@ -240,22 +303,46 @@ fn a_process_that_left_nothing_behind_does_the_next_task() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let (first, exited) = done_by(&mut keeper, 20_001, "os.environ['MINE'] = '1'; os.chdir('/')");
-    assert_eq!((exited.end(), exited.exit_code, exited.signal), (End::ExitCode, 0, 0), "{exited:?}");
+    let (first, exited) = done_by(
+        &mut keeper,
+        20_001,
+        "os.environ['MINE'] = '1'; os.chdir('/')",
+    );
+    assert_eq!(
+        (exited.end(), exited.exit_code, exited.signal),
+        (End::ExitCode, 0, 0),
+        "{exited:?}"
+    );
     assert!(exited.max_memory_kib > 1_000, "{exited:?}");
-    assert!(exited.start_time_ms > 0 && exited.end_time_ms >= exited.start_time_ms, "{exited:?}");
+    assert!(
+        exited.start_time_ms > 0 && exited.end_time_ms >= exited.start_time_ms,
+        "{exited:?}"
+    );
     let told = "print(os.getcwd(), 'MINE' in os.environ, end='')";
     let (again, _) = done_by(&mut keeper, 20_002, told);
     let directory = keeper.directory().canonicalize().unwrap();
-    assert_eq!(again, format!("{first}\n{} False", directory.to_str().unwrap()));
+    assert_eq!(
+        again,
+        format!("{first}\n{} False", directory.to_str().unwrap())
+    );
 
     // A reused process that is killed or fails is reported like any other, and only once.
-    let (third, killed) = done_by(&mut keeper, 20_003, "sys.stdout.flush(); os.kill(os.getpid(), 9)");
-    assert_eq!((&*third, killed.end(), killed.signal), (&*first, End::Signal, libc::SIGKILL));
+    let (third, killed) = done_by(
+        &mut keeper,
+        20_003,
+        "sys.stdout.flush(); os.kill(os.getpid(), 9)",
+    );
+    assert_eq!(
+        (&*third, killed.end(), killed.signal),
+        (&*first, End::Signal, libc::SIGKILL)
+    );
     let (fourth, _) = done_by(&mut keeper, 20_004, "");
     assert_ne!(fourth, first);
     let (fifth, failed) = done_by(&mut keeper, 20_005, "sys.stdout.flush(); os._exit(7)");
-    assert_eq!((&*fifth, failed.end(), failed.exit_code), (&*fourth, End::ExitCode, 7));
+    assert_eq!(
+        (&*fifth, failed.end(), failed.exit_code),
+        (&*fourth, End::ExitCode, 7)
+    );
 }
 
 #[test]
@@ -266,7 +353,11 @@ fn tasks_of_different_groups_and_of_none_share_no_process() {
     let mut processes = std::collections::BTreeSet::new();
     for (job, group) in (20_001..).zip(["mine", "yours", "", "", "mine", "yours"]) {
         let (process, exited) = done_in(&mut keeper, job, group, "");
-        assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+        assert_eq!(
+            (exited.end(), exited.exit_code),
+            (End::ExitCode, 0),
+            "{exited:?}"
+        );
         processes.insert(process);
     }
     assert_eq!(processes.len(), 4, "{processes:?}");
@@ -280,7 +371,10 @@ fn the_highest_memory_of_a_task_is_its_own() {
     let (first, large) = done_by(&mut keeper, 20_001, "data = bytearray(100 << 20); del data");
     let (second, small) = done_by(&mut keeper, 20_002, "");
     assert_eq!(first, second);
-    assert!(large.max_memory_kib > 100 << 10 && small.max_memory_kib < 50 << 10, "{large:?} {small:?}");
+    assert!(
+        large.max_memory_kib > 100 << 10 && small.max_memory_kib < 50 << 10,
+        "{large:?} {small:?}"
+    );
 }
 
 #[test]
@@ -288,7 +382,8 @@ fn the_cpu_time_of_a_task_is_its_own() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let busy = "import time; until = time.process_time() + 0.5\nwhile time.process_time() < until: pass";
+    let busy =
+        "import time; until = time.process_time() + 0.5\nwhile time.process_time() < until: pass";
     let (first, one) = done_by(&mut keeper, 20_001, busy);
     let (second, other) = done_by(&mut keeper, 20_002, "sys.stdout.flush(); os._exit(7)");
     assert_eq!((&*first, other.exit_code), (&*second, 7));
@@ -300,9 +395,16 @@ fn a_process_that_claims_to_be_done_and_goes_on_is_ended() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let (first, exited) =
-        done_by(&mut keeper, 20_001, "sys.stdout.flush(); tasks.say(0, 1, 1); __import__('time').sleep(1000)");
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+    let (first, exited) = done_by(
+        &mut keeper,
+        20_001,
+        "sys.stdout.flush(); tasks.say(0, 1, 1); __import__('time').sleep(1000)",
+    );
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 0),
+        "{exited:?}"
+    );
     // The process is first kept as an idle spare, then given time to exit.
     let until = Instant::now() + Duration::from_secs(60);
     while exists(first.parse().unwrap()) {
@@ -316,11 +418,22 @@ fn a_child_that_returns_from_a_task_is_not_taken_for_it() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let (_, exited) =
-        done_by(&mut keeper, 20_001, "pid = os.fork(); pid and (os.waitpid(pid, 0), sys.stdout.flush(), os._exit(9))");
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 9), "{exited:?}");
+    let (_, exited) = done_by(
+        &mut keeper,
+        20_001,
+        "pid = os.fork(); pid and (os.waitpid(pid, 0), sys.stdout.flush(), os._exit(9))",
+    );
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 9),
+        "{exited:?}"
+    );
     let (_, exited) = done_by(&mut keeper, 20_002, "");
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 0),
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -330,7 +443,11 @@ fn a_task_that_nobody_can_look_at_has_succeeded_nevertheless() {
     warm(&mut keeper, 1);
     let body = "sys.stdout = type('Mute', (), {'write': print, 'flush': lambda self: None})()";
     let (first, exited) = done_by(&mut keeper, 20_001, &format!("sys.stdout.flush(); {body}"));
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 0),
+        "{exited:?}"
+    );
     until("its process is gone", || !exists(first.parse().unwrap()));
 }
 
@@ -353,7 +470,11 @@ fn what_is_left_behind_ends_with_its_task() {
     ];
     for (job, body) in (20_001..).zip(traces) {
         let (first, exited) = done_by(&mut keeper, 2 * job, body);
-        assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{body}: {exited:?}");
+        assert_eq!(
+            (exited.end(), exited.exit_code),
+            (End::ExitCode, 0),
+            "{body}: {exited:?}"
+        );
         let (second, _) = done_by(&mut keeper, 2 * job + 1, "");
         assert!(!first.is_empty() && first != second, "{body}");
         until("its process is gone", || !exists(first.parse().unwrap()));
@@ -366,8 +487,14 @@ fn what_can_be_put_back_is_as_before_for_the_next_task() {
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
     let changes = [
-        ("import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN)", "signal.getsignal(signal.SIGTERM)"),
-        ("import signal; signal.signal(signal.SIGINT, print)", "signal.getsignal(signal.SIGINT)"),
+        (
+            "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN)",
+            "signal.getsignal(signal.SIGTERM)",
+        ),
+        (
+            "import signal; signal.signal(signal.SIGINT, print)",
+            "signal.getsignal(signal.SIGINT)",
+        ),
         ("os.umask(0o77)", "os.umask(0o22)"),
         ("sys.setrecursionlimit(5000)", "sys.getrecursionlimit()"),
     ];
@@ -376,7 +503,10 @@ fn what_can_be_put_back_is_as_before_for_the_next_task() {
         let (before, _) = done_by(&mut keeper, job, &look);
         let (process, _) = done_by(&mut keeper, job + 1, change);
         let (after, _) = done_by(&mut keeper, job + 2, &look);
-        assert!(before == after && before.starts_with(&process), "{change}: {before}, then {after} in {process}");
+        assert!(
+            before == after && before.starts_with(&process),
+            "{change}: {before}, then {after} in {process}"
+        );
     }
 }
 
@@ -389,16 +519,26 @@ fn a_task_that_is_stopped_when_it_is_over_ends_once() {
         let order = order_with_another(&keeper, job, "mine", "");
         keeper.send([Message::Spawn(order)]);
         keeper.started(key(job));
-        keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: true })]);
+        keeper.send([Message::Stop(Stop {
+            key: Some(key(job)),
+            immediately: true,
+        })]);
         let exited = keeper.exited(key(job));
-        assert!(matches!(exited.end(), End::Stopped | End::ExitCode), "{exited:?}");
+        assert!(
+            matches!(exited.end(), End::Stopped | End::ExitCode),
+            "{exited:?}"
+        );
         let next = order_with_another(&keeper, job + 1_000, "mine", "");
         keeper.send([Message::Spawn(next)]);
         // No second end of the stopped task may arrive before the next task's end.
         loop {
             match keeper.receive() {
                 from_keeper::Message::Exited(other) if other.key == Some(key(job + 1_000)) => {
-                    break assert_eq!((other.end(), other.exit_code), (End::ExitCode, 0), "{other:?}");
+                    break assert_eq!(
+                        (other.end(), other.exit_code),
+                        (End::ExitCode, 0),
+                        "{other:?}"
+                    );
                 }
                 from_keeper::Message::Exited(other) => panic!("it ended again: {other:?}"),
                 _ => {}
@@ -407,7 +547,11 @@ fn a_task_that_is_stopped_when_it_is_over_ends_once() {
     }
     // The earlier stops must not hit the next task.
     let (_, exited) = done_by(&mut keeper, 20_200, "");
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 0),
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -419,11 +563,23 @@ fn a_process_that_cannot_become_its_task_says_why_as_any_other() {
         if forked {
             warm(&mut keeper, 1);
         }
-        let nowhere = Spawn { directory: missing(), ..order(&keeper, job, "") };
+        let nowhere = Spawn {
+            directory: missing(),
+            ..order(&keeper, job, "")
+        };
         keeper.send([Message::Spawn(nowhere)]);
         let exited = keeper.exited(key(job));
-        assert_eq!((exited.end(), exited.exit_code), (End::CommandNotExecutable, 0), "{exited:?}");
-        assert!(exited.detail.contains("cannot change to directory `/no/such/place`"), "{exited:?}");
+        assert_eq!(
+            (exited.end(), exited.exit_code),
+            (End::CommandNotExecutable, 0),
+            "{exited:?}"
+        );
+        assert!(
+            exited
+                .detail
+                .contains("cannot change to directory `/no/such/place`"),
+            "{exited:?}"
+        );
     }
 }
 
@@ -433,16 +589,34 @@ fn a_task_whose_process_is_killed_before_it_begins_did_not_start() {
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
     // A spare's mark shows that the keeper has registered it.
-    let mark = |pid| fs::read_to_string(format!("/proc/{pid}/limits")).ok()?.lines().last().map(str::to_owned);
-    until("a process waits", || processes_of(&keeper).iter().any(|pid| mark(*pid) != mark(keeper.pid())));
-    let signal_all = |keeper: &Keeper, number| processes_of(keeper).iter().for_each(|pid| signal(*pid, number));
+    let mark = |pid| {
+        fs::read_to_string(format!("/proc/{pid}/limits"))
+            .ok()?
+            .lines()
+            .last()
+            .map(str::to_owned)
+    };
+    until("a process waits", || {
+        processes_of(&keeper)
+            .iter()
+            .any(|pid| mark(*pid) != mark(keeper.pid()))
+    });
+    let signal_all = |keeper: &Keeper, number| {
+        processes_of(keeper)
+            .iter()
+            .for_each(|pid| signal(*pid, number))
+    };
     signal_all(&keeper, libc::SIGSTOP);
     let order = order(&keeper, 20_001, FORKED);
     keeper.send([Message::Spawn(order)]);
     keeper.started(key(20_001));
     signal_all(&keeper, libc::SIGKILL);
     let exited = keeper.exited(key(20_001));
-    assert_eq!((exited.end(), exited.signal), (End::NotStarted, 0), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.signal),
+        (End::NotStarted, 0),
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -450,10 +624,13 @@ fn nonsense_on_its_stream_is_no_end() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let body =
-        "os.write(tasks.stream.fileno(), b'done'); sys.stdout.flush(); __import__('time').sleep(0.2); os._exit(5)";
+    let body = "os.write(tasks.stream.fileno(), b'done'); sys.stdout.flush(); __import__('time').sleep(0.2); os._exit(5)";
     let (_, exited) = done_by(&mut keeper, 20_001, body);
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 5), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 5),
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -467,21 +644,31 @@ fn many_short_tasks_share_a_few_processes() {
     let orders: Vec<Message> = (first..first + count)
         .map(|job| {
             let after = (job >= first + 2).then(|| key(job - 2));
-            Message::Spawn(Spawn { after, ..order_with_another(&keeper, job, "mine", body) })
+            Message::Spawn(Spawn {
+                after,
+                ..order_with_another(&keeper, job, "mine", body)
+            })
         })
         .collect();
     keeper.send(orders);
     let mut ended = std::collections::BTreeSet::new();
     while ended.len() < count as usize {
         if let from_keeper::Message::Exited(exited) = keeper.receive() {
-            assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+            assert_eq!(
+                (exited.end(), exited.exit_code),
+                (End::ExitCode, 0),
+                "{exited:?}"
+            );
             assert!(ended.insert(exited.key.unwrap().job_id));
         }
     }
-    let processes: std::collections::BTreeSet<String> =
-        (first..first + count).map(|job| stdout(&keeper, job)).collect();
+    let processes: std::collections::BTreeSet<String> = (first..first + count)
+        .map(|job| stdout(&keeper, job))
+        .collect();
     assert!(processes.len() < 100, "{}", processes.len());
-    until("there are no more than it keeps", || processes_of(&keeper).len() <= 10);
+    until("there are no more than it keeps", || {
+        processes_of(&keeper).len() <= 10
+    });
 }
 
 /// Waits for requests and answers each with something else than a process of its own.
@@ -508,7 +695,13 @@ while True:
 
 #[test]
 fn a_server_that_lies_gets_no_task_and_harms_none() {
-    for lie in ["another task", "the server", "init", "one byte", "a child of its own"] {
+    for lie in [
+        "another task",
+        "the server",
+        "init",
+        "one byte",
+        "a child of its own",
+    ] {
         let mut keeper = Keeper::start();
         let other = keeper.spawn_sleeping(1);
         set(&mut keeper, format!("LIE = '{lie}'\n{LIAR}").leak());
@@ -524,23 +717,33 @@ fn a_server_that_lies_gets_no_task_and_harms_none() {
             assert_eq!(keeper.exited(key(job)).end(), End::ExitCode, "{lie}");
             assert_eq!(stdout(&keeper, job), "loaded\n", "{lie}");
         }
-        assert!(begun.elapsed() < Duration::from_secs(4), "{lie}: somebody waited for it");
+        assert!(
+            begun.elapsed() < Duration::from_secs(4),
+            "{lie}: somebody waited for it"
+        );
         assert!(exists(other), "{lie}");
     }
 }
 
 /// Starts a process that loses its parent at once and says its id.
-const DAEMON: &str = "import subprocess; subprocess.run(['sh', '-c', 'setsid sleep 1000 & echo $!'])";
+const DAEMON: &str =
+    "import subprocess; subprocess.run(['sh', '-c', 'setsid sleep 1000 & echo $!'])";
 
 #[test]
 fn what_a_warm_task_leaves_behind_ends_with_it_and_not_before() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     let next = warm(&mut keeper, 1) + 1;
-    let long = order(&keeper, 20_001, &format!("{DAEMON}; import time; time.sleep(1000)"));
+    let long = order(
+        &keeper,
+        20_001,
+        &format!("{DAEMON}; import time; time.sleep(1000)"),
+    );
     keeper.send([Message::Spawn(long)]);
     keeper.started(key(20_001));
-    until("it has started its daemon", || stdout(&keeper, 20_001).ends_with('\n'));
+    until("it has started its daemon", || {
+        stdout(&keeper, 20_001).ends_with('\n')
+    });
     let daemon: u32 = stdout(&keeper, 20_001).trim().parse().unwrap();
     for job in next..next + 5 {
         let order = order(&keeper, job, FORKED);
@@ -548,7 +751,10 @@ fn what_a_warm_task_leaves_behind_ends_with_it_and_not_before() {
         keeper.exited(key(job));
     }
     assert!(exists(daemon), "other tasks have ended, not this one");
-    keeper.send([Message::Stop(Stop { key: Some(key(20_001)), immediately: true })]);
+    keeper.send([Message::Stop(Stop {
+        key: Some(key(20_001)),
+        immediately: true,
+    })]);
     assert_eq!(keeper.exited(key(20_001)).end(), End::Stopped);
     assert!(!exists(daemon));
 }

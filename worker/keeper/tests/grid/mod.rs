@@ -28,7 +28,11 @@ impl Keeper {
     pub fn start() -> Keeper {
         let directory = tempfile::tempdir().unwrap();
         let process = launch(directory.path());
-        let mut keeper = Keeper { directory, process, client: None };
+        let mut keeper = Keeper {
+            directory,
+            process,
+            client: None,
+        };
         keeper.await_ready();
         keeper.connect();
         keeper.set_session(1, boottime_ms() + 600_000);
@@ -43,7 +47,10 @@ impl Keeper {
     }
 
     fn await_ready(&self) {
-        until("the keeper is there", || self.find_pid().is_some_and(|pid| parent(pid) == Some(self.process.id())));
+        until("the keeper is there", || {
+            self.find_pid()
+                .is_some_and(|pid| parent(pid) == Some(self.process.id()))
+        });
     }
 
     pub fn directory(&self) -> &Path {
@@ -59,7 +66,11 @@ impl Keeper {
     }
 
     fn find_pid(&self) -> Option<u32> {
-        fs::read_to_string(self.directory().join("keeper.pid")).ok()?.trim().parse().ok()
+        fs::read_to_string(self.directory().join("keeper.pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 
     pub fn client(&mut self) -> &mut Client {
@@ -74,7 +85,12 @@ impl Keeper {
 
     /// The end of a process that is dead, and may not have been reaped yet.
     pub fn connect_and_find_ended(&mut self, key: Key) -> Exited {
-        let known = self.connect().processes.into_iter().find(|process| process.key == Some(key)).unwrap();
+        let known = self
+            .connect()
+            .processes
+            .into_iter()
+            .find(|process| process.key == Some(key))
+            .unwrap();
         known.exited.unwrap_or_else(|| self.exited(key))
     }
 
@@ -87,11 +103,18 @@ impl Keeper {
     }
 
     pub fn set_session(&mut self, session: u64, deadline_ms: u64) {
-        self.send([Message::SetSession(SetSession { session, connection: 1, deadline_ms })]);
+        self.send([Message::SetSession(SetSession {
+            session,
+            connection: 1,
+            deadline_ms,
+        })]);
     }
 
     pub fn receive(&mut self) -> from_keeper::Message {
-        self.client().receive(TIMEOUT).unwrap().expect("a message in time")
+        self.client()
+            .receive(TIMEOUT)
+            .unwrap()
+            .expect("a message in time")
     }
 
     /// Waits until all messages sent so far are handled, by running a process behind them.
@@ -99,8 +122,13 @@ impl Keeper {
         let last = spawn(self, u64::MAX, &["true"]);
         self.send([Message::Spawn(last)]);
         self.exited(key(u64::MAX));
-        self.send([Message::Forget(worker_keeper::protocol::Forget { keys: vec![key(u64::MAX)] })]);
-        let refused = Spawn { session: u64::MAX, ..spawn(self, u64::MAX, &["true"]) };
+        self.send([Message::Forget(worker_keeper::protocol::Forget {
+            keys: vec![key(u64::MAX)],
+        })]);
+        let refused = Spawn {
+            session: u64::MAX,
+            ..spawn(self, u64::MAX, &["true"])
+        };
         self.send([Message::Spawn(refused)]);
         self.exited(key(u64::MAX));
     }
@@ -108,8 +136,12 @@ impl Keeper {
     pub fn started(&mut self, key: Key) -> u32 {
         loop {
             match self.receive() {
-                from_keeper::Message::Started(started) if started.key == Some(key) => return started.pid,
-                from_keeper::Message::Exited(exited) if exited.key == Some(key) => panic!("{exited:?}"),
+                from_keeper::Message::Started(started) if started.key == Some(key) => {
+                    return started.pid;
+                }
+                from_keeper::Message::Exited(exited) if exited.key == Some(key) => {
+                    panic!("{exited:?}")
+                }
                 _ => {}
             }
         }
@@ -129,7 +161,9 @@ impl Keeper {
         loop {
             match self.receive() {
                 from_keeper::Message::Fed(fed) if fed.key == Some(key) => return fed.offset,
-                from_keeper::Message::Exited(exited) if exited.key == Some(key) => panic!("{exited:?}"),
+                from_keeper::Message::Exited(exited) if exited.key == Some(key) => {
+                    panic!("{exited:?}")
+                }
                 _ => {}
             }
         }
@@ -155,7 +189,10 @@ impl Keeper {
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        match self.find_pid().filter(|pid| parent(*pid) == Some(self.process.id())) {
+        match self
+            .find_pid()
+            .filter(|pid| parent(*pid) == Some(self.process.id()))
+        {
             Some(keeper) => signal(keeper, libc::SIGKILL),
             None => drop(self.process.kill()),
         }
@@ -165,20 +202,34 @@ impl Drop for Keeper {
 
 pub fn signal(pid: u32, signal: i32) {
     let signal = rustix::process::Signal::from_named_raw(signal).unwrap();
-    rustix::process::kill_process(rustix::process::Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+    rustix::process::kill_process(rustix::process::Pid::from_raw(pid as i32).unwrap(), signal)
+        .unwrap();
 }
 
 pub fn parent(pid: u32) -> Option<u32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+    stat.rsplit_once(')')?
+        .1
+        .split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()
 }
 
 fn launch(directory: &Path) -> Child {
-    super::keeper_command(directory).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
+    super::keeper_command(directory)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap()
 }
 
 pub fn key(job_id: u64) -> Key {
-    Key { job_id, ordinal: 0, attempt: 1 }
+    Key {
+        job_id,
+        ordinal: 0,
+        attempt: 1,
+    }
 }
 
 /// The standard output so far of a task of [`spawn`].
@@ -195,9 +246,18 @@ pub fn spawn(keeper: &Keeper, job: u64, argv: &[&str]) -> Spawn {
     Spawn {
         key: Some(key(job)),
         session: 1,
-        argv: argv.iter().map(|argument| argument.as_bytes().to_vec().into()).collect(),
+        argv: argv
+            .iter()
+            .map(|argument| argument.as_bytes().to_vec().into())
+            .collect(),
         env: vec!["PATH=/usr/local/bin:/usr/bin:/bin".into(), "A=b c".into()],
-        directory: keeper.directory().canonicalize().unwrap().to_str().unwrap().into(),
+        directory: keeper
+            .directory()
+            .canonicalize()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .into(),
         stdout_path: file("stdout"),
         stderr_path: file("stderr"),
         grace_ms: 1_000,
@@ -208,7 +268,9 @@ pub fn spawn(keeper: &Keeper, job: u64, argv: &[&str]) -> Spawn {
 /// Whether there is such a process, and it isn't just waiting to be reaped.
 pub fn exists(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
-        let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.trim_start().chars().next());
+        let state = stat
+            .rsplit_once(')')
+            .and_then(|(_, rest)| rest.trim_start().chars().next());
         state != Some('Z') && state != Some('X')
     })
 }

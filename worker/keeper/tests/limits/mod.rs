@@ -17,8 +17,12 @@ const USER: u32 = 2_000_999_300;
 
 fn start() -> Option<Keeper> {
     let keeper = task_users::start()?;
-    let version =
-        worker_keeper::probe(&Sandbox { network: Network::None.into(), ..Sandbox::default() }).unwrap().cgroups;
+    let version = worker_keeper::probe(&Sandbox {
+        network: Network::None.into(),
+        ..Sandbox::default()
+    })
+    .unwrap()
+    .cgroups;
     if std::env::var_os("MILLGRID_TEST_GUEST").is_some() {
         assert_eq!(version, Some(2));
     } else if version.is_none() {
@@ -27,14 +31,33 @@ fn start() -> Option<Keeper> {
     version.map(|_| keeper)
 }
 
-fn limited(keeper: &mut Keeper, job: u64, user: u32, (memory_mib, cpu_milli): (u64, u64), script: &str) -> Exited {
-    keeper.send([Message::Spawn(Spawn { memory_mib, cpu_milli, ..shell(keeper, job, user, script) })]);
+fn limited(
+    keeper: &mut Keeper,
+    job: u64,
+    user: u32,
+    (memory_mib, cpu_milli): (u64, u64),
+    script: &str,
+) -> Exited {
+    keeper.send([Message::Spawn(Spawn {
+        memory_mib,
+        cpu_milli,
+        ..shell(keeper, job, user, script)
+    })]);
     keeper.exited(key(job))
 }
 
 fn cgroups_of(keeper: u32) -> usize {
-    let found = Command::new("find").args(["/sys/fs/cgroup", "-name", &format!("millgrid-task-{keeper}-*")]).output();
-    String::from_utf8(found.unwrap().stdout).unwrap().lines().count()
+    let found = Command::new("find")
+        .args([
+            "/sys/fs/cgroup",
+            "-name",
+            &format!("millgrid-task-{keeper}-*"),
+        ])
+        .output();
+    String::from_utf8(found.unwrap().stdout)
+        .unwrap()
+        .lines()
+        .count()
 }
 
 #[test]
@@ -42,18 +65,31 @@ fn memory_is_limited_and_its_peak_is_known() {
     let Some(mut keeper) = start() else { return };
     // Temporary files are memory that no process has: only a cgroup sees it.
     let fill = "dd if=/dev/zero of=/tmp/f bs=1M count=48";
-    assert_eq!(limited(&mut keeper, 1, USER, (16, 0), &format!("{fill}; sleep 100")).end(), End::OutOfMemory);
+    assert_eq!(
+        limited(&mut keeper, 1, USER, (16, 0), &format!("{fill}; sleep 100")).end(),
+        End::OutOfMemory
+    );
     let exited = limited(&mut keeper, 2, USER, (128, 0), fill);
-    assert!(exited.end() == End::ExitCode && (48..128).contains(&(exited.max_memory_kib >> 10)), "{exited:?}");
+    assert!(
+        exited.end() == End::ExitCode && (48..128).contains(&(exited.max_memory_kib >> 10)),
+        "{exited:?}"
+    );
 }
 
 #[test]
 fn cpu_time_is_limited() {
     let Some(mut keeper) = start() else { return };
     let busy = shell(&keeper, 1, USER + 1, "while :; do :; done");
-    keeper.send([Message::Spawn(Spawn { cpu_milli: 100, time_limit_ms: 2_000, ..busy })]);
+    keeper.send([Message::Spawn(Spawn {
+        cpu_milli: 100,
+        time_limit_ms: 2_000,
+        ..busy
+    })]);
     let exited = keeper.exited(key(1));
-    assert!(exited.end() == End::TimeLimit && exited.cpu_ms * 4 < exited.run_ms, "{exited:?}");
+    assert!(
+        exited.end() == End::TimeLimit && exited.cpu_ms * 4 < exited.run_ms,
+        "{exited:?}"
+    );
 }
 
 #[test]
@@ -62,13 +98,25 @@ fn a_fork_bomb_that_ignores_sigterm_is_bounded_and_ended() {
     // Each branch stops at a depth of nine, so that a limit which fails harms no test machine.
     let bomb = "trap '' TERM; exec 2>&1; b() { [ $1 = 9 ] || { b $(($1 + 1)) & b $(($1 + 1)) & }; exec sleep 100; }; \
                 b 0 & exec sleep 100";
-    keeper.send([Message::Spawn(Spawn { grace_ms: 100, ..shell(&keeper, 1, USER + 2, bomb) })]);
+    keeper.send([Message::Spawn(Spawn {
+        grace_ms: 100,
+        ..shell(&keeper, 1, USER + 2, bomb)
+    })]);
     until("a fork is refused", || stdout(&keeper, 1).contains("fork"));
-    assert_eq!(run(&mut keeper, 2, USER + 3, "echo neighbour | cat").1, "neighbour\n");
+    assert_eq!(
+        run(&mut keeper, 2, USER + 3, "echo neighbour | cat").1,
+        "neighbour\n"
+    );
     assert!(sleepers(USER + 2) <= 64);
-    keeper.send([Message::Stop(Stop { key: Some(key(1)), immediately: false })]);
+    keeper.send([Message::Stop(Stop {
+        key: Some(key(1)),
+        immediately: false,
+    })]);
     let exited = keeper.exited(key(1));
-    assert!(exited.killed && exited.detail.contains("limit of 64 processes"), "{exited:?}");
+    assert!(
+        exited.killed && exited.detail.contains("limit of 64 processes"),
+        "{exited:?}"
+    );
     until("all of it is gone", || sleepers(USER + 2) == 0);
 }
 
@@ -81,9 +129,16 @@ fn no_cgroup_is_left_by_an_upgrade_or_by_a_killed_keeper() {
     upgrade(&mut keeper);
     until("the unused cgroup is removed", || cgroups_of(pid) == 0);
 
-    keeper.send([Message::Spawn(shell(&keeper, 2, USER + 4, "(setsid sleep 100 &); sleep 100"))]);
+    keeper.send([Message::Spawn(shell(
+        &keeper,
+        2,
+        USER + 4,
+        "(setsid sleep 100 &); sleep 100",
+    ))]);
     until("both sleep", || sleepers(USER + 4) == 2);
     keeper.kill();
     keeper.restart();
-    until("nothing is left", || (cgroups_of(pid), sleepers(USER + 4)) == (0, 0));
+    until("nothing is left", || {
+        (cgroups_of(pid), sleepers(USER + 4)) == (0, 0)
+    });
 }

@@ -37,28 +37,49 @@ while True:
 fn only_the_ports_of_the_task_itself_are_reached() {
     let Some(mut keeper) = start() else { return };
     let mut online = room(&keeper, USER);
-    online.as_mut().and_then(|room| room.sandbox.as_mut()).unwrap().set_network(Network::Shared);
+    online
+        .as_mut()
+        .and_then(|room| room.sandbox.as_mut())
+        .unwrap()
+        .set_network(Network::Shared);
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut others = vec![u32::from(foreign.local_addr().unwrap().port())];
     let rooms: [Option<Room>; 4] = [None, None, online, room(&keeper, USER)];
     for (job, room) in (1..).zip(rooms) {
         let is_isolated = job == 4;
-        let task = shell(&keeper, job, USER, &SERVER.replace("ISOLATED", if is_isolated { "True" } else { "False" }));
+        let task = shell(
+            &keeper,
+            job,
+            USER,
+            &SERVER.replace("ISOLATED", if is_isolated { "True" } else { "False" }),
+        );
         keeper.send([Message::Spawn(Spawn { room, ..task })]);
         keeper.started(key(job));
         until("the task listens", || stdout(&keeper, job).ends_with('\n'));
-        let ports: Vec<u32> = stdout(&keeper, job).split_whitespace().map(|port| port.parse().unwrap()).collect();
+        let ports: Vec<u32> = stdout(&keeper, job)
+            .split_whitespace()
+            .map(|port| port.parse().unwrap())
+            .collect();
         let connect = |port: &u32| exec::connect(keeper.directory(), key(job), *port);
         for port in &ports {
             assert_eq!(read_to_string(connect(port).unwrap()).unwrap(), "hello");
         }
         for port in others.iter().filter(|port| !ports.contains(port)) {
             let refusal = connect(port).unwrap_err().to_string();
-            assert!(refusal.contains(if is_isolated { "doesn't listen" } else { "another program" }), "{refusal}");
+            assert!(
+                refusal.contains(if is_isolated {
+                    "doesn't listen"
+                } else {
+                    "another program"
+                }),
+                "{refusal}"
+            );
         }
 
         others.extend(ports);
     }
     foreign.set_nonblocking(true).unwrap();
-    foreign.accept().expect_err("a foreign server sees no connection");
+    foreign
+        .accept()
+        .expect_err("a foreign server sees no connection");
 }

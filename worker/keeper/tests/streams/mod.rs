@@ -22,7 +22,10 @@ fn nobody_can_cut_off_what_was_written() {
     let exited = run(&mut keeper, spawn.clone());
     assert_eq!((exited.exit_code, exited.lost_bytes), (0, 0), "{exited:?}");
     assert_eq!(stdout(&keeper, 1), "a\nb\nc\n".repeat(3));
-    assert_eq!(fs::read_to_string(&spawn.stderr_path).unwrap(), "one\ntwo\nthree\n");
+    assert_eq!(
+        fs::read_to_string(&spawn.stderr_path).unwrap(),
+        "one\ntwo\nthree\n"
+    );
 }
 
 #[test]
@@ -33,8 +36,12 @@ fn a_lot_is_stored_whether_an_agent_is_there_or_not_and_silence_makes_no_file() 
     keeper.send([Message::Spawn(long.clone())]);
     keeper.started(key(1));
     keeper.disconnect();
-    until("all was written", || fs::metadata(&long.stdout_path).is_ok_and(|file| file.len() == 30_000_004));
-    until("this too", || fs::read_to_string(&long.stderr_path).is_ok_and(|text| text == "err\n"));
+    until("all was written", || {
+        fs::metadata(&long.stdout_path).is_ok_and(|file| file.len() == 30_000_004)
+    });
+    until("this too", || {
+        fs::read_to_string(&long.stderr_path).is_ok_and(|text| text == "err\n")
+    });
     keeper.connect();
     let silent = spawn(&keeper, 2, &["true"]);
     assert_eq!(run(&mut keeper, silent.clone()).exit_code, 0);
@@ -45,10 +52,20 @@ fn a_lot_is_stored_whether_an_agent_is_there_or_not_and_silence_makes_no_file() 
 fn what_cannot_be_stored_is_told_and_stops_nobody() {
     let mut keeper = Keeper::start();
     let script = "head -c 1000000 /dev/zero; echo whole >&2; exit 0";
-    let mute = Spawn { stdout_path: "/no/such/place".into(), ..spawn(&keeper, 1, &["sh", "-c", script]) };
+    let mute = Spawn {
+        stdout_path: "/no/such/place".into(),
+        ..spawn(&keeper, 1, &["sh", "-c", script])
+    };
     let exited = run(&mut keeper, mute.clone());
-    assert_eq!((exited.end(), exited.exit_code, exited.lost_bytes), (End::ExitCode, 0, 1_000_000), "{exited:?}");
-    assert!(exited.detail.contains("1000000 bytes") && exited.detail.contains("No such file"), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.exit_code, exited.lost_bytes),
+        (End::ExitCode, 0, 1_000_000),
+        "{exited:?}"
+    );
+    assert!(
+        exited.detail.contains("1000000 bytes") && exited.detail.contains("No such file"),
+        "{exited:?}"
+    );
     assert_eq!(fs::read_to_string(&mute.stderr_path).unwrap(), "whole\n");
 }
 
@@ -61,7 +78,11 @@ fn a_link_in_place_of_a_file_is_not_followed() {
         let script = format!("{link} theirs {job}.stdout; echo mine");
         let spawn = spawn(&keeper, job, &["sh", "-c", &script]);
         let exited = run(&mut keeper, spawn);
-        assert_eq!((fs::read(&theirs).unwrap(), exited.lost_bytes), (b"theirs".to_vec(), 5), "{exited:?}");
+        assert_eq!(
+            (fs::read(&theirs).unwrap(), exited.lost_bytes),
+            (b"theirs".to_vec(), 5),
+            "{exited:?}"
+        );
     }
 }
 
@@ -69,7 +90,10 @@ fn a_link_in_place_of_a_file_is_not_followed() {
 #[test]
 fn a_process_reads_what_it_is_fed_whichever_agent_does_it() {
     let mut keeper = Keeper::start();
-    let order = Spawn { takes_input: true, ..spawn(&keeper, 1, &["sh", "-c", "sleep 0.1; sha256sum"]) };
+    let order = Spawn {
+        takes_input: true,
+        ..spawn(&keeper, 1, &["sh", "-c", "sleep 0.1; sha256sum"])
+    };
     keeper.send([Message::Spawn(order)]);
     let text: Vec<u8> = (0..400_000u32).flat_map(u32::to_le_bytes).collect();
     let (mut offset, mut pieces) = (keeper.wants(key(1)), 0);
@@ -104,7 +128,10 @@ fn a_process_reads_what_it_is_fed_whichever_agent_does_it() {
 fn a_process_asks_once_for_a_piece_whatever_the_others_read() {
     let mut keeper = Keeper::start();
     for job in [1, 2] {
-        let order = Spawn { takes_input: true, ..spawn(&keeper, job, &["wc", "-c"]) };
+        let order = Spawn {
+            takes_input: true,
+            ..spawn(&keeper, job, &["wc", "-c"])
+        };
         keeper.send([Message::Spawn(order)]);
         assert_eq!(keeper.wants(key(job)), 0);
     }
@@ -117,7 +144,9 @@ fn a_process_asks_once_for_a_piece_whatever_the_others_read() {
         ..Feed::default()
     })]);
     match keeper.receive() {
-        from_keeper::Message::Exited(exited) => assert_eq!((exited.key, exited.exit_code), (Some(key(2)), 0)),
+        from_keeper::Message::Exited(exited) => {
+            assert_eq!((exited.key, exited.exit_code), (Some(key(2)), 0))
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -126,8 +155,14 @@ fn a_process_asks_once_for_a_piece_whatever_the_others_read() {
 fn a_process_that_is_not_fed_reads_nothing_and_one_may_stop_reading() {
     let mut keeper = Keeper::start();
     let order = spawn(&keeper, 1, &["cat"]);
-    assert_eq!((run(&mut keeper, order).exit_code, &*stdout(&keeper, 1)), (0, ""));
-    let order = Spawn { takes_input: true, ..spawn(&keeper, 2, &["head", "-c", "3"]) };
+    assert_eq!(
+        (run(&mut keeper, order).exit_code, &*stdout(&keeper, 1)),
+        (0, "")
+    );
+    let order = Spawn {
+        takes_input: true,
+        ..spawn(&keeper, 2, &["head", "-c", "3"])
+    };
     keeper.send([Message::Spawn(order)]);
     let offset = keeper.wants(key(2));
     keeper.send([Message::Feed(Feed {
@@ -137,7 +172,10 @@ fn a_process_that_is_not_fed_reads_nothing_and_one_may_stop_reading() {
         end: false,
         ..Feed::default()
     })]);
-    assert_eq!((keeper.exited(key(2)).exit_code, &*stdout(&keeper, 2)), (0, "abc"));
+    assert_eq!(
+        (keeper.exited(key(2)).exit_code, &*stdout(&keeper, 2)),
+        (0, "abc")
+    );
 }
 
 #[test]
@@ -146,13 +184,24 @@ fn the_end_of_a_process_tells_how_much_of_its_input_it_has_read() {
     let order = spawn(&keeper, 1, &["true"]);
     assert_eq!(run(&mut keeper, order).input_read, None);
     for (job, end) in [(2, false), (3, true)] {
-        let order = Spawn { takes_input: true, ..spawn(&keeper, job, &["head", "-c", "3"]) };
+        let order = Spawn {
+            takes_input: true,
+            ..spawn(&keeper, job, &["head", "-c", "3"])
+        };
         keeper.send([Message::Spawn(order)]);
         let offset = keeper.wants(key(job));
-        let feed = Feed { key: Some(key(job)), offset, data: "abcdef".into(), end, wait_until_read: true };
+        let feed = Feed {
+            key: Some(key(job)),
+            offset,
+            data: "abcdef".into(),
+            end,
+            wait_until_read: true,
+        };
         keeper.send([Message::Feed(feed)]);
         // No further piece is requested, since this one is never read to its end.
-        let from_keeper::Message::Exited(exited) = keeper.receive() else { panic!("expected the end of {job}") };
+        let from_keeper::Message::Exited(exited) = keeper.receive() else {
+            panic!("expected the end of {job}")
+        };
         assert_eq!(exited.input_read, Some(3));
     }
 }

@@ -31,7 +31,11 @@ pub fn start() -> Option<Keeper> {
 }
 
 fn room(user: u32) -> Option<Room> {
-    Some(Room { user, sandbox: None, alias: None })
+    Some(Room {
+        user,
+        sandbox: None,
+        alias: None,
+    })
 }
 
 #[test]
@@ -41,7 +45,11 @@ fn a_process_is_another_user_and_stays_it() {
     assert!(welcome.rooms);
     let script = "id -u; id -g; id -G; umask; grep NoNewPrivs /proc/self/status; echo again > /dev/stdout; \
                   cat /dev/stdin; cat /proc/$PPID/environ || echo refused";
-    let order = Spawn { room: room(USER), takes_input: true, ..spawn(&keeper, 1, &["sh", "-c", script]) };
+    let order = Spawn {
+        room: room(USER),
+        takes_input: true,
+        ..spawn(&keeper, 1, &["sh", "-c", script])
+    };
     keeper.send([Message::Spawn(order)]);
     assert_eq!(keeper.wants(key(1)), 0);
     keeper.send([Message::Feed(Feed {
@@ -52,7 +60,11 @@ fn a_process_is_another_user_and_stays_it() {
         ..Feed::default()
     })]);
     let exited = keeper.exited(key(1));
-    assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+    assert_eq!(
+        (exited.end(), exited.exit_code),
+        (End::ExitCode, 0),
+        "{exited:?}"
+    );
     let expected = format!("{USER}\n{USER}\n{USER}\n0022\nNoNewPrivs:\t1\nagain\nread\nrefused\n");
     assert_eq!(stdout(&keeper, 1), expected);
 }
@@ -60,14 +72,26 @@ fn a_process_is_another_user_and_stays_it() {
 #[test]
 fn what_its_user_may_not_enter_or_load_it_can_not() {
     let Some(mut keeper) = start() else { return };
-    let (closed, program) = (keeper.directory().join("closed"), keeper.directory().join("program"));
+    let (closed, program) = (
+        keeper.directory().join("closed"),
+        keeper.directory().join("program"),
+    );
     fs::create_dir(&closed).unwrap();
     fs::set_permissions(&closed, Permissions::from_mode(0o700)).unwrap();
     fs::write(&program, "#!/bin/sh\n").unwrap();
     fs::set_permissions(&program, Permissions::from_mode(0o700)).unwrap();
-    let into = Spawn { directory: closed.to_str().unwrap().into(), ..spawn(&keeper, 1, &["true"]) };
-    for (job, order) in [(1, into), (2, spawn(&keeper, 2, &[program.to_str().unwrap()]))] {
-        keeper.send([Message::Spawn(Spawn { room: room(USER), ..order })]);
+    let into = Spawn {
+        directory: closed.to_str().unwrap().into(),
+        ..spawn(&keeper, 1, &["true"])
+    };
+    for (job, order) in [
+        (1, into),
+        (2, spawn(&keeper, 2, &[program.to_str().unwrap()])),
+    ] {
+        keeper.send([Message::Spawn(Spawn {
+            room: room(USER),
+            ..order
+        })]);
         let exited = keeper.exited(key(job));
         assert_eq!(exited.end(), End::CommandNotExecutable, "{exited:?}");
     }
@@ -76,7 +100,10 @@ fn what_its_user_may_not_enter_or_load_it_can_not() {
 #[test]
 fn a_process_of_another_user_ends_with_its_keeper() {
     let Some(mut keeper) = start() else { return };
-    let order = Spawn { room: room(USER), ..spawn(&keeper, 1, &["sleep", "1000"]) };
+    let order = Spawn {
+        room: room(USER),
+        ..spawn(&keeper, 1, &["sleep", "1000"])
+    };
     keeper.send([Message::Spawn(order)]);
     let pid = keeper.started(key(1));
     keeper.kill();
@@ -89,15 +116,32 @@ pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
     let runner = keeper.directory().join("runner");
     fs::create_dir(&runner).unwrap();
     let parts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../python/src/millgrid/_calls");
-    for name in ["pickles", "failures", "ending", "runner", "traces", "returning", "server"] {
-        fs::copy(parts.join(name).with_extension("py"), runner.join(name).with_extension("py")).unwrap();
+    for name in [
+        "pickles",
+        "failures",
+        "ending",
+        "runner",
+        "traces",
+        "returning",
+        "server",
+    ] {
+        fs::copy(
+            parts.join(name).with_extension("py"),
+            runner.join(name).with_extension("py"),
+        )
+        .unwrap();
     }
     let definition = SetForkServer {
         id: "server".into(),
         argv: ["python3", "-u", "-c", PROGRAM].map(Into::into).into(),
         env: vec![PATH.into(), format!("RUNNER={}", runner.display()).into()],
         directory: "/".into(),
-        log_path: keeper.directory().join("server.log").to_str().unwrap().into(),
+        log_path: keeper
+            .directory()
+            .join("server.log")
+            .to_str()
+            .unwrap()
+            .into(),
         room,
     };
     keeper.send([Message::SetForkServer(definition)]);
@@ -108,18 +152,29 @@ fn what_a_fork_server_makes_has_its_user_and_becomes_no_task_of_another() {
     let Some(mut keeper) = start() else { return };
     serve(&mut keeper, room(USER));
     let mut run = |job, user| {
-        let mut order = Spawn { room: room(user), ..spawn(&keeper, job, &["id", "-u"]) };
-        order.env.push(format!("BODY={FORKED}; print(os.getuid())").into());
+        let mut order = Spawn {
+            room: room(user),
+            ..spawn(&keeper, job, &["id", "-u"])
+        };
+        order
+            .env
+            .push(format!("BODY={FORKED}; print(os.getuid())").into());
         order.fork_server = "server".into();
         keeper.send([Message::Spawn(order)]);
         let exited = keeper.exited(key(job));
-        assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
+        assert_eq!(
+            (exited.end(), exited.exit_code),
+            (End::ExitCode, 0),
+            "{exited:?}"
+        );
         let told = stdout(&keeper, job);
         assert!(told.ends_with(&format!("{user}\n")), "{told}");
         assert!(!fs::exists(keeper.directory().join(format!("{job}.stdout.pipe"))).unwrap());
         told.starts_with("forked")
     };
-    let warm = (1..10_000).find(|job| run(*job, USER)).expect("the server makes processes");
+    let warm = (1..10_000)
+        .find(|job| run(*job, USER))
+        .expect("the server makes processes");
     assert!(!run(warm + 1, OTHER));
     assert!(run(warm + 2, USER));
 }
@@ -128,15 +183,24 @@ fn what_a_fork_server_makes_has_its_user_and_becomes_no_task_of_another() {
 fn nobody_of_the_same_user_can_hold_up_what_is_being_made() {
     let Some(mut keeper) = start() else { return };
     let program = "import os\nwhile True:\n try: os.kill(-1, 19)\n except OSError: pass";
-    let order = Spawn { room: room(HOSTILE), ..spawn(&keeper, 1, &["python3", "-c", program]) };
+    let order = Spawn {
+        room: room(HOSTILE),
+        ..spawn(&keeper, 1, &["python3", "-c", program])
+    };
     keeper.send([Message::Spawn(order)]);
     keeper.started(key(1));
     for job in 2..300 {
-        let order = Spawn { room: room(HOSTILE), ..spawn(&keeper, job, &["true"]) };
+        let order = Spawn {
+            room: room(HOSTILE),
+            ..spawn(&keeper, job, &["true"])
+        };
         keeper.send([Message::Spawn(order)]);
         keeper.started(key(job));
         // After exec, a stopped process is just a stopped task, which has to be killed.
-        keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: true })]);
+        keeper.send([Message::Stop(Stop {
+            key: Some(key(job)),
+            immediately: true,
+        })]);
         keeper.exited(key(job));
     }
 }

@@ -18,7 +18,12 @@ const SYSTEM: &str = "mkdir system; cd system; ln -s /usr/bin/* .; rm -f cargo* 
 
 /// Installs both wheels with pip. Their dependencies must have wheels too.
 pub fn wheels(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, logs, .. } = surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        logs,
+        ..
+    } = surroundings;
     let (prefix, dist) = (tempfile::tempdir_in(logs)?, tempfile::tempdir_in(logs)?);
     wheel::make(workspace, interrupt, dist.path())?;
     let path = prepare(surroundings, prefix.path())?;
@@ -30,15 +35,30 @@ pub fn wheels(surroundings: &StepContext) -> anyhow::Result<Tally> {
 /// Runs the page's `cargo install` on this repository's last commit. Unlike xtask, it resolves each package's features
 /// separately.
 pub fn git(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, logs, .. } = surroundings;
+    let StepContext {
+        workspace, logs, ..
+    } = surroundings;
     let page = fs::read_to_string(workspace.root.join("docs/install.md"))?;
-    let line = page.lines().find_map(|line| line.strip_prefix("cargo install "));
-    let words = line.context("docs/install.md has no line that starts with `cargo install`")?.split_whitespace();
-    let (url, prefix) = (format!("file://{}", workspace.root.display()), tempfile::tempdir_in(logs)?);
+    let line = page
+        .lines()
+        .find_map(|line| line.strip_prefix("cargo install "));
+    let words = line
+        .context("docs/install.md has no line that starts with `cargo install`")?
+        .split_whitespace();
+    let (url, prefix) = (
+        format!("file://{}", workspace.root.display()),
+        tempfile::tempdir_in(logs)?,
+    );
     let path = prepare(surroundings, prefix.path())?;
     let mut install = workspace.cargo(["install", "--debug", "--root"]);
-    install.arg(prefix.path()).args(words.map(|word| if word == "URL" { &url } else { word }));
-    build_apart(surroundings, install.env_remove("MILLGRID_COMMIT"), "install-build")?;
+    install
+        .arg(prefix.path())
+        .args(words.map(|word| if word == "URL" { &url } else { word }));
+    build_apart(
+        surroundings,
+        install.env_remove("MILLGRID_COMMIT"),
+        "install-build",
+    )?;
     follow_tutorial(surroundings, "release-git", prefix.path(), path)
 }
 
@@ -46,16 +66,31 @@ pub fn git(surroundings: &StepContext) -> anyhow::Result<Tally> {
 fn prepare(surroundings: &StepContext, prefix: &Path) -> anyhow::Result<OsString> {
     Environment::open(prefix, surroundings.interrupt)?;
     tools::script(prefix, SYSTEM, &[], surroundings.interrupt)?;
-    Ok(env::join_paths([prefix.join("bin"), prefix.join("system")])?)
+    Ok(env::join_paths([
+        prefix.join("bin"),
+        prefix.join("system"),
+    ])?)
 }
 
-fn follow_tutorial(surroundings: &StepContext, name: &str, prefix: &Path, path: OsString) -> anyhow::Result<Tally> {
+fn follow_tutorial(
+    surroundings: &StepContext,
+    name: &str,
+    prefix: &Path,
+    path: OsString,
+) -> anyhow::Result<Tally> {
     // An end-to-end test runs the programs in its own directory.
     let built = surroundings.build()?.test("tests/e2e", "grid")?;
-    let test = TestProgram { path: prefix.join("bin/e2e"), ..built.clone() };
+    let test = TestProgram {
+        path: prefix.join("bin/e2e"),
+        ..built.clone()
+    };
     fs::hard_link(&built.path, &test.path)?;
     let mut tutorial = test.command(Some(TUTORIAL));
     tutorial.env("PATH", path).env_remove("LD_LIBRARY_PATH");
     // Without a filter, the run fails if the test has been renamed.
-    StepContext { filter: None, ..*surroundings }.tests(name, &mut tutorial, libtest::read)
+    StepContext {
+        filter: None,
+        ..*surroundings
+    }
+    .tests(name, &mut tutorial, libtest::read)
 }

@@ -19,19 +19,37 @@ const MACOS: &str = "aarch64-apple-darwin";
 
 /// Runs a job on a grid of arm64 programs, under qemu-user and on the oldest glibc that a release supports.
 pub fn arm64(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let StepContext { workspace, interrupt, .. } = *surroundings;
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = *surroundings;
     if !Target::Amd64.runs_here() {
         return Ok(surroundings.skip_even_in_ci("arm64, whose emulator needs an x86-64 machine"));
     }
     if let Err(error) = process::output(&mut in_namespaces("true"), interrupt) {
-        return Ok(surroundings.skip(format!("arm64, which needs user namespaces and Linux 6.7 or newer: {error}")));
+        return Ok(surroundings.skip(format!(
+            "arm64, which needs user namespaces and Linux 6.7 or newer: {error}"
+        )));
     }
-    let qemu = tools::conda(workspace, "qemu", &format!("{QEMU} sysroot_linux-aarch64={}", cross::GLIBC), interrupt)?;
-    let mut build = Workspace { cross: Some(Target::Arm64), ..workspace.clone() }.cargo_build(interrupt)?;
+    let qemu = tools::conda(
+        workspace,
+        "qemu",
+        &format!("{QEMU} sysroot_linux-aarch64={}", cross::GLIBC),
+        interrupt,
+    )?;
+    let mut build = Workspace {
+        cross: Some(Target::Arm64),
+        ..workspace.clone()
+    }
+    .cargo_build(interrupt)?;
     build.args(BINARIES.iter().flat_map(|name| ["--bin", name]));
     let programs = build_for(surroundings, &mut build, &Target::Arm64.triple())?;
     let arguments = [qemu, programs, workspace.program("millgrid")];
-    surroundings.check("release-arm64", in_namespaces(include_str!("arm64.sh")).args(arguments))
+    surroundings.check(
+        "release-arm64",
+        in_namespaces(include_str!("arm64.sh")).args(arguments),
+    )
 }
 
 /// Checks the client, and xtask, which builds its wheel. Linking them would need Apple's SDK.
@@ -39,7 +57,11 @@ pub fn macos(surroundings: &StepContext) -> anyhow::Result<Tally> {
     // A Mac builds them one at a time, so neither gets the features that the other enables.
     for package in ["xtask", "millgrid"] {
         let mut check = cross::zig_cargo(surroundings.workspace, surroundings.interrupt)?;
-        build_for(surroundings, check.args(["check", "--locked", "--target", MACOS, "--package", package]), MACOS)?;
+        build_for(
+            surroundings,
+            check.args(["check", "--locked", "--target", MACOS, "--package", package]),
+            MACOS,
+        )?;
     }
     Ok(Tally::PASSED)
 }
@@ -47,23 +69,60 @@ pub fn macos(surroundings: &StepContext) -> anyhow::Result<Tally> {
 /// A script with its own processes, network and `binfmt_misc`, so that nothing of it remains when it ends.
 fn in_namespaces(script: &str) -> Command {
     let mut unshare = Command::new("unshare");
-    unshare.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
-    unshare.args(["--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-euc"]);
-    unshare.arg(format!("mount -t binfmt_misc none /proc/sys/fs/binfmt_misc\n{script}")).arg("sh");
+    unshare
+        .env_clear()
+        .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+    unshare.args([
+        "--map-root-user",
+        "--net",
+        "--pid",
+        "--mount-proc",
+        "--kill-child",
+        "sh",
+        "-euc",
+    ]);
+    unshare
+        .arg(format!(
+            "mount -t binfmt_misc none /proc/sys/fs/binfmt_misc\n{script}"
+        ))
+        .arg("sh");
     unshare
 }
 
 /// Runs a build, and returns the directory of its programs. A missing standard library is compiled from its sources.
-fn build_for(surroundings: &StepContext, cargo: &mut Command, triple: &str) -> anyhow::Result<PathBuf> {
-    let StepContext { workspace, interrupt, .. } = surroundings;
+fn build_for(
+    surroundings: &StepContext,
+    cargo: &mut Command,
+    triple: &str,
+) -> anyhow::Result<PathBuf> {
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = surroundings;
     if !cross::has_std(triple, interrupt)? {
         let version = process::output(Command::new("rustc").arg("--version"), interrupt)?;
-        let version = version.split_whitespace().nth(1).context("rustc printed no version")?;
-        let sources = tools::conda(workspace, "rust-src", &format!("--no-deps rust-src={version}"), interrupt)
-            .with_context(|| format!("the standard library is missing; run `rustup target add {triple}`"))?;
+        let version = version
+            .split_whitespace()
+            .nth(1)
+            .context("rustc printed no version")?;
+        let sources = tools::conda(
+            workspace,
+            "rust-src",
+            &format!("--no-deps rust-src={version}"),
+            interrupt,
+        )
+        .with_context(|| {
+            format!("the standard library is missing; run `rustup target add {triple}`")
+        })?;
         // Cargo has no other setting for sources outside the toolchain.
-        cargo.env("__CARGO_TESTS_ONLY_SRC_ROOT", sources.join("lib/rustlib/src/rust/library"));
+        cargo.env(
+            "__CARGO_TESTS_ONLY_SRC_ROOT",
+            sources.join("lib/rustlib/src/rust/library"),
+        );
         cargo.env("RUSTC_BOOTSTRAP", "1").arg("-Zbuild-std");
     }
-    Ok(build_apart(surroundings, cargo, "cross-build")?.join(triple).join("debug"))
+    Ok(build_apart(surroundings, cargo, "cross-build")?
+        .join(triple)
+        .join("debug"))
 }

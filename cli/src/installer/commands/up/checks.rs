@@ -31,29 +31,47 @@ use crate::{
 pub fn existing(args: &Args, old: &GridRecord) -> Result<(), Failure> {
     let name = &args.name;
     change::refuse_older_program(old)?;
-    if args.region.as_ref().is_some_and(|region| *region != old.settings.region) {
-        return Err(Failure::usage("region", format!("`{name}` is in {}, and can't move", old.settings.region))
-            .hint("choose another name for a grid in another region"));
+    if args
+        .region
+        .as_ref()
+        .is_some_and(|region| *region != old.settings.region)
+    {
+        return Err(Failure::usage(
+            "region",
+            format!("`{name}` is in {}, and can't move", old.settings.region),
+        )
+        .hint("choose another name for a grid in another region"));
     }
     let architecture = old.settings.architecture;
     if old.phase.is_live() && args.architecture(Some(old)) == Some(architecture.other()) {
-        return Err(Failure::conflict(format!("`{name}` is {architecture}, and can't change that while it runs"))
-            .hint(format!("add a `--pool` of {} instance types, or create another grid", architecture.other())));
+        return Err(Failure::conflict(format!(
+            "`{name}` is {architecture}, and can't change that while it runs"
+        ))
+        .hint(format!(
+            "add a `--pool` of {} instance types, or create another grid",
+            architecture.other()
+        )));
     }
     if matches!(old.phase, Phase::Deleting | Phase::DeletingData) {
         return Err(Failure::conflict(format!("`{name}` is partly deleted"))
             .hint(format!("finish that with `millgrid aws down {name}` first")));
     }
     if old.phase.is_live() && old.modules != embedded::digest() {
-        return Err(Failure::conflict(format!("`{name}` was set up by another release of millgrid ({})", old.version))
-            .hint(format!("run `millgrid aws upgrade {name}` first")));
+        return Err(Failure::conflict(format!(
+            "`{name}` was set up by another release of millgrid ({})",
+            old.version
+        ))
+        .hint(format!("run `millgrid aws upgrade {name}` first")));
     }
     Ok(())
 }
 
 /// Fails if a new grid would overwrite a context.
 pub fn context_is_free(name: &str) -> Result<(), Failure> {
-    if with_contexts(contexts::names)?.iter().any(|known| known == name) {
+    if with_contexts(contexts::names)?
+        .iter()
+        .any(|known| known == name)
+    {
         return Err(Failure::conflict(format!("you already have a context `{name}`")).hint(format!(
             "choose another name for the grid, or remove the context with `millgrid context rm {name}`"
         )));
@@ -62,12 +80,28 @@ pub fn context_is_free(name: &str) -> Result<(), Failure> {
 }
 
 /// A second `up` with a new CA and an empty state would break a grid that was made elsewhere.
-pub async fn name_is_free(account: &Account, groups: &Groups, invocation: &Invocation) -> Result<(), Failure> {
+pub async fn name_is_free(
+    account: &Account,
+    groups: &Groups,
+    invocation: &Invocation,
+) -> Result<(), Failure> {
     let state = &invocation.state;
-    let parameter = Parameters::new(account, state).existing().await?.pop_first();
-    let group = groups.describe([]).await?.pop_first().map(|(name, _)| format!("{}-{name}", state.name));
-    let Some(found) = group.or(parameter) else { return Ok(()) };
-    let message = format!("a grid `{}` already exists in this account and region: `{found}` belongs to it", state.name);
+    let parameter = Parameters::new(account, state)
+        .existing()
+        .await?
+        .pop_first();
+    let group = groups
+        .describe([])
+        .await?
+        .pop_first()
+        .map(|(name, _)| format!("{}-{name}", state.name));
+    let Some(found) = group.or(parameter) else {
+        return Ok(());
+    };
+    let message = format!(
+        "a grid `{}` already exists in this account and region: `{found}` belongs to it",
+        state.name
+    );
     Err(Failure::conflict(message).hint(format!(
         "choose another name; to manage that grid from here, copy its state directory to `{}`; to delete it, run \
          `millgrid aws down {} --region {}`",
@@ -78,10 +112,16 @@ pub async fn name_is_free(account: &Account, groups: &Groups, invocation: &Invoc
 }
 
 /// IAM roles and dashboards are global, so a grid of this name in another region would fail the apply halfway.
-pub async fn global_name_is_free(account: &Account, name: &str, console: Console) -> Result<(), Failure> {
+pub async fn global_name_is_free(
+    account: &Account,
+    name: &str,
+    console: Console,
+) -> Result<(), Failure> {
     let role = format!("{name}-coordinator-{}", COORDINATORS[0]);
     let is_taken = account.has_role(&role).await.unwrap_or_else(|failure| {
-        console.warn(&format!("can't tell whether another region has a grid `{name}`: {failure}"));
+        console.warn(&format!(
+            "can't tell whether another region has a grid `{name}`: {failure}"
+        ));
         false
     });
     if !is_taken {
@@ -98,7 +138,10 @@ pub async fn access(size: Size, allow: &[String]) -> Result<(), Failure> {
         (Size::Small, _) => Err(Failure::usage("allow", "a small grid has no load balancer")
             .hint("pass `--allow none` to connect through the tunnel, or `--size standard`")),
         (Size::Standard, []) => Plugin::find().await.map(drop).map_err(|failure| {
-            let hint = format!("{}; or pass `--allow YOUR_IP` to connect without a tunnel", failure.hint_text());
+            let hint = format!(
+                "{}; or pass `--allow YOUR_IP` to connect without a tunnel",
+                failure.hint_text()
+            );
             failure.hint(hint)
         }),
         (Size::Standard, _) => Ok(()),
@@ -106,31 +149,56 @@ pub async fn access(size: Size, allow: &[String]) -> Result<(), Failure> {
 }
 
 /// Fails if the grid can't have these optional services now.
-pub fn addons(name: &str, with: &BTreeSet<Addon>, allow: &[String], old: Option<&GridRecord>) -> Result<(), Failure> {
+pub fn addons(
+    name: &str,
+    with: &BTreeSet<Addon>,
+    allow: &[String],
+    old: Option<&GridRecord>,
+) -> Result<(), Failure> {
     if with.contains(&Addon::Accelerator) && allow.is_empty() {
         return Err(Failure::usage("with", "the accelerator needs a public load balancer")
             .hint("pass `--allow CIDR`, which needs a standard grid, or turn it off with `--without accelerator`"));
     }
-    let Some(old) = old.filter(|old| old.settings.with != *with) else { return Ok(()) };
+    let Some(old) = old.filter(|old| old.settings.with != *with) else {
+        return Ok(());
+    };
     // RDS refuses to delete the database of a stopped grid, and only running coordinators can report their release.
-    let changes_database = old.settings.with.symmetric_difference(with).any(|addon| *addon == Addon::Accounting);
+    let changes_database = old
+        .settings
+        .with
+        .symmetric_difference(with)
+        .any(|addon| *addon == Addon::Accounting);
     let verb = match old.phase {
         Phase::Upgrading => "upgrade",
         Phase::Stopping | Phase::Stopped if changes_database => "up",
         _ => return Ok(()),
     };
-    Err(Failure::conflict(format!("these services can't change while `{name}` is {}", old.phase.describe()))
-        .hint(format!("run `millgrid aws {verb} {name}` first")))
+    Err(Failure::conflict(format!(
+        "these services can't change while `{name}` is {}",
+        old.phase.describe()
+    ))
+    .hint(format!("run `millgrid aws {verb} {name}` first")))
 }
 
 /// Fails if the coordinators run a release before 0.3, which lacks the feature, as after an upgrade that kept their image.
-pub async fn release_has(feature: &str, name: &str, connection: &Connection) -> Result<(), Failure> {
+pub async fn release_has(
+    feature: &str,
+    name: &str,
+    connection: &Connection,
+) -> Result<(), Failure> {
     let members = connection.status().await?.members;
-    match members.iter().find(|member| ["0.1.", "0.2."].iter().any(|old| member.version.starts_with(old))) {
-        Some(old) => {
-            Err(Failure::conflict(format!("{} runs release {}, which has no {feature}", old.name, old.version))
-                .hint(format!("first run `millgrid aws upgrade {name}` with a newer `--image` or `--programs`")))
-        }
+    match members.iter().find(|member| {
+        ["0.1.", "0.2."]
+            .iter()
+            .any(|old| member.version.starts_with(old))
+    }) {
+        Some(old) => Err(Failure::conflict(format!(
+            "{} runs release {}, which has no {feature}",
+            old.name, old.version
+        ))
+        .hint(format!(
+            "first run `millgrid aws upgrade {name}` with a newer `--image` or `--programs`"
+        ))),
         None => Ok(()),
     }
 }
@@ -138,21 +206,34 @@ pub async fn release_has(feature: &str, name: &str, connection: &Connection) -> 
 /// Fails if a pool with the programs of this version would differ from the coordinators, as after a rollback.
 pub async fn runs_this_version(name: &str, connection: &Connection) -> Result<(), Failure> {
     let members = connection.status().await?.members;
-    let Some(other) = members.iter().find(|member| !["", VERSION].contains(&member.version.as_str())) else {
+    let Some(other) = members
+        .iter()
+        .find(|member| !["", VERSION].contains(&member.version.as_str()))
+    else {
         return Ok(());
     };
     Err(Failure::conflict(format!(
         "{} runs release {}, and the new pool would get {VERSION}",
         other.name, other.version
     ))
-    .hint(format!("pass that release as `--programs`, or first run `millgrid aws upgrade {name}`")))
+    .hint(format!(
+        "pass that release as `--programs`, or first run `millgrid aws upgrade {name}`"
+    )))
 }
 
 /// A standard grid can become small only until its second coordinator has started, since one of three has no quorum.
-pub fn not_shrinking(old: &GridRecord, size: Size, groups: &BTreeMap<String, Group>) -> Result<(), Failure> {
-    let has_started = |name: &&str| groups.get(*name).is_some_and(|group| !group.instances.is_empty());
-    let is_unfinished =
-        matches!(old.phase, Phase::Creating | Phase::Growing) && !COORDINATORS[1..].iter().any(has_started);
+pub fn not_shrinking(
+    old: &GridRecord,
+    size: Size,
+    groups: &BTreeMap<String, Group>,
+) -> Result<(), Failure> {
+    let has_started = |name: &&str| {
+        groups
+            .get(*name)
+            .is_some_and(|group| !group.instances.is_empty())
+    };
+    let is_unfinished = matches!(old.phase, Phase::Creating | Phase::Growing)
+        && !COORDINATORS[1..].iter().any(has_started);
     if old.settings.size == Size::Small || size == Size::Standard || is_unfinished {
         return Ok(());
     }
@@ -174,21 +255,41 @@ pub fn options_took_effect(
         ("size", args.size.is_some_and(|size| size != facts.size())),
         (
             "coordinator-type",
-            args.coordinator_type.as_ref().is_some_and(|name| *name != facts.coordinators.instance_type),
+            args.coordinator_type
+                .as_ref()
+                .is_some_and(|name| *name != facts.coordinators.instance_type),
         ),
     ];
-    if let Some((option, _)) = overridden.into_iter().find(|(_, is_overridden)| *is_overridden) {
-        return Err(Failure::usage(option, "one of your `*.auto.tfvars` files overrides it")
-            .hint(format!("change that file in `{}`", invocation.state.terraform().display())));
+    if let Some((option, _)) = overridden
+        .into_iter()
+        .find(|(_, is_overridden)| *is_overridden)
+    {
+        return Err(
+            Failure::usage(option, "one of your `*.auto.tfvars` files overrides it").hint(format!(
+                "change that file in `{}`",
+                invocation.state.terraform().display()
+            )),
+        );
     }
     for (name, pool) in &facts.pools {
         let given = &plan.variables["pools"][name];
-        let types = given["instance_types"].as_array().into_iter().flatten().filter_map(|name| name.as_str());
-        let missing: Vec<&str> = types.filter(|name| !pool.instance_types.iter().any(|kept| kept == name)).collect();
+        let types = given["instance_types"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|name| name.as_str());
+        let missing: Vec<&str> = types
+            .filter(|name| !pool.instance_types.iter().any(|kept| kept == name))
+            .collect();
         if !missing.is_empty() && given["if_offered"] != true {
-            console.warn(&format!("the pool `{name}` won't use {}, which its zones don't offer", missing.join(", ")));
+            console.warn(&format!(
+                "the pool `{name}` won't use {}, which its zones don't offer",
+                missing.join(", ")
+            ));
         }
-        if plan.variables["owner_folders"].is_object() && (given["read"].is_array() || given["write"].is_array()) {
+        if plan.variables["owner_folders"].is_object()
+            && (given["read"].is_array() || given["write"].is_array())
+        {
             console
                 .warn(&format!("`read` and `write` of the pool `{name}` have no effect; move them to `owner_folders`"));
         }
@@ -197,9 +298,18 @@ pub fn options_took_effect(
 }
 
 /// Warns if the coordinators know no shared limit although pools declare one, as with an image of an older release.
-pub async fn limits_are_enforced(connection: &Connection, facts: &Facts, console: Console) -> Result<(), Failure> {
+pub async fn limits_are_enforced(
+    connection: &Connection,
+    facts: &Facts,
+    console: Console,
+) -> Result<(), Failure> {
     if facts.pools.values().any(|pool| pool.shared_limit.is_some())
-        && let Ok(known) = connection.grid().await?.workers().pools(ListPoolsRequest {}).await
+        && let Ok(known) = connection
+            .grid()
+            .await?
+            .workers()
+            .pools(ListPoolsRequest {})
+            .await
         && known.pools.iter().all(|pool| pool.shared_limit.is_none())
     {
         console.warn(

@@ -78,7 +78,12 @@ pub struct Args {
     #[arg(long, value_name = "SERVICE,...", value_delimiter = ',')]
     with: Vec<Addon>,
     /// Turn off these services of --with, and delete their resources
-    #[arg(long, value_name = "SERVICE,...", value_delimiter = ',', hide_possible_values = true)]
+    #[arg(
+        long,
+        value_name = "SERVICE,...",
+        value_delimiter = ',',
+        hide_possible_values = true
+    )]
     without: Vec<Addon>,
     /// The Linux programs for the machines: a directory, a tarball, a wheel or a release's URL; repeat it for a second
     /// architecture [default: those of this version]
@@ -109,17 +114,28 @@ impl Args {
             return Err(Failure::usage("pool", format!("`{}` is given twice", repeated.name()))
                 .hint("list several instance types with commas, as in `cpu=m7i.xlarge,m6i.xlarge:0..10`"));
         }
-        if self.email.len() > MAX_EMAILS || (self.email.len() > 1 && self.email.iter().any(|email| email == "none")) {
-            return Err(Failure::usage("email", format!("give up to {MAX_EMAILS} addresses, or only `none`")));
+        if self.email.len() > MAX_EMAILS
+            || (self.email.len() > 1 && self.email.iter().any(|email| email == "none"))
+        {
+            return Err(Failure::usage(
+                "email",
+                format!("give up to {MAX_EMAILS} addresses, or only `none`"),
+            ));
         }
         if let Some((name, architecture)) = self.coordinator_type.as_ref().zip(self.architecture)
             && Architecture::of_type(name) != architecture
         {
-            return Err(Failure::usage("coordinator-type", format!("`{name}` is not an {architecture} type"))
-                .hint("choose another type, or leave out one of the two options"));
+            return Err(Failure::usage(
+                "coordinator-type",
+                format!("`{name}` is not an {architecture} type"),
+            )
+            .hint("choose another type, or leave out one of the two options"));
         }
         match self.without.iter().find(|addon| self.with.contains(addon)) {
-            Some(addon) => Err(Failure::usage("without", format!("`{addon}` is in `--with` too"))),
+            Some(addon) => Err(Failure::usage(
+                "without",
+                format!("`{addon}` is in `--with` too"),
+            )),
             None => Ok(()),
         }
     }
@@ -127,34 +143,57 @@ impl Args {
     /// The optional services that the grid is to have.
     pub fn addons(&self, old: Option<&GridRecord>) -> BTreeSet<Addon> {
         let known = old.into_iter().flat_map(|old| &old.settings.with);
-        known.chain(&self.with).filter(|addon| !self.without.contains(addon)).copied().collect()
+        known
+            .chain(&self.with)
+            .filter(|addon| !self.without.contains(addon))
+            .copied()
+            .collect()
     }
 
     /// The architecture that the options ask for. The coordinators' type decides only for a new grid.
     pub fn architecture(&self, old: Option<&GridRecord>) -> Option<Architecture> {
-        self.architecture.or(self.coordinator_type.as_deref().filter(|_| old.is_none()).map(Architecture::of_type))
+        self.architecture.or(self
+            .coordinator_type
+            .as_deref()
+            .filter(|_| old.is_none())
+            .map(Architecture::of_type))
     }
 
     /// The programs to pack. A stored release is kept unless it was packed with other scripts than this program's.
-    pub async fn programs(&self, old: Option<&GridRecord>, console: Console) -> Result<Option<Programs>, Failure> {
+    pub async fn programs(
+        &self,
+        old: Option<&GridRecord>,
+        console: Console,
+    ) -> Result<Option<Programs>, Failure> {
         let asked = self.architecture(old);
         let is_stale = |old: &GridRecord| {
             asked == Some(old.settings.architecture.other())
-                || (matches!(old.settings.software, Software::Release(_)) && old.modules != embedded::digest())
+                || (matches!(old.settings.software, Software::Release(_))
+                    && old.modules != embedded::digest())
         };
         if self.programs.is_empty() && (self.image.is_some() || !old.is_none_or(is_stale)) {
             return Ok(None);
         }
-        let preferred = asked.or(old.map(|old| old.settings.architecture)).unwrap_or(Architecture::Amd64);
+        let preferred = asked
+            .or(old.map(|old| old.settings.architecture))
+            .unwrap_or(Architecture::Amd64);
         let (other, is_single) = (preferred.other(), self.programs.len() == 1);
         let is_live = old.is_some_and(|old| old.phase.is_live());
-        let is_other =
-            |choice: &PoolChoice| matches!(choice, PoolChoice::Named(_, pool) if pool.architecture() == Some(other));
+        let is_other = |choice: &PoolChoice| matches!(choice, PoolChoice::Named(_, pool) if pool.architecture() == Some(other));
         // Programs of the other architecture are for a pool if the grid is running, and otherwise for the whole grid.
-        let takes_other = if is_live { is_single } else { asked.is_none() && (old.is_none() || is_single) };
-        let wanted = if takes_other { vec![preferred, other] } else { vec![preferred] };
+        let takes_other = if is_live {
+            is_single
+        } else {
+            asked.is_none() && (old.is_none() || is_single)
+        };
+        let wanted = if takes_other {
+            vec![preferred, other]
+        } else {
+            vec![preferred]
+        };
         let programs = Box::pin(programs::find(&self.programs, &wanted, console)).await?;
-        let is_for_pool = is_live && programs.architecture == other && self.pool.iter().any(is_other);
+        let is_for_pool =
+            is_live && programs.architecture == other && self.pool.iter().any(is_other);
         Ok((!is_for_pool).then_some(programs))
     }
 
@@ -168,18 +207,32 @@ impl Args {
         invocation: &Invocation,
     ) -> Result<Settings, Failure> {
         let (architecture, software) = match (programs, &self.image) {
-            (Some(programs), _) => {
-                (programs.architecture, Software::Release(change::pack(programs, invocation).await?))
-            }
-            (None, Some(id)) => (image_architecture(terraform, region, id).await?, Software::Image(id.clone())),
+            (Some(programs), _) => (
+                programs.architecture,
+                Software::Release(change::pack(programs, invocation).await?),
+            ),
+            (None, Some(id)) => (
+                image_architecture(terraform, region, id).await?,
+                Software::Image(id.clone()),
+            ),
             (None, None) => return Ok(old.expect("a new grid has programs").settings.clone()),
         };
-        let Some(old) = old else { return Ok(Settings::new(region.to_owned(), architecture, software)) };
+        let Some(old) = old else {
+            return Ok(Settings::new(region.to_owned(), architecture, software));
+        };
         if old.phase.is_live() && old.settings.software != software {
-            return Err(Failure::conflict(format!("the grid doesn't run {software}"))
-                .hint(format!("pass `--programs` or `--image` to `millgrid aws upgrade {}` instead", self.name)));
+            return Err(
+                Failure::conflict(format!("the grid doesn't run {software}")).hint(format!(
+                    "pass `--programs` or `--image` to `millgrid aws upgrade {}` instead",
+                    self.name
+                )),
+            );
         }
-        let mut settings = Settings { architecture, software, ..old.settings.clone() };
+        let mut settings = Settings {
+            architecture,
+            software,
+            ..old.settings.clone()
+        };
         if architecture != old.settings.architecture {
             (settings.pools, settings.coordinator_type) = (BTreeMap::new(), None);
         }
@@ -187,19 +240,33 @@ impl Args {
     }
 
     /// Changes the settings that the options name, and gives a grid without pools the default ones.
-    pub async fn apply_to(&self, settings: &mut Settings, account: &Account) -> Result<(), Failure> {
+    pub async fn apply_to(
+        &self,
+        settings: &mut Settings,
+        account: &Account,
+    ) -> Result<(), Failure> {
         settings.size = self.size.unwrap_or(settings.size);
         settings.had_accelerator |= settings.with.contains(&Addon::Accelerator);
-        if settings.with.contains(&Addon::StepFunctions) && matches!(settings.software, Software::Image(_)) {
+        if settings.with.contains(&Addon::StepFunctions)
+            && matches!(settings.software, Software::Image(_))
+        {
             return Err(Failure::usage(
                 "with",
                 "`step-functions` needs the programs, and this grid boots from an image",
             )
             .hint("leave it out, or use `--programs` instead of `--image`"));
         }
-        settings.coordinator_type = self.coordinator_type.clone().or(settings.coordinator_type.take());
+        settings.coordinator_type = self
+            .coordinator_type
+            .clone()
+            .or(settings.coordinator_type.take());
         if !self.email.is_empty() {
-            settings.emails = self.email.iter().filter(|email| *email != "none").cloned().collect();
+            settings.emails = self
+                .email
+                .iter()
+                .filter(|email| *email != "none")
+                .cloned()
+                .collect();
         }
         if !self.pool.is_empty() {
             settings.pools = self.pools(settings, account).await;
@@ -207,20 +274,36 @@ impl Args {
             settings.pools = default_pools(&Pool::default_options(), settings, account).await;
         }
         if matches!(settings.software, Software::Image(_))
-            && settings.pools.values().any(|pool| !pool.packages.is_empty())
+            && settings
+                .pools
+                .values()
+                .any(|pool| !pool.packages.is_empty())
         {
-            return Err(Failure::usage("pool", "machines that boot from an image install no packages")
-                .hint("build them into the image, and list the pools without `packages`"));
+            return Err(Failure::usage(
+                "pool",
+                "machines that boot from an image install no packages",
+            )
+            .hint("build them into the image, and list the pools without `packages`"));
         }
-        let has_defaults = settings.pools.values().any(|pool| pool.shared_limit.is_some());
+        let has_defaults = settings
+            .pools
+            .values()
+            .any(|pool| pool.shared_limit.is_some());
         if self.max_cpus.is_some() && !has_defaults {
-            return Err(Failure::usage("max-cpus", "it limits the default pools, and this grid has none")
-                .hint("add `--pool default` to your list of pools, or change each pool's MAX"));
+            return Err(Failure::usage(
+                "max-cpus",
+                "it limits the default pools, and this grid has none",
+            )
+            .hint("add `--pool default` to your list of pools, or change each pool's MAX"));
         }
         // The grid chooses among the default pools by their prices.
         let gains_defaults = has_defaults && settings.max_cpus.is_none();
-        settings.auto_prices = (settings.auto_prices || self.auto_prices || gains_defaults) && !self.no_auto_prices;
-        let max_cpus = self.max_cpus.or(settings.max_cpus).unwrap_or(DEFAULT_MAX_CPUS);
+        settings.auto_prices =
+            (settings.auto_prices || self.auto_prices || gains_defaults) && !self.no_auto_prices;
+        let max_cpus = self
+            .max_cpus
+            .or(settings.max_cpus)
+            .unwrap_or(DEFAULT_MAX_CPUS);
         pools::limit_defaults(&mut settings.pools, max_cpus);
         settings.max_cpus = has_defaults.then_some(max_cpus);
         Ok(())
@@ -231,7 +314,9 @@ impl Args {
         let (mut defaults, mut named) = (BTreeMap::new(), Vec::new());
         for choice in &self.pool {
             match choice {
-                PoolChoice::Defaults(options) => defaults = default_pools(options, settings, account).await,
+                PoolChoice::Defaults(options) => {
+                    defaults = default_pools(options, settings, account).await
+                }
                 PoolChoice::Named(name, pool) => named.push((name.clone(), pool.clone())),
             }
         }
@@ -240,17 +325,30 @@ impl Args {
     }
 }
 
-async fn default_pools(options: &Pool, settings: &Settings, account: &Account) -> BTreeMap<String, Pool> {
+async fn default_pools(
+    options: &Pool,
+    settings: &Settings,
+    account: &Account,
+) -> BTreeMap<String, Pool> {
     let mut defaults = pools::cpu_defaults(options, settings.architecture);
     // The default GPU types are x86-64, and an image built with Packer has no GPU driver.
-    let supports_gpus =
-        settings.architecture == Architecture::Amd64 && matches!(settings.software, Software::Release(_));
-    for shape in DEFAULT_POOLS.iter().filter(|shape| shape.gpus > 0 && supports_gpus) {
+    let supports_gpus = settings.architecture == Architecture::Amd64
+        && matches!(settings.software, Software::Release(_));
+    for shape in DEFAULT_POOLS
+        .iter()
+        .filter(|shape| shape.gpus > 0 && supports_gpus)
+    {
         // A pool that exists stays even if its quota can't be read.
-        let stored = settings.pools.get(shape.name).filter(|pool| pool.shared_limit.is_some());
+        let stored = settings
+            .pools
+            .get(shape.name)
+            .filter(|pool| pool.shared_limit.is_some());
         let mut market = stored.map(|pool| pool.spot && options.spot);
         // Each market has its own quota, and many accounts have raised only the On-Demand one.
-        for spot in [true, false].into_iter().filter(|spot| options.spot || !spot) {
+        for spot in [true, false]
+            .into_iter()
+            .filter(|spot| options.spot || !spot)
+        {
             if quotas::allows(account, shape.instance_types[0], spot, shape.cpus).await {
                 market = Some(spot);
                 break;
@@ -263,8 +361,14 @@ async fn default_pools(options: &Pool, settings: &Settings, account: &Account) -
 }
 
 /// The networks that may connect, after a question if they are most of the internet.
-pub async fn networks(args: &Args, old: Option<&GridRecord>, invocation: &Invocation) -> Result<Vec<String>, Failure> {
-    let known = old.map(|old| old.settings.allow.clone()).unwrap_or_default();
+pub async fn networks(
+    args: &Args,
+    old: Option<&GridRecord>,
+    invocation: &Invocation,
+) -> Result<Vec<String>, Failure> {
+    let known = old
+        .map(|old| old.settings.allow.clone())
+        .unwrap_or_default();
     match args.allow[..] {
         [] => return Ok(known),
         [Allow::None] => return Ok(Vec::new()),
@@ -273,19 +377,30 @@ pub async fn networks(args: &Args, old: Option<&GridRecord>, invocation: &Invoca
     let mut networks = Vec::new();
     for allow in &args.allow {
         let Allow::Network(network) = allow else {
-            return Err(Failure::usage("allow", "`none` can't be combined with networks"));
+            return Err(Failure::usage(
+                "allow",
+                "`none` can't be combined with networks",
+            ));
         };
         networks.push(*network);
     }
     networks.sort_unstable();
     networks.dedup();
     if networks.len() > MAX_NETWORKS {
-        return Err(Failure::usage("allow", format!("at most {MAX_NETWORKS} networks can be allowed")));
+        return Err(Failure::usage(
+            "allow",
+            format!("at most {MAX_NETWORKS} networks can be allowed"),
+        ));
     }
     let console = invocation.console;
-    for network in networks.iter().filter(|network| !known.contains(&network.to_string())) {
+    for network in networks
+        .iter()
+        .filter(|network| !known.contains(&network.to_string()))
+    {
         if network.prefix_len() < SHORTEST_USUAL_PREFIX {
-            let warning = format!("warning: {network} lets strangers on the internet reach the grid's client port");
+            let warning = format!(
+                "warning: {network} lets strangers on the internet reach the grid's client port"
+            );
             console.explain(&[
                 warning,
                 "They need a certificate to use the grid, but they can send it traffic.".to_owned(),
@@ -294,17 +409,25 @@ pub async fn networks(args: &Args, old: Option<&GridRecord>, invocation: &Invoca
                 console.confirm(&format!("Allow {network}?")).await?;
             }
         } else if network.addr().is_private() || network.addr().is_loopback() {
-            console.warn(&format!("{network} is a private network, but the load balancer sees your public address"));
+            console.warn(&format!(
+                "{network} is a private network, but the load balancer sees your public address"
+            ));
         }
     }
     Ok(networks.iter().map(ToString::to_string).collect())
 }
 
-async fn image_architecture(terraform: &Terraform, region: &str, id: &str) -> Result<Architecture, Failure> {
+async fn image_architecture(
+    terraform: &Terraform,
+    region: &str,
+    id: &str,
+) -> Result<Architecture, Failure> {
     terraform.init().await?;
-    Ok(if terraform.image_architecture(region, id).await? == "arm64" {
-        Architecture::Arm64
-    } else {
-        Architecture::Amd64
-    })
+    Ok(
+        if terraform.image_architecture(region, id).await? == "arm64" {
+            Architecture::Arm64
+        } else {
+            Architecture::Amd64
+        },
+    )
 }

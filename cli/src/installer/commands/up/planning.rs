@@ -45,19 +45,31 @@ impl Planner<'_> {
             restrictions::check_account_plan(self.account, facts, console).await?;
         }
         let networks = self.count_networks(facts).await?;
-        let report = self.check_quotas(facts, settings, networks, is_strict).await?;
+        let report = self
+            .check_quotas(facts, settings, networks, is_strict)
+            .await?;
         let Some(refusal) = report.refusal else {
-            report.warnings.iter().for_each(|warning| console.warn(warning));
+            report
+                .warnings
+                .iter()
+                .for_each(|warning| console.warn(warning));
             return Ok(plan);
         };
-        let small = self.check_quotas(&facts.as_small(), settings, networks, is_strict).await?;
+        let small = self
+            .check_quotas(&facts.as_small(), settings, networks, is_strict)
+            .await?;
         if self.old.is_some() || small.refusal.is_some() {
             return Err(refusal);
         }
         // A script must not get a grid without failover unless it asks for one.
-        if self.args.size.is_some() || !settings.allow.is_empty() || (console.yes && !self.args.plan) {
-            let hint =
-                format!("pass `--size small` for a grid that fits and can grow later; or {}", refusal.hint_text());
+        if self.args.size.is_some()
+            || !settings.allow.is_empty()
+            || (console.yes && !self.args.plan)
+        {
+            let hint = format!(
+                "pass `--size small` for a grid that fits and can grow later; or {}",
+                refusal.hint_text()
+            );
             return Err(refusal.hint(hint));
         }
         console.explain(&[
@@ -65,28 +77,49 @@ impl Planner<'_> {
             format!("To get one, {}.", refusal.hint_text()),
             "This is the plan for `--size small`, which fits, and can grow later with its jobs and data.".to_owned(),
         ]);
-        small.warnings.iter().for_each(|warning| console.warn(warning));
+        small
+            .warnings
+            .iter()
+            .for_each(|warning| console.warn(warning));
         settings.size = Size::Small;
         let plan = self.run_terraform(settings).await?;
-        if settings.size == Size::Small { Ok(plan) } else { Err(refusal) }
+        if settings.size == Size::Small {
+            Ok(plan)
+        } else {
+            Err(refusal)
+        }
     }
 
     async fn run_terraform(&self, settings: &mut Settings) -> Result<Plan, Failure> {
-        let plan = change::plan(self.terraform, &self.invocation.state, settings, self.account).await?;
+        let plan = change::plan(
+            self.terraform,
+            &self.invocation.state,
+            settings,
+            self.account,
+        )
+        .await?;
         checks::options_took_effect(self.args, self.old, &plan, self.invocation)?;
         // One of the user's files may have set the size.
-        self.old.map_or(Ok(()), |old| checks::not_shrinking(old, settings.size, self.groups))?;
+        self.old.map_or(Ok(()), |old| {
+            checks::not_shrinking(old, settings.size, self.groups)
+        })?;
         Ok(plan)
     }
 
     /// A running grid must stay changeable even when others have used up a quota, unless its machines change.
     fn is_strict(&self, new: &Settings) -> bool {
-        self.old.is_none_or(|GridRecord { phase, settings: old, .. }| {
-            !phase.is_live()
-                || old.pools != new.pools
-                || old.size != new.size
-                || old.coordinator_type != new.coordinator_type
-        })
+        self.old.is_none_or(
+            |GridRecord {
+                 phase,
+                 settings: old,
+                 ..
+             }| {
+                !phase.is_live()
+                    || old.pools != new.pools
+                    || old.size != new.size
+                    || old.coordinator_type != new.coordinator_type
+            },
+        )
     }
 
     /// The region's VPCs and Elastic IP addresses, if the grid needs more of either.
@@ -114,7 +147,11 @@ impl Planner<'_> {
         if let Some([vpcs, addresses]) = networks {
             let own = self.terraform.state().counts()?;
             needs.extend((own("aws_vpc") == 0).then(|| QuotaDemand::vpc(vpcs)));
-            needs.push(QuotaDemand::addresses(facts.public_addresses, own("aws_eip"), addresses));
+            needs.push(QuotaDemand::addresses(
+                facts.public_addresses,
+                own("aws_eip"),
+                addresses,
+            ));
         }
         Ok(quotas::check(self.account, &needs, is_strict).await)
     }

@@ -48,9 +48,18 @@ impl UpReport {
     ) -> Result<Self, Failure> {
         let Outputs { bucket, addons, .. } = StateFile::of(&state.terraform()).outputs()?;
         let idle_costs = cost::current(state, record)?;
-        let folders = match connection.grid().await?.identities().folders(GetFoldersRequest::default()).await {
+        let folders = match connection
+            .grid()
+            .await?
+            .identities()
+            .folders(GetFoldersRequest::default())
+            .await
+        {
             Ok(folders) if folders.limited => folders.write,
-            Ok(_) => bucket.iter().map(|bucket| format!("s3://{bucket}/jobs/")).collect(),
+            Ok(_) => bucket
+                .iter()
+                .map(|bucket| format!("s3://{bucket}/jobs/"))
+                .collect(),
             Err(_) => Vec::new(),
         };
         Ok(Self {
@@ -78,24 +87,50 @@ impl UpReport {
             Some(None) => "has run its test job",
             Some(Some(_)) => "exists",
         };
-        let mut lines = vec![format!("The grid `{name}` {condition}, and is your current context.")];
+        let mut lines = vec![format!(
+            "The grid `{name}` {condition}, and is your current context."
+        )];
         lines.push(format!(
             "It costs {} while idle, until you run `millgrid aws down {name}`.",
             cost::describe(&self.idle_costs)
         ));
         if self.size == Size::Small {
-            lines.push(format!("It has {SMALL_RISKS}; `millgrid aws up {name} --size standard` grows it."));
+            lines.push(format!(
+                "It has {SMALL_RISKS}; `millgrid aws up {name} --size standard` grows it."
+            ));
         }
-        lines.extend(self.folders.iter().map(|folder| format!("Your jobs can read and write {folder}.")));
+        lines.extend(
+            self.folders
+                .iter()
+                .map(|folder| format!("Your jobs can read and write {folder}.")),
+        );
         lines.extend_from_slice(&self.instructions);
-        lines.push(format!("Back up {}: it holds the only copy of the CA's key.", self.state_directory));
-        let overrides = ["MILLGRID_ENDPOINT", "MILLGRID_CONTEXT", "MILLGRID_CA", "MILLGRID_CERT", "MILLGRID_KEY"];
-        let set: Vec<&str> = overrides.into_iter().filter(|name| std::env::var_os(name).is_some()).collect();
+        lines.push(format!(
+            "Back up {}: it holds the only copy of the CA's key.",
+            self.state_directory
+        ));
+        let overrides = [
+            "MILLGRID_ENDPOINT",
+            "MILLGRID_CONTEXT",
+            "MILLGRID_CA",
+            "MILLGRID_CERT",
+            "MILLGRID_KEY",
+        ];
+        let set: Vec<&str> = overrides
+            .into_iter()
+            .filter(|name| std::env::var_os(name).is_some())
+            .collect();
         if !set.is_empty() {
-            lines.push(format!("Your environment overrides the context; first run: unset {}", set.join(" ")));
+            lines.push(format!(
+                "Your environment overrides the context; first run: unset {}",
+                set.join(" ")
+            ));
         }
         match test.flatten() {
-            Some(failure) => lines.extend([format!("But {failure}"), format!("Next: {}", failure.hint_text())]),
+            Some(failure) => lines.extend([
+                format!("But {failure}"),
+                format!("Next: {}", failure.hint_text()),
+            ]),
             None => lines.push("Next: millgrid run -- echo hello".to_owned()),
         }
         lines

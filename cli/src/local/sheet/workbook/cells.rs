@@ -57,9 +57,15 @@ impl Cells {
 
     pub fn add_value(&mut self, at: Position, value: &DataRef<'_>) -> Parsed<()> {
         let area = Dimensions::new(at, at);
-        let DataRef::SharedString(string) = *value else { return self.add(area, &text(&value.clone().into())) };
+        let DataRef::SharedString(string) = *value else {
+            return self.add(area, &text(&value.clone().into()));
+        };
         let address = std::ptr::from_ref(string);
-        let text = self.shared.get(&address).cloned().unwrap_or_else(|| self.keep(string));
+        let text = self
+            .shared
+            .get(&address)
+            .cloned()
+            .unwrap_or_else(|| self.keep(string));
         self.shared.insert(address, text.clone());
         self.add_block(Block { area, text })
     }
@@ -70,7 +76,9 @@ impl Cells {
 
     /// Whether any cell could be the header of this column.
     pub fn names(&self, column: &str) -> bool {
-        self.blocks.iter().any(|block| layout::is_named(self.text(block), column))
+        self.blocks
+            .iter()
+            .any(|block| layout::is_named(self.text(block), column))
     }
 
     fn keep(&mut self, text: &str) -> Range<u32> {
@@ -82,7 +90,8 @@ impl Cells {
     fn add_block(&mut self, block: Block) -> Parsed<()> {
         if !block.text.is_empty() || self.doubts.contains_key(&block.area.start) {
             let count = count(block.area);
-            self.size.add(count, count.saturating_mul(block.text.len() as u64))?;
+            self.size
+                .add(count, count.saturating_mul(block.text.len() as u64))?;
             self.blocks.push(block);
         }
         Ok(())
@@ -98,12 +107,19 @@ pub struct Size {
 
 impl Size {
     pub fn add(&mut self, cells: u64, bytes: u64) -> Parsed<()> {
-        (self.cells, self.bytes) = (self.cells.saturating_add(cells), self.bytes.saturating_add(bytes));
+        (self.cells, self.bytes) = (
+            self.cells.saturating_add(cells),
+            self.bytes.saturating_add(bytes),
+        );
         if self.cells > MAX_CELLS {
             return Err(format!("it spans more than {MAX_CELLS} cells").into());
         }
         if self.bytes > MAX_TEXT_BYTES {
-            return Err(format!("its cells hold more than {} MiB of text", MAX_TEXT_BYTES >> 20).into());
+            return Err(format!(
+                "its cells hold more than {} MiB of text",
+                MAX_TEXT_BYTES >> 20
+            )
+            .into());
         }
         Ok(())
     }
@@ -111,16 +127,22 @@ impl Size {
 
 /// The number of cells in an area.
 pub fn count(Dimensions { start, end }: Dimensions) -> u64 {
-    (u64::from(end.0.saturating_sub(start.0)) + 1).saturating_mul(u64::from(end.1.saturating_sub(start.1)) + 1)
+    (u64::from(end.0.saturating_sub(start.0)) + 1)
+        .saturating_mul(u64::from(end.1.saturating_sub(start.1)) + 1)
 }
 
 /// A cell's value, regardless of its display format.
 pub fn text(value: &Data) -> String {
     match value {
         // Excel shows 15 digits, which hides the rounding errors of formulas.
-        Data::Float(number) => format!("{number:.14e}").parse().unwrap_or(*number).to_string(),
+        Data::Float(number) => format!("{number:.14e}")
+            .parse()
+            .unwrap_or(*number)
+            .to_string(),
         Data::Bool(value) => value.to_string().to_ascii_uppercase(),
-        Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => clock(time.as_f64() * 86_400.0),
+        Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => {
+            clock(time.as_f64() * 86_400.0)
+        }
         Data::DateTime(time) => match time.to_ymd_hms_milli() {
             (year, month, day, 0, 0, 0, _) => format!("{year}-{month:02}-{day:02}"),
             (year, month, day, hour, minute, second, _) => {
@@ -128,14 +150,23 @@ pub fn text(value: &Data) -> String {
             }
         },
         Data::DateTimeIso(time) => time.trim_end_matches("T00:00:00").replace('T', " "),
-        Data::DurationIso(time) => {
-            time.parse().map_or_else(|_| time.clone(), |time: jiff::SignedDuration| clock(time.as_secs_f64()))
-        }
+        Data::DurationIso(time) => time.parse().map_or_else(
+            |_| time.clone(),
+            |time: jiff::SignedDuration| clock(time.as_secs_f64()),
+        ),
         other => other.to_string(),
     }
 }
 
 fn clock(seconds: f64) -> String {
-    let (sign, seconds) = (if seconds <= -0.5 { "-" } else { "" }, seconds.abs().round() as u64);
-    format!("{sign}{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+    let (sign, seconds) = (
+        if seconds <= -0.5 { "-" } else { "" },
+        seconds.abs().round() as u64,
+    );
+    format!(
+        "{sign}{:02}:{:02}:{:02}",
+        seconds / 3600,
+        seconds / 60 % 60,
+        seconds % 60
+    )
 }

@@ -62,15 +62,18 @@ impl Parser {
     fn start(&mut self, element: &BytesStart<'_>) -> Parsed<()> {
         let get = |name| attribute(element, name);
         let count = |name| match get(name) {
-            Some(text) => {
-                text.parse().map(|count: u32| count.max(1)).map_err(|_| format!("its `{name}` is out of range"))
-            }
+            Some(text) => text
+                .parse()
+                .map(|count: u32| count.max(1))
+                .map_err(|_| format!("its `{name}` is out of range")),
             None => Ok(1),
         };
         match element.local_name().as_ref() {
             _ if element.name().0.starts_with("draw:") => self.skipped_depth = 1,
             "annotation" | "tracked-changes" | "dde-links" => self.skipped_depth = 1,
-            "table" if get("style-name").is_some_and(|style| self.hidden_styles.contains(&style)) => {
+            "table"
+                if get("style-name").is_some_and(|style| self.hidden_styles.contains(&style)) =>
+            {
                 self.skipped_depth = 1
             }
             "table" | "style" => (self.name, self.at) = (get("name").unwrap_or_default(), (0, 0)),
@@ -80,14 +83,21 @@ impl Parser {
             "table-row" => {
                 self.repeats.0 = count("number-rows-repeated")?;
                 if get("visibility").is_some_and(|visibility| visibility != "visible") {
-                    self.cells.hidden.push(self.at.0..self.at.0.saturating_add(self.repeats.0));
+                    self.cells
+                        .hidden
+                        .push(self.at.0..self.at.0.saturating_add(self.repeats.0));
                 }
             }
             "table-cell" | "covered-table-cell" => {
                 self.repeats.1 = count("number-columns-repeated")?;
-                let (rows, columns) = (count("number-rows-spanned")?, count("number-columns-spanned")?);
+                let (rows, columns) = (
+                    count("number-rows-spanned")?,
+                    count("number-columns-spanned")?,
+                );
                 if (rows, columns) != (1, 1) {
-                    self.cells.merges.push(self.area((rows.max(self.repeats.0), columns.max(self.repeats.1))));
+                    self.cells
+                        .merges
+                        .push(self.area((rows.max(self.repeats.0), columns.max(self.repeats.1))));
                 }
                 (self.value, self.has_formula) = (value(element), get("formula").is_some());
                 self.shown.clear();
@@ -109,11 +119,18 @@ impl Parser {
                 if self.has_formula && self.value.is_none() && self.shown.is_empty() {
                     self.cells.doubts.insert(self.at, Doubt::Uncalculated);
                 }
-                let (value, shown) = (self.value.as_ref().map(cells::text).unwrap_or_default(), self.shown.trim());
+                let (value, shown) = (
+                    self.value.as_ref().map(cells::text).unwrap_or_default(),
+                    self.shown.trim(),
+                );
                 // An error has an empty value or 0, and an id such as `007` has the value 7.
                 let is_error = self.has_formula && value == "0" && shown.starts_with('#');
-                let is_as_shown = value.is_empty() || is_error || shown.trim_start_matches('0') == value;
-                self.cells.add(self.area(self.repeats), if is_as_shown { shown } else { &value })?;
+                let is_as_shown =
+                    value.is_empty() || is_error || shown.trim_start_matches('0') == value;
+                self.cells.add(
+                    self.area(self.repeats),
+                    if is_as_shown { shown } else { &value },
+                )?;
                 self.at.1 = self.at.1.saturating_add(self.repeats.1);
             }
             "p" => {

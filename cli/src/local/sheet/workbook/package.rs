@@ -23,32 +23,66 @@ impl<'b> Package<'b> {
         let mut archive = ZipArchive::new(Cursor::new(bytes)).map_err(|_| UNREADABLE)?;
         let limit = UNPACKED_BYTES.max(bytes.len() as u64 * MAX_COMPRESSION);
         let mut left = limit;
-        let names: Vec<String> = archive.file_names().map(|name| name.unwrap_or_default().to_lowercase()).collect();
+        let names: Vec<String> = archive
+            .file_names()
+            .map(|name| name.unwrap_or_default().to_lowercase())
+            .collect();
         for (index, name) in names.iter().enumerate() {
             let part = archive.by_index(index).map_err(|_| UNREADABLE)?;
-            let size = io::copy(&mut part.take(left + 1), &mut io::sink()).map_err(|_| UNREADABLE)?;
+            let size =
+                io::copy(&mut part.take(left + 1), &mut io::sink()).map_err(|_| UNREADABLE)?;
             // Calamine holds these in memory.
             if name.contains("sharedstrings") && size > MAX_TEXT_BYTES {
-                return Err(format!("its shared strings take more than {} MiB", MAX_TEXT_BYTES >> 20).into());
+                return Err(format!(
+                    "its shared strings take more than {} MiB",
+                    MAX_TEXT_BYTES >> 20
+                )
+                .into());
             }
             left = left.checked_sub(size).ok_or_else(|| {
-                format!("it unpacks to more than {} MiB, the limit for a workbook of its size", limit >> 20)
+                format!(
+                    "it unpacks to more than {} MiB, the limit for a workbook of its size",
+                    limit >> 20
+                )
             })?;
         }
         Ok(Self(archive))
     }
 
     /// Visits the XML of the part with the shortest path that ends in `name`. An empty element has a start and an end.
-    pub fn visit(&mut self, name: &str, mut on_event: impl FnMut(Event<'_>) -> Parsed<()>) -> Parsed<()> {
-        let normal = |path: &str| format!("/{}", path.replace('\\', "/").trim_start_matches(['.', '/'])).to_lowercase();
-        let (name, paths) = (normal(name), self.0.file_names().map(|path| normal(&path.unwrap_or_default())));
-        let found = paths.enumerate().filter(|(_, path)| path.ends_with(&name)).min_by_key(|(_, path)| path.len());
-        let mut reader = quick_xml::Reader::from_reader(BufReader::new(self.0.by_index(found.ok_or(UNREADABLE)?.0)?));
+    pub fn visit(
+        &mut self,
+        name: &str,
+        mut on_event: impl FnMut(Event<'_>) -> Parsed<()>,
+    ) -> Parsed<()> {
+        let normal = |path: &str| {
+            format!(
+                "/{}",
+                path.replace('\\', "/").trim_start_matches(['.', '/'])
+            )
+            .to_lowercase()
+        };
+        let (name, paths) = (
+            normal(name),
+            self.0
+                .file_names()
+                .map(|path| normal(&path.unwrap_or_default())),
+        );
+        let found = paths
+            .enumerate()
+            .filter(|(_, path)| path.ends_with(&name))
+            .min_by_key(|(_, path)| path.len());
+        let mut reader = quick_xml::Reader::from_reader(BufReader::new(
+            self.0.by_index(found.ok_or(UNREADABLE)?.0)?,
+        ));
         reader.config_mut().expand_empty_elements = true;
         reader.config_mut().check_end_names = false;
         let mut buffer = Vec::new();
         loop {
-            match reader.read_event_into(&mut buffer).map_err(|_| UNREADABLE)? {
+            match reader
+                .read_event_into(&mut buffer)
+                .map_err(|_| UNREADABLE)?
+            {
                 Event::Eof => return Ok(()),
                 event => on_event(event)?,
             }
@@ -60,6 +94,12 @@ impl<'b> Package<'b> {
 /// The value of an element's first attribute of this name, in any namespace.
 pub fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
     let mut all = element.attributes();
-    let found = all.with_checks(false).map_while(Result::ok).find(|one| one.key.local_name().as_ref() == name)?;
-    found.normalized_value(XmlVersion::Implicit1_0).ok().map(Into::into)
+    let found = all
+        .with_checks(false)
+        .map_while(Result::ok)
+        .find(|one| one.key.local_name().as_ref() == name)?;
+    found
+        .normalized_value(XmlVersion::Implicit1_0)
+        .ok()
+        .map(Into::into)
 }

@@ -33,20 +33,37 @@ impl Rows {
         cells.blocks.sort_by_key(|block| block.area.start);
         let areas = || cells.blocks.iter().map(|block| block.area);
         let left = areas().map(|area| area.start.1).min().unwrap_or_default();
-        let end = areas().fold((0, 0), |end, area| (area.end.0.max(end.0), area.end.1.max(end.1)));
+        let end = areas().fold((0, 0), |end, area| {
+            (area.end.0.max(end.0), area.end.1.max(end.1))
+        });
         Size::default().add(cells::count(Dimensions::new((0, left), end)), 0)?;
         if end.1 >= MAX_COLUMNS {
             return Err(format!("it has more than {MAX_COLUMNS} columns").into());
         }
         let mut merged = Size::default();
         for merge in &mut cells.merges {
-            merge.end = (merge.end.0.min(end.0).max(merge.start.0), merge.end.1.min(end.1).max(merge.start.1));
-            let first = cells.blocks.binary_search_by_key(&merge.start, |block| block.area.start);
-            let (count, bytes) = (cells::count(*merge), first.map_or(0, |at| cells.blocks[at].text.len() as u64));
+            merge.end = (
+                merge.end.0.min(end.0).max(merge.start.0),
+                merge.end.1.min(end.1).max(merge.start.1),
+            );
+            let first = cells
+                .blocks
+                .binary_search_by_key(&merge.start, |block| block.area.start);
+            let (count, bytes) = (
+                cells::count(*merge),
+                first.map_or(0, |at| cells.blocks[at].text.len() as u64),
+            );
             merged.add(count, count.saturating_mul(bytes))?;
         }
         let columns = left..end.1 + 1;
-        Ok(Self { cells, shown: vec![None; columns.len()], columns, height: end.0 + 1, row: 0, next_block: 0 })
+        Ok(Self {
+            cells,
+            shown: vec![None; columns.len()],
+            columns,
+            height: end.0 + 1,
+            row: 0,
+            next_block: 0,
+        })
     }
 
     /// The beginning of the sheet as CSV with one line for each row, in which the header can be found.
@@ -71,12 +88,19 @@ impl Rows {
     pub fn start_at_header(&mut self, header: u64) -> bool {
         let mut is_header_tall = false;
         for merge in std::mem::take(&mut self.cells.merges) {
-            let Ok(at) = self.cells.blocks.binary_search_by_key(&merge.start, |block| block.area.start) else {
+            let Ok(at) = self
+                .cells
+                .blocks
+                .binary_search_by_key(&merge.start, |block| block.area.start)
+            else {
                 continue;
             };
             // A comment or a section's name across the table must stay the only value in its row.
             let is_banner = merge.start == (merge.end.0, self.columns.start)
-                && self.cells.text(&self.cells.blocks[at]).starts_with(['#', '[']);
+                && self
+                    .cells
+                    .text(&self.cells.blocks[at])
+                    .starts_with(['#', '[']);
             if u64::from(merge.start.0) < header {
                 is_header_tall |= u64::from(merge.end.0) >= header;
             } else if !is_banner {
@@ -103,17 +127,30 @@ impl Rows {
     /// Whether the last row is hidden or filtered out.
     pub fn is_hidden(&self) -> bool {
         let hidden = &self.cells.hidden;
-        hidden.get(hidden.partition_point(|rows| rows.end < self.row)).is_some_and(|rows| rows.start < self.row)
+        hidden
+            .get(hidden.partition_point(|rows| rows.end < self.row))
+            .is_some_and(|rows| rows.start < self.row)
     }
 
     /// The doubts about the last row, each with the position of its field.
     pub fn doubts(&self) -> Vec<(usize, Doubt)> {
-        let doubt = |block: usize| self.cells.doubts.get(&self.cells.blocks[block].area.start).copied();
-        self.shown.iter().enumerate().filter_map(|(at, block)| Some((at, doubt((*block)?)?))).collect()
+        let doubt = |block: usize| {
+            self.cells
+                .doubts
+                .get(&self.cells.blocks[block].area.start)
+                .copied()
+        };
+        self.shown
+            .iter()
+            .enumerate()
+            .filter_map(|(at, block)| Some((at, doubt((*block)?)?)))
+            .collect()
     }
 
     fn fields(&self) -> impl Iterator<Item = &str> {
-        self.shown.iter().map(|block| block.map_or("", |block| self.cells.text(&self.cells.blocks[block])))
+        self.shown
+            .iter()
+            .map(|block| block.map_or("", |block| self.cells.text(&self.cells.blocks[block])))
     }
 
     fn seek(&mut self, skipped_rows: u64) {
@@ -130,7 +167,10 @@ impl Rows {
         for shown in &mut self.shown {
             shown.take_if(|block| blocks[*block].area.end.0 < self.row);
         }
-        while let Some(block) = blocks.get(self.next_block).filter(|block| block.area.start.0 == self.row) {
+        while let Some(block) = blocks
+            .get(self.next_block)
+            .filter(|block| block.area.start.0 == self.row)
+        {
             for column in block.area.start.1..=block.area.end.1 {
                 // A merged cell hides the values that it covers.
                 self.shown[(column - self.columns.start) as usize].get_or_insert(self.next_block);

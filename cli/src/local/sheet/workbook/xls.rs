@@ -46,7 +46,9 @@ pub fn read(bytes: &[u8], on_sheet: OnSheet<'_>) -> Parsed<()> {
 
 fn stream(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     let (mut file, mut stream) = (cfb::CompoundFile::open(Cursor::new(bytes))?, Vec::new());
-    file.open_stream("Workbook").or_else(|_| file.open_stream("Book"))?.read_to_end(&mut stream)?;
+    file.open_stream("Workbook")
+        .or_else(|_| file.open_stream("Book"))?
+        .read_to_end(&mut stream)?;
     Ok(stream)
 }
 
@@ -59,21 +61,40 @@ fn outlines(stream: &[u8]) -> Parsed<Vec<Cells>> {
     let (mut outlines, mut size, mut spanned) = (Vec::new(), Size::default(), 0);
     for (_, sheet) in records(stream).filter(|(kind, _)| *kind == BOUND_SHEET) {
         let (mut cells, mut end, mut has_results) = (Cells::default(), (0, 0), false);
-        for (kind, data) in records(stream.get(number(sheet, 0, 4) as usize..).ok_or(UNREADABLE)?) {
+        for (kind, data) in records(
+            stream
+                .get(number(sheet, 0, 4) as usize..)
+                .ok_or(UNREADABLE)?,
+        ) {
             let (row, column) = (number(data, 0, 2), number(data, 2, 2));
             size.add(1, data.len() as u64)?;
             match kind {
                 ROW if number(data, 12, 1) & 0x20 != 0 => cells.hidden.push(row..row + 1),
-                LABEL_SST => size.add(0, strings.get(number(data, 6, 4) as usize).copied().unwrap_or_default())?,
+                LABEL_SST => size.add(
+                    0,
+                    strings
+                        .get(number(data, 6, 4) as usize)
+                        .copied()
+                        .unwrap_or_default(),
+                )?,
                 // Libraries store an empty string or 0.
-                FORMULA if matches!(data.get(6..14), Some([3, .., 0xff, 0xff] | [0, 0, 0, 0, 0, 0, 0, 0])) => {
+                FORMULA
+                    if matches!(
+                        data.get(6..14),
+                        Some([3, .., 0xff, 0xff] | [0, 0, 0, 0, 0, 0, 0, 0])
+                    ) =>
+                {
                     cells.doubts.insert((row, column), Doubt::Placeholder);
                 }
                 FORMULA => has_results = true,
                 _ => {}
             }
             if VALUES.contains(&kind) {
-                let more = if kind == MUL_RK { data.len().saturating_sub(12) as u32 / 6 } else { 0 };
+                let more = if kind == MUL_RK {
+                    data.len().saturating_sub(12) as u32 / 6
+                } else {
+                    0
+                };
                 end = (row.max(end.0), (column + more).max(end.1));
             }
         }
@@ -90,8 +111,13 @@ fn outlines(stream: &[u8]) -> Parsed<Vec<Cells>> {
 /// The most bytes that each shared string takes in UTF-8.
 fn string_sizes(stream: &[u8]) -> Vec<u64> {
     let table = records(stream).skip_while(|(kind, _)| *kind != SST);
-    let mut pieces = table.take_while(|(kind, _)| matches!(*kind, SST | CONTINUE)).map(|(_, data)| data);
-    let mut rest = pieces.next().and_then(|first| first.get(8..)).unwrap_or_default();
+    let mut pieces = table
+        .take_while(|(kind, _)| matches!(*kind, SST | CONTINUE))
+        .map(|(_, data)| data);
+    let mut rest = pieces
+        .next()
+        .and_then(|first| first.get(8..))
+        .unwrap_or_default();
     let next = || {
         if rest.is_empty() {
             rest = pieces.next()?;
@@ -99,12 +125,16 @@ fn string_sizes(stream: &[u8]) -> Vec<u64> {
         let (length, flags) = (number(rest, 0, 2), number(rest, 2, 1) as usize);
         // The flags announce a count of formatting runs in 2 bytes, and a size of phonetic data in 4.
         let (runs, phonetic) = ((flags & 8) / 4, flags & 4);
-        let mut trailer = 4 * number(rest, 3, runs) as usize + number(rest, 3 + runs, phonetic) as usize;
+        let mut trailer =
+            4 * number(rest, 3, runs) as usize + number(rest, 3 + runs, phonetic) as usize;
         let (mut letters, mut width) = (length as usize, 1 + (flags & 1));
         rest = rest.get(3 + runs + phonetic..)?;
         while letters * width > rest.len() {
             letters -= rest.len() / width;
-            (width, rest) = pieces.next()?.split_first().map(|(flags, rest)| (1 + usize::from(flags & 1), rest))?;
+            (width, rest) = pieces
+                .next()?
+                .split_first()
+                .map(|(flags, rest)| (1 + usize::from(flags & 1), rest))?;
         }
         rest = &rest[letters * width..];
         while trailer > rest.len() {
@@ -121,7 +151,11 @@ fn records(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     let mut depth = 0;
     std::iter::from_fn(move || {
         let (kind, data);
-        (kind, (data, rest)) = (number(rest, 0, 2), rest.get(4..)?.split_at_checked(number(rest, 2, 2) as usize)?);
+        (kind, (data, rest)) = (
+            number(rest, 0, 2),
+            rest.get(4..)?
+                .split_at_checked(number(rest, 2, 2) as usize)?,
+        );
         depth += i32::from(kind == BOF) - i32::from(kind == EOF);
         (kind != EOF || depth > 0).then_some((kind, data))
     })
@@ -129,5 +163,8 @@ fn records(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 /// A little-endian number; 0 beyond the data.
 fn number(data: &[u8], offset: usize, bytes: usize) -> u32 {
-    data.get(offset..offset + bytes).unwrap_or_default().iter().rfold(0, |sum, byte| sum << 8 | u32::from(*byte))
+    data.get(offset..offset + bytes)
+        .unwrap_or_default()
+        .iter()
+        .rfold(0, |sum, byte| sum << 8 | u32::from(*byte))
 }

@@ -12,14 +12,22 @@ use super::{
     visible,
 };
 
-pub fn read(mut workbook: Xlsx<Cursor<&[u8]>>, package: &mut Package<'_>, on_sheet: OnSheet<'_>) -> Parsed<()> {
+pub fn read(
+    mut workbook: Xlsx<Cursor<&[u8]>>,
+    package: &mut Package<'_>,
+    on_sheet: OnSheet<'_>,
+) -> Parsed<()> {
     let (mut ids, mut paths, mut recalculates) = (Vec::new(), BTreeMap::new(), false);
     for part in ["workbook.xml", "workbook.xml.rels"] {
         package.visit(part, |event| {
-            let Event::Start(element) = event else { return Ok(()) };
+            let Event::Start(element) = event else {
+                return Ok(());
+            };
             match element.local_name().as_ref() {
                 "sheet" => ids.extend(attribute(&element, "name").zip(attribute(&element, "id"))),
-                "Relationship" => paths.extend(attribute(&element, "Id").zip(attribute(&element, "Target"))),
+                "Relationship" => {
+                    paths.extend(attribute(&element, "Id").zip(attribute(&element, "Target")))
+                }
                 "calcPr" => recalculates = is_set(&element, "fullCalcOnLoad"),
                 _ => {}
             }
@@ -27,7 +35,10 @@ pub fn read(mut workbook: Xlsx<Cursor<&[u8]>>, package: &mut Package<'_>, on_she
         })?;
     }
     for (position, name) in visible(workbook.sheets_metadata()) {
-        let id = ids.iter().find(|(known, _)| *known == name).or(ids.get(position));
+        let id = ids
+            .iter()
+            .find(|(known, _)| *known == name)
+            .or(ids.get(position));
         let path = id.and_then(|(_, id)| paths.remove(id)).ok_or(UNREADABLE)?;
         let mut cells = Cells::default();
         let outline = outline(package, &path, &mut cells)?;
@@ -43,14 +54,20 @@ pub fn read(mut workbook: Xlsx<Cursor<&[u8]>>, package: &mut Package<'_>, on_she
                 has_results |= doubt.is_none();
                 cells.doubts.extend(doubt.map(|doubt| (at, doubt)));
             }
-            let format = reader.styles().get(style).and_then(|style| style.number_format.as_ref());
+            let format = reader
+                .styles()
+                .get(style)
+                .and_then(|style| style.number_format.as_ref());
             match format.and_then(|format| zero_padded(value, &format.format_code)) {
                 Some(text) => cells.add(Dimensions::new(at, at), &text)?,
                 None => cells.add_value(at, value)?,
             }
         }
         if !has_results {
-            cells.doubts.values_mut().for_each(|doubt| *doubt = Doubt::Uncalculated);
+            cells
+                .doubts
+                .values_mut()
+                .for_each(|doubt| *doubt = Doubt::Uncalculated);
         }
         on_sheet(&name, cells);
     }
@@ -68,17 +85,28 @@ struct Outline {
 fn outline(package: &mut Package<'_>, path: &str, cells: &mut Cells) -> Parsed<Outline> {
     let (mut outline, mut row, mut is_past_cells) = (Outline::default(), 0_u32, false);
     package.visit(path, |event| {
-        is_past_cells |= matches!(&event, Event::End(end) if end.local_name().as_ref() == "sheetData");
-        let Event::Start(element) = event else { return Ok(()) };
+        is_past_cells |=
+            matches!(&event, Event::End(end) if end.local_name().as_ref() == "sheetData");
+        let Event::Start(element) = event else {
+            return Ok(());
+        };
         match element.local_name().as_ref() {
             "mergeCell" => outline.has_merges = true,
             _ if is_past_cells => {}
             "row" => {
-                row = attribute(&element, "r").and_then(|number| number.parse().ok()).unwrap_or(row.saturating_add(1));
-                cells.hidden.extend(is_set(&element, "hidden").then_some(row.saturating_sub(1)..row));
+                row = attribute(&element, "r")
+                    .and_then(|number| number.parse().ok())
+                    .unwrap_or(row.saturating_add(1));
+                cells
+                    .hidden
+                    .extend(is_set(&element, "hidden").then_some(row.saturating_sub(1)..row));
             }
             "c" => outline.formulas.push(false),
-            "f" => outline.formulas.last_mut().into_iter().for_each(|last| *last = true),
+            "f" => outline
+                .formulas
+                .last_mut()
+                .into_iter()
+                .for_each(|last| *last = true),
             _ => {}
         }
         Ok(())
@@ -98,8 +126,12 @@ fn doubt(result: &DataRef<'_>, recalculates: bool) -> Option<Doubt> {
 
 /// `007` for 7 in the format `000`.
 fn zero_padded(value: &DataRef<'_>, format: &str) -> Option<String> {
-    let DataRef::Float(number @ 0.0..1e15) = value else { return None };
-    let pads = (2..=255).contains(&format.len()) && format.bytes().all(|byte| byte == b'0') && number.fract() == 0.0;
+    let DataRef::Float(number @ 0.0..1e15) = value else {
+        return None;
+    };
+    let pads = (2..=255).contains(&format.len())
+        && format.bytes().all(|byte| byte == b'0')
+        && number.fract() == 0.0;
     pads.then(|| format!("{number:00$}", format.len()))
 }
 

@@ -19,35 +19,76 @@ pub(super) fn check(spec: &JobSpec) -> Result<(), Refusal> {
             ("node_overrides", !spec.node_overrides.is_empty()),
         ];
         return first_of(given).map_or(Ok(()), |field| {
-            Err(invalid(field, "only a multi-node job has this option", "add `--nodes N`, or leave it out"))
+            Err(invalid(
+                field,
+                "only a multi-node job has this option",
+                "add `--nodes N`, or leave it out",
+            ))
         });
     }
     if spec.procs > limits::PROCS {
-        let message = format!("{} processes per node, {} at most", spec.procs, limits::PROCS);
+        let message = format!(
+            "{} processes per node, {} at most",
+            spec.procs,
+            limits::PROCS
+        );
         return Err(invalid("procs", message, "use more nodes"));
     }
     if Launch::try_from(spec.launch).is_err() {
-        return Err(invalid("launch", format!("unknown launch mode {}", spec.launch), "use `each` or `first`"));
+        return Err(invalid(
+            "launch",
+            format!("unknown launch mode {}", spec.launch),
+            "use `each` or `first`",
+        ));
     }
-    let given = [("reuse", spec.reuse), ("fork_server", spec.fork_server.is_some())];
+    let given = [
+        ("reuse", spec.reuse),
+        ("fork_server", spec.fork_server.is_some()),
+    ];
     if let Some(field) = first_of(given.into_iter().chain([("takes_input", spec.takes_input)])) {
-        return Err(invalid(field, "a multi-node job can't have this option", "leave it out"));
+        return Err(invalid(
+            field,
+            "a multi-node job can't have this option",
+            "leave it out",
+        ));
     }
     check_overrides(spec)
 }
 
 fn check_overrides(spec: &JobSpec) -> Result<(), Refusal> {
     if spec.node_overrides.len() > limits::NODE_OVERRIDES {
-        let message = format!("{} node overrides, {} at most", spec.node_overrides.len(), limits::NODE_OVERRIDES);
-        return Err(invalid("node_overrides", message, "let the command branch on `MILLGRID_NODE_RANK`"));
+        let message = format!(
+            "{} node overrides, {} at most",
+            spec.node_overrides.len(),
+            limits::NODE_OVERRIDES
+        );
+        return Err(invalid(
+            "node_overrides",
+            message,
+            "let the command branch on `MILLGRID_NODE_RANK`",
+        ));
     }
-    for NodeOverride { first, last, command, .. } in &spec.node_overrides {
+    for NodeOverride {
+        first,
+        last,
+        command,
+        ..
+    } in &spec.node_overrides
+    {
         if first > last || *last >= spec.nodes {
             let hint = format!("give ascending ranks from 0 to {}", spec.nodes - 1);
-            return Err(invalid("node_overrides", format!("the job has no nodes {first} to {last}"), &hint));
+            return Err(invalid(
+                "node_overrides",
+                format!("the job has no nodes {first} to {last}"),
+                &hint,
+            ));
         }
         if command.first().is_some_and(String::is_empty) && spec.script.is_empty() {
-            return Err(invalid("node_overrides", "a command is an empty string", "name a program"));
+            return Err(invalid(
+                "node_overrides",
+                "a command is an empty string",
+                "name a program",
+            ));
         }
     }
     Ok(())
@@ -55,7 +96,8 @@ fn check_overrides(spec: &JobSpec) -> Result<(), Refusal> {
 
 /// Whether the job has a setting of its nodes that older workers would ignore.
 pub(super) fn needs_current_worker(spec: &JobSpec) -> bool {
-    let names_main = |text: &String| proto::template::placeholders(text).contains(&proto::gang::MAIN_ADDRESS);
+    let names_main =
+        |text: &String| proto::template::placeholders(text).contains(&proto::gang::MAIN_ADDRESS);
     spec.nodes > 0 && (!spec.node_overrides.is_empty() || spec.env.values().any(names_main))
 }
 
@@ -67,7 +109,11 @@ pub(super) fn add_terms(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut Jo
     job.nodes = spec.nodes;
     job.launches_first = matches!(spec.launch(), Launch::First | Launch::Main);
     job.ready_time_ms = ready_time_ms.unwrap_or(limits::READY_MS);
-    job.ranges = vec![IndexRange { first: 0, last: u64::from(spec.nodes) - 1, step: 1 }];
+    job.ranges = vec![IndexRange {
+        first: 0,
+        last: u64::from(spec.nodes) - 1,
+        step: 1,
+    }];
     // A session's labels outlast a rollback of its agent, except `archives`, which came with the same release as nodes.
     for label in [proto::gang::LABEL, proto::archives::LABEL] {
         require_label(job, label);
@@ -75,5 +121,7 @@ pub(super) fn add_terms(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut Jo
 }
 
 fn first_of(given: impl IntoIterator<Item = (&'static str, bool)>) -> Option<&'static str> {
-    given.into_iter().find_map(|(field, is_given)| is_given.then_some(field))
+    given
+        .into_iter()
+        .find_map(|(field, is_given)| is_given.then_some(field))
 }

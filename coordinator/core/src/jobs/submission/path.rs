@@ -11,10 +11,18 @@ pub(super) fn check_path(field: &str, path: &str) -> Result<(), Refusal> {
         return Err(invalid(field, "an empty path", hint));
     }
     if path.starts_with('/') {
-        return Err(invalid(field, format!("the path `{path}` is absolute"), hint));
+        return Err(invalid(
+            field,
+            format!("the path `{path}` is absolute"),
+            hint,
+        ));
     }
     if path.split('/').any(|part| part == "..") {
-        return Err(invalid(field, format!("the path `{path}` contains `..`"), hint));
+        return Err(invalid(
+            field,
+            format!("the path `{path}` contains `..`"),
+            hint,
+        ));
     }
     Ok(())
 }

@@ -17,13 +17,28 @@ const MAX_SELECTIONS: usize = 64;
 /// The constraint that keeps a job from older workers, which would ignore its archives and its environment. The same
 /// workers don't know the placeholder `{task.id}`.
 pub(super) fn worker_constraint(spec: &JobSpec) -> Option<Constraint> {
-    let inputs = spec.inputs.iter().flat_map(|input| [&input.source, &input.path]);
-    let outputs = spec.outputs.iter().flat_map(|output| [&output.glob, &output.prefix]);
-    let mut templates = spec.command.iter().chain(spec.env.values()).chain(inputs).chain(outputs);
+    let inputs = spec
+        .inputs
+        .iter()
+        .flat_map(|input| [&input.source, &input.path]);
+    let outputs = spec
+        .outputs
+        .iter()
+        .flat_map(|output| [&output.glob, &output.prefix]);
+    let mut templates = spec
+        .command
+        .iter()
+        .chain(spec.env.values())
+        .chain(inputs)
+        .chain(outputs);
     let is_too_new = !spec.archives.is_empty()
         || spec.python_environment.is_some()
         || templates.any(|text| template::placeholders(text).contains(&task_id::PLACEHOLDER));
-    is_too_new.then(|| Constraint { label: LABEL.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() })
+    is_too_new.then(|| Constraint {
+        label: LABEL.to_owned(),
+        values: vec!["on".to_owned()],
+        ..Constraint::default()
+    })
 }
 
 /// Whether the job's environment has a field of rules 9, without which an older worker would build another one.
@@ -34,17 +49,37 @@ pub(crate) fn needs_current_worker(spec: &JobSpec) -> bool {
 
 pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
     if spec.archives.len() > limits::ARCHIVES_OF_A_JOB {
-        let message = format!("{} archives, {} at most", spec.archives.len(), limits::ARCHIVES_OF_A_JOB);
-        return Err(invalid("archives", message, "put the files into one directory, and pass that"));
+        let message = format!(
+            "{} archives, {} at most",
+            spec.archives.len(),
+            limits::ARCHIVES_OF_A_JOB
+        );
+        return Err(invalid(
+            "archives",
+            message,
+            "put the files into one directory, and pass that",
+        ));
     }
     for archive in &spec.archives {
         archives::check_store(grid_prefix)?;
         check_archive(archive)?;
     }
-    if spec.archives.iter().filter(|archive| archive.path == PROJECT_PATH).count() > 1 {
-        return Err(invalid("archives", "a job has one project at most", "give the other archives a path"));
+    if spec
+        .archives
+        .iter()
+        .filter(|archive| archive.path == PROJECT_PATH)
+        .count()
+        > 1
+    {
+        return Err(invalid(
+            "archives",
+            "a job has one project at most",
+            "give the other archives a path",
+        ));
     }
-    spec.python_environment.iter().try_for_each(|environment| check_environment(spec, environment))
+    spec.python_environment
+        .iter()
+        .try_for_each(|environment| check_environment(spec, environment))
 }
 
 fn check_archive(archive: &Archive) -> Result<(), Refusal> {
@@ -53,25 +88,51 @@ fn check_archive(archive: &Archive) -> Result<(), Refusal> {
     check_path("archives", path)?;
     if path.contains('\0') || !template::placeholders(path).is_empty() {
         let message = format!("the path `{path}` has a placeholder or a zero byte");
-        return Err(invalid("archives", message, "give a fixed path; each task has its own directory"));
+        return Err(invalid(
+            "archives",
+            message,
+            "give a fixed path; each task has its own directory",
+        ));
     }
     let format = archive.format();
     if format == ArchiveFormat::Unspecified {
-        return Err(invalid("archives", format!("the archive at `{path}` has no known format"), "set its `format`"));
+        return Err(invalid(
+            "archives",
+            format!("the archive at `{path}` has no known format"),
+            "set its `format`",
+        ));
     }
     let is_root = path.split('/').all(|part| matches!(part, "" | "."));
     if is_root && (path != PROJECT_PATH || format != ArchiveFormat::Tar) {
         let message = format!("`{path}` is the task's directory, which only a project can fill");
-        return Err(invalid("archives", message, "give a path below it, or a tar archive with the path `.`"));
+        return Err(invalid(
+            "archives",
+            message,
+            "give a path below it, or a tar archive with the path `.`",
+        ));
     }
     Ok(())
 }
 
 fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<(), Refusal> {
-    let PythonEnvironment { requirements, python, conda, .. } = environment;
-    let path = if conda.is_empty() { requirements } else { conda };
-    if python.len() > limits::NAME_BYTES || python.chars().chain(path.chars()).any(char::is_control) {
-        return Err(invalid(ENVIRONMENT, "a control character, or a version that is too long", "write e.g. `3.12`"));
+    let PythonEnvironment {
+        requirements,
+        python,
+        conda,
+        ..
+    } = environment;
+    let path = if conda.is_empty() {
+        requirements
+    } else {
+        conda
+    };
+    if python.len() > limits::NAME_BYTES || python.chars().chain(path.chars()).any(char::is_control)
+    {
+        return Err(invalid(
+            ENVIRONMENT,
+            "a control character, or a version that is too long",
+            "write e.g. `3.12`",
+        ));
     }
     if needs_current_worker(spec) {
         check_choices(environment)?;
@@ -81,34 +142,64 @@ fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<
     }
     if spec.project().is_none() && !spec.files.iter().any(|file| file.path == *path) {
         let message = "the job has neither a project nor its requirements file";
-        return Err(invalid(ENVIRONMENT, message, "send the project with `--ship DIR`"));
+        return Err(invalid(
+            ENVIRONMENT,
+            message,
+            "send the project with `--ship DIR`",
+        ));
     }
     Ok(())
 }
 
 fn check_choices(environment: &PythonEnvironment) -> Result<(), Refusal> {
-    let PythonEnvironment { requirements, python, extras, groups, conda, pixi, .. } = environment;
-    let sources = [requirements, conda, pixi].into_iter().chain(selections(environment).take(1));
+    let PythonEnvironment {
+        requirements,
+        python,
+        extras,
+        groups,
+        conda,
+        pixi,
+        ..
+    } = environment;
+    let sources = [requirements, conda, pixi]
+        .into_iter()
+        .chain(selections(environment).take(1));
     if sources.filter(|source| !source.is_empty()).count() > 1 {
-        let message =
-            "`requirements`, `conda`, `pixi` and the extras, groups or package of a uv project exclude each other";
+        let message = "`requirements`, `conda`, `pixi` and the extras, groups or package of a uv project exclude each other";
         return Err(invalid(ENVIRONMENT, message, "give only one of them"));
     }
     if !python.is_empty() && !is_built_by_uv(environment) {
-        return Err(invalid(ENVIRONMENT, "`python` is an option of uv", "name the version in the environment's file"));
+        return Err(invalid(
+            ENVIRONMENT,
+            "`python` is an option of uv",
+            "name the version in the environment's file",
+        ));
     }
     if extras.len().max(groups.len()) > MAX_SELECTIONS {
         let message = format!("more than {MAX_SELECTIONS} extras or groups");
-        return Err(invalid(ENVIRONMENT, message, "define one that includes the others"));
+        return Err(invalid(
+            ENVIRONMENT,
+            message,
+            "define one that includes the others",
+        ));
     }
     let is_name = |name: &String| {
         name.len() <= limits::NAME_BYTES
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+            && name
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
     };
     if !selections(environment).all(is_name) || !(pixi.is_empty() || is_name(pixi)) {
-        let hint = format!("use up to {} letters, digits, `-`, `_` and `.`", limits::NAME_BYTES);
-        return Err(invalid(ENVIRONMENT, "an extra, group, package or pixi environment has an invalid name", &hint));
+        let hint = format!(
+            "use up to {} letters, digits, `-`, `_` and `.`",
+            limits::NAME_BYTES
+        );
+        return Err(invalid(
+            ENVIRONMENT,
+            "an extra, group, package or pixi environment has an invalid name",
+            &hint,
+        ));
     }
     Ok(())
 }
@@ -116,7 +207,11 @@ fn check_choices(environment: &PythonEnvironment) -> Result<(), Refusal> {
 /// The names that select parts of a uv project.
 fn selections(environment: &PythonEnvironment) -> impl Iterator<Item = &String> {
     let package = Some(&environment.package).filter(|package| !package.is_empty());
-    environment.extras.iter().chain(&environment.groups).chain(package)
+    environment
+        .extras
+        .iter()
+        .chain(&environment.groups)
+        .chain(package)
 }
 
 fn is_built_by_uv(environment: &PythonEnvironment) -> bool {

@@ -17,25 +17,51 @@ use crate::{
 };
 
 /// Sets the prefix of the outputs that go to the grid's place.
-pub(super) fn fill_prefixes(settings: &Settings, owner: &str, spec: &mut JobSpec) -> Result<(), Refusal> {
+pub(super) fn fill_prefixes(
+    settings: &Settings,
+    owner: &str,
+    spec: &mut JobSpec,
+) -> Result<(), Refusal> {
     if !spec.outputs.iter().any(|output| output.to_grid) {
         return Ok(());
     }
-    let Settings { folders, grid_prefix, cluster_id, .. } = settings;
+    let Settings {
+        folders,
+        grid_prefix,
+        cluster_id,
+        ..
+    } = settings;
     // The queue's name isn't validated yet, and one that is too long is refused later.
-    let queue = format!("{:.1$}", authorization::queue_of(spec), proto::limits::QUEUE_NAME_BYTES);
+    let queue = format!(
+        "{:.1$}",
+        authorization::queue_of(spec),
+        proto::limits::QUEUE_NAME_BYTES
+    );
     let place = match folders.home_of(owner, &queue) {
         Some(home) => format!("{home}{PUBLISHED}{cluster_id}/{{job}}/"),
         None if grid_prefix.is_empty() => {
             let message = "this grid has no S3 prefix in which to keep results";
             let hint = "name a destination, `--out GLOB=s3://BUCKET/PREFIX/`, or set the coordinators' `grid_prefix`";
-            return Err(refusal(Code::FailedPrecondition, ErrorReason::NoResultStore, message, hint));
+            return Err(refusal(
+                Code::FailedPrecondition,
+                ErrorReason::NoResultStore,
+                message,
+                hint,
+            ));
         }
-        None => format!("{grid_prefix}{}", job_prefix(PUBLISHED, owner, cluster_id, "{job}")),
+        None => format!(
+            "{grid_prefix}{}",
+            job_prefix(PUBLISHED, owner, cluster_id, "{job}")
+        ),
     };
     // A spec with more prefixes is refused for its size.
     let most = proto::limits::SPEC_BYTES / place.len() + 1;
-    for output in spec.outputs.iter_mut().filter(|output| output.to_grid).take(most) {
+    for output in spec
+        .outputs
+        .iter_mut()
+        .filter(|output| output.to_grid)
+        .take(most)
+    {
         output.prefix = format!("{place}{{index}}/");
     }
     Ok(())
@@ -45,7 +71,10 @@ pub(super) fn fill_prefixes(settings: &Settings, owner: &str, spec: &mut JobSpec
 /// these.
 pub(super) fn needs_current_worker(state: &State, spec: &JobSpec) -> bool {
     let is_new = |input: &Input| {
-        let takes_all = input.source.split_once('/').is_some_and(|(job, path)| !job.contains('.') && path.is_empty());
+        let takes_all = input
+            .source
+            .split_once('/')
+            .is_some_and(|(job, path)| !job.contains('.') && path.is_empty());
         let job = authorization::output_of(&input.source);
         input.jobs_back > 0 || job.is_some_and(|job| takes_all || state.needs_results_label(job))
     };

@@ -17,7 +17,10 @@ pub(super) enum Verdict {
 pub(super) fn compare(mine: &[u8; 32], others: &[[u8; 32]], members: usize) -> Verdict {
     let majority = members / 2 + 1;
     let count = |digest: &[u8; 32]| others.iter().filter(|other| *other == digest).count();
-    if others.iter().any(|other| other != mine && count(other) >= majority) {
+    if others
+        .iter()
+        .any(|other| other != mine && count(other) >= majority)
+    {
         Verdict::Alone
     } else if 1 + count(mine) >= majority {
         Verdict::Agreed
@@ -51,7 +54,11 @@ mod tests {
             (&[A, A, B, B], 5, Verdict::Agreed),
             (&[B], 2, Verdict::Split),
         ] {
-            assert_eq!(compare(&A, others, members), expected, "{others:?} of {members}");
+            assert_eq!(
+                compare(&A, others, members),
+                expected,
+                "{others:?} of {members}"
+            );
         }
     }
 }

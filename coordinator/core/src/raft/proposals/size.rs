@@ -20,14 +20,20 @@ pub(super) fn too_large(command: &Command, bytes: usize) -> Option<Refusal> {
         }
         _ => largest_field(command),
     };
-    let message = format!("the request takes {bytes} bytes in the log, {} at most", limits::MAX_COMMAND_BYTES);
+    let message = format!(
+        "the request takes {bytes} bytes in the log, {} at most",
+        limits::MAX_COMMAND_BYTES
+    );
     Some(invalid(field, message, hint))
 }
 
 /// The field that makes a command of this kind large, and a hint for the caller.
 fn largest_field(command: &Kind) -> (&'static str, &'static str) {
     match command {
-        Kind::SubmitJobs(_) | Kind::StreamJobs(_) => ("specs", "split the submit; put large scripts and tables on S3"),
+        Kind::SubmitJobs(_) | Kind::StreamJobs(_) => (
+            "specs",
+            "split the submit; put large scripts and tables on S3",
+        ),
         Kind::PutBlob(_) => ("data", "split it into several blobs"),
         Kind::CancelTasks(_) | Kind::RetryTasks(_) | Kind::RequeueTasks(_) => {
             ("ranges", "name fewer tasks in one call")
@@ -37,7 +43,9 @@ fn largest_field(command: &Kind) -> (&'static str, &'static str) {
         Kind::DrainWorker(_) | Kind::SetCordon(_) => ("reason", "shorten it"),
         Kind::RegisterDefinition(_) => ("body", "shorten it"),
         Kind::SetQuota(_) => ("owner", "shorten it"),
-        Kind::CreateQueue(_) | Kind::SetQueue(_) | Kind::DeleteQueue(_) | Kind::SetLicense(_) => ("name", "shorten it"),
+        Kind::CreateQueue(_) | Kind::SetQueue(_) | Kind::DeleteQueue(_) | Kind::SetLicense(_) => {
+            ("name", "shorten it")
+        }
         // Other commands hold only numbers, or data that the leader bounds.
         _ => ("", "ask for less at once"),
     }

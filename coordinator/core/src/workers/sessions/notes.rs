@@ -28,7 +28,10 @@ impl Notes {
     pub(super) fn noted(session: &SessionView, now_ms: u64) -> Self {
         Self {
             full_disk: session.full_disk.as_deref().unwrap_or_default().to_owned(),
-            rival: session.rival.as_deref().map(|host| (host.to_owned(), now_ms)),
+            rival: session
+                .rival
+                .as_deref()
+                .map(|host| (host.to_owned(), now_ms)),
             machine: None,
             noted_ms: 0,
         }
@@ -55,20 +58,31 @@ impl Notes {
         [archives, results]: [Option<bool>; 2],
         now_ms: u64,
     ) -> Option<NoteWorker> {
-        self.rival.take_if(|(_, asked_ms)| now_ms >= *asked_ms + NAME_WAITER_TIMEOUT_MS);
+        self.rival
+            .take_if(|(_, asked_ms)| now_ms >= *asked_ms + NAME_WAITER_TIMEOUT_MS);
         let rival = self.rival.as_ref().map_or("", |(host, _)| host);
-        let noted = [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
+        let noted =
+            [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
         // A session opened before the rules knew machines gets its machine recorded now.
         let machine = self.machine.clone().filter(|_| !session.on_machine);
         let archives = archives.filter(|supported| *supported != session.has_archives);
         let results = results.filter(|supported| *supported != session.has_results);
-        let known = noted == [self.full_disk.as_str(), rival] && machine.is_none() && archives.or(results).is_none();
+        let known = noted == [self.full_disk.as_str(), rival]
+            && machine.is_none()
+            && archives.or(results).is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
         }
         self.noted_ms = now_ms;
         let (full_disk, rival) = (self.full_disk.clone(), rival.to_owned());
-        Some(NoteWorker { session: session.id, full_disk, rival, machine, archives, results })
+        Some(NoteWorker {
+            session: session.id,
+            full_disk,
+            rival,
+            machine,
+            archives,
+            results,
+        })
     }
 
     /// Records which disk of the worker is full; empty means none.

@@ -11,12 +11,25 @@ const ANSWERED: u32 = 16;
 /// Member `id` of a group of `voters` members, with a log of nine entries.
 fn replica(id: u64, voters: u64) -> Replica {
     let recovered = Recovered {
-        hard_state: HardState { term: 3, vote: 0, commit: 4 },
-        configuration: Configuration { voters: (1..=voters).collect(), ..Configuration::default() },
+        hard_state: HardState {
+            term: 3,
+            vote: 0,
+            commit: 4,
+        },
+        configuration: Configuration {
+            voters: (1..=voters).collect(),
+            ..Configuration::default()
+        },
         snapshot: None,
         base_index: 0,
         base_term: 0,
-        entries: (1..=9).map(|index| LogEntry { index, term: 1 + index / 5, ..LogEntry::default() }).collect(),
+        entries: (1..=9)
+            .map(|index| LogEntry {
+                index,
+                term: 1 + index / 5,
+                ..LogEntry::default()
+            })
+            .collect(),
     };
     Replica::new(Settings::new(id, id, 1), recovered).unwrap()
 }
@@ -38,7 +51,10 @@ fn run(replica: &mut Replica) -> Outputs {
 /// The positive replies of `members` to these messages.
 fn agree(messages: &[PeerMessage], members: &[u64]) -> Vec<PeerMessage> {
     let agree = |message: &PeerMessage| {
-        let last = message.entries.last().map_or(message.index, |entry| entry.index);
+        let last = message
+            .entries
+            .last()
+            .map_or(message.index, |entry| entry.index);
         let (kind, index) = match message.kind {
             3 => (4, last),
             5 => (6, 0),
@@ -46,10 +62,27 @@ fn agree(messages: &[PeerMessage], members: &[u64]) -> Vec<PeerMessage> {
             17 => (18, 0),
             _ => return None,
         };
-        let (from, to, term, context) = (message.to, message.from, message.term, message.context.clone());
-        Some(PeerMessage { kind, from, to, term, index, context, ..PeerMessage::default() })
+        let (from, to, term, context) = (
+            message.to,
+            message.from,
+            message.term,
+            message.context.clone(),
+        );
+        Some(PeerMessage {
+            kind,
+            from,
+            to,
+            term,
+            index,
+            context,
+            ..PeerMessage::default()
+        })
     };
-    messages.iter().filter(|message| members.contains(&message.to)).filter_map(agree).collect()
+    messages
+        .iter()
+        .filter(|message| members.contains(&message.to))
+        .filter_map(agree)
+        .collect()
 }
 
 /// Elects member 1 with the votes of `members`.
@@ -62,7 +95,9 @@ fn leader(voters: u64, members: &[u64]) -> Replica {
             if answers.is_empty() {
                 break;
             }
-            answers.into_iter().for_each(|message| replica.step(Input::Message(message)).unwrap());
+            answers
+                .into_iter()
+                .for_each(|message| replica.step(Input::Message(message)).unwrap());
         }
         if replica.status().standing == RaftRole::Leader {
             return replica;
@@ -74,18 +109,37 @@ fn leader(voters: u64, members: &[u64]) -> Replica {
 /// Member 2 of three, that member 1 leads.
 fn follower() -> Replica {
     let mut replica = replica(2, 3);
-    replica.step(Input::Message(PeerMessage { kind: 8, from: 1, to: 2, term: 3, ..PeerMessage::default() })).unwrap();
+    replica
+        .step(Input::Message(PeerMessage {
+            kind: 8,
+            from: 1,
+            to: 2,
+            term: 3,
+            ..PeerMessage::default()
+        }))
+        .unwrap();
     run(&mut replica);
     replica
 }
 
 fn ask(from: u64, term: u64) -> Input {
     let context = vec![7; 24].into();
-    Input::Message(PeerMessage { kind: ASKED, from, to: 1, term, context, ..PeerMessage::default() })
+    Input::Message(PeerMessage {
+        kind: ASKED,
+        from,
+        to: 1,
+        term,
+        context,
+        ..PeerMessage::default()
+    })
 }
 
 fn of_kind(outputs: &Outputs, kind: u32) -> Vec<&PeerMessage> {
-    outputs.messages.iter().filter(|message| message.kind == kind).collect()
+    outputs
+        .messages
+        .iter()
+        .filter(|message| message.kind == kind)
+        .collect()
 }
 
 #[test]
@@ -112,9 +166,17 @@ fn a_follower_asks_its_leader_once_for_all_that_wait_and_again_until_it_is_answe
     };
     replica.step(Input::Message(answer(3))).unwrap();
     let outputs = run(&mut replica);
-    assert_eq!(outputs.reads, (0..50).map(|context| ReadReady { context, index: 8 }).collect::<Vec<_>>());
+    assert_eq!(
+        outputs.reads,
+        (0..50)
+            .map(|context| ReadReady { context, index: 8 })
+            .collect::<Vec<_>>()
+    );
     replica.step(Input::Message(answer(3))).unwrap();
-    assert!(run(&mut replica).reads.is_empty(), "a repeated answer is nobody's");
+    assert!(
+        run(&mut replica).reads.is_empty(),
+        "a repeated answer is nobody's"
+    );
 }
 
 #[test]
@@ -136,7 +198,10 @@ fn of_three_a_leader_answers_whoever_follows_it_at_once() {
     replica.step(ask(3, status.term)).unwrap();
     let outputs = run(&mut replica);
     let answered = of_kind(&outputs, ANSWERED);
-    assert_eq!((answered.len(), answered[0].to, answered[0].index), (1, 3, status.commit_index));
+    assert_eq!(
+        (answered.len(), answered[0].to, answered[0].index),
+        (1, 3, status.commit_index)
+    );
     assert_eq!(answered[0].context, vec![7; 24]);
     assert!(of_kind(&outputs, 8).is_empty(), "nobody else is asked");
 }
@@ -146,21 +211,46 @@ fn who_asks_hears_of_the_commit_that_it_waits_for_unless_it_has() {
     let mut replica = leader(3, &[2, 3]);
     let term = replica.status().term;
     // raft-rs broadcasts every commit while an unapplied entry could be a membership change.
-    replica.step(Input::Applied { index: replica.status().commit_index }).unwrap();
-    replica.step(Input::Propose(Proposal { id: 1, data: vec![1].into() })).unwrap();
+    replica
+        .step(Input::Applied {
+            index: replica.status().commit_index,
+        })
+        .unwrap();
+    replica
+        .step(Input::Propose(Proposal {
+            id: 1,
+            data: vec![1].into(),
+        }))
+        .unwrap();
     let appended = run(&mut replica).messages;
-    agree(&appended, &[2, 3]).into_iter().for_each(|message| replica.step(Input::Message(message)).unwrap());
+    agree(&appended, &[2, 3])
+        .into_iter()
+        .for_each(|message| replica.step(Input::Message(message)).unwrap());
     let outputs = run(&mut replica);
-    assert!(outputs.messages.is_empty(), "a commit is no message of its own: {:?}", outputs.messages);
+    assert!(
+        outputs.messages.is_empty(),
+        "a commit is no message of its own: {:?}",
+        outputs.messages
+    );
     let commit = replica.status().commit_index;
     replica.step(ask(3, term)).unwrap();
     let outputs = run(&mut replica);
     assert_eq!(of_kind(&outputs, ANSWERED)[0].index, commit);
-    let told: Vec<(u64, u64)> = of_kind(&outputs, APPEND).iter().map(|message| (message.to, message.commit)).collect();
+    let told: Vec<(u64, u64)> = of_kind(&outputs, APPEND)
+        .iter()
+        .map(|message| (message.to, message.commit))
+        .collect();
     assert_eq!(told, [(3, commit)]);
     replica.step(ask(3, term)).unwrap();
     let outputs = run(&mut replica);
-    assert_eq!((of_kind(&outputs, ANSWERED).len(), of_kind(&outputs, APPEND).len()), (1, 0), "it has heard of it");
+    assert_eq!(
+        (
+            of_kind(&outputs, ANSWERED).len(),
+            of_kind(&outputs, APPEND).len()
+        ),
+        (1, 0),
+        "it has heard of it"
+    );
 }
 
 #[test]
@@ -171,7 +261,13 @@ fn nobody_is_answered_in_another_term_or_by_who_does_not_lead() {
         replica.step(ask(3, other)).unwrap();
         assert!(of_kind(&run(&mut replica), ANSWERED).is_empty());
     }
-    let next = PeerMessage { kind: 8, from: 3, to: 1, term: term + 1, ..PeerMessage::default() };
+    let next = PeerMessage {
+        kind: 8,
+        from: 3,
+        to: 1,
+        term: term + 1,
+        ..PeerMessage::default()
+    };
     replica.step(Input::Message(next)).unwrap();
     replica.step(ask(2, term + 1)).unwrap();
     replica.step(ask(2, term)).unwrap();
@@ -185,16 +281,31 @@ fn of_five_the_question_shares_the_leaders_own_round() {
     replica.step(ask(4, status.term)).unwrap();
     replica.step(Input::Read { context: 9 }).unwrap();
     let outputs = run(&mut replica);
-    assert!(of_kind(&outputs, ANSWERED).is_empty(), "two of five are no majority");
+    assert!(
+        of_kind(&outputs, ANSWERED).is_empty(),
+        "two of five are no majority"
+    );
     let rounds = agree(&outputs.messages, &[2, 3]);
     let mut all = Outputs::default();
-    for message in rounds.into_iter().filter(|message| message.kind == 9 && !message.context.is_empty()) {
+    for message in rounds
+        .into_iter()
+        .filter(|message| message.kind == 9 && !message.context.is_empty())
+    {
         replica.step(Input::Message(message)).unwrap();
         let outputs = run(&mut replica);
         all.messages.extend(outputs.messages);
         all.reads.extend(outputs.reads);
     }
     let answered = of_kind(&all, ANSWERED);
-    assert_eq!((answered.len(), answered[0].to, answered[0].index), (1, 4, status.commit_index));
-    assert_eq!(all.reads, [ReadReady { context: 9, index: status.commit_index }]);
+    assert_eq!(
+        (answered.len(), answered[0].to, answered[0].index),
+        (1, 4, status.commit_index)
+    );
+    assert_eq!(
+        all.reads,
+        [ReadReady {
+            context: 9,
+            index: status.commit_index
+        }]
+    );
 }

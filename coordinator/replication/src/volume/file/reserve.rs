@@ -28,7 +28,11 @@ impl Reserve {
         let file = directory.join("reserve");
         // A shorter file was still being allocated when the process died.
         let held = fs::metadata(&file).is_ok_and(|metadata| metadata.len() == bytes);
-        Reserve(Arc::new(Inner { file, bytes, held: Mutex::new(held) }))
+        Reserve(Arc::new(Inner {
+            file,
+            bytes,
+            held: Mutex::new(held),
+        }))
     }
 
     /// The reserve's size when allocated, in bytes.
@@ -57,8 +61,13 @@ impl Reserve {
         if *held {
             return Ok(());
         }
-        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&self.0.file)?;
-        let made = fallocate(&file, FallocateFlags::empty(), 0, self.0.bytes).map_err(io::Error::from);
+        let file = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(&self.0.file)?;
+        let made =
+            fallocate(&file, FallocateFlags::empty(), 0, self.0.bytes).map_err(io::Error::from);
         if let Err(error) = made.and_then(|()| file.set_len(self.0.bytes)) {
             // A partial reserve is of no use, so its space is freed.
             fs::remove_file(&self.0.file)?;
@@ -81,7 +90,10 @@ impl Reserve {
 
 /// Whether the error means a full disk or an exceeded quota.
 pub(super) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 #[cfg(test)]

@@ -21,7 +21,12 @@ use crate::{
 
 impl State {
     /// The reason why an attempt was stopped: `asked` by the grid, or `WorkerLost` if a restarted agent stopped its node.
-    pub(in crate::apply) fn stop_cause(&self, key: &AttemptKey, ended: &Ended, asked: Option<Cause>) -> Option<Cause> {
+    pub(in crate::apply) fn stop_cause(
+        &self,
+        key: &AttemptKey,
+        ended: &Ended,
+        asked: Option<Cause>,
+    ) -> Option<Cause> {
         let was_restarted = ended.agent_restarted
             && ended.cause() == Cause::WorkerLost
             && self.nodes_of(key.job_id) > 0
@@ -40,12 +45,26 @@ impl Step<'_> {
             self.conclude(ending);
             return;
         }
-        let Ending { key, fact, killed, retryable, manifest } = ending;
+        let Ending {
+            key,
+            fact,
+            killed,
+            retryable,
+            manifest,
+        } = ending;
         let (id, rank) = (key.job_id, key.ordinal);
-        let end = NodeEnd { fact, killed, retryable, manifest };
+        let end = NodeEnd {
+            fact,
+            killed,
+            retryable,
+            manifest,
+        };
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
         let (succeeded, finishes_all) = (end.is_success(), rank == 0 && job.terms.launches_first);
-        job.records.get_mut(&rank).expect("a node has a record").phase = Phase::Ended(Arc::new(end));
+        job.records
+            .get_mut(&rank)
+            .expect("a node has a record")
+            .phase = Phase::Ended(Arc::new(end));
         job.counts.running += 1;
         let is_last = job.records.values().all(|record| record.lease().is_none());
         self.touch_range(id, rank, 1);
@@ -61,8 +80,18 @@ impl Step<'_> {
 
     /// Stops the attempts that have a node on a machine that is being reclaimed, while node 0 can still save a checkpoint.
     pub(in crate::apply) fn stop_gangs_on(&mut self, session: u64) {
-        let leases = &self.state.sessions.get(&session).expect("it was looked up").holds.leases;
-        let nodes: Vec<(u64, u32)> = leases.iter().copied().filter(|(id, _)| self.state.nodes_of(*id) > 0).collect();
+        let leases = &self
+            .state
+            .sessions
+            .get(&session)
+            .expect("it was looked up")
+            .holds
+            .leases;
+        let nodes: Vec<(u64, u32)> = leases
+            .iter()
+            .copied()
+            .filter(|(id, _)| self.state.nodes_of(*id) > 0)
+            .collect();
         for (id, rank) in nodes {
             if self.kill_nodes(id, Cause::SpotReclaimed, |other| other == rank) {
                 self.fail_gang(id, rank, None);
@@ -108,10 +137,23 @@ impl Step<'_> {
         let mut any = false;
         for ordinal in (0..job.terms.nodes()).filter(|rank| selects(*rank)) {
             let record = job.records.get_mut(&ordinal).expect("a node has a record");
-            let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
-            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none()) else { continue };
-            lease.kill = Some(Kill { index: *index, cause });
-            self.events.push(Event::KillAsked { session: lease.session, key, cause });
+            let key = AttemptKey {
+                job_id: id,
+                ordinal,
+                attempt: record.attempt,
+            };
+            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none()) else {
+                continue;
+            };
+            lease.kill = Some(Kill {
+                index: *index,
+                cause,
+            });
+            self.events.push(Event::KillAsked {
+                session: lease.session,
+                key,
+                cause,
+            });
             any = true;
         }
         any
@@ -120,23 +162,52 @@ impl Step<'_> {
     /// Keeps a failed attempt's workers until it is known whether a machine was lost.
     fn reserve_survivors(&mut self, id: u64) {
         let state = &mut *self.state;
-        let Some(job) = state.jobs.get(id).filter(|job| job.awaits_nodes()) else { return };
+        let Some(job) = state.jobs.get(id).filter(|job| job.awaits_nodes()) else {
+            return;
+        };
         let session_of = |record: &Record| match &record.phase {
             Phase::Ended(end) => Some(end.fact.session),
             _ => record.lease().map(|lease| lease.session),
         };
-        let survives = |id: &u64| state.sessions.get(id).is_some_and(|session| session.could_run_node(&job.terms.ask));
-        let sessions: Vec<u64> = job.records.values().filter_map(session_of).filter(survives).collect();
-        let Some(about) = sessions.first().and_then(|id| state.sessions.get(id)).map(|first| &first.about) else {
+        let survives = |id: &u64| {
+            state
+                .sessions
+                .get(id)
+                .is_some_and(|session| session.could_run_node(&job.terms.ask))
+        };
+        let sessions: Vec<u64> = job
+            .records
+            .values()
+            .filter_map(session_of)
+            .filter(survives)
+            .collect();
+        let Some(about) = sessions
+            .first()
+            .and_then(|id| state.sessions.get(id))
+            .map(|first| &first.about)
+        else {
             return;
         };
-        let waits = |kept: &GangReservation| state.jobs.get(kept.job).is_some_and(Job::awaits_nodes);
+        let waits =
+            |kept: &GangReservation| state.jobs.get(kept.job).is_some_and(Job::awaits_nodes);
         if state.has(Feature::Reservations) {
             let (pool, zone) = (about.pool.clone(), about.zone().to_owned());
-            state.add_reservation(Reservation { job_id: id, sessions, pool, zone, ..Reservation::default() });
+            state.add_reservation(Reservation {
+                job_id: id,
+                sessions,
+                pool,
+                zone,
+                ..Reservation::default()
+            });
         } else if !state.gang_reservations.get(&*about.pool).is_some_and(waits) {
-            let reservation = GangReservation { job: id, zone: about.zone().into(), sessions };
-            state.gang_reservations.insert(about.pool.as_str().into(), reservation);
+            let reservation = GangReservation {
+                job: id,
+                zone: about.zone().into(),
+                sessions,
+            };
+            state
+                .gang_reservations
+                .insert(about.pool.as_str().into(), reservation);
         }
     }
 
@@ -145,13 +216,23 @@ impl Step<'_> {
         // A worker of an older release applies the time limit to an idle node too.
         let excuses_time_limit = self.state.has(Feature::TighterStops);
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
-        let gang = job.extra_mut().gang.take().expect("a node belongs to an attempt");
+        let gang = job
+            .extra_mut()
+            .gang
+            .take()
+            .expect("a node belongs to an attempt");
         let (terms, mut ends) = (job.terms.clone(), take_ends(job));
-        let key = |ordinal| AttemptKey { job_id: id, ordinal, attempt };
+        let key = |ordinal| AttemptKey {
+            job_id: id,
+            ordinal,
+            attempt,
+        };
         if terms.launches_first && ends[0].is_success() && !terms.ask.has_outputs {
             // The command ended before an eviction reached it, and the other nodes only served it. An evicted node
             // uploads no outputs, so a job that has some must run again.
-            let is_excused = |cause| cause == Cause::Preempted || (cause == Cause::TimeLimit && excuses_time_limit);
+            let is_excused = |cause| {
+                cause == Cause::Preempted || (cause == Cause::TimeLimit && excuses_time_limit)
+            };
             for end in ends.iter_mut().filter(|end| is_excused(end.fact.cause)) {
                 (end.fact.cause, end.fact.exit_code, end.fact.signal) = (Cause::ExitCode, 0, 0);
             }
@@ -159,52 +240,122 @@ impl Step<'_> {
         if gang.stopped != Some(Cause::Cancelled) && ends.iter().all(NodeEnd::is_success) {
             for (rank, NodeEnd { fact, manifest, .. }) in (0..).zip(ends) {
                 // Only now may the checkpoint be deleted, and a publication is what tells a worker to do that.
-                let manifest = manifest.or_else(|| (rank == 0 && terms.has_checkpoint).then(Bytes::new));
-                self.conclude(Ending { key: key(rank), fact, killed: None, retryable: false, manifest });
+                let manifest =
+                    manifest.or_else(|| (rank == 0 && terms.has_checkpoint).then(Bytes::new));
+                self.conclude(Ending {
+                    key: key(rank),
+                    fact,
+                    killed: None,
+                    retryable: false,
+                    manifest,
+                });
             }
             return;
         }
         for (end, address) in ends.iter_mut().zip(&gang.addresses) {
             blame_the_grid(end, address.is_empty(), &terms);
         }
-        let order = |rank: &u32| (precedence(&ends[*rank as usize], &terms), gang.first_failure != Some(*rank));
-        let decisive = (0..terms.nodes()).min_by_key(order).expect("a job has a node");
-        let NodeEnd { fact, killed, retryable, .. } = ends[decisive as usize].clone();
-        let is_requeue = killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !terms.at_most_once;
+        let order = |rank: &u32| {
+            (
+                precedence(&ends[*rank as usize], &terms),
+                gang.first_failure != Some(*rank),
+            )
+        };
+        let decisive = (0..terms.nodes())
+            .min_by_key(order)
+            .expect("a job has a node");
+        let NodeEnd {
+            fact,
+            killed,
+            retryable,
+            ..
+        } = ends[decisive as usize].clone();
+        let is_requeue =
+            killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !terms.at_most_once;
         // A requeue may have come after the first node's end.
-        let asked = ends.iter().filter_map(|end| end.killed).find(|cause| *cause == Cause::Preempted);
-        let killed = if self.state.has(Feature::TighterStops) { asked } else { killed };
-        let killed = gang.stopped.or(killed.filter(|cause| *cause == Cause::Preempted));
+        let asked = ends
+            .iter()
+            .filter_map(|end| end.killed)
+            .find(|cause| *cause == Cause::Preempted);
+        let killed = if self.state.has(Feature::TighterStops) {
+            asked
+        } else {
+            killed
+        };
+        let killed = gang
+            .stopped
+            .or(killed.filter(|cause| *cause == Cause::Preempted));
         // A job that has ended itself waits for its turn again.
         if !matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
             self.state.release_reservation(id);
         }
         if killed == Some(Cause::Preempted) && is_interruption(fact.cause) {
-            let cpu_ms = ends.iter().map(|end| end.fact.cpu_ms).fold(0, u64::saturating_add);
+            let cpu_ms = ends
+                .iter()
+                .map(|end| end.fact.cpu_ms)
+                .fold(0, u64::saturating_add);
             self.count_lost_cpu(&key(decisive), cpu_ms - fact.cpu_ms);
         }
-        let ending = Ending { key: key(decisive), fact, killed, retryable, manifest: None };
-        let end = if is_requeue { self.requeue_node(ending) } else { self.conclude(ending) };
+        let ending = Ending {
+            key: key(decisive),
+            fact,
+            killed,
+            retryable,
+            manifest: None,
+        };
+        let end = if is_requeue {
+            self.requeue_node(ending)
+        } else {
+            self.conclude(ending)
+        };
         for (rank, NodeEnd { fact, .. }) in (0..).zip(ends).filter(|(rank, _)| *rank != decisive) {
             let records = &mut self.state.jobs.get_mut(id).expect("it was found").records;
             if let Some(charged) = records.get(&decisive).cloned() {
-                records.insert(rank, Record { phase: Phase::Pending, ..charged });
+                records.insert(
+                    rank,
+                    Record {
+                        phase: Phase::Pending,
+                        ..charged
+                    },
+                );
             }
             let cancelled = gang.stopped.filter(|cause| *cause == Cause::Cancelled);
-            let fact = if cancelled.is_some() { fact } else { fact_of_follower(fact, decisive) };
-            self.record_end(Ending { key: key(rank), fact, killed: cancelled, retryable, manifest: None }, end);
+            let fact = if cancelled.is_some() {
+                fact
+            } else {
+                fact_of_follower(fact, decisive)
+            };
+            self.record_end(
+                Ending {
+                    key: key(rank),
+                    fact,
+                    killed: cancelled,
+                    retryable,
+                    manifest: None,
+                },
+                end,
+            );
         }
     }
 
     /// Charges an agent's restart to the requeues while they last, since a rolling upgrade may hit each node in turn.
     fn requeue_node(&mut self, mut ending: Ending) -> End {
-        let job = self.state.jobs.get_mut(ending.key.job_id).expect("a node is of a job");
-        let record = job.records.get_mut(&ending.key.ordinal).expect("a node has a record");
+        let job = self
+            .state
+            .jobs
+            .get_mut(ending.key.job_id)
+            .expect("a node is of a job");
+        let record = job
+            .records
+            .get_mut(&ending.key.ordinal)
+            .expect("a node has a record");
         if record.requeues >= limits::REQUEUES {
             return self.conclude(ending);
         }
         record.requeues += 1;
-        let end = End::Retried { not_before_ms: self.state.time_ms };
+        let end = End::Retried {
+            not_before_ms: self.state.time_ms,
+        };
         self.settle_eviction(&mut ending);
         self.record_end(ending, end);
         end
@@ -228,10 +379,16 @@ fn take_ends(job: &mut Job) -> Vec<NodeEnd> {
 /// Gives a node that the grid stopped the grid's cause, even if the node had ended before the signal reached it.
 fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, terms: &JobSettings) {
     match end.killed {
-        Some(Cause::SpotReclaimed) => (end.fact.cause, end.retryable) = (Cause::SpotReclaimed, true),
-        Some(Cause::StageIn) if was_unready && end.retryable && !is_interruption(end.fact.cause) => {
+        Some(Cause::SpotReclaimed) => {
+            (end.fact.cause, end.retryable) = (Cause::SpotReclaimed, true)
+        }
+        Some(Cause::StageIn)
+            if was_unready && end.retryable && !is_interruption(end.fact.cause) =>
+        {
             let seconds = terms.ready_time_ms.div_ceil(1_000);
-            let detail = format!("the node did not report a valid address within its ready time of {seconds} s");
+            let detail = format!(
+                "the node did not report a valid address within its ready time of {seconds} s"
+            );
             (end.fact.cause, end.fact.detail) = (Cause::StageIn, detail.into());
         }
         _ => {}
@@ -239,7 +396,10 @@ fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, terms: &JobSettings) {
 }
 
 fn is_interruption(cause: Cause) -> bool {
-    matches!(cause, Cause::WorkerLost | Cause::SpotReclaimed | Cause::Preempted)
+    matches!(
+        cause,
+        Cause::WorkerLost | Cause::SpotReclaimed | Cause::Preempted
+    )
 }
 
 /// The lowest value decides the attempt. Ends that can't be the consequence of another node's end come first.
@@ -265,5 +425,9 @@ fn fact_of_follower(fact: EndedAttempt, decisive: u32) -> EndedAttempt {
         let own = describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail);
         detail += &format!("; this node ended by {own}");
     }
-    EndedAttempt { cause: Cause::Gang, detail: cut(&detail, limits::DETAIL_BYTES).into(), ..fact }
+    EndedAttempt {
+        cause: Cause::Gang,
+        detail: cut(&detail, limits::DETAIL_BYTES).into(),
+        ..fact
+    }
 }

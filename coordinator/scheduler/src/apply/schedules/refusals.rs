@@ -22,18 +22,33 @@ impl State {
         if is_missed || fire.refusal.is_some() || !self.has(Feature::PatientSchedules) {
             return None;
         }
-        self.admit_run(schedule, fire).err().filter(Rejection::is_passing)
+        self.admit_run(schedule, fire)
+            .err()
+            .filter(Rejection::is_passing)
     }
 
     /// Checks the jobs of a firing that starts a run or cancels one. A slot that only waits is checked when it starts.
-    pub(super) fn admit_run(&self, schedule: &Schedule, fire: &FireSchedule) -> Result<(), Rejection> {
+    pub(super) fn admit_run(
+        &self,
+        schedule: &Schedule,
+        fire: &FireSchedule,
+    ) -> Result<(), Rejection> {
         let admit = |state: &Self| state.admit_jobs(&schedule.owner, &fire.jobs);
-        match if fire.waited { Admission::Start } else { self.admission(schedule) } {
+        match if fire.waited {
+            Admission::Start
+        } else {
+            self.admission(schedule)
+        } {
             Admission::Start => admit(self),
-            Admission::Replace if self.has(Feature::PatientSchedules) && !self.unfinished_runs(schedule).is_empty() => {
+            Admission::Replace
+                if self.has(Feature::PatientSchedules)
+                    && !self.unfinished_runs(schedule).is_empty() =>
+            {
                 match admit(self) {
                     // The run that is replaced may be what fills the queue.
-                    Err(full) if full.code == Code::ResourceExhausted => admit(&self.without_runs(schedule.id)),
+                    Err(full) if full.code == Code::ResourceExhausted => {
+                        admit(&self.without_runs(schedule.id))
+                    }
                     admitted => admitted,
                 }
             }

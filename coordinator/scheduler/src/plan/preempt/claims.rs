@@ -21,8 +21,11 @@ impl<'s> Planner<'s> {
             return;
         }
         let mut by_job: BTreeMap<u64, Vec<Held>> = BTreeMap::new();
-        for (session, claim) in
-            self.state.sessions.iter().flat_map(|(id, one)| one.claims.iter().map(|claim| (*id, *claim)))
+        for (session, claim) in self
+            .state
+            .sessions
+            .iter()
+            .flat_map(|(id, one)| one.claims.iter().map(|claim| (*id, *claim)))
         {
             by_job.entry(claim.job).or_default().push((session, claim));
         }
@@ -31,7 +34,11 @@ impl<'s> Planner<'s> {
         let mut waiting = Vec::new();
         for (id, claims) in &by_job {
             // The nodes of a multi-node job get their room together, or not at all.
-            let nodes = self.state.jobs.get(*id).map_or(1, |job| job.terms.nodes().max(1)) as usize;
+            let nodes = self
+                .state
+                .jobs
+                .get(*id)
+                .map_or(1, |job| job.terms.nodes().max(1)) as usize;
             for claims in claims.chunks(nodes) {
                 if !self.take_up(claims, nodes) {
                     waiting.extend_from_slice(claims);
@@ -55,14 +62,22 @@ impl<'s> Planner<'s> {
             let mut sessions = claims.iter().map(|(id, _)| &self.state.sessions[id]);
             claims.len() == nodes
                 && ask.shapes.get(first.alternative as usize) == Some(&first.shape)
-                && sessions.all(|session| session.accepts() && ask.shape_on(&session.about).is_some())
+                && sessions
+                    .all(|session| session.accepts() && ask.shape_on(&session.about).is_some())
                 && self.open(head.bucket)
-                && u64::from(self.pending(head)).min(self.room(head.bucket, &first.shape)) >= nodes as u64
+                && u64::from(self.pending(head)).min(self.room(head.bucket, &first.shape))
+                    >= nodes as u64
                 && !self.must_yield(head, claims)
         });
         let until_ms = claims.iter().map(|(_, claim)| claim.until_ms).max();
-        let free = |(id, _): &Held| self.position_of(*id).filter(|at| first.shape.fits(&self.workers[*at].free));
-        match (valid, claims.iter().map(free).collect::<Option<Vec<usize>>>()) {
+        let free = |(id, _): &Held| {
+            self.position_of(*id)
+                .filter(|at| first.shape.fits(&self.workers[*at].free))
+        };
+        match (
+            valid,
+            claims.iter().map(free).collect::<Option<Vec<usize>>>(),
+        ) {
             (Some(head), Some(workers)) if self.tasks >= nodes => {
                 self.grant_claim(&head, &workers, &first);
                 return true;
@@ -70,12 +85,23 @@ impl<'s> Planner<'s> {
             // A full entry leaves the claim to the next plan.
             (Some(head), workers) if workers.is_some() || until_ms > Some(self.state.time_ms) => {
                 self.count_load(&head, nodes as u32, first.alternative as usize, false);
-                *self.preempting.claims.entry(&head.bucket.queue).or_default() += nodes;
+                *self
+                    .preempting
+                    .claims
+                    .entry(&head.bucket.queue)
+                    .or_default() += nodes;
                 self.wake_at(until_ms);
             }
             _ => {
-                let release = |(session, claim): &Held| Release { job_id: claim.job, session: *session, count: 1 };
-                self.preempting.command.releases.extend(claims.iter().map(release));
+                let release = |(session, claim): &Held| Release {
+                    job_id: claim.job,
+                    session: *session,
+                    count: 1,
+                };
+                self.preempting
+                    .command
+                    .releases
+                    .extend(claims.iter().map(release));
             }
         }
         false
@@ -83,21 +109,39 @@ impl<'s> Planner<'s> {
 
     /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
     fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
-        let (state, holder) = (self.state, self.contender(claimant.turn.1, &claimant.bucket.ask));
-        let claimed = || claims.iter().filter_map(|(id, _)| Some(&self.workers[self.position_of(*id)?]));
+        let (state, holder) = (
+            self.state,
+            self.contender(claimant.turn.1, &claimant.bucket.ask),
+        );
+        let claimed = || {
+            claims
+                .iter()
+                .filter_map(|(id, _)| Some(&self.workers[self.position_of(*id)?]))
+        };
         state.indexes.ready.iter().any(|(bucket, line)| {
             let ask = &*bucket.ask;
             let fits = |worker: &Worker, room: Shape| {
-                let is_allowed = |shape: &Shape| self.room(bucket, shape) >= ask.nodes.max(1).into();
-                ask.shapes.iter().any(|shape| shape.fits(&room) && is_allowed(shape))
+                let is_allowed =
+                    |shape: &Shape| self.room(bucket, shape) >= ask.nodes.max(1).into();
+                ask.shapes
+                    .iter()
+                    .any(|shape| shape.fits(&room) && is_allowed(shape))
                     && ask.unmet(worker.about).is_none()
             };
             let can_start = |stays: &dyn Fn(&Claim) -> bool| {
                 let mut sites: BTreeMap<_, u32> = BTreeMap::new();
                 for worker in &self.workers[..self.expected().start] {
-                    let staying = state.sessions[&worker.session].claims.iter().filter(|claim| stays(claim));
-                    if fits(worker, staying.fold(worker.free, |room, claim| room.less(&claim.shape))) {
-                        *sites.entry((&worker.about.pool, worker.about.zone())).or_default() += 1;
+                    let staying = state.sessions[&worker.session]
+                        .claims
+                        .iter()
+                        .filter(|claim| stays(claim));
+                    if fits(
+                        worker,
+                        staying.fold(worker.free, |room, claim| room.less(&claim.shape)),
+                    ) {
+                        *sites
+                            .entry((&worker.about.pool, worker.about.zone()))
+                            .or_default() += 1;
                     }
                 }
                 sites.values().any(|count| *count >= ask.nodes)
@@ -128,11 +172,23 @@ impl<'s> Planner<'s> {
                 && standing() > holder.standing
                 && self.is_served_before(bucket, claimant.bucket)
                 && self.open(bucket)
-                && line.iter().any(|turn| self.pending(&Head { turn, grown: None, bucket }) > 0)
-                && !state.indexes.ready.iter().any(|(other, jobs)| intercepts(other, jobs.get_min()))
+                && line.iter().any(|turn| {
+                    self.pending(&Head {
+                        turn,
+                        grown: None,
+                        bucket,
+                    }) > 0
+                })
+                && !state
+                    .indexes
+                    .ready
+                    .iter()
+                    .any(|(other, jobs)| intercepts(other, jobs.get_min()))
                 && !state.reservations().iter().any(may_bar)
                 && !can_start(&|_| true)
-                && can_start(&|claim| claim.job != holder.job && state.by_standing(claim.job).0 >= Some(standing()))
+                && can_start(&|claim| {
+                    claim.job != holder.job && state.by_standing(claim.job).0 >= Some(standing())
+                })
         })
     }
 

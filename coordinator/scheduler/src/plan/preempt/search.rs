@@ -102,18 +102,30 @@ pub(super) struct FoundCapacity {
 
 impl<'s> Search<'s> {
     pub fn new(state: &'s State, workers: &[Worker]) -> Self {
-        let positions: BTreeMap<u64, usize> = workers.iter().map(|worker| worker.session).zip(0..).collect();
-        let (mut rooms, mut candidates, mut leases) = (vec![WorkerCapacity::default(); workers.len()], Vec::new(), 0);
+        let positions: BTreeMap<u64, usize> = workers
+            .iter()
+            .map(|worker| worker.session)
+            .zip(0..)
+            .collect();
+        let (mut rooms, mut candidates, mut leases) = (
+            vec![WorkerCapacity::default(); workers.len()],
+            Vec::new(),
+            0,
+        );
         let mut multi_node = BTreeSet::new();
         for (worker, room) in workers.iter().zip(&mut rooms) {
-            let Some(session) = state.sessions.get(&worker.session) else { continue };
+            let Some(session) = state.sessions.get(&worker.session) else {
+                continue;
+            };
             room.leaving = state.leaving(session).0;
             leases += session.holds.leases.len() as u64;
             for &(id, ordinal) in &session.holds.leases {
                 if multi_node.contains(&id) {
                     continue;
                 }
-                let Some(victim) = state.victim(id, ordinal) else { continue };
+                let Some(victim) = state.victim(id, ordinal) else {
+                    continue;
+                };
                 if victim.job.terms.nodes() > 1 {
                     multi_node.insert(id);
                 }
@@ -123,19 +135,46 @@ impl<'s> Search<'s> {
                     tier: victim.queue.policy.tier,
                     priority: victim.job.terms.priority,
                 };
-                let workers = victim.leases().filter_map(|(_, lease)| positions.get(&lease.session).copied()).collect();
-                candidates.push(Candidate { victim, harm, workers });
+                let workers = victim
+                    .leases()
+                    .filter_map(|(_, lease)| positions.get(&lease.session).copied())
+                    .collect();
+                candidates.push(Candidate {
+                    victim,
+                    harm,
+                    workers,
+                });
             }
         }
         candidates.sort_unstable_by_key(|Candidate { victim, harm, .. }| {
-            (*harm, Reverse((victim.lease.granted_index, victim.key.job_id, victim.key.ordinal)))
+            (
+                *harm,
+                Reverse((
+                    victim.lease.granted_index,
+                    victim.key.job_id,
+                    victim.key.ordinal,
+                )),
+            )
         });
         let mut by_worker = vec![Vec::new(); workers.len()];
         for (position, candidate) in candidates.iter().enumerate() {
-            candidate.workers.iter().for_each(|worker| by_worker[*worker].push(position));
+            candidate
+                .workers
+                .iter()
+                .for_each(|worker| by_worker[*worker].push(position));
         }
-        let books = SearchState { rooms, taken: BTreeSet::new(), staying: RemainingLoad::of(state) };
-        Self { candidates, by_worker, books, now_ms: state.time_ms, leases }
+        let books = SearchState {
+            rooms,
+            taken: BTreeSet::new(),
+            staying: RemainingLoad::of(state),
+        };
+        Self {
+            candidates,
+            by_worker,
+            books,
+            now_ms: state.time_ms,
+            leases,
+        }
     }
 
     /// Sets the capacity that is free on a worker by now, claimed or not, and the room that is claimed there.
@@ -145,19 +184,30 @@ impl<'s> Search<'s> {
     }
 
     /// Makes room for up to `most` tasks on the `eligible` workers.
-    pub fn for_tasks(&mut self, want: &CapacityRequest, eligible: &[usize], most: usize) -> FoundCapacity {
+    pub fn for_tasks(
+        &mut self,
+        want: &CapacityRequest,
+        eligible: &[usize],
+        most: usize,
+    ) -> FoundCapacity {
         let mut books = self.books.clone();
         let mut offers = self.offers(&mut books, want, eligible);
         let (mut found, mut victims) = (FoundCapacity::default(), Vec::new());
         while found.workers.len() < most
             && let Some(offer) = self.best(&mut books, want, &mut offers)
         {
-            found.later_ms = offer.harm.map(|harm| harm.ready_ms).filter(|ready_ms| *ready_ms > self.now_ms);
+            found.later_ms = offer
+                .harm
+                .map(|harm| harm.ready_ms)
+                .filter(|ready_ms| *ready_ms > self.now_ms);
             if found.later_ms.is_some() {
                 break;
             }
             let changed = self.accept(&mut books, want, &offer);
-            let changed: Vec<usize> = changed.into_iter().filter(|at| eligible.binary_search(at).is_ok()).collect();
+            let changed: Vec<usize> = changed
+                .into_iter()
+                .filter(|at| eligible.binary_search(at).is_ok())
+                .collect();
             offers.extend(self.offers(&mut books, want, &changed));
             found.workers.push(offer.worker);
             victims.extend(offer.victims);
@@ -167,39 +217,75 @@ impl<'s> Search<'s> {
     }
 
     /// Makes room for `nodes` tasks on as many workers of one of the `groups`, or for none.
-    pub fn for_nodes(&mut self, want: &CapacityRequest, groups: &[Vec<usize>], nodes: usize) -> FoundCapacity {
-        let trials = groups.iter().filter(|group| group.len() >= nodes).filter_map(|group| {
-            let mut books = self.books.clone();
-            let mut offers = self.offers(&mut books, want, group);
-            let (mut unused, mut workers, mut victims) = (BTreeSet::from_iter(group.clone()), Vec::new(), Vec::new());
-            while workers.len() < nodes {
-                let offer = self.best(&mut books, want, &mut offers)?;
-                if unused.remove(&offer.worker) {
-                    let changed = self.accept(&mut books, want, &offer);
-                    let changed: Vec<usize> = changed.into_iter().filter(|at| unused.contains(at)).collect();
-                    offers.extend(self.offers(&mut books, want, &changed));
-                    workers.push(offer.worker);
-                    victims.extend(offer.victims);
+    pub fn for_nodes(
+        &mut self,
+        want: &CapacityRequest,
+        groups: &[Vec<usize>],
+        nodes: usize,
+    ) -> FoundCapacity {
+        let trials = groups
+            .iter()
+            .filter(|group| group.len() >= nodes)
+            .filter_map(|group| {
+                let mut books = self.books.clone();
+                let mut offers = self.offers(&mut books, want, group);
+                let (mut unused, mut workers, mut victims) =
+                    (BTreeSet::from_iter(group.clone()), Vec::new(), Vec::new());
+                while workers.len() < nodes {
+                    let offer = self.best(&mut books, want, &mut offers)?;
+                    if unused.remove(&offer.worker) {
+                        let changed = self.accept(&mut books, want, &offer);
+                        let changed: Vec<usize> = changed
+                            .into_iter()
+                            .filter(|at| unused.contains(at))
+                            .collect();
+                        offers.extend(self.offers(&mut books, want, &changed));
+                        workers.push(offer.worker);
+                        victims.extend(offer.victims);
+                    }
                 }
-            }
-            self.put_back(&mut books, &workers, &mut victims);
-            Some((self.harm(&victims), self.attempts(&victims), books, workers, victims))
-        });
+                self.put_back(&mut books, &workers, &mut victims);
+                Some((
+                    self.harm(&victims),
+                    self.attempts(&victims),
+                    books,
+                    workers,
+                    victims,
+                ))
+            });
         match trials.min_by_key(|(harm, attempts, ..)| (*harm, *attempts)) {
             None => FoundCapacity::default(),
-            Some((Some(harm), ..)) if harm.ready_ms > self.now_ms => {
-                FoundCapacity { later_ms: Some(harm.ready_ms), ..FoundCapacity::default() }
-            }
-            Some((.., books, workers, victims)) => {
-                self.commit(books, &victims, FoundCapacity { workers, ..FoundCapacity::default() })
-            }
+            Some((Some(harm), ..)) if harm.ready_ms > self.now_ms => FoundCapacity {
+                later_ms: Some(harm.ready_ms),
+                ..FoundCapacity::default()
+            },
+            Some((.., books, workers, victims)) => self.commit(
+                books,
+                &victims,
+                FoundCapacity {
+                    workers,
+                    ..FoundCapacity::default()
+                },
+            ),
         }
     }
 
-    fn commit(&mut self, books: SearchState<'s>, victims: &[usize], found: FoundCapacity) -> FoundCapacity {
+    fn commit(
+        &mut self,
+        books: SearchState<'s>,
+        victims: &[usize],
+        found: FoundCapacity,
+    ) -> FoundCapacity {
         self.books = books;
-        let keys = victims.iter().map(|at| self.candidates[*at].victim.key).collect();
-        FoundCapacity { victims: keys, attempts: self.attempts(victims), ..found }
+        let keys = victims
+            .iter()
+            .map(|at| self.candidates[*at].victim.key)
+            .collect();
+        FoundCapacity {
+            victims: keys,
+            attempts: self.attempts(victims),
+            ..found
+        }
     }
 
     fn offers(
@@ -208,7 +294,11 @@ impl<'s> Search<'s> {
         want: &CapacityRequest,
         workers: &[usize],
     ) -> BinaryHeap<Reverse<Offer>> {
-        workers.iter().filter_map(|worker| self.offer(books, want, *worker)).map(Reverse).collect()
+        workers
+            .iter()
+            .filter_map(|worker| self.offer(books, want, *worker))
+            .map(Reverse)
+            .collect()
     }
 
     /// Takes out the best offer. An offer may be stale, since victims elsewhere used up what a guarantee can spare.
@@ -228,7 +318,12 @@ impl<'s> Search<'s> {
     }
 
     /// The cheapest way to make room for one more task on a worker. It leaves the books as they were.
-    fn offer(&self, books: &mut SearchState<'s>, want: &CapacityRequest, worker: usize) -> Option<Offer> {
+    fn offer(
+        &self,
+        books: &mut SearchState<'s>,
+        want: &CapacityRequest,
+        worker: usize,
+    ) -> Option<Offer> {
         books.rooms[worker].claimed.add(&want.shape);
         let mut victims = Vec::new();
         for &at in &self.by_worker[worker] {
@@ -236,24 +331,41 @@ impl<'s> Search<'s> {
             if room.claimed.fits(&room.total()) {
                 break;
             }
-            let usable = room.claimed.lacking(&room.total()).any(|resource| victim.shape().amount(resource) > 0)
-                && want.grounds.hold_against(&victim.job.terms.queue, victim.queue)
+            let usable = room
+                .claimed
+                .lacking(&room.total())
+                .any(|resource| victim.shape().amount(resource) > 0)
+                && want
+                    .grounds
+                    .hold_against(&victim.job.terms.queue, victim.queue)
                 && !victim.is_among(want.ancestors);
             if usable && self.take(books, at) {
                 victims.push(at);
             }
         }
-        let fits = books.rooms[worker].claimed.fits(&books.rooms[worker].total());
+        let fits = books.rooms[worker]
+            .claimed
+            .fits(&books.rooms[worker].total());
         if fits {
             self.put_back(books, &[worker], &mut victims);
         }
         victims.iter().for_each(|at| self.spare(books, *at));
         books.rooms[worker].claimed.subtract(&want.shape);
-        fits.then(|| Offer { harm: self.harm(&victims), attempts: self.attempts(&victims), victims, worker })
+        fits.then(|| Offer {
+            harm: self.harm(&victims),
+            attempts: self.attempts(&victims),
+            victims,
+            worker,
+        })
     }
 
     /// Enters a current offer in the books; returns the workers whose room has changed.
-    fn accept(&self, books: &mut SearchState<'s>, want: &CapacityRequest, offer: &Offer) -> BTreeSet<usize> {
+    fn accept(
+        &self,
+        books: &mut SearchState<'s>,
+        want: &CapacityRequest,
+        offer: &Offer,
+    ) -> BTreeSet<usize> {
         books.rooms[offer.worker].claimed.add(&want.shape);
         let mut changed = BTreeSet::from([offer.worker]);
         for at in &offer.victims {
@@ -268,11 +380,18 @@ impl<'s> Search<'s> {
     fn put_back(&self, books: &mut SearchState<'s>, workers: &[usize], victims: &mut Vec<usize>) {
         victims.sort_unstable_by_key(|at| Reverse(*at));
         victims.retain(|at| {
-            let Candidate { victim, workers: freed, .. } = &self.candidates[*at];
-            let needed = freed.iter().filter(|worker| workers.contains(worker)).any(|worker| {
-                let room = &books.rooms[*worker];
-                !room.claimed.fits(&room.total().less(&victim.shape()))
-            });
+            let Candidate {
+                victim,
+                workers: freed,
+                ..
+            } = &self.candidates[*at];
+            let needed = freed
+                .iter()
+                .filter(|worker| workers.contains(worker))
+                .any(|worker| {
+                    let room = &books.rooms[*worker];
+                    !room.claimed.fits(&room.total().less(&victim.shape()))
+                });
             if !needed {
                 self.spare(books, *at);
             }
@@ -282,18 +401,26 @@ impl<'s> Search<'s> {
 
     /// Evicts a candidate in the books, unless it is taken already or its queue's guarantee forbids it.
     fn take(&self, books: &mut SearchState<'s>, at: usize) -> bool {
-        let Candidate { victim, workers, .. } = &self.candidates[at];
+        let Candidate {
+            victim, workers, ..
+        } = &self.candidates[at];
         if books.taken.contains(&at) || !books.staying.remove(victim) {
             return false;
         }
-        workers.iter().for_each(|worker| books.rooms[*worker].leaving.add(&victim.shape()));
+        workers
+            .iter()
+            .for_each(|worker| books.rooms[*worker].leaving.add(&victim.shape()));
         books.taken.insert(at)
     }
 
     /// Undoes [`Self::take`].
     fn spare(&self, books: &mut SearchState<'s>, at: usize) {
-        let Candidate { victim, workers, .. } = &self.candidates[at];
-        workers.iter().for_each(|worker| books.rooms[*worker].leaving.subtract(&victim.shape()));
+        let Candidate {
+            victim, workers, ..
+        } = &self.candidates[at];
+        workers
+            .iter()
+            .for_each(|worker| books.rooms[*worker].leaving.subtract(&victim.shape()));
         books.staying.put_back(victim);
         books.taken.remove(&at);
     }
@@ -303,6 +430,9 @@ impl<'s> Search<'s> {
     }
 
     fn attempts(&self, victims: &[usize]) -> usize {
-        victims.iter().map(|at| self.candidates[*at].workers.len()).sum()
+        victims
+            .iter()
+            .map(|at| self.candidates[*at].workers.len())
+            .sum()
     }
 }

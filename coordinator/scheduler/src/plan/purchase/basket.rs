@@ -41,12 +41,22 @@ struct Load {
 
 impl<'s> Basket<'s> {
     pub fn new(sizes: &'s [Size<'s>], most: Vec<u32>, room: Room<'s>) -> Self {
-        Self { sizes, most, room, steps: 0, machines: Vec::new() }
+        Self {
+            sizes,
+            most,
+            room,
+            steps: 0,
+            machines: Vec::new(),
+        }
     }
 
     /// The room of each size, in machines.
     pub fn rooms(&self) -> Vec<u32> {
-        let room = |(size, most): (&Size, &u32)| self.room.machines(size.name, size.pool, size.group).min(*most);
+        let room = |(size, most): (&Size, &u32)| {
+            self.room
+                .machines(size.name, size.pool, size.group)
+                .min(*most)
+        };
         self.sizes.iter().zip(&self.most).map(room).collect()
     }
 
@@ -70,19 +80,32 @@ impl<'s> Basket<'s> {
         let (mut clearings, mut decided, mut tries) = (Vec::new(), BTreeSet::new(), 0);
         for first in 0..batches.len() {
             self.serve_first(kinds, &mut batches[first..]);
-            let Batch { kind, job: id, tasks } = batches[first];
+            let Batch {
+                kind,
+                job: id,
+                tasks,
+            } = batches[first];
             let is_blocked = tasks > 0 && self.steps < STEPS && tries < CLEARING_TRIES;
             let size = self
                 .smallest_beyond_limit(&kinds[kind], trusted)
                 .filter(|size| is_blocked && !decided.contains(&size.pool.limit_name()));
-            let (Some(size), Some(job)) = (size, state.jobs.get(id)) else { continue };
+            let (Some(size), Some(job)) = (size, state.jobs.get(id)) else {
+                continue;
+            };
             tries += 1;
-            let is_served = self.machines.iter().any(|(size, _)| kinds[kind].shapes[*size].is_some());
+            let is_served = self
+                .machines
+                .iter()
+                .any(|(size, _)| kinds[kind].shapes[*size].is_some());
             if is_served || state.has_machine_for(job, kinds[kind].ask, size.pool, now_ms) {
                 decided.insert(size.pool.limit_name());
-            } else if let Some(clearing) =
-                state.clearing(id, (size.pool, size.group.cpu_milli()), &self.room, &[], now_ms)
-            {
+            } else if let Some(clearing) = state.clearing(
+                id,
+                (size.pool, size.group.cpu_milli()),
+                &self.room,
+                &[],
+                now_ms,
+            ) {
                 decided.insert(size.pool.limit_name());
                 self.room.take(size.name, size.pool, size.group, 1);
                 clearings.push(clearing);
@@ -98,7 +121,9 @@ impl<'s> Basket<'s> {
             .iter()
             .enumerate()
             .filter(|(at, _)| kind.shapes[*at].is_some() && self.most[*at] > 0 && trusted[*at]);
-        let open = suited.map(|(_, size)| size).filter(|size| self.room.places(size.name, size.pool) > 0);
+        let open = suited
+            .map(|(_, size)| size)
+            .filter(|size| self.room.places(size.name, size.pool) > 0);
         open.min_by_key(|size| (size.group.cpu_milli(), size.price))
     }
 
@@ -109,10 +134,18 @@ impl<'s> Basket<'s> {
             let (rooms, shapes) = (self.rooms(), &kinds[batches[0].kind].shapes);
             let open = (0..self.sizes.len()).filter(|at| rooms[*at] > 0 && shapes[*at].is_some());
             let loads = open.rev().map(|at| self.fill(at, kinds, batches));
-            let Some(best) = loads.max_by(|one, other| one.merit.total_cmp(&other.merit)) else { return };
-            best.tasks.iter().for_each(|(at, tasks)| batches[*at].tasks -= tasks);
+            let Some(best) = loads.max_by(|one, other| one.merit.total_cmp(&other.merit)) else {
+                return;
+            };
+            best.tasks
+                .iter()
+                .for_each(|(at, tasks)| batches[*at].tasks -= tasks);
             let mut named = BTreeSet::new();
-            let firsts = best.tasks.iter().map(|(at, _)| batches[*at]).filter(|batch| named.insert(batch.kind));
+            let firsts = best
+                .tasks
+                .iter()
+                .map(|(at, _)| batches[*at])
+                .filter(|batch| named.insert(batch.kind));
             let job_ids = firsts.map(|batch| batch.job).take(PURPOSE_JOBS).collect();
             let size = &self.sizes[best.size];
             self.room.take(size.name, size.pool, size.group, 1);
@@ -124,9 +157,15 @@ impl<'s> Basket<'s> {
     fn fill(&self, size: usize, kinds: &[Kind], batches: &[Batch]) -> Load {
         let (mut free, mut tasks) = (self.sizes[size].next.capacity, Vec::new());
         let (mut work, mut longest_ms) = (0.0, 1);
-        for (position, batch) in batches.iter().enumerate().filter(|(_, batch)| batch.tasks > 0) {
+        for (position, batch) in batches
+            .iter()
+            .enumerate()
+            .filter(|(_, batch)| batch.tasks > 0)
+        {
             let kind = &kinds[batch.kind];
-            let Some(shape) = kind.shapes[size].filter(|shape| shape.fits(&free)) else { continue };
+            let Some(shape) = kind.shapes[size].filter(|shape| shape.fits(&free)) else {
+                continue;
+            };
             let count = shape.times(&free).min(batch.tasks);
             (0..count).for_each(|_| free.subtract(&shape));
             work += kind.value * count as f64 * kind.run_ms as f64;
@@ -135,6 +174,10 @@ impl<'s> Basket<'s> {
         }
         // The machine is paid for until its longest task ends.
         let value = work / longest_ms as f64;
-        Load { size, tasks, merit: value.powf(1.0 + SCALE_EXPONENT) / self.sizes[size].price as f64 }
+        Load {
+            size,
+            tasks,
+            merit: value.powf(1.0 + SCALE_EXPONENT) / self.sizes[size].price as f64,
+        }
     }
 }

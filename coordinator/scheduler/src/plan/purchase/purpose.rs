@@ -30,10 +30,12 @@ impl<'s> Planner<'s> {
             return;
         }
         let machines = state.pools.values().flat_map(|pool| &pool.machines);
-        let new = machines.filter(|(_, machine)| !machine.purpose.is_empty()).filter_map(|(name, machine)| {
-            let position = self.position_of(state.session_on(name, machine)?)?;
-            is_new(&self.workers[position]).then_some((position, &*machine.purpose))
-        });
+        let new = machines
+            .filter(|(_, machine)| !machine.purpose.is_empty())
+            .filter_map(|(name, machine)| {
+                let position = self.position_of(state.session_on(name, machine)?)?;
+                is_new(&self.workers[position]).then_some((position, &*machine.purpose))
+            });
         let new: Vec<_> = new.collect();
         self.serve_purposes(&new);
     }
@@ -41,7 +43,12 @@ impl<'s> Planner<'s> {
     /// Fills the worker at each position with tasks like those of its first job, then of its second, and so on.
     pub(in crate::plan) fn serve_purposes(&mut self, purposes: &[(usize, &[u64])]) {
         let state = self.state;
-        for rank in 0..purposes.iter().map(|(_, jobs)| jobs.len()).max().unwrap_or_default() {
+        for rank in 0..purposes
+            .iter()
+            .map(|(_, jobs)| jobs.len())
+            .max()
+            .unwrap_or_default()
+        {
             let mut workers: BTreeMap<_, Vec<usize>> = BTreeMap::new();
             for (position, jobs) in purposes.iter().rev() {
                 if let Some(job) = jobs.get(rank).and_then(|id| state.jobs.get(*id)) {
@@ -49,7 +56,9 @@ impl<'s> Planner<'s> {
                 }
             }
             self.walk(|planner, head, offered| {
-                let Some(open) = workers.get_mut(&needs(planner.job(head.turn.1))) else { return 0 };
+                let Some(open) = workers.get_mut(&needs(planner.job(head.turn.1))) else {
+                    return 0;
+                };
                 let mut granted = 0;
                 for position in open.iter().rev() {
                     granted += planner.grant_on(*position, head, offered - granted);
@@ -58,7 +67,14 @@ impl<'s> Planner<'s> {
                     }
                 }
                 let shapes = needs(planner.job(head.turn.1)).0;
-                while open.pop_if(|at| !shapes.iter().any(|shape| shape.fits(&planner.workers[*at].free))).is_some() {}
+                while open
+                    .pop_if(|at| {
+                        !shapes
+                            .iter()
+                            .any(|shape| shape.fits(&planner.workers[*at].free))
+                    })
+                    .is_some()
+                {}
                 granted
             });
         }
@@ -68,9 +84,13 @@ impl<'s> Planner<'s> {
     fn grant_on(&mut self, position: usize, head: &Head<'s>, most: u64) -> u64 {
         let (ask, worker) = (&*head.bucket.ask, &self.workers[position]);
         let fits = |shape: &Shape| {
-            shape.fits(&worker.free) && worker.could_hold(ask, shape) && self.allowance(head, shape) > 0
+            shape.fits(&worker.free)
+                && worker.could_hold(ask, shape)
+                && self.allowance(head, shape) > 0
         };
-        let Some(alternative) = ask.shapes.iter().position(fits) else { return 0 };
+        let Some(alternative) = ask.shapes.iter().position(fits) else {
+            return 0;
+        };
         let (job, shape) = (self.contender(head.turn.1, ask), &ask.shapes[alternative]);
         let most = most.min(self.allowance(head, shape)).min(self.tasks as u64) as usize;
         let mut count = 0;

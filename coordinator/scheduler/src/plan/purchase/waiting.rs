@@ -100,17 +100,36 @@ impl<'s> Waiting<'s> {
         for id in victims {
             let job = planner.job(id);
             if let Some(kind) = survey.kind_of(&planner, id, &job.terms.ask) {
-                survey.add(&planner, Batch { kind, job: id, tasks: 1 }, true);
+                survey.add(
+                    &planner,
+                    Batch {
+                        kind,
+                        job: id,
+                        tasks: 1,
+                    },
+                    true,
+                );
             }
         }
         let services = survey.services(&planner);
-        let Self { kinds, due, backlog, .. } = &mut survey.found;
-        let mut worth: Vec<u64> =
-            kinds.iter().zip(services).map(|(kind, service)| kind.worth(service, now_ms)).collect();
+        let Self {
+            kinds,
+            due,
+            backlog,
+            ..
+        } = &mut survey.found;
+        let mut worth: Vec<u64> = kinds
+            .iter()
+            .zip(services)
+            .map(|(kind, service)| kind.worth(service, now_ms))
+            .collect();
         for batch in due {
             let tasks = batch.tasks.min(worth[batch.kind]);
             worth[batch.kind] -= tasks;
-            backlog.push(Batch { tasks: batch.tasks - tasks, ..*batch });
+            backlog.push(Batch {
+                tasks: batch.tasks - tasks,
+                ..*batch
+            });
             batch.tasks = tasks;
         }
         survey.found
@@ -120,12 +139,18 @@ impl<'s> Waiting<'s> {
 impl Kind<'_> {
     /// The further tasks that must run at once for the queued work to end within the backlog.
     fn worth(&self, service: Service, now_ms: u64) -> u64 {
-        if service.running > 0 && now_ms >= service.last_grant_ms + self.backlog_ms.max(2 * self.boot_ms) {
+        if service.running > 0
+            && now_ms >= service.last_grant_ms + self.backlog_ms.max(2 * self.boot_ms)
+        {
             // No task has started for so long that the estimates can't be trusted.
             return u64::MAX;
         }
-        let needed = service.queued_work_ms.div_ceil(self.backlog_ms.max(self.boot_ms).max(1));
-        needed.saturating_sub(service.running + service.planned).max(self.urgent)
+        let needed = service
+            .queued_work_ms
+            .div_ceil(self.backlog_ms.max(self.boot_ms).max(1));
+        needed
+            .saturating_sub(service.running + service.planned)
+            .max(self.urgent)
     }
 }
 
@@ -134,26 +159,48 @@ impl<'s> Survey<'s, '_> {
         let (id, ask) = (head.turn.1, &*head.bucket.ask);
         // A plan that has run out of steps may have left room unused.
         let is_cut_short = planner.steps == 0 || planner.tasks == 0;
-        let Some(position) = self.kind_of(planner, id, ask) else { return 0 };
+        let Some(position) = self.kind_of(planner, id, ask) else {
+            return 0;
+        };
         let kind = &mut self.found.kinds[position];
         if is_cut_short && kind.turns == 0 && planner.has_room_for(ask) {
             return 0;
         }
-        let is_open = |shape: &Shape| kind.shapes.contains(&Some(*shape)) && planner.allowance(head, shape) > 0;
-        let Some(alternative) = ask.shapes.iter().position(is_open) else { return 0 };
+        let is_open = |shape: &Shape| {
+            kind.shapes.contains(&Some(*shape)) && planner.allowance(head, shape) > 0
+        };
+        let Some(alternative) = ask.shapes.iter().position(is_open) else {
+            return 0;
+        };
         // Of a job's alternatives, the first that a pool can serve decides.
         let shape = ask.shapes[alternative];
         let has_room = |(own, room): (&Option<Shape>, &u32)| *own == Some(shape) && *room > 0;
         if kind.shapes.iter().zip(self.rooms).any(has_room) {
-            kind.shapes.iter_mut().for_each(|own| *own = own.filter(|own| *own == shape));
+            kind.shapes
+                .iter_mut()
+                .for_each(|own| *own = own.filter(|own| *own == shape));
         }
-        let countable = kind.countable.min(TASKS.1.saturating_sub(self.tasks).max(1));
+        let countable = kind
+            .countable
+            .min(TASKS.1.saturating_sub(self.tasks).max(1));
         let tasks = offered.min(planner.allowance(head, &shape)).min(countable);
         kind.turns += 1;
-        kind.countable = if kind.turns < TURNS_OF_A_KIND { kind.countable - tasks } else { 0 };
+        kind.countable = if kind.turns < TURNS_OF_A_KIND {
+            kind.countable - tasks
+        } else {
+            0
+        };
         planner.count_load(head, tasks as u32, alternative, false);
         let is_urgent = head.grown.is_some() || planner.state.has_eviction_right(planner.job(id));
-        self.add(planner, Batch { kind: position, job: id, tasks }, is_urgent);
+        self.add(
+            planner,
+            Batch {
+                kind: position,
+                job: id,
+                tasks,
+            },
+            is_urgent,
+        );
         tasks
     }
 
@@ -167,12 +214,22 @@ impl<'s> Survey<'s, '_> {
             shape.take_if(|_| planner.keeper_of_places(&contender, size.name).is_some());
         }
         let suited = self.sizes.iter().zip(&shapes).zip(self.rooms);
-        let suited = suited
-            .filter_map(|((size, shape), room)| Some((size, (*shape)?.times(&size.next.capacity).min(TASKS.0), *room)));
-        let costs = suited.clone().map(|(size, times, _)| (size.price as f64 / times as f64, size.pool));
+        let suited = suited.filter_map(|((size, shape), room)| {
+            Some((
+                size,
+                (*shape)?.times(&size.next.capacity).min(TASKS.0),
+                *room,
+            ))
+        });
+        let costs = suited
+            .clone()
+            .map(|(size, times, _)| (size.price as f64 / times as f64, size.pool));
         let (value, pool) = costs.min_by(|one, other| one.0.total_cmp(&other.0))?;
         // One more task than there is room for shows that a limit is in the way.
-        let countable = suited.map(|(_, times, room)| times * u64::from(room)).sum::<u64>() + 1;
+        let countable = suited
+            .map(|(_, times, room)| times * u64::from(room))
+            .sum::<u64>()
+            + 1;
         self.positions.insert(ask, self.found.kinds.len());
         self.found.kinds.push(Kind {
             ask,
@@ -189,7 +246,12 @@ impl<'s> Survey<'s, '_> {
     }
 
     fn add(&mut self, planner: &Planner, batch: Batch, is_urgent: bool) {
-        let Waiting { kinds, due, waited_ms, .. } = &mut self.found;
+        let Waiting {
+            kinds,
+            due,
+            waited_ms,
+            ..
+        } = &mut self.found;
         let (kind, job) = (&mut kinds[batch.kind], planner.job(batch.job));
         let wait_ms = planner.state.waited_ms(job, self.now_ms);
         let (shortest_ms, longest_ms) = waited_ms.unwrap_or((wait_ms, wait_ms));
@@ -198,22 +260,39 @@ impl<'s> Survey<'s, '_> {
         self.tasks += batch.tasks;
         self.jobs.insert(batch.job);
         let reach = if due.len() < KINDS { 1 } else { due.len() };
-        match due.iter_mut().rev().take(reach).find(|last| last.kind == batch.kind) {
+        match due
+            .iter_mut()
+            .rev()
+            .take(reach)
+            .find(|last| last.kind == batch.kind)
+        {
             Some(last) => last.tasks += batch.tasks,
             None => due.push(batch),
         }
     }
 
     fn services(&self, planner: &Planner) -> Vec<Service> {
-        let (state, mut services) = (planner.state, vec![Service::default(); self.found.kinds.len()]);
+        let (state, mut services) = (
+            planner.state,
+            vec![Service::default(); self.found.kinds.len()],
+        );
         if services.is_empty() {
             return services;
         }
         for (bucket, line) in &state.indexes.ready {
-            let Some(position) = self.positions.get(&*bucket.ask) else { continue };
-            let work_ms = |job: &Job| u64::from(job.counts.pending).saturating_mul(run_time(job, self.now_ms));
-            let sample = line.iter().take(SAMPLED_JOBS).map(|(_, id)| work_ms(planner.job(id)));
-            let sum_ms = sample.fold(0, u64::saturating_add).saturating_mul(line.len() as u64);
+            let Some(position) = self.positions.get(&*bucket.ask) else {
+                continue;
+            };
+            let work_ms = |job: &Job| {
+                u64::from(job.counts.pending).saturating_mul(run_time(job, self.now_ms))
+            };
+            let sample = line
+                .iter()
+                .take(SAMPLED_JOBS)
+                .map(|(_, id)| work_ms(planner.job(id)));
+            let sum_ms = sample
+                .fold(0, u64::saturating_add)
+                .saturating_mul(line.len() as u64);
             let total_ms = &mut services[*position].queued_work_ms;
             *total_ms = total_ms.saturating_add(sum_ms / line.len().clamp(1, SAMPLED_JOBS) as u64);
         }
@@ -223,7 +302,10 @@ impl<'s> Survey<'s, '_> {
             }
         }
         let sessions = state.sessions.values().filter(|session| session.accepts());
-        for (id, ordinal) in sessions.flat_map(|session| &session.holds.leases).take(COUNTED_LEASES) {
+        for (id, ordinal) in sessions
+            .flat_map(|session| &session.holds.leases)
+            .take(COUNTED_LEASES)
+        {
             let job = planner.job(*id);
             if self.jobs.contains(id)
                 && let Some(position) = self.positions.get(&*job.terms.ask)
@@ -240,7 +322,11 @@ impl<'s> Survey<'s, '_> {
 
 impl Planner<'_> {
     fn has_room_for(&self, ask: &Requirements) -> bool {
-        let fits = |shape| self.workers.iter().any(|worker| worker.fits(ask, shape) && worker.could_hold(ask, shape));
+        let fits = |shape| {
+            self.workers
+                .iter()
+                .any(|worker| worker.fits(ask, shape) && worker.could_hold(ask, shape))
+        };
         ask.shapes.iter().any(fits)
     }
 }

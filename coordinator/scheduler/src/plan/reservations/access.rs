@@ -62,7 +62,9 @@ impl State {
     /// The expected start of a job that has a reservation.
     pub(crate) fn expected_start(&self, id: u64) -> Option<Start> {
         self.reservations().iter().find(|one| one.job_id == id)?;
-        Planner::of_responsive(self).reservation_of(id).map(|held| held.choice.start)
+        Planner::of_responsive(self)
+            .reservation_of(id)
+            .map(|held| held.choice.start)
     }
 
     /// Asks the planner which reservations keep a job out.
@@ -71,7 +73,10 @@ impl State {
             return Barriers::default();
         }
         let planner = Planner::of_responsive(self);
-        let job = Contender { turn, ..planner.contender(id, ask) };
+        let job = Contender {
+            turn,
+            ..planner.contender(id, ask)
+        };
         let barrier = |held: &PlannedReservation| Barrier {
             job: held.holder.job,
             outranks: Some(held.holder.standing).filter(|standing| *standing > job.standing),
@@ -79,18 +84,40 @@ impl State {
         };
         // The job is kept out only if each of its alternatives is, and a time limit has to suit every reservation.
         let on = |worker: &Worker| {
-            let shapes =
-                ask.shapes.iter().filter(|shape| shape.fits(&worker.free) && ask.unmet(worker.about).is_none());
-            let held = shapes.map(|shape| worker.barrier(ask, shape, |held| planner.passes(&job, held)).map(barrier));
-            let binding = worker.kept.iter().filter(|kept| !planner.passes(&job, &kept.held));
+            let shapes = ask
+                .shapes
+                .iter()
+                .filter(|shape| shape.fits(&worker.free) && ask.unmet(worker.about).is_none());
+            let held = shapes.map(|shape| {
+                worker
+                    .barrier(ask, shape, |held| planner.passes(&job, held))
+                    .map(barrier)
+            });
+            let binding = worker
+                .kept
+                .iter()
+                .filter(|kept| !planner.passes(&job, &kept.held));
             let backfill_ms = binding.map(|kept| barrier(&kept.held).backfill_ms).min()?;
-            Some((worker.session, Barrier { backfill_ms, ..held.min()?? }))
+            Some((
+                worker.session,
+                Barrier {
+                    backfill_ms,
+                    ..held.min()??
+                },
+            ))
         };
         let mut pools = self.pools.keys().filter(|pool| self.fits_machine(id, pool));
         Barriers {
             by_session: planner.workers.iter().filter_map(on).collect(),
-            of_limit: ask.shapes.iter().map(|shape| planner.allowance_of(&job, shape).1.map(barrier)).min().flatten(),
-            of_places: pools.find_map(|pool| planner.keeper_of_places(&job, pool)).map(barrier),
+            of_limit: ask
+                .shapes
+                .iter()
+                .map(|shape| planner.allowance_of(&job, shape).1.map(barrier))
+                .min()
+                .flatten(),
+            of_places: pools
+                .find_map(|pool| planner.keeper_of_places(&job, pool))
+                .map(barrier),
         }
     }
 }
@@ -100,10 +127,22 @@ impl<'s> Planner<'s> {
     where
         's: 'a,
     {
-        let standing = self.state.queues[&*ask.queue].standing(&self.loads[&*ask.queue].0, ask.shape(), ask.nodes);
+        let standing = self.state.queues[&*ask.queue].standing(
+            &self.loads[&*ask.queue].0,
+            ask.shape(),
+            ask.nodes,
+        );
         let terms = self.state.jobs.get(job).map(|job| &job.terms);
-        let (owner, turn) = terms.map_or(("", (0, u64::MAX)), |terms| (&*terms.owner, turn_of(terms, job)));
-        Contender { job, owner, ask, standing, turn }
+        let (owner, turn) = terms.map_or(("", (0, u64::MAX)), |terms| {
+            (&*terms.owner, turn_of(terms, job))
+        });
+        Contender {
+            job,
+            owner,
+            ask,
+            standing,
+            turn,
+        }
     }
 
     /// Whether a job comes before another, whatever the fair shares and whoever has waited longer.
@@ -118,43 +157,98 @@ impl<'s> Planner<'s> {
     /// reservations never wait for each other in a circle.
     pub(in crate::plan) fn passes(&self, job: &Contender, held: &PlannedReservation) -> bool {
         let is_senior = || {
-            let first = self.reserving.held.iter().find(|one| [job.job, held.holder.job].contains(&one.holder.job));
-            first.is_some_and(|own| own.holder.job == job.job && own.holder.standing >= held.holder.standing)
+            let first = self
+                .reserving
+                .held
+                .iter()
+                .find(|one| [job.job, held.holder.job].contains(&one.holder.job));
+            first.is_some_and(|own| {
+                own.holder.job == job.job && own.holder.standing >= held.holder.standing
+            })
         };
-        let is_awaited = held.choice.start.awaits_parent && self.reserving.children.contains(&job.job);
+        let is_awaited =
+            held.choice.start.awaits_parent && self.reserving.children.contains(&job.job);
         is_awaited || self.outranks(job, &held.holder) || is_senior()
     }
 
     /// Whether a task of a job may start on a worker now, as far as room and reservations go.
-    pub(in crate::plan) fn has_room(&self, job: &Contender, worker: &Worker, shape: &Shape) -> bool {
-        shape.fits(&worker.free) && worker.barrier(job.ask, shape, |held| self.passes(job, held)).is_none()
+    pub(in crate::plan) fn has_room(
+        &self,
+        job: &Contender,
+        worker: &Worker,
+        shape: &Shape,
+    ) -> bool {
+        shape.fits(&worker.free)
+            && worker
+                .barrier(job.ask, shape, |held| self.passes(job, held))
+                .is_none()
     }
 
     /// The reservation that keeps a pool from growing for a job.
-    pub(in crate::plan) fn keeper_of_places(&self, job: &Contender, pool: &str) -> Option<&PlannedReservation<'s>> {
-        let mut held = self.reserving.held.iter().map(|held| &**held).filter(|held| held.choice.keeps_places_of(pool));
-        held.find(|held| job.ask.time_limit_ms > 0 && !held.backfills(job.ask) && !self.passes(job, held))
-    }
-
-    /// A reserved worker on which a task of a head may start, with the alternative that fits there.
-    pub(in crate::plan) fn reserved_room(&self, head: &Head<'s>, only_own: bool) -> Option<(usize, usize)> {
-        self.reserving.held.first()?;
-        let job = self.contender(head.turn.1, &head.bucket.ask);
-        let open = |held: &&std::rc::Rc<PlannedReservation>| {
-            if only_own { held.holder.job == job.job } else { self.passes(&job, held) }
-        };
-        let workers = self.reserving.held.iter().rev().filter(open).flat_map(|held| {
-            let expected = self.expected().filter(|at| held.choice.keeps_places_of(&self.workers[*at].about.pool));
-            held.choice.workers.iter().map(|(at, _)| *at).chain(expected)
-        });
-        workers.filter(|at| job.ask.unmet(self.workers[*at].about).is_none()).find_map(|at| {
-            let fits = |shape: &Shape| self.has_room(&job, &self.workers[at], shape) && self.allowance(head, shape) > 0;
-            Some((at, job.ask.shapes.iter().position(fits)?))
+    pub(in crate::plan) fn keeper_of_places(
+        &self,
+        job: &Contender,
+        pool: &str,
+    ) -> Option<&PlannedReservation<'s>> {
+        let mut held = self
+            .reserving
+            .held
+            .iter()
+            .map(|held| &**held)
+            .filter(|held| held.choice.keeps_places_of(pool));
+        held.find(|held| {
+            job.ask.time_limit_ms > 0 && !held.backfills(job.ask) && !self.passes(job, held)
         })
     }
 
+    /// A reserved worker on which a task of a head may start, with the alternative that fits there.
+    pub(in crate::plan) fn reserved_room(
+        &self,
+        head: &Head<'s>,
+        only_own: bool,
+    ) -> Option<(usize, usize)> {
+        self.reserving.held.first()?;
+        let job = self.contender(head.turn.1, &head.bucket.ask);
+        let open = |held: &&std::rc::Rc<PlannedReservation>| {
+            if only_own {
+                held.holder.job == job.job
+            } else {
+                self.passes(&job, held)
+            }
+        };
+        let workers = self
+            .reserving
+            .held
+            .iter()
+            .rev()
+            .filter(open)
+            .flat_map(|held| {
+                let expected = self
+                    .expected()
+                    .filter(|at| held.choice.keeps_places_of(&self.workers[*at].about.pool));
+                held.choice
+                    .workers
+                    .iter()
+                    .map(|(at, _)| *at)
+                    .chain(expected)
+            });
+        workers
+            .filter(|at| job.ask.unmet(self.workers[*at].about).is_none())
+            .find_map(|at| {
+                let fits = |shape: &Shape| {
+                    self.has_room(&job, &self.workers[at], shape) && self.allowance(head, shape) > 0
+                };
+                Some((at, job.ask.shapes.iter().position(fits)?))
+            })
+    }
+
     /// Grants up to `most` tasks in reserved room, and returns their number.
-    pub(in crate::plan) fn use_reserved_room(&mut self, head: &Head<'s>, most: u64, only_own: bool) -> u64 {
+    pub(in crate::plan) fn use_reserved_room(
+        &mut self,
+        head: &Head<'s>,
+        most: u64,
+        only_own: bool,
+    ) -> u64 {
         let mut granted = 0;
         while granted < most
             && self.tasks > 0
@@ -172,14 +266,26 @@ impl<'s> Planner<'s> {
     /// Notes the jobs that tasks in the way of a reservation have submitted, directly or not.
     pub(super) fn find_children(&mut self, held: &PlannedReservation) {
         let state = self.state;
-        let is_reserved = |id: &u64| held.choice.sessions.is_empty() || held.choice.sessions.binary_search(id).is_ok();
-        let leases =
-            state.sessions.iter().filter(|(id, _)| is_reserved(id)).flat_map(|(_, session)| &session.holds.leases);
+        let is_reserved = |id: &u64| {
+            held.choice.sessions.is_empty() || held.choice.sessions.binary_search(id).is_ok()
+        };
+        let leases = state
+            .sessions
+            .iter()
+            .filter(|(id, _)| is_reserved(id))
+            .flat_map(|(_, session)| &session.holds.leases);
         let mut parents: BTreeSet<u64> = leases.map(|(id, _)| *id).collect();
-        parents.retain(|id| !held.choice.sessions.is_empty() || held.stage.is_shared(&held.holder, self.job(*id)));
-        while let Some(parent) = parents.pop_first().filter(|_| self.reserving.children.len() < ALL_CHILDREN) {
+        parents.retain(|id| {
+            !held.choice.sessions.is_empty() || held.stage.is_shared(&held.holder, self.job(*id))
+        });
+        while let Some(parent) = parents
+            .pop_first()
+            .filter(|_| self.reserving.children.len() < ALL_CHILDREN)
+        {
             for child in state.indexes.children_of(parent).take(CHILDREN) {
-                match CHILD_WAIT_MS.saturating_sub(state.wall_ms.abs_diff(self.job(child).created_ms)) {
+                match CHILD_WAIT_MS
+                    .saturating_sub(state.wall_ms.abs_diff(self.job(child).created_ms))
+                {
                     0 => parents.extend(self.reserving.children.insert(child).then_some(child)),
                     left_ms => self.wake_at(Some(state.time_ms + left_ms)),
                 }
@@ -189,10 +295,17 @@ impl<'s> Planner<'s> {
 
     /// Serves those jobs and the ones with a reservation, which may stand behind a job like them that is kept out.
     pub(in crate::plan) fn serve_entitled(&mut self) {
-        let holders = self.reserving.held.iter().map(|held| (held.holder.job, held.grown, true));
+        let holders = self
+            .reserving
+            .held
+            .iter()
+            .map(|held| (held.holder.job, held.grown, true));
         let children = self.reserving.children.iter().map(|id| (*id, None, false));
         for (id, grown, is_holder) in holders.chain(children).collect::<Vec<_>>() {
-            let Some(head) = self.head_of(id, grown).filter(|head| self.open(head.bucket) && self.tasks > 0) else {
+            let Some(head) = self
+                .head_of(id, grown)
+                .filter(|head| self.open(head.bucket) && self.tasks > 0)
+            else {
                 continue;
             };
             match (self.pending(&head), head.bucket.ask.nodes) {

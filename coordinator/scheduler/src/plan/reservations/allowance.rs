@@ -35,32 +35,59 @@ impl<'s> Planner<'s> {
         let queue = &self.state.queues[&*ask.queue];
         let in_use = |name: &'a str| {
             let held = self.total_of(name) - self.state.licenses.free(name);
-            (name, held + self.licenses.get(name).copied().unwrap_or_default())
+            (
+                name,
+                held + self.licenses.get(name).copied().unwrap_or_default(),
+            )
         };
         LimitUsage {
-            by_owner: self.owners.get(&(&*ask.queue, owner)).copied().unwrap_or_else(|| queue.load_of(owner)),
+            by_owner: self
+                .owners
+                .get(&(&*ask.queue, owner))
+                .copied()
+                .unwrap_or_else(|| queue.load_of(owner)),
             by_queue: self.loads[&*ask.queue].0,
             licenses: ask.licenses.keys().map(|name| in_use(name)).collect(),
         }
     }
 
     fn total_of(&self, license: &str) -> u64 {
-        self.state.licenses.by_name.get(license).map_or(0, |license| license.total)
+        self.state
+            .licenses
+            .by_name
+            .get(license)
+            .map_or(0, |license| license.total)
     }
 
     /// The further tasks that the quota, the queue and the licenses each allow.
-    fn rooms(&self, owner: &str, ask: &Requirements, shape: &Shape, taken: &LimitUsage) -> [u64; 3] {
+    fn rooms(
+        &self,
+        owner: &str,
+        ask: &Requirements,
+        shape: &Shape,
+        taken: &LimitUsage,
+    ) -> [u64; 3] {
         let queue = &self.state.queues[&*ask.queue];
         let by_license = ask.licenses.iter().map(|(name, each)| {
             let in_use = taken.licenses.get(&**name).copied().unwrap_or_default();
             self.total_of(name).saturating_sub(in_use) / u64::from(*each).max(1)
         });
         let by_quota = queue.quotas.room(owner, &taken.by_owner, shape);
-        [by_quota, queue.room(&taken.by_queue, shape), by_license.min().unwrap_or(u64::MAX)]
+        [
+            by_quota,
+            queue.room(&taken.by_queue, shape),
+            by_license.min().unwrap_or(u64::MAX),
+        ]
     }
 
     /// The number of further tasks that the limits allow once these jobs have their parts.
-    fn room_beside(&self, owner: &str, ask: &Requirements, shape: &Shape, others: &[(&Contender, Stage)]) -> u64 {
+    fn room_beside(
+        &self,
+        owner: &str,
+        ask: &Requirements,
+        shape: &Shape,
+        others: &[(&Contender, Stage)],
+    ) -> u64 {
         let mut taken = self.taken_of(owner, ask);
         for (other, stage) in others {
             let (shape, count) = (other.ask.shape(), other.ask.nodes.max(1));
@@ -70,16 +97,31 @@ impl<'s> Planner<'s> {
             if other.ask.queue == ask.queue && *stage >= Stage::Queue {
                 taken.by_queue = taken.by_queue.with(shape, count);
             }
-            for (name, in_use) in taken.licenses.iter_mut().filter(|_| *stage >= Stage::Licenses) {
-                *in_use += other.ask.licenses.get(*name).map_or(0, |each| u64::from(*each) * u64::from(count));
+            for (name, in_use) in taken
+                .licenses
+                .iter_mut()
+                .filter(|_| *stage >= Stage::Licenses)
+            {
+                *in_use += other
+                    .ask
+                    .licenses
+                    .get(*name)
+                    .map_or(0, |each| u64::from(*each) * u64::from(count));
             }
         }
-        self.rooms(owner, ask, shape, &taken).into_iter().fold(u64::MAX, u64::min)
+        self.rooms(owner, ask, shape, &taken)
+            .into_iter()
+            .fold(u64::MAX, u64::min)
     }
 
     /// The number of further tasks of this bucket and shape that queue limits, quota and licenses allow.
     pub(in crate::plan) fn room(&self, bucket: &Bucket, shape: &Shape) -> u64 {
-        self.room_beside(bucket.owner.as_deref().unwrap_or_default(), &bucket.ask, shape, &[])
+        self.room_beside(
+            bucket.owner.as_deref().unwrap_or_default(),
+            &bucket.ask,
+            shape,
+            &[],
+        )
     }
 
     pub(super) fn is_allowed(&self, job: &Contender, shape: &Shape) -> bool {
@@ -90,7 +132,10 @@ impl<'s> Planner<'s> {
     pub(in crate::plan) fn allowance(&self, head: &Head<'s>, shape: &Shape) -> u64 {
         match self.room(head.bucket, shape) {
             room if room == 0 || room == u64::MAX || self.reserving.held.is_empty() => room,
-            _ => self.allowance_of(&self.contender(head.turn.1, &head.bucket.ask), shape).0,
+            _ => {
+                self.allowance_of(&self.contender(head.turn.1, &head.bucket.ask), shape)
+                    .0
+            }
         }
     }
 
@@ -102,7 +147,12 @@ impl<'s> Planner<'s> {
     ) -> (u64, Option<&PlannedReservation<'s>>) {
         let needed = u64::from(job.ask.nodes.max(1));
         let (mut room, mut others) = (self.room_beside(job.owner, job.ask, shape, &[]), Vec::new());
-        for held in self.reserving.held.iter().filter(|held| !self.passes(job, held)) {
+        for held in self
+            .reserving
+            .held
+            .iter()
+            .filter(|held| !self.passes(job, held))
+        {
             others.push((&held.holder, held.stage));
             let left = self.room_beside(job.owner, job.ask, shape, &others);
             let is_decisive = left < needed && room >= needed;
@@ -122,7 +172,8 @@ impl<'s> Planner<'s> {
 
     /// What a job waits for; `None` if a limit is too low for it altogether, or is reserved for another job.
     pub(super) fn stage(&self, job: &Contender) -> Option<Stage> {
-        let is_free = |shape: &Shape| self.allowance_of(job, shape).0 >= job.ask.nodes.max(1).into();
+        let is_free =
+            |shape: &Shape| self.allowance_of(job, shape).0 >= job.ask.nodes.max(1).into();
         let stage = self.stage_at(job, &self.taken_of(job.owner, job.ask));
         let is_possible = match stage {
             Stage::Workers => job.ask.shapes.iter().any(is_free),
@@ -134,35 +185,65 @@ impl<'s> Planner<'s> {
     fn stage_at(&self, job: &Contender, taken: &LimitUsage) -> Stage {
         let stages = job.ask.shapes.iter().map(|shape| {
             let rooms = self.rooms(job.owner, job.ask, shape, taken);
-            let short = rooms.iter().position(|room| *room < job.ask.nodes.max(1).into());
-            short.map_or(Stage::Workers, |at| [Stage::Quota, Stage::Queue, Stage::Licenses][at])
+            let short = rooms
+                .iter()
+                .position(|room| *room < job.ask.nodes.max(1).into());
+            short.map_or(Stage::Workers, |at| {
+                [Stage::Quota, Stage::Queue, Stage::Licenses][at]
+            })
         });
         stages.max().expect("a job has a shape")
     }
 
     /// Whether other queued tasks could take what a job waits for.
     pub(super) fn shares_limit(&mut self, job: &Contender, stage: Stage) -> bool {
-        self.steps = self.steps.saturating_sub(self.state.indexes.ready.len() / 16);
+        self.steps = self
+            .steps
+            .saturating_sub(self.state.indexes.ready.len() / 16);
         self.state.indexes.ready.keys().any(|bucket| {
-            let (owner, shape) = (bucket.owner.as_deref().unwrap_or_default(), bucket.ask.shape());
-            let is_related = (stage > Stage::Quota || owner == job.owner) && *bucket.ask != *job.ask;
-            is_related && self.room_beside(owner, &bucket.ask, shape, &[(job, stage)]) < self.room(bucket, shape)
+            let (owner, shape) = (
+                bucket.owner.as_deref().unwrap_or_default(),
+                bucket.ask.shape(),
+            );
+            let is_related =
+                (stage > Stage::Quota || owner == job.owner) && *bucket.ask != *job.ask;
+            is_related
+                && self.room_beside(owner, &bucket.ask, shape, &[(job, stage)])
+                    < self.room(bucket, shape)
         })
     }
 
     /// The moment at which a limit allows a job. This looks at every lease.
-    pub(super) fn start_within_limits(&self, holder: &Contender, stage: Stage, clock: &Clock) -> Start {
-        let ends = self.state.sessions.values().flat_map(|session| self.ends_on(holder, *clock, session));
+    pub(super) fn start_within_limits(
+        &self,
+        holder: &Contender,
+        stage: Stage,
+        clock: &Clock,
+    ) -> Start {
+        let ends = self
+            .state
+            .sessions
+            .values()
+            .flat_map(|session| self.ends_on(holder, *clock, session));
         let ends = ends.filter(|(_, (job, _))| stage.is_shared(holder, job));
         let mut taken = self.taken_of(holder.owner, holder.ask);
         clock.after(ends.collect(), |(job, lease)| {
             match stage {
-                Stage::Quota => taken.by_owner.end(&lease.shape(job.terms.shape()), lease.ahead),
-                Stage::Queue => taken.by_queue.end(&lease.shape(job.terms.shape()), lease.ahead),
+                Stage::Quota => taken
+                    .by_owner
+                    .end(&lease.shape(job.terms.shape()), lease.ahead),
+                Stage::Queue => taken
+                    .by_queue
+                    .end(&lease.shape(job.terms.shape()), lease.ahead),
                 _ => {
                     for (name, in_use) in &mut taken.licenses {
-                        *in_use =
-                            in_use.saturating_sub(job.terms.ask.licenses.get(*name).map_or(0, |each| (*each).into()));
+                        *in_use = in_use.saturating_sub(
+                            job.terms
+                                .ask
+                                .licenses
+                                .get(*name)
+                                .map_or(0, |each| (*each).into()),
+                        );
                     }
                 }
             }
@@ -178,7 +259,12 @@ impl Stage {
         match self {
             Self::Quota => in_queue && *other.terms.owner == *holder.owner,
             Self::Queue => in_queue,
-            Self::Licenses => other.terms.ask.licenses.keys().any(|name| holder.ask.licenses.contains_key(name)),
+            Self::Licenses => other
+                .terms
+                .ask
+                .licenses
+                .keys()
+                .any(|name| holder.ask.licenses.contains_key(name)),
             Self::Restart | Self::Workers => false,
         }
     }

@@ -39,17 +39,31 @@ struct Candidate {
 impl Choice {
     /// A reservation without workers.
     pub fn at(start: Start) -> Self {
-        Self { start, site: None, sessions: Vec::new(), workers: Vec::new(), needs_places: false, awaits_tasks: true }
+        Self {
+            start,
+            site: None,
+            sessions: Vec::new(),
+            workers: Vec::new(),
+            needs_places: false,
+            awaits_tasks: true,
+        }
     }
 
     pub fn overlaps(&self, site: &Site) -> bool {
-        self.site.as_ref().is_some_and(|(pool, _)| pool == site.pool)
-            || self.workers.iter().any(|(at, _)| site.workers.binary_search(at).is_ok())
+        self.site
+            .as_ref()
+            .is_some_and(|(pool, _)| pool == site.pool)
+            || self
+                .workers
+                .iter()
+                .any(|(at, _)| site.workers.binary_search(at).is_ok())
     }
 
     /// Whether the job counts on a pool's free places, but can't have its machines started yet.
     pub fn keeps_places_of(&self, pool: &str) -> bool {
-        self.needs_places && self.awaits_tasks && self.site.as_ref().is_some_and(|(own, _)| own == pool)
+        self.needs_places
+            && self.awaits_tasks
+            && self.site.as_ref().is_some_and(|(own, _)| own == pool)
     }
 }
 
@@ -57,26 +71,60 @@ impl Choice {
 /// would follow the youngest tasks for ever.
 fn preference(clock: &Clock, start: &Start, is_current: bool) -> (bool, bool, u64, bool) {
     let is_near = clock.is_near(start);
-    (!is_near, is_near && !is_current && !start.is_certain, start.due_ms, !is_current)
+    (
+        !is_near,
+        is_near && !is_current && !start.is_certain,
+        start.due_ms,
+        !is_current,
+    )
 }
 
 impl<'s> Planner<'s> {
     /// The sites that have, or can get, a worker for each node. All workers that suit a single task form one site.
-    pub(super) fn sites_for(&mut self, holder: &Contender<'s>, stored: Option<&Reservation>) -> Vec<Site<'s>> {
+    pub(super) fn sites_for(
+        &mut self,
+        holder: &Contender<'s>,
+        stored: Option<&Reservation>,
+    ) -> Vec<Site<'s>> {
         let (state, ask) = (self.state, holder.ask);
         if ask.nodes == 0 {
             self.steps = self.steps.saturating_sub(self.workers.len());
-            let suits =
-                |worker: &Worker| worker.tenure != WorkerLifetime::Expected && ask.shape_on(worker.about).is_some();
-            let workers: Vec<usize> = (0..self.workers.len()).filter(|at| suits(&self.workers[*at])).collect();
-            return Vec::from_iter((!workers.is_empty()).then_some(Site { pool: "", zone: "", workers }));
+            let suits = |worker: &Worker| {
+                worker.tenure != WorkerLifetime::Expected && ask.shape_on(worker.about).is_some()
+            };
+            let workers: Vec<usize> = (0..self.workers.len())
+                .filter(|at| suits(&self.workers[*at]))
+                .collect();
+            return Vec::from_iter((!workers.is_empty()).then_some(Site {
+                pool: "",
+                zone: "",
+                workers,
+            }));
         }
         let mut sites = self.sites(ask).to_vec();
-        let current = stored.and_then(|_| state.reservations.iter().find(|one| one.job_id == holder.job));
+        let current = stored.and_then(|_| {
+            state
+                .reservations
+                .iter()
+                .find(|one| one.job_id == holder.job)
+        });
         let current = current.map(|one| (&*one.pool, &*one.zone));
-        for (pool, zone) in self.launches().get(&holder.job).copied().into_iter().chain(current) {
-            if sites.iter().all(|site| (site.pool, site.zone) != (pool, zone)) {
-                sites.push(Site { pool, zone, workers: Vec::new() });
+        for (pool, zone) in self
+            .launches()
+            .get(&holder.job)
+            .copied()
+            .into_iter()
+            .chain(current)
+        {
+            if sites
+                .iter()
+                .all(|site| (site.pool, site.zone) != (pool, zone))
+            {
+                sites.push(Site {
+                    pool,
+                    zone,
+                    workers: Vec::new(),
+                });
             }
         }
         sites.retain(|site| {
@@ -95,13 +143,20 @@ impl<'s> Planner<'s> {
         stored: Option<&Reservation>,
     ) -> Option<Choice> {
         let current = stored.map_or(&[][..], |stored| &stored.sessions);
-        let choices = sites.iter().filter_map(|site| Some((site, self.choose_in(holder, clock, site, current)?)));
+        let choices = sites
+            .iter()
+            .filter_map(|site| Some((site, self.choose_in(holder, clock, site, current)?)));
         let best = choices.min_by_key(|(site, choice)| {
             let name = (site.pool, site.zone);
-            let is_launched = holder.ask.nodes > 0 && self.launches().get(&holder.job) == Some(&name);
+            let is_launched =
+                holder.ask.nodes > 0 && self.launches().get(&holder.job) == Some(&name);
             let is_current = stored.is_some_and(|stored| (&*stored.pool, &*stored.zone) == name);
             let order = preference(clock, &choice.start, is_current);
-            (!is_launched || choice.awaits_tasks, order, std::cmp::Reverse(site.workers.len()))
+            (
+                !is_launched || choice.awaits_tasks,
+                order,
+                std::cmp::Reverse(site.workers.len()),
+            )
         });
         best.map(|(_, choice)| choice)
     }
@@ -110,17 +165,40 @@ impl<'s> Planner<'s> {
     pub(super) fn stay(&self, holder: &Contender, clock: &Clock, stored: &Reservation) -> Choice {
         let candidates = stored.sessions.iter().filter_map(|id| {
             let session = self.state.sessions.get(id)?;
-            let shape = *holder.ask.shape_on(&session.about).unwrap_or(&session.about.capacity);
+            let shape = *holder
+                .ask
+                .shape_on(&session.about)
+                .unwrap_or(&session.about.capacity);
             let start = self.start_on(holder, clock, &Worker::of(*id, session), &shape);
-            Some(Candidate { start, on: Some((*id, shape)), is_place: false })
+            Some(Candidate {
+                start,
+                on: Some((*id, shape)),
+                is_place: false,
+            })
         });
-        self.choice_of(holder, clock, (&stored.pool, &stored.zone), &candidates.collect::<Vec<_>>())
+        self.choice_of(
+            holder,
+            clock,
+            (&stored.pool, &stored.zone),
+            &candidates.collect::<Vec<_>>(),
+        )
     }
 
-    fn choose_in(&self, holder: &Contender, clock: &Clock, site: &Site, current: &[u64]) -> Option<Choice> {
+    fn choose_in(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        site: &Site,
+        current: &[u64],
+    ) -> Option<Choice> {
         let wanted = holder.ask.nodes.max(1) as usize;
         let order = |one: &Candidate| {
-            preference(clock, &one.start, one.on.is_none_or(|(id, _)| current.binary_search(&id).is_ok()))
+            preference(
+                clock,
+                &one.start,
+                one.on
+                    .is_none_or(|(id, _)| current.binary_search(&id).is_ok()),
+            )
         };
         let mut candidates = self.candidates(holder, clock, site, current);
         let (free, mut taken, most) = self.places(holder, clock, site);
@@ -128,12 +206,27 @@ impl<'s> Planner<'s> {
         // Other machines are replaced only for nodes that have no other prospect.
         let prospects = candidates.iter().filter(|one| one.start.is_known()).count();
         taken.sort_by_key(order);
-        candidates.extend(taken.into_iter().take(wanted.saturating_sub(prospects).min(most)));
+        candidates.extend(
+            taken
+                .into_iter()
+                .take(wanted.saturating_sub(prospects).min(most)),
+        );
         candidates.sort_by_key(order);
-        Some(self.choice_of(holder, clock, (site.pool, site.zone), candidates.get(..wanted)?))
+        Some(self.choice_of(
+            holder,
+            clock,
+            (site.pool, site.zone),
+            candidates.get(..wanted)?,
+        ))
     }
 
-    fn choice_of(&self, holder: &Contender, clock: &Clock, site: (&str, &str), chosen: &[Candidate]) -> Choice {
+    fn choice_of(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        site: (&str, &str),
+        chosen: &[Candidate],
+    ) -> Choice {
         let mut rooms: Vec<(u64, Shape)> = chosen.iter().filter_map(|one| one.on).collect();
         rooms.sort_unstable();
         let now = Start::at(clock.now_ms);
@@ -142,55 +235,103 @@ impl<'s> Planner<'s> {
             site: (holder.ask.nodes > 0 && !(site.0.is_empty() && chosen.is_empty()))
                 .then(|| (site.0.to_owned(), site.1.to_owned())),
             sessions: rooms.iter().map(|(id, _)| *id).collect(),
-            workers: rooms.iter().filter_map(|(id, shape)| Some((self.position_of(*id)?, *shape))).collect(),
+            workers: rooms
+                .iter()
+                .filter_map(|(id, shape)| Some((self.position_of(*id)?, *shape)))
+                .collect(),
             needs_places: chosen.iter().any(|one| one.is_place),
-            awaits_tasks: chosen.iter().any(|one| (one.on.is_some() && one.start != now) || !one.start.is_known()),
+            awaits_tasks: chosen
+                .iter()
+                .any(|one| (one.on.is_some() && one.start != now) || !one.start.is_known()),
         }
     }
 
     /// The site's workers that are reserved already or lack the least, since each costs a look at its tasks.
-    fn candidates(&self, holder: &Contender, clock: &Clock, site: &Site, current: &[u64]) -> Vec<Candidate> {
+    fn candidates(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        site: &Site,
+        current: &[u64],
+    ) -> Vec<Candidate> {
         let wanted = holder.ask.nodes.max(1) as usize;
         let mut workers: Vec<&Worker> = site.workers.iter().map(|at| &self.workers[*at]).collect();
         workers.sort_by_cached_key(|worker| {
-            let lacking = holder.ask.shape().less(&worker.free).millionths_of(&worker.about.capacity);
+            let lacking = holder
+                .ask
+                .shape()
+                .less(&worker.free)
+                .millionths_of(&worker.about.capacity);
             (current.binary_search(&worker.session).is_err(), lacking)
         });
         let (mut candidates, mut near, mut known) = (Vec::new(), 0, 0);
         for worker in workers {
             if candidates.len()
-                >= wanted + MAX_COMPARED_WORKERS[usize::from(near < wanted) + usize::from(known < wanted)]
+                >= wanted
+                    + MAX_COMPARED_WORKERS[usize::from(near < wanted) + usize::from(known < wanted)]
             {
                 break;
             }
-            let shapes = holder.ask.shapes.iter().filter(|shape| shape.fits(&worker.about.capacity));
+            let shapes = holder
+                .ask
+                .shapes
+                .iter()
+                .filter(|shape| shape.fits(&worker.about.capacity));
             let shapes = shapes.filter(|shape| self.is_allowed(holder, shape));
             let starts = shapes.map(|shape| (self.start_on(holder, clock, worker, shape), *shape));
-            let Some((start, shape)) = starts.min_by_key(|(start, _)| start.due_ms) else { continue };
+            let Some((start, shape)) = starts.min_by_key(|(start, _)| start.due_ms) else {
+                continue;
+            };
             near += usize::from(clock.is_near(&start));
             known += usize::from(start.is_known());
-            candidates.push(Candidate { start, on: Some((worker.session, shape)), is_place: false });
+            candidates.push(Candidate {
+                start,
+                on: Some((worker.session, shape)),
+                is_place: false,
+            });
         }
         candidates
     }
 
     /// The free places of a site's pool, those of machines that the job can't use, and how many of these it could refill.
-    fn places(&self, holder: &Contender, clock: &Clock, site: &Site) -> (Vec<Candidate>, Vec<Candidate>, usize) {
+    fn places(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        site: &Site,
+    ) -> (Vec<Candidate>, Vec<Candidate>, usize) {
         let state = self.state;
-        let Some(pool) = state.pools.get(site.pool) else { return Default::default() };
+        let Some(pool) = state.pools.get(site.pool) else {
+            return Default::default();
+        };
         let kept = pool.machines.iter().filter(|(_, machine)| !machine.retired);
-        let sessions: Vec<u64> = kept.filter_map(|(name, machine)| state.session_on(name, machine)).collect();
-        let most = state.machines_to_come(site.pool, site.zone, holder.ask).min(holder.ask.nodes) as usize;
+        let sessions: Vec<u64> = kept
+            .filter_map(|(name, machine)| state.session_on(name, machine))
+            .collect();
+        let most = state
+            .machines_to_come(site.pool, site.zone, holder.ask)
+            .min(holder.ask.nodes) as usize;
         let free = (pool.max as usize).saturating_sub(sessions.len()).min(most);
-        let booted = Start { due_ms: clock.now_ms + pool.boot_ms.max(1), is_certain: false, ..Start::at(clock.now_ms) };
-        let booted = if self.keeper_of_places(holder, site.pool).is_some() { Start::UNKNOWN } else { booted };
+        let booted = Start {
+            due_ms: clock.now_ms + pool.boot_ms.max(1),
+            is_certain: false,
+            ..Start::at(clock.now_ms)
+        };
+        let booted = if self.keeper_of_places(holder, site.pool).is_some() {
+            Start::UNKNOWN
+        } else {
+            booted
+        };
         let taken = sessions.iter().filter(|_| free < most).filter_map(|id| {
             let session = &state.sessions[id];
-            let suits =
-                session.accepts() && session.about.zone() == site.zone && holder.ask.shape_on(&session.about).is_some();
+            let suits = session.accepts()
+                && session.about.zone() == site.zone
+                && holder.ask.shape_on(&session.about).is_some();
             (!suits && session.cordoned.is_none()).then(|| {
                 let (unheard, whole) = (Worker::of(*id, session), session.about.capacity);
-                let worker = self.position_of(*id).map_or(&unheard, |at| &self.workers[at]);
+                let worker = self
+                    .position_of(*id)
+                    .map_or(&unheard, |at| &self.workers[at]);
                 Candidate {
                     start: self.start_on(holder, clock, worker, &whole),
                     on: Some((*id, whole)),
@@ -198,20 +339,42 @@ impl<'s> Planner<'s> {
                 }
             })
         });
-        let places = (0..free).map(|_| Candidate { start: booted, on: None, is_place: true });
-        (places.collect(), taken.take(MAX_COMPARED_WORKERS[2]).collect(), most - free)
+        let places = (0..free).map(|_| Candidate {
+            start: booted,
+            on: None,
+            is_place: true,
+        });
+        (
+            places.collect(),
+            taken.take(MAX_COMPARED_WORKERS[2]).collect(),
+            most - free,
+        )
     }
 
     /// Whether a pool has started a machine for other work since a multi-node job's reservation, and it has run nothing yet.
     pub(super) fn is_new_machine(&self, worker: &Worker, held: &PlannedReservation) -> bool {
-        let Some(health) = self.state.sessions.get(&worker.session).map(|session| &session.health) else {
+        let Some(health) = self
+            .state
+            .sessions
+            .get(&worker.session)
+            .map(|session| &session.health)
+        else {
             return false;
         };
-        let is_unused = worker.leases == 0 && health.succeeded_ms.is_none() && health.failing_since_ms == 0;
-        let pool = self.state.pools.get(&*worker.about.pool).filter(|_| is_unused && held.choice.awaits_tasks);
-        pool.and_then(|pool| pool.machines.get(&pool.machine_of(worker.about)?)).is_some_and(|machine| {
-            machine.since_ms >= held.clock.since_ms
-                && machine.launch.as_ref().is_none_or(|launch| launch.job_id != held.holder.job)
-        })
+        let is_unused =
+            worker.leases == 0 && health.succeeded_ms.is_none() && health.failing_since_ms == 0;
+        let pool = self
+            .state
+            .pools
+            .get(&*worker.about.pool)
+            .filter(|_| is_unused && held.choice.awaits_tasks);
+        pool.and_then(|pool| pool.machines.get(&pool.machine_of(worker.about)?))
+            .is_some_and(|machine| {
+                machine.since_ms >= held.clock.since_ms
+                    && machine
+                        .launch
+                        .as_ref()
+                        .is_none_or(|launch| launch.job_id != held.holder.job)
+            })
     }
 }

@@ -27,11 +27,22 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    pub const UNKNOWN: Self =
-        Self { awaits_parent: false, due_ms: u64::MAX, is_certain: false, backfill_ms: u64::MAX, review_ms: None };
+    pub const UNKNOWN: Self = Self {
+        awaits_parent: false,
+        due_ms: u64::MAX,
+        is_certain: false,
+        backfill_ms: u64::MAX,
+        review_ms: None,
+    };
 
     pub fn at(time_ms: u64) -> Self {
-        Self { awaits_parent: false, due_ms: time_ms, is_certain: true, backfill_ms: time_ms, review_ms: None }
+        Self {
+            awaits_parent: false,
+            due_ms: time_ms,
+            is_certain: true,
+            backfill_ms: time_ms,
+            review_ms: None,
+        }
     }
 
     pub fn is_known(&self) -> bool {
@@ -76,9 +87,19 @@ impl Clock {
             Start::UNKNOWN
         } else if limit_ms == 0 {
             let backfill_ms = self.now_ms + SHORT_MS.min(self.patience_ms);
-            Start { awaits_parent: false, due_ms: overdue_ms, is_certain: false, backfill_ms, review_ms }
+            Start {
+                awaits_parent: false,
+                due_ms: overdue_ms,
+                is_certain: false,
+                backfill_ms,
+                review_ms,
+            }
         } else {
-            Start { is_certain: self.now_ms < limit_end_ms, review_ms, ..Start::at(limit_end_ms.max(self.now_ms)) }
+            Start {
+                is_certain: self.now_ms < limit_end_ms,
+                review_ms,
+                ..Start::at(limit_end_ms.max(self.now_ms))
+            }
         }
     }
 
@@ -99,7 +120,11 @@ impl Clock {
 
 impl<'s> Planner<'s> {
     pub(super) fn clock(&self, holder: &Contender, since_ms: u64) -> Clock {
-        Clock { now_ms: self.state.time_ms, since_ms, patience_ms: self.state.queues[holder.queue()].patience_ms() }
+        Clock {
+            now_ms: self.state.time_ms,
+            since_ms,
+            patience_ms: self.state.queues[holder.queue()].patience_ms(),
+        }
     }
 
     /// The expected end of each lease of a worker.
@@ -110,38 +135,69 @@ impl<'s> Planner<'s> {
         session: &'a Session,
     ) -> impl Iterator<Item = (Start, (&'a Job, &'a Lease))> + use<'a, 's> {
         let own_gang = (holder.ask.nodes > 0).then_some(holder.job);
-        session.holds.leases.iter().filter_map(move |&(id, ordinal)| {
-            let job = self.job(id);
-            let record = job.records.get(&ordinal)?;
-            let lease = record.lease()?;
-            let end = match record.eviction.as_deref() {
-                Some(stop) => clock.end(stop.since_ms, stop.stopped_ms() - stop.since_ms),
-                // The job's own nodes were asked to stop when it got the reservation.
-                None if own_gang == Some(id) => {
-                    clock.end(if clock.since_ms > 0 { clock.since_ms } else { clock.now_ms }, 0)
-                }
-                None => clock.end(lease.granted_ms, job.terms.ask.time_limit_ms),
-            };
-            let awaits_parent = self.state.indexes.children_of(id).next().is_some();
-            Some((Start { awaits_parent, ..end }, (job, lease)))
-        })
+        session
+            .holds
+            .leases
+            .iter()
+            .filter_map(move |&(id, ordinal)| {
+                let job = self.job(id);
+                let record = job.records.get(&ordinal)?;
+                let lease = record.lease()?;
+                let end = match record.eviction.as_deref() {
+                    Some(stop) => clock.end(stop.since_ms, stop.stopped_ms() - stop.since_ms),
+                    // The job's own nodes were asked to stop when it got the reservation.
+                    None if own_gang == Some(id) => clock.end(
+                        if clock.since_ms > 0 {
+                            clock.since_ms
+                        } else {
+                            clock.now_ms
+                        },
+                        0,
+                    ),
+                    None => clock.end(lease.granted_ms, job.terms.ask.time_limit_ms),
+                };
+                let awaits_parent = self.state.indexes.children_of(id).next().is_some();
+                Some((
+                    Start {
+                        awaits_parent,
+                        ..end
+                    },
+                    (job, lease),
+                ))
+            })
     }
 
     /// The moment at which a worker has room of this shape for a job.
-    pub(super) fn start_on(&self, holder: &Contender, clock: &Clock, worker: &Worker, shape: &Shape) -> Start {
-        let mut others = worker.kept.iter().filter(|kept| !kept.admits(holder.ask) && !self.passes(holder, &kept.held));
+    pub(super) fn start_on(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        worker: &Worker,
+        shape: &Shape,
+    ) -> Start {
+        let mut others = worker
+            .kept
+            .iter()
+            .filter(|kept| !kept.admits(holder.ask) && !self.passes(holder, &kept.held));
         if others.any(|kept| !shape.fits(&worker.free.less(&kept.shape))) {
             return Start::UNKNOWN;
         }
         if shape.fits(&worker.free) {
             return Start::at(clock.now_ms);
         }
-        let ends =
-            self.state.sessions.get(&worker.session).into_iter().flat_map(|one| self.ends_on(holder, *clock, one));
+        let ends = self
+            .state
+            .sessions
+            .get(&worker.session)
+            .into_iter()
+            .flat_map(|one| self.ends_on(holder, *clock, one));
         let mut free = worker.free;
-        clock.after(ends.filter(|(_, (_, lease))| !lease.ahead).collect(), |(job, lease)| {
-            free.add(&lease.shape(job.terms.shape()));
-            shape.fits(&free)
-        })
+        clock.after(
+            ends.filter(|(_, (_, lease))| !lease.ahead).collect(),
+            |(job, lease)| {
+                free.add(&lease.shape(job.terms.shape()));
+                shape.fits(&free)
+            },
+        )
     }
 }

@@ -52,17 +52,33 @@ struct Tally {
 
 impl State {
     /// Counts the jobs that [`State::jobs`] would list, except those in the history.
-    pub fn count_jobs(&self, filter: &JobFilter, grouping: Option<&Grouping>, now_ms: i64) -> JobCounts {
+    pub fn count_jobs(
+        &self,
+        filter: &JobFilter,
+        grouping: Option<&Grouping>,
+        now_ms: i64,
+    ) -> JobCounts {
         let (jobs, truncated) = match &filter.worker {
             Some(worker) => (self.jobs_with_ids(self.jobs_held_by(worker)), false),
-            None if ENDED_STATES.into_iter().any(|state| may_match(filter, state)) => self.newest_jobs(),
+            None if ENDED_STATES
+                .into_iter()
+                .any(|state| may_match(filter, state)) =>
+            {
+                self.newest_jobs()
+            }
             None => self.newest_open_jobs(),
         };
-        let is_recent = |job: &Job| filter.created_after_ms.is_none_or(|after| job.created_ms >= after);
+        let is_recent = |job: &Job| {
+            filter
+                .created_after_ms
+                .is_none_or(|after| job.created_ms >= after)
+        };
         let (mut total, mut groups) = (Tally::default(), BTreeMap::<&str, Tally>::new());
         for (_, job) in jobs.filter(|(_, job)| is_recent(job) && matches(filter, job)) {
             total.add(job);
-            let Some(key) = grouping.map(|grouping| grouping.key(job)) else { continue };
+            let Some(key) = grouping.map(|grouping| grouping.key(job)) else {
+                continue;
+            };
             if let Some(group) = groups.get_mut(key) {
                 group.add(job);
             } else if groups.len() < MAX_COUNTED_GROUPS {
@@ -75,10 +91,18 @@ impl State {
         let grouped: u64 = groups.iter().map(|(_, group)| group.count).sum();
         JobCounts {
             time: Some(timestamp(now_ms)),
-            ungrouped_jobs: if grouping.is_some() { total.count - grouped } else { 0 },
+            ungrouped_jobs: if grouping.is_some() {
+                total.count - grouped
+            } else {
+                0
+            },
             total: Some(total.view("")),
             groups: groups.iter().map(|(key, group)| group.view(key)).collect(),
-            archived_jobs: if wants_ended(filter) && filter.worker.is_none() { self.moved_jobs() } else { 0 },
+            archived_jobs: if wants_ended(filter) && filter.worker.is_none() {
+                self.moved_jobs()
+            } else {
+                0
+            },
             truncated,
             currency: self.currency().to_owned(),
         }
@@ -100,7 +124,16 @@ impl Tally {
         *in_state += 1;
         self.held_jobs += u64::from(job.is_held() && !job.ended());
         self.cost_nanos = self.cost_nanos.saturating_add(job.cost_nanos());
-        let TaskCounts { waiting, queued, leased, running, succeeded, failed, cancelled, skipped } = task_counts(job);
+        let TaskCounts {
+            waiting,
+            queued,
+            leased,
+            running,
+            succeeded,
+            failed,
+            cancelled,
+            skipped,
+        } = task_counts(job);
         self.tasks.waiting += waiting;
         self.tasks.queued += queued;
         self.tasks.leased += leased;

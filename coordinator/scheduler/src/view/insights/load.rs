@@ -26,9 +26,13 @@ impl State {
     /// needs, which only the leader knows.
     pub fn load(&self, needed: &BTreeMap<String, u32>, now_ms: i64) -> Vec<SampleRow> {
         let (capacity, backlog, costs) = (self.capacity(), self.backlog(), self.costs());
-        let wait = |since_ms: Option<i64>| since_ms.map_or(0, |since| now_ms.saturating_sub(since).max(0)) as f64 / 1e3;
+        let wait = |since_ms: Option<i64>| {
+            since_ms.map_or(0, |since| now_ms.saturating_sub(since).max(0)) as f64 / 1e3
+        };
         let mut used = Shape::default();
-        self.queues.values().for_each(|queue| used.add(&queue.load.used));
+        self.queues
+            .values()
+            .for_each(|queue| used.add(&queue.load.used));
         let grid = [
             (Metric::QueuedTasks, backlog.queued_tasks as f64),
             (Metric::RunningTasks, backlog.leased_tasks as f64),
@@ -39,8 +43,16 @@ impl State {
             (Metric::TotalGpus, f64::from(capacity.gpus)),
             (Metric::Workers, self.sessions.len() as f64),
         ];
-        let sum = |one: Cost, other: Cost| Cost { all: one.all + other.all, idle: one.idle + other.idle };
-        let mut rows = vec![row(SeriesScope::Grid, "", &grid, costs.values().copied().reduce(sum))];
+        let sum = |one: Cost, other: Cost| Cost {
+            all: one.all + other.all,
+            idle: one.idle + other.idle,
+        };
+        let mut rows = vec![row(
+            SeriesScope::Grid,
+            "",
+            &grid,
+            costs.values().copied().reduce(sum),
+        )];
 
         let mut queues: Vec<_> = self.queues.iter().collect();
         queues.sort_by_key(|(_, queue)| Reverse(queue.load.queued + queue.load.running));
@@ -52,10 +64,16 @@ impl State {
             let values = [
                 (Metric::QueuedTasks, queue.load.queued as f64),
                 (Metric::RunningTasks, queue.load.running as f64),
-                (Metric::OldestWaitSeconds, wait(self.oldest_waiting_in(|queue| *queue == **name))),
+                (
+                    Metric::OldestWaitSeconds,
+                    wait(self.oldest_waiting_in(|queue| *queue == **name)),
+                ),
                 (Metric::UsedCpus, queue.load.used.cpu_milli as f64 / 1e3),
                 (Metric::UsedGpus, f64::from(queue.load.used.gpus)),
-                (Metric::Share, Resource::ALL.into_iter().map(share).fold(0.0, f64::max)),
+                (
+                    Metric::Share,
+                    Resource::ALL.into_iter().map(share).fold(0.0, f64::max),
+                ),
             ];
             rows.push(row(SeriesScope::Queue, name, &values, None));
         }
@@ -63,35 +81,59 @@ impl State {
         for (name, pool) in &self.pools {
             let (mut present, mut starting, mut busy) = (0.0, 0.0, 0.0);
             for (name, machine) in pool.machines.iter().filter(|(_, machine)| !machine.retired) {
-                match self.session_on(name, machine).and_then(|id| self.sessions.get(&id)) {
-                    Some(session) => (present, busy) = (present + 1.0, busy + f64::from(!is_idle(session))),
+                match self
+                    .session_on(name, machine)
+                    .and_then(|id| self.sessions.get(&id))
+                {
+                    Some(session) => {
+                        (present, busy) = (present + 1.0, busy + f64::from(!is_idle(session)))
+                    }
                     None => starting += 1.0,
                 }
             }
             let values = [
-                (Metric::NeededMachines, f64::from(needed.get(&**name).copied().unwrap_or(0))),
+                (
+                    Metric::NeededMachines,
+                    f64::from(needed.get(&**name).copied().unwrap_or(0)),
+                ),
                 (Metric::PresentMachines, present),
                 (Metric::StartingMachines, starting),
                 (Metric::BusyMachines, busy),
             ];
-            rows.push(row(SeriesScope::Pool, name, &values, costs.get(&**name).copied()));
+            rows.push(row(
+                SeriesScope::Pool,
+                name,
+                &values,
+                costs.get(&**name).copied(),
+            ));
         }
         rows
     }
 
     /// The cost of each pool that has prices.
     fn costs(&self) -> BTreeMap<&str, Cost> {
-        let has_prices = |pool: &Pool| pool.groups.iter().any(|group| pool.highest_price(group).is_some());
+        let has_prices = |pool: &Pool| {
+            pool.groups
+                .iter()
+                .any(|group| pool.highest_price(group).is_some())
+        };
         let mut costs = BTreeMap::new();
         for (name, pool) in self.pools.iter().filter(|(_, pool)| has_prices(pool)) {
-            let without_worker =
-                pool.machines.iter().filter(|(name, machine)| self.session_on(name, machine).is_none());
+            let without_worker = pool
+                .machines
+                .iter()
+                .filter(|(name, machine)| self.session_on(name, machine).is_none());
             let groups = without_worker.filter_map(|(_, machine)| pool.group(&machine.group));
-            let idle = groups.fold(0.0, |sum, group| sum + pool.expected_price(group).unwrap_or_default() as f64);
+            let idle = groups.fold(0.0, |sum, group| {
+                sum + pool.expected_price(group).unwrap_or_default() as f64
+            });
             costs.insert(&**name, Cost { all: idle, idle });
         }
         for session in self.sessions.values() {
-            if let (Some(cost), Some(price)) = (costs.get_mut(&*session.about.pool), self.price_of(&session.about)) {
+            if let (Some(cost), Some(price)) = (
+                costs.get_mut(&*session.about.pool),
+                self.price_of(&session.about),
+            ) {
                 let price = price as f64;
                 cost.all += price;
                 cost.idle += if is_idle(session) { price } else { 0.0 };
@@ -106,8 +148,20 @@ fn is_idle(session: &Session) -> bool {
 }
 
 fn row(scope: SeriesScope, name: &str, values: &[(Metric, f64)], cost: Option<Cost>) -> SampleRow {
-    let cost = cost.map(|cost| [(Metric::CostPerHour, cost.all / 1e6), (Metric::IdleCostPerHour, cost.idle / 1e6)]);
+    let cost = cost.map(|cost| {
+        [
+            (Metric::CostPerHour, cost.all / 1e6),
+            (Metric::IdleCostPerHour, cost.idle / 1e6),
+        ]
+    });
     let all = values.iter().copied().chain(cost.into_iter().flatten());
-    let (metrics, values) = all.map(|(metric, value)| (metric as i32, value as f32)).unzip();
-    SampleRow { scope: scope as i32, name: name.to_owned(), metrics, values }
+    let (metrics, values) = all
+        .map(|(metric, value)| (metric as i32, value as f32))
+        .unzip();
+    SampleRow {
+        scope: scope as i32,
+        name: name.to_owned(),
+        metrics,
+        values,
+    }
 }

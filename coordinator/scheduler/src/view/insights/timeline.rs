@@ -61,13 +61,19 @@ impl State {
     /// The timeline of a job or a worker; `None` if the job is not in the state.
     pub fn timeline(&self, query: &TimelineQuery, now_ms: i64) -> Option<Timeline> {
         let (jobs, mut truncated) = match query.job {
-            Some(id) => self.jobs.get(id).map(|_| (self.jobs_with_ids(vec![id]), false))?,
+            Some(id) => self
+                .jobs
+                .get(id)
+                .map(|_| (self.jobs_with_ids(vec![id]), false))?,
             None => self.newest_jobs(),
         };
         let (start_ms, end_ms) = (query.start_ms.map(clamp), query.end_ms.map(clamp));
         let sessions_of = |worker: &str| {
             let sessions = self.session_workers.iter().zip(1..);
-            sessions.filter(|(name, _)| ***name == *worker).map(|(_, session)| session).collect()
+            sessions
+                .filter(|(name, _)| ***name == *worker)
+                .map(|(_, session)| session)
+                .collect()
         };
         let mut scan = Scan {
             state: self,
@@ -80,8 +86,18 @@ impl State {
             runs: Vec::new(),
             attempts: Vec::new(),
         };
-        let is_seen = |job: &Job| query.sight.as_ref().is_none_or(|s| s.includes(&job.terms.owner, &job.terms.queue));
-        let ended_before = |job: &Job| job.ended_ms.get().zip(start_ms).is_some_and(|(end, start)| end < start);
+        let is_seen = |job: &Job| {
+            query
+                .sight
+                .as_ref()
+                .is_none_or(|s| s.includes(&job.terms.owner, &job.terms.queue))
+        };
+        let ended_before = |job: &Job| {
+            job.ended_ms
+                .get()
+                .zip(start_ms)
+                .is_some_and(|(end, start)| end < start)
+        };
         for (id, job) in jobs.filter(|(_, job)| !ended_before(job) && is_seen(job)) {
             if !scan.add_job(id, job) {
                 truncated = true;
@@ -96,7 +112,11 @@ impl State {
             end_time: end_ms.map(timestamp),
             attempt_count: scan.runs.len() as u64,
             truncated,
-            archived_jobs: if query.job.is_none() { self.moved_jobs() } else { 0 },
+            archived_jobs: if query.job.is_none() {
+                self.moved_jobs()
+            } else {
+                0
+            },
             ..Timeline::default()
         };
         if scan.runs.len() <= scan.max_attempts {
@@ -108,9 +128,16 @@ impl State {
         Some(timeline)
     }
 
-    fn add_occupancy(&self, timeline: &mut Timeline, runs: &[Run], (start_ms, end_ms): (i64, i64), intervals: usize) {
+    fn add_occupancy(
+        &self,
+        timeline: &mut Timeline,
+        runs: &[Run],
+        (start_ms, end_ms): (i64, i64),
+        intervals: usize,
+    ) {
         let mut by_session: BTreeMap<u64, u64> = BTreeMap::new();
-        runs.iter().for_each(|run| *by_session.entry(run.session).or_default() += 1);
+        runs.iter()
+            .for_each(|run| *by_session.entry(run.session).or_default() += 1);
         let mut by_worker: BTreeMap<String, (u64, Vec<u64>)> = BTreeMap::new();
         for (session, count) in by_session {
             let (attempts, sessions) = by_worker.entry(self.worker_of(session)).or_default();
@@ -128,14 +155,26 @@ impl State {
         // The last row is that of all other workers.
         let mut rows = vec![Row::new(intervals); workers.len() + 1];
         let scale = intervals as f64 / (end_ms - start_ms).max(1) as f64;
-        let position = |time_ms: i64| ((time_ms - start_ms) as f64 * scale).clamp(0.0, intervals as f64);
+        let position =
+            |time_ms: i64| ((time_ms - start_ms) as f64 * scale).clamp(0.0, intervals as f64);
         for run in runs {
             let row = &mut rows[row_of.get(&run.session).copied().unwrap_or(workers.len())];
-            row.add(position(run.start_ms), position(run.end_ms), run.failed && run.end_ms <= end_ms);
+            row.add(
+                position(run.start_ms),
+                position(run.end_ms),
+                run.failed && run.end_ms <= end_ms,
+            );
         }
         timeline.other_worker_count = others.len() as u32;
-        timeline.other_workers = rows.pop().filter(|_| !others.is_empty()).map(|row| row.view(String::new()));
-        timeline.workers = rows.into_iter().zip(workers).map(|(row, (name, _))| row.view(name)).collect();
+        timeline.other_workers = rows
+            .pop()
+            .filter(|_| !others.is_empty())
+            .map(|row| row.view(String::new()));
+        timeline.workers = rows
+            .into_iter()
+            .zip(workers)
+            .map(|(row, (name, _))| row.view(name))
+            .collect();
     }
 }
 
@@ -146,12 +185,27 @@ impl Scan<'_> {
             self.looks += 1;
             let (session, grant_ms, start_ms) = match &record.phase {
                 Phase::Leased(lease) => (lease.session, lease.granted_wall_ms, lease.start_ms),
-                Phase::Publishing(held) => (held.fact.session, held.fact.granted_wall_ms, held.fact.start_ms),
-                Phase::Ended(node) => (node.fact.session, node.fact.granted_wall_ms, node.fact.start_ms),
+                Phase::Publishing(held) => (
+                    held.fact.session,
+                    held.fact.granted_wall_ms,
+                    held.fact.start_ms,
+                ),
+                Phase::Ended(node) => (
+                    node.fact.session,
+                    node.fact.granted_wall_ms,
+                    node.fact.start_ms,
+                ),
                 Phase::Pending | Phase::Backoff { .. } => continue,
             };
             let (attempt, state) = (record.attempt, state_of(job, ordinal) as i32);
-            let open = TimelineAttempt { job_id, attempt, grant_ms, start_ms, state, ..TimelineAttempt::default() };
+            let open = TimelineAttempt {
+                job_id,
+                attempt,
+                grant_ms,
+                start_ms,
+                state,
+                ..TimelineAttempt::default()
+            };
             self.add(job, ordinal, session, open);
         }
         for (number, chunk) in job.tasks.chunks_from(0) {
@@ -173,8 +227,17 @@ impl Scan<'_> {
                     continue;
                 }
                 // A fact without a session stands for an attempt that was returned unstarted.
-                for fact in facts.all(position, job.created_ms).iter().filter(|fact| fact.session != 0) {
-                    self.add(job, number * CHUNK + position as u32, fact.session, ended(job_id, fact));
+                for fact in facts
+                    .all(position, job.created_ms)
+                    .iter()
+                    .filter(|fact| fact.session != 0)
+                {
+                    self.add(
+                        job,
+                        number * CHUNK + position as u32,
+                        fact.session,
+                        ended(job_id, fact),
+                    );
                 }
             }
         }
@@ -182,7 +245,9 @@ impl Scan<'_> {
     }
 
     fn covers(&self, session: u64) -> bool {
-        self.sessions.as_ref().is_none_or(|sessions| sessions.binary_search(&session).is_ok())
+        self.sessions
+            .as_ref()
+            .is_none_or(|sessions| sessions.binary_search(&session).is_ok())
     }
 
     /// Adds an attempt if it is on the worker and in the window. Fills in its index and its worker.
@@ -193,15 +258,32 @@ impl Scan<'_> {
             return;
         }
         // The start is by the worker's clock, and the grant by the leader's.
-        let start_ms = attempt.start_ms.map(|start_ms| start_ms.clamp(grant_ms, end_ms));
+        let start_ms = attempt
+            .start_ms
+            .map(|start_ms| start_ms.clamp(grant_ms, end_ms));
         let (first, last) = self.extent.unwrap_or((grant_ms, end_ms));
         self.extent = Some((first.min(grant_ms), last.max(end_ms)));
         let failed = attempt.state == TaskState::Failed as i32;
-        self.runs.push(Run { session, start_ms: start_ms.unwrap_or(end_ms), end_ms, failed });
+        self.runs.push(Run {
+            session,
+            start_ms: start_ms.unwrap_or(end_ms),
+            end_ms,
+            failed,
+        });
         if self.attempts.len() < self.max_attempts {
-            let (index, worker) = (job.index_of(ordinal).unwrap_or_default(), self.state.worker_of(session));
+            let (index, worker) = (
+                job.index_of(ordinal).unwrap_or_default(),
+                self.state.worker_of(session),
+            );
             let end_ms = attempt.end_ms.map(|_| end_ms);
-            self.attempts.push(TimelineAttempt { index, worker, grant_ms, start_ms, end_ms, ..attempt });
+            self.attempts.push(TimelineAttempt {
+                index,
+                worker,
+                grant_ms,
+                start_ms,
+                end_ms,
+                ..attempt
+            });
         }
     }
 }
@@ -210,9 +292,11 @@ fn ended(job_id: u64, fact: &EndedAttempt) -> TimelineAttempt {
     let state = match fact.place {
         TaskPhase::Succeeded => TaskState::Succeeded,
         TaskPhase::Cancelled => TaskState::Cancelled,
-        TaskPhase::Failed | TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked | TaskPhase::Skipped => {
-            TaskState::Failed
-        }
+        TaskPhase::Failed
+        | TaskPhase::Pending
+        | TaskPhase::Active
+        | TaskPhase::Blocked
+        | TaskPhase::Skipped => TaskState::Failed,
     };
     TimelineAttempt {
         job_id,
@@ -242,7 +326,11 @@ struct Row {
 
 impl Row {
     fn new(intervals: usize) -> Self {
-        Self { attempts: 0, steps: vec![0.0; intervals + 2], failed: vec![0; intervals] }
+        Self {
+            attempts: 0,
+            steps: vec![0.0; intervals + 2],
+            failed: vec![0; intervals],
+        }
     }
 
     /// Adds a run between two positions, which count intervals from the window's start.
@@ -257,11 +345,18 @@ impl Row {
     }
 
     fn view(self, worker: String) -> WorkerOccupancy {
-        let running = self.steps[..self.failed.len()].iter().scan(0.0, |level: &mut f64, step| {
-            *level += step;
-            // Rounding errors must not make an idle worker look busy.
-            Some(if *level < 1e-9 { 0.0 } else { *level as f32 })
-        });
-        WorkerOccupancy { worker, attempt_count: self.attempts, running: running.collect(), failed: self.failed }
+        let running = self.steps[..self.failed.len()]
+            .iter()
+            .scan(0.0, |level: &mut f64, step| {
+                *level += step;
+                // Rounding errors must not make an idle worker look busy.
+                Some(if *level < 1e-9 { 0.0 } else { *level as f32 })
+            });
+        WorkerOccupancy {
+            worker,
+            attempt_count: self.attempts,
+            running: running.collect(),
+            failed: self.failed,
+        }
     }
 }

@@ -15,12 +15,17 @@ impl State {
     /// The requested resources of a job, and statistics over its succeeded and failed tasks.
     pub fn job_usage(&self, id: u64, now_ms: i64) -> Option<JobUsage> {
         let (job, (requested, time_limit_ms)) = (self.jobs.get(id)?, self.needs(id)?);
-        let (mut ordinals, mut seconds, mut cpus, mut memory_mib) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let mut chunks =
-            job.tasks.chunks_from(0).filter_map(|(number, chunk)| Some((number, chunk, chunk.facts.as_ref()?)));
+        let (mut ordinals, mut seconds, mut cpus, mut memory_mib) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut chunks = job
+            .tasks
+            .chunks_from(0)
+            .filter_map(|(number, chunk)| Some((number, chunk, chunk.facts.as_ref()?)));
         for (number, chunk, facts) in chunks.by_ref().take(limits::INSIGHT_SCAN / CHUNK as usize) {
             for position in 0..facts.newest.len() {
-                let Some(fact) = facts.newest(position, job.created_ms) else { continue };
+                let Some(fact) = facts.newest(position, job.created_ms) else {
+                    continue;
+                };
                 let ordinal = number * CHUNK + position as u32;
                 let has_finished = matches!(fact.place, TaskPhase::Succeeded | TaskPhase::Failed);
                 if has_finished && fact.run_ms > 0 && chunk.place(position as u32) == fact.place {
@@ -46,16 +51,34 @@ impl State {
 
 /// Statistics over one value for each of `ordinals`. Percentiles are by nearest rank.
 fn distribution(job: &Job, ordinals: &[u32], mut values: Vec<f64>) -> Option<Distribution> {
-    let (&max, &ordinal) = values.iter().zip(ordinals).max_by(|one, other| one.0.total_cmp(other.0))?;
-    let (min, mean) = (values.iter().copied().fold(max, f64::min), values.iter().sum::<f64>() / values.len() as f64);
+    let (&max, &ordinal) = values
+        .iter()
+        .zip(ordinals)
+        .max_by(|one, other| one.0.total_cmp(other.0))?;
+    let (min, mean) = (
+        values.iter().copied().fold(max, f64::min),
+        values.iter().sum::<f64>() / values.len() as f64,
+    );
     let mut histogram = vec![0; BINS];
     for value in &values {
-        let bin = if max > 0.0 { (value / max * BINS as f64) as usize } else { 0 };
+        let bin = if max > 0.0 {
+            (value / max * BINS as f64) as usize
+        } else {
+            0
+        };
         histogram[bin.min(BINS - 1)] += 1;
     }
     let [p50, p95] = [50, 95].map(|percent| {
         let rank = (values.len() * percent).div_ceil(100);
         *values.select_nth_unstable_by(rank - 1, f64::total_cmp).1
     });
-    Some(Distribution { min, mean, p50, p95, max, max_index: job.index_of(ordinal).unwrap_or_default(), histogram })
+    Some(Distribution {
+        min,
+        mean,
+        p50,
+        p95,
+        max,
+        max_index: job.index_of(ordinal).unwrap_or_default(),
+        histogram,
+    })
 }

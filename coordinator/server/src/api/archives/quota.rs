@@ -20,16 +20,30 @@ impl RemainingQuota {
     /// The room that is left beside the archive with this key; `None` if it doesn't fit.
     fn beside(self, key: &str) -> Option<Self> {
         let bytes = self.bytes.checked_sub(size_in(key).unwrap_or_default())?;
-        Some(Self { bytes, archives: self.archives.checked_sub(1)? })
+        Some(Self {
+            bytes,
+            archives: self.archives.checked_sub(1)?,
+        })
     }
 }
 
 /// Refuses an archive that doesn't fit beside its owner's stored ones. Returns the room that it would leave.
-pub(super) async fn check(bucket: &Bucket, key: &str, quota_gib: u64) -> Result<RemainingQuota, Status> {
+pub(super) async fn check(
+    bucket: &Bucket,
+    key: &str,
+    quota_gib: u64,
+) -> Result<RemainingQuota, Status> {
     let (prefix, name) = split(key);
     let stored = bucket.list(prefix).await.map_err(store_error)?;
-    let others: Vec<&str> = stored.iter().map(|(other, _)| other.as_str()).filter(|other| *other != name).collect();
-    let quota = RemainingQuota { bytes: quota_gib.saturating_mul(1 << 30), archives: ARCHIVES_OF_AN_OWNER };
+    let others: Vec<&str> = stored
+        .iter()
+        .map(|(other, _)| other.as_str())
+        .filter(|other| *other != name)
+        .collect();
+    let quota = RemainingQuota {
+        bytes: quota_gib.saturating_mul(1 << 30),
+        archives: ARCHIVES_OF_AN_OWNER,
+    };
     others.iter().copied().chain([name]).try_fold(quota, RemainingQuota::beside).ok_or_else(|| {
         let mib = |name: &str| size_in(name).unwrap_or_default().div_ceil(1 << 20);
         let message = format!(
@@ -46,14 +60,21 @@ pub(super) async fn check(bucket: &Bucket, key: &str, quota_gib: u64) -> Result<
 }
 
 /// Begins an upload within the quota, and returns its id. Older unfinished uploads that don't fit beside it are aborted.
-pub(super) async fn begin_upload(bucket: &Bucket, key: &str, quota_gib: u64) -> Result<String, Status> {
+pub(super) async fn begin_upload(
+    bucket: &Bucket,
+    key: &str,
+    quota_gib: u64,
+) -> Result<String, Status> {
     // The upload exists before anything is counted, so of two that begin at once, the later sees the earlier.
     let id = bucket.begin_upload(key).await.map_err(store_error)?;
     let counted = async {
         let uploads = bucket.uploads(split(key).0).await.map_err(store_error)?;
         let room = check(bucket, key, quota_gib).await?;
         for upload in excess(&uploads, &id, room) {
-            bucket.abort_upload(&upload.key, &upload.id).await.map_err(store_error)?;
+            bucket
+                .abort_upload(&upload.key, &upload.id)
+                .await
+                .map_err(store_error)?;
         }
         Ok::<(), Status>(())
     };
@@ -90,13 +111,26 @@ mod tests {
 
     #[test]
     fn the_oldest_uploads_give_way() {
-        let upload = |id: &str| Upload { started: SystemTime::UNIX_EPOCH, id: id.to_owned(), key: "a/b-10".to_owned() };
+        let upload = |id: &str| Upload {
+            started: SystemTime::UNIX_EPOCH,
+            id: id.to_owned(),
+            key: "a/b-10".to_owned(),
+        };
         let uploads = ["old", "new", "own"].map(upload);
-        for (bytes, archives, expected) in
-            [(20, 2, vec![]), (19, 2, vec!["old"]), (20, 1, vec!["old"]), (9, 2, vec!["new", "old"])]
-        {
+        for (bytes, archives, expected) in [
+            (20, 2, vec![]),
+            (19, 2, vec!["old"]),
+            (20, 1, vec!["old"]),
+            (9, 2, vec!["new", "old"]),
+        ] {
             let excess = excess(&uploads, "own", RemainingQuota { bytes, archives });
-            assert_eq!(excess.iter().map(|upload| upload.id.as_str()).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                excess
+                    .iter()
+                    .map(|upload| upload.id.as_str())
+                    .collect::<Vec<_>>(),
+                expected
+            );
         }
     }
 }

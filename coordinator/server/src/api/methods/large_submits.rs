@@ -43,29 +43,50 @@ pub(super) fn has_many_jobs(method: Method) -> bool {
 pub(super) fn check_count(method: Method, request: &Bytes) -> Result<(), Status> {
     let count = match method {
         _ if request.len() <= status::MESSAGE_BYTES => return Ok(()),
-        Method::SubmitJobs => Submitted::decode(request.clone()).map_err(undecodable)?.specs.len(),
-        Method::PlanJobs => Planned::decode(request.clone()).map_err(undecodable)?.specs.len(),
+        Method::SubmitJobs => Submitted::decode(request.clone())
+            .map_err(undecodable)?
+            .specs
+            .len(),
+        Method::PlanJobs => Planned::decode(request.clone())
+            .map_err(undecodable)?
+            .specs
+            .len(),
         _ => return Ok(()),
     };
     if count > JOBS_IN_A_SUBMIT {
         let message = format!("{count} jobs in one submit, 1 to {JOBS_IN_A_SUBMIT}");
-        return Err(status::invalid("specs", &message, "split them into several submits"));
+        return Err(status::invalid(
+            "specs",
+            &message,
+            "split them into several submits",
+        ));
     }
     Ok(())
 }
 
 /// Refuses a request that a leader of an older release couldn't receive.
-pub(super) async fn check_relay(front: &Frontend, extensions: &Extensions, request: &Request) -> Result<(), Status> {
+pub(super) async fn check_relay(
+    front: &Frontend,
+    extensions: &Extensions,
+    request: &Request,
+) -> Result<(), Status> {
     if !matches!(request, Request::SubmitJobs(_) | Request::PlanJobs(_))
         || request.encoded_len() <= MAX_OLDER_SUBMIT_BYTES
     {
         return Ok(());
     }
-    match front.unary(extensions, Request::GetHistory(GetHistoryRequest::default())).await? {
+    match front
+        .unary(
+            extensions,
+            Request::GetHistory(GetHistoryRequest::default()),
+        )
+        .await?
+    {
         Response::History(history) if history.rules_version >= LARGE_RELAY_RULES => Ok(()),
         _ => {
             let most = MAX_OLDER_SUBMIT_BYTES >> 20;
-            let message = format!("a submit can have at most {most} MiB until all coordinators are upgraded");
+            let message =
+                format!("a submit can have at most {most} MiB until all coordinators are upgraded");
             Err(status::refused(
                 Code::InvalidArgument,
                 ErrorReason::MessageTooLarge,
@@ -86,11 +107,31 @@ mod tests {
     #[test]
     fn the_jobs_of_a_large_request_are_counted_before_it_is_decoded() {
         for (count, is_allowed) in [(JOBS_IN_A_SUBMIT, true), (JOBS_IN_A_SUBMIT + 1, false)] {
-            let specs = vec![JobSpec { name: "x".repeat(500), ..JobSpec::default() }; count];
-            let plan = PlanJobsRequest { specs: specs.clone(), edges: Vec::new() }.encode_to_vec();
-            let submit = SubmitJobsRequest { specs, ..SubmitJobsRequest::default() }.encode_to_vec();
-            assert_eq!(check_count(Method::PlanJobs, &plan.into()).is_ok(), is_allowed);
-            assert_eq!(check_count(Method::SubmitJobs, &submit.into()).is_ok(), is_allowed);
+            let specs = vec![
+                JobSpec {
+                    name: "x".repeat(500),
+                    ..JobSpec::default()
+                };
+                count
+            ];
+            let plan = PlanJobsRequest {
+                specs: specs.clone(),
+                edges: Vec::new(),
+            }
+            .encode_to_vec();
+            let submit = SubmitJobsRequest {
+                specs,
+                ..SubmitJobsRequest::default()
+            }
+            .encode_to_vec();
+            assert_eq!(
+                check_count(Method::PlanJobs, &plan.into()).is_ok(),
+                is_allowed
+            );
+            assert_eq!(
+                check_count(Method::SubmitJobs, &submit.into()).is_ok(),
+                is_allowed
+            );
         }
     }
 }

@@ -13,8 +13,8 @@ use coordinator_core::{CallId, Input, allows, refusal};
 use futures::{Stream, StreamExt};
 use proto::{
     internal::{
-        Caller, GetMemberStatusRequest, MemberReport, Refusal, RelayDown, RelayUp, ReportResponse, call_request,
-        relay_service_server::RelayService, relay_up,
+        Caller, GetMemberStatusRequest, MemberReport, Refusal, RelayDown, RelayUp, ReportResponse,
+        call_request, relay_service_server::RelayService, relay_up,
     },
     v1::{ChangeMembersRequest, ChangeMembersResponse, MemberStatus, Role},
 };
@@ -49,7 +49,11 @@ pub struct ReplyChannel {
 impl ReplyChannel {
     fn new() -> (Self, impl Stream<Item = Result<RelayDown, Status>>) {
         let (frames, receiver) = mpsc::channel(WAITING_ANSWERS);
-        let down = Self { frames, waiting: Arc::default(), broken: Arc::default() };
+        let down = Self {
+            frames,
+            waiting: Arc::default(),
+            broken: Arc::default(),
+        };
         let waiting = Arc::clone(&down.waiting);
         let frames = ReceiverStream::new(receiver).map(move |(frame, bytes)| {
             waiting.fetch_sub(bytes, Ordering::Relaxed);
@@ -83,7 +87,10 @@ type Frames = Pin<Box<dyn Stream<Item = Result<RelayDown, Status>> + Send>>;
 impl RelayService for Relays {
     type RelayStream = Frames;
 
-    async fn relay(&self, request: Request<Streaming<RelayUp>>) -> Result<Response<Frames>, Status> {
+    async fn relay(
+        &self,
+        request: Request<Streaming<RelayUp>>,
+    ) -> Result<Response<Frames>, Status> {
         let running = self.member.running()?;
         let front = running.peer_of(&request)?;
         let leadership = *running.leadership().borrow();
@@ -91,7 +98,12 @@ impl RelayService for Relays {
             return Err(status::from_refusal(&not_leading()));
         }
         let (down, frames) = ReplyChannel::new();
-        let stream = FrontendStream { running, identity: front, down, calls: Arc::default() };
+        let stream = FrontendStream {
+            running,
+            identity: front,
+            down,
+            calls: Arc::default(),
+        };
         tokio::spawn(stream.serve(request.into_inner(), leadership.term));
         Ok(Response::new(Box::pin(frames)))
     }
@@ -102,10 +114,16 @@ impl RelayService for Relays {
     ) -> Result<Response<MemberStatus>, Status> {
         let running = self.member.running()?;
         running.peer_of(&request)?;
-        running.own_status(request.into_inner().digest_index).await.map(Response::new)
+        running
+            .own_status(request.into_inner().digest_index)
+            .await
+            .map(Response::new)
     }
 
-    async fn report(&self, request: Request<MemberReport>) -> Result<Response<ReportResponse>, Status> {
+    async fn report(
+        &self,
+        request: Request<MemberReport>,
+    ) -> Result<Response<ReportResponse>, Status> {
         let running = self.member.running()?;
         let identity = running.peer_of(&request)?;
         let mut report = request.into_inner();
@@ -113,7 +131,10 @@ impl RelayService for Relays {
         if report.cluster_id != running.cluster_id() {
             return Err(status::wrong_peer("a report of another cluster"));
         }
-        running.core.culprits().learn(std::mem::take(&mut report.culprits));
+        running
+            .core
+            .culprits()
+            .learn(std::mem::take(&mut report.culprits));
         running.core.inbox().push(Input::Reported(Box::new(report)));
         Ok(Response::new(ReportResponse {}))
     }
@@ -124,7 +145,10 @@ impl RelayService for Relays {
     ) -> Result<Response<ChangeMembersResponse>, Status> {
         let running = self.member.running()?;
         running.peer_of(&request)?;
-        running.change_members(request.into_inner()).await.map(Response::new)
+        running
+            .change_members(request.into_inner())
+            .await
+            .map(Response::new)
     }
 }
 
@@ -181,7 +205,10 @@ impl FrontendStream {
         }
         let open = std::mem::take(&mut *self.calls.lock());
         for (call, lane) in open.into_values() {
-            self.running.core.inbox().follow(lane, Input::Hangup { call });
+            self.running
+                .core
+                .inbox()
+                .follow(lane, Input::Hangup { call });
         }
     }
 
@@ -191,7 +218,8 @@ impl FrontendStream {
             (Some(relay_up::Frame::Open(open)), None) => {
                 let request = open.request.and_then(|request| request.request);
                 if let Err(refusal) = self.open(frame.call, open.caller, request) {
-                    self.sink(frame.call).deliver(Delivery::End(Some(Box::new(refusal))));
+                    self.sink(frame.call)
+                        .deliver(Delivery::End(Some(Box::new(refusal))));
                 }
             }
             (Some(relay_up::Frame::Worker(message)), Some((call, _))) => {
@@ -209,7 +237,12 @@ impl FrontendStream {
         }
     }
 
-    fn open(&self, number: u64, caller: Option<Caller>, request: Option<call_request::Request>) -> Result<(), Refusal> {
+    fn open(
+        &self,
+        number: u64,
+        caller: Option<Caller>,
+        request: Option<call_request::Request>,
+    ) -> Result<(), Refusal> {
         let (Some(caller), Some(request)) = (caller, request) else {
             return Err(refusal::invalid(
                 "request",
@@ -238,17 +271,25 @@ impl FrontendStream {
     fn end_if_dropped(&self, number: u64, dropped: bool) {
         if dropped {
             self.hang_up(number);
-            self.sink(number).deliver(Delivery::End(Some(Box::new(overloaded()))));
+            self.sink(number)
+                .deliver(Delivery::End(Some(Box::new(overloaded()))));
         }
     }
 
     fn sink(&self, call: u64) -> Sink {
-        Sink::Relay { call, calls: Arc::clone(&self.calls), down: self.down.clone() }
+        Sink::Relay {
+            call,
+            calls: Arc::clone(&self.calls),
+            down: self.down.clone(),
+        }
     }
 
     fn hang_up(&self, number: u64) {
         if let Some((call, lane)) = self.calls.remove(number) {
-            self.running.core.inbox().follow(lane, Input::Hangup { call });
+            self.running
+                .core
+                .inbox()
+                .follow(lane, Input::Hangup { call });
         }
     }
 }

@@ -40,12 +40,18 @@ impl QueuedFrames {
 
     /// Counts a frame of so many bytes.
     pub fn add(&mut self, frame: &RelayUp, bytes: usize) {
-        self.change(frame, |amount| Amount { frames: amount.frames + 1, bytes: amount.bytes + bytes });
+        self.change(frame, |amount| Amount {
+            frames: amount.frames + 1,
+            bytes: amount.bytes + bytes,
+        });
     }
 
     /// Takes off a frame that was added before.
     pub fn sent(&mut self, frame: &RelayUp, bytes: usize) {
-        self.change(frame, |amount| Amount { frames: amount.frames - 1, bytes: amount.bytes - bytes });
+        self.change(frame, |amount| Amount {
+            frames: amount.frames - 1,
+            bytes: amount.bytes - bytes,
+        });
     }
 
     fn change(&mut self, frame: &RelayUp, changed: impl Fn(Amount) -> Amount) {
@@ -67,7 +73,10 @@ mod tests {
 
     #[test]
     fn a_flood_of_one_worker_leaves_room_for_other_workers_and_for_calls() {
-        let frame = RelayUp { call: 1, frame: Some(Frame::Worker(Default::default())) };
+        let frame = RelayUp {
+            call: 1,
+            frame: Some(Frame::Worker(Default::default())),
+        };
         for bytes in [1, 1 << 20] {
             let (mut waiting, mut count) = (QueuedFrames::default(), 0);
             while waiting.takes_message(1) {

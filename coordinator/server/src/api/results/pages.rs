@@ -5,8 +5,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use proto::{
     internal::{ResultPlace, call_request, call_response},
     v1::{
-        IndexRange, ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject, ResultFile,
-        StoredManifest,
+        IndexRange, ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject,
+        ResultFile, StoredManifest,
     },
 };
 use tonic::{Extensions, Status};
@@ -34,29 +34,64 @@ pub(super) async fn published(
 ) -> Result<ListResultsResponse, Status> {
     let (token, within) = parse_token(&asked.page_token).ok_or_else(invalid_token)?;
     let (ranges, page_token, page_size) = match within {
-        Some((index, _)) => (vec![IndexRange { first: index, last: index, step: 1 }], String::new(), 1),
+        Some((index, _)) => (
+            vec![IndexRange {
+                first: index,
+                last: index,
+                step: 1,
+            }],
+            String::new(),
+            1,
+        ),
         None => (asked.ranges.clone(), token.to_owned(), MAX_FILES as u32),
     };
-    let mut list = ListOutputsRequest { job_id: asked.job_id, ranges, page_size, page_token };
+    let mut list = ListOutputsRequest {
+        job_id: asked.job_id,
+        ranges,
+        page_size,
+        page_token,
+    };
     let mut page = loop {
-        let answer = front.unary(extensions, call_request::Request::ListOutputs(list.clone())).await?;
+        let answer = front
+            .unary(extensions, call_request::Request::ListOutputs(list.clone()))
+            .await?;
         let call_response::Response::ListOutputs(page) = answer else {
             return Err(status::internal("an answer of another kind"));
         };
-        let files = page.objects.len() + page.stored.iter().map(|stored| stored.entry_count as usize).sum::<usize>();
+        let files = page.objects.len()
+            + page
+                .stored
+                .iter()
+                .map(|stored| stored.entry_count as usize)
+                .sum::<usize>();
         if list.page_size == 1 || (files <= MAX_FILES && page.stored.len() <= MAX_MANIFESTS) {
             break page;
         }
         list.page_size = list.page_size.div_ceil(4);
     };
-    let expanded = stream::iter(page.stored).map(|stored| expand(&front.member.bucket, &place.grid_prefix, stored));
-    page.objects.extend(expanded.buffered(MAX_CONCURRENT_READS).try_concat().await.map_err(store_error)?);
+    let expanded = stream::iter(page.stored)
+        .map(|stored| expand(&front.member.bucket, &place.grid_prefix, stored));
+    page.objects.extend(
+        expanded
+            .buffered(MAX_CONCURRENT_READS)
+            .try_concat()
+            .await
+            .map_err(store_error)?,
+    );
     page.objects.sort_by_key(|object| object.index);
 
-    let (mut next_page_token, offset) =
-        within.map_or((page.next_page_token, 0), |(_, offset)| (token.to_owned(), offset));
+    let (mut next_page_token, offset) = within.map_or((page.next_page_token, 0), |(_, offset)| {
+        (token.to_owned(), offset)
+    });
     let mut rest = page.objects.into_iter().skip(offset);
-    let file = |OutputObject { index, attempt, path, url, size, etag }| ResultFile {
+    let file = |OutputObject {
+                    index,
+                    attempt,
+                    path,
+                    url,
+                    size,
+                    etag,
+                }| ResultFile {
         index,
         attempt,
         path,
@@ -69,7 +104,10 @@ pub(super) async fn published(
     if let Some(next) = rest.next() {
         next_page_token += &format!(":{}:{}", next.index, offset + MAX_FILES);
     }
-    Ok(ListResultsResponse { files, next_page_token })
+    Ok(ListResultsResponse {
+        files,
+        next_page_token,
+    })
 }
 
 /// A page of the files that failed attempts have left in `folder`. The token is S3's.
@@ -89,10 +127,17 @@ pub(super) async fn failed(
         _ => String::new(),
     };
     let token = Some(asked.page_token.clone()).filter(|token| !token.is_empty());
-    let (objects, next) =
-        bucket.short_page_below(&format!("{folder}{task}"), token, MAX_FILES).await.map_err(store_error)?;
-    let is_selected =
-        |index: &u64| asked.ranges.is_empty() || asked.ranges.iter().any(|range| range.position(*index).is_some());
+    let (objects, next) = bucket
+        .short_page_below(&format!("{folder}{task}"), token, MAX_FILES)
+        .await
+        .map_err(store_error)?;
+    let is_selected = |index: &u64| {
+        asked.ranges.is_empty()
+            || asked
+                .ranges
+                .iter()
+                .any(|range| range.position(*index).is_some())
+    };
     let file = |object: ListedObject| {
         let name = format!("{task}{}", object.name);
         let mut parts = name.splitn(3, '/');
@@ -113,18 +158,36 @@ pub(super) async fn failed(
 }
 
 fn parse_token(token: &str) -> Option<(&str, Option<(u64, usize)>)> {
-    let Some((of_outputs, within)) = token.split_once(':') else { return Some((token, None)) };
+    let Some((of_outputs, within)) = token.split_once(':') else {
+        return Some((token, None));
+    };
     let (index, offset) = within.split_once(':')?;
-    Some((of_outputs, Some((index.parse().ok()?, offset.parse().ok()?))))
+    Some((
+        of_outputs,
+        Some((index.parse().ok()?, offset.parse().ok()?)),
+    ))
 }
 
 fn invalid_token() -> Status {
-    status::invalid("page_token", "invalid page token", "start again without a page token")
+    status::invalid(
+        "page_token",
+        "invalid page token",
+        "start again without a page token",
+    )
 }
 
 /// The objects of a manifest that was too long for the log.
-async fn expand(bucket: &Bucket, grid_prefix: &str, stored: StoredManifest) -> Result<Vec<OutputObject>, BucketError> {
-    let manifest = read_verified(bucket, stored.url.trim_start_matches(grid_prefix), &stored.hash).await?;
+async fn expand(
+    bucket: &Bucket,
+    grid_prefix: &str,
+    stored: StoredManifest,
+) -> Result<Vec<OutputObject>, BucketError> {
+    let manifest = read_verified(
+        bucket,
+        stored.url.trim_start_matches(grid_prefix),
+        &stored.hash,
+    )
+    .await?;
     let etags = match stored.etags_url.trim_start_matches(grid_prefix) {
         "" => None,
         key => Some(read_verified(bucket, key, &stored.etags_hash).await?),
@@ -136,5 +199,7 @@ async fn expand(bucket: &Bucket, grid_prefix: &str, stored: StoredManifest) -> R
 
 async fn read_verified(bucket: &Bucket, key: &str, hash: &[u8]) -> Result<Bytes, BucketError> {
     let bytes = Some(bucket.get(key).await?.bytes).filter(|bytes| blake3::hash(bytes) == *hash);
-    bytes.ok_or_else(|| BucketError::Foreign(format!("{} was overwritten or is corrupt", bucket.url(key))))
+    bytes.ok_or_else(|| {
+        BucketError::Foreign(format!("{} was overwritten or is corrupt", bucket.url(key)))
+    })
 }

@@ -43,7 +43,10 @@ struct Usage {
 
 impl UsageCache {
     pub(super) fn forget(&self, owner: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(owner);
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(owner);
     }
 
     fn of(&self, owner: &str) -> Arc<Usage> {
@@ -60,7 +63,12 @@ impl Frontend {
         &self,
         request: Request<GetResultQuotaRequest>,
     ) -> Result<Response<ResultQuota>, Status> {
-        let answer = self.unary(request.extensions(), call_request::Request::GetCaller(GetCallerRequest {})).await?;
+        let answer = self
+            .unary(
+                request.extensions(),
+                call_request::Request::GetCaller(GetCallerRequest {}),
+            )
+            .await?;
         let call_response::Response::Caller(caller) = answer else {
             return Err(status::internal("an answer of another kind"));
         };
@@ -82,10 +90,15 @@ impl Frontend {
             return;
         }
         let counting = tokio::spawn(async move {
-            for (area, total) in [(PUBLISHED, &usage.published_bytes), (FAILED, &usage.failed_bytes)] {
+            for (area, total) in [
+                (PUBLISHED, &usage.published_bytes),
+                (FAILED, &usage.failed_bytes),
+            ] {
                 match bytes_below(&member.bucket, &owner_prefix(area, &owner)).await {
                     Ok(bytes) => total.store(bytes, Ordering::Relaxed),
-                    Err(trouble) => tracing::warn!(%trouble, owner, "can't count an owner's results"),
+                    Err(trouble) => {
+                        tracing::warn!(%trouble, owner, "can't count an owner's results")
+                    }
                 }
             }
             *fresh_until = Some(Instant::now() + MAX_REUSE.min(start.elapsed() * REUSE_FACTOR));

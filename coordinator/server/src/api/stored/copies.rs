@@ -21,17 +21,37 @@ impl Stored {
         let attempt = log.attempt.unwrap_or_default();
         let send = |offset, data, lost_bytes, end| async move {
             let (stream, attempt) = (stream as i32, attempt.attempt);
-            let piece = ReadLogsResponse { stream, attempt, offset, data, lost_bytes, end, ..Default::default() };
-            sender.send(Ok(piece)).await.map_err(|_| StoredLogError::Gone)
+            let piece = ReadLogsResponse {
+                stream,
+                attempt,
+                offset,
+                data,
+                lost_bytes,
+                end,
+                ..Default::default()
+            };
+            sender
+                .send(Ok(piece))
+                .await
+                .map_err(|_| StoredLogError::Gone)
         };
         let folder = copies::folder(log.session, &attempt);
-        let names = self.bucket.list(&folder).await.inspect_err(complain).unwrap_or_default();
+        let names = self
+            .bucket
+            .list(&folder)
+            .await
+            .inspect_err(complain)
+            .unwrap_or_default();
         let chunks: Vec<(u64, String)> = names
             .iter()
-            .filter_map(|(name, _)| Some((copies::offset(stream, name)?, format!("{folder}{name}"))))
+            .filter_map(|(name, _)| {
+                Some((copies::offset(stream, name)?, format!("{folder}{name}")))
+            })
             .collect();
         let length = match chunks.last() {
-            Some((begin, key)) => begin + self.chunk(key).await.map_or(0, |bytes| bytes.len() as u64),
+            Some((begin, key)) => {
+                begin + self.chunk(key).await.map_or(0, |bytes| bytes.len() as u64)
+            }
             None => 0,
         };
         let mut at = u64::try_from(offset).unwrap_or(length.saturating_sub(offset.unsigned_abs()));
@@ -39,12 +59,18 @@ impl Stored {
             if begin + copies::CHUNK <= at {
                 continue;
             }
-            let Some(bytes) = self.chunk(&key).await else { break };
+            let Some(bytes) = self.chunk(&key).await else {
+                break;
+            };
             if at < begin {
                 send(at, Bytes::new(), begin - at, false).await?;
                 at = begin;
             }
-            for data in bytes.get((at - begin) as usize..).unwrap_or_default().chunks(PIECE) {
+            for data in bytes
+                .get((at - begin) as usize..)
+                .unwrap_or_default()
+                .chunks(PIECE)
+            {
                 send(at, bytes.slice_ref(data), 0, false).await?;
                 at += data.len() as u64;
             }
@@ -53,7 +79,14 @@ impl Stored {
     }
 
     async fn chunk(&self, key: &str) -> Option<Bytes> {
-        Some(self.bucket.get_range(key, &range(0, copies::CHUNK)).await.inspect_err(complain).ok()?.bytes)
+        Some(
+            self.bucket
+                .get_range(key, &range(0, copies::CHUNK))
+                .await
+                .inspect_err(complain)
+                .ok()?
+                .bytes,
+        )
     }
 }
 

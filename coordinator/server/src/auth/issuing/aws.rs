@@ -53,14 +53,20 @@ pub enum SettingsError {
     #[error("`{0}` isn't an AWS region; write one like `eu-central-1`")]
     Region(String),
     /// The endpoint has a path or is insecure; without TLS an attacker on the network could forge any identity.
-    #[error("`{0}` is not a valid STS endpoint; write a URL that begins with `https://` and has no path")]
+    #[error(
+        "`{0}` is not a valid STS endpoint; write a URL that begins with `https://` and has no path"
+    )]
     Endpoint(String),
     /// The ARN is not that of a role.
-    #[error("`{0}` isn't the ARN of a role; write one like `arn:aws:iam::123456789012:role/worker`")]
+    #[error(
+        "`{0}` isn't the ARN of a role; write one like `arn:aws:iam::123456789012:role/worker`"
+    )]
     Role(String),
     /// AWS STS leaves the path out when it names a caller's role. Nothing is lost: an account has one role of a name,
     /// whatever its path and case (docs.aws.amazon.com/IAM/latest/APIReference/API_CreateRole.html, `RoleName`).
-    #[error("`{0}` is the role of another pool, too, or differs from its role in path or case alone; leave one out")]
+    #[error(
+        "`{0}` is the role of another pool, too, or differs from its role in path or case alone; leave one out"
+    )]
     SameRole(String),
     /// The account id is not 12 digits.
     #[error("`{0}` isn't an AWS account; write its 12 digits")]
@@ -77,15 +83,22 @@ impl Settings {
     /// Whether some role gives workers this grant's pool and all of its labels.
     pub fn gives(&self, grant: &Grant) -> bool {
         self.roles.iter().any(|role| {
-            role.pool == grant.pool && grant.labels.iter().all(|(name, value)| role.labels.get(name) == Some(value))
+            role.pool == grant.pool
+                && grant
+                    .labels
+                    .iter()
+                    .all(|(name, value)| role.labels.get(name) == Some(value))
         })
     }
 
     /// The host that callers sign for, and the URL that is asked.
     fn place(&self) -> Result<(String, Uri), SettingsError> {
-        let host =
-            millgrid_aws::caller::sts_host(&self.region).ok_or_else(|| SettingsError::Region(self.region.clone()))?;
-        let url = self.endpoint.clone().unwrap_or_else(|| format!("https://{host}"));
+        let host = millgrid_aws::caller::sts_host(&self.region)
+            .ok_or_else(|| SettingsError::Region(self.region.clone()))?;
+        let url = self
+            .endpoint
+            .clone()
+            .unwrap_or_else(|| format!("https://{host}"));
         Ok((host, checked(url)?))
     }
 }
@@ -101,7 +114,8 @@ fn checked(url: String) -> Result<Uri, SettingsError> {
 fn is_safe(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let is_loopback = |address: IpAddr| address.is_loopback();
-    let on_this_machine = host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_loopback);
+    let on_this_machine =
+        host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_loopback);
     match uri.scheme_str() {
         Some("https") => !host.is_empty(),
         Some("http") => on_this_machine,
@@ -144,27 +158,40 @@ impl Sts {
 
     /// The host that callers should sign for if it is a FIPS or dual-stack one; otherwise empty.
     pub async fn variant_host(&self) -> String {
-        self.service().await.map(|service| service.variant_host().to_owned()).unwrap_or_default()
+        self.service()
+            .await
+            .map(|service| service.variant_host().to_owned())
+            .unwrap_or_default()
     }
 
     async fn service(&self) -> Result<&Service, ProofError> {
         let service = self.service.get_or_init(|| self.find_service()).await;
-        service
-            .as_ref()
-            .map_err(|unusable| refused(unusable.to_string(), "correct the coordinators' AWS configuration"))
+        service.as_ref().map_err(|unusable| {
+            refused(
+                unusable.to_string(),
+                "correct the coordinators' AWS configuration",
+            )
+        })
     }
 
     /// `aws_sts_endpoint` takes precedence over the standard AWS configuration.
     async fn find_service(&self) -> Result<Service, SettingsError> {
         let (host, uri) = self.standard.clone();
-        let endpoint = if self.has_endpoint { Some(StsEndpoint::Standard) } else { sts_endpoint(&self.region).await };
-        Ok(match endpoint.ok_or_else(|| SettingsError::Region(self.region.clone()))? {
-            StsEndpoint::Standard => Service::new(host, uri, STS_TIMEOUT),
-            StsEndpoint::Configured(url) => Service::new(host, checked(url)?, STS_TIMEOUT),
-            StsEndpoint::Variant(variant) => {
-                Service::new(host, checked(format!("https://{variant}"))?, STS_TIMEOUT).with_variant(variant)
-            }
-        })
+        let endpoint = if self.has_endpoint {
+            Some(StsEndpoint::Standard)
+        } else {
+            sts_endpoint(&self.region).await
+        };
+        Ok(
+            match endpoint.ok_or_else(|| SettingsError::Region(self.region.clone()))? {
+                StsEndpoint::Standard => Service::new(host, uri, STS_TIMEOUT),
+                StsEndpoint::Configured(url) => Service::new(host, checked(url)?, STS_TIMEOUT),
+                StsEndpoint::Variant(variant) => {
+                    Service::new(host, checked(format!("https://{variant}"))?, STS_TIMEOUT)
+                        .with_variant(variant)
+                }
+            },
+        )
     }
 
     /// Admits the workers of declared pools too.
@@ -173,14 +200,25 @@ impl Sts {
     }
 
     async fn identify(&self, caller: &Caller) -> Result<Proven, ProofError> {
-        let Some(declared) = &self.declared else { return self.callers.find(caller) };
-        let known = || self.callers.with_roles(declared.roles().unwrap_or_default());
+        let Some(declared) = &self.declared else {
+            return self.callers.find(caller);
+        };
+        let known = || {
+            self.callers
+                .with_roles(declared.roles().unwrap_or_default())
+        };
         // A worker of a new pool would otherwise get a client's certificate, and keep it.
         if known().is_unknown_instance(caller) {
             declared.catch_up().await;
             if declared.roles().is_none() {
-                let refusal = refused("this coordinator can't read `declared_pools` yet", "its log says why");
-                return Err(ProofError { passing: true, ..refusal });
+                let refusal = refused(
+                    "this coordinator can't read `declared_pools` yet",
+                    "its log says why",
+                );
+                return Err(ProofError {
+                    passing: true,
+                    ..refusal
+                });
             }
         }
         known().find(caller)
@@ -189,11 +227,21 @@ impl Sts {
     /// The identity that `proof` establishes. The proof must be signed for `binding`, which is hexadecimal.
     pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, ProofError> {
         let signed = Signed::read(proof, &self.region, SystemTime::now())?;
-        let caller = self.service().await?.who_signed(&signed, &proof.host, binding).await?;
+        let caller = self
+            .service()
+            .await?
+            .who_signed(&signed, &proof.host, binding)
+            .await?;
         let proven = self.identify(&caller).await?;
         // AWS already enforces this, since the binding is signed; a substitute endpoint may be less strict.
-        if !self.used.claim(&signed.signature, binding, SystemTime::now()) {
-            return Err(refused("the AWS proof was used for another key", "sign a new one for each key"));
+        if !self
+            .used
+            .claim(&signed.signature, binding, SystemTime::now())
+        {
+            return Err(refused(
+                "the AWS proof was used for another key",
+                "sign a new one for each key",
+            ));
         }
         Ok(proven)
     }

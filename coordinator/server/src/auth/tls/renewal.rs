@@ -4,7 +4,8 @@
 use std::{net::IpAddr, ops::Range, time::Duration};
 
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
+    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType, date_time_ymd,
 };
 use x509_parser::{parse_x509_certificate, prelude::GeneralName};
 
@@ -32,9 +33,13 @@ pub(super) struct PresentedCertificate {
 }
 
 /// A new certificate if the files are a renewer's, or else the files themselves.
-pub(super) fn shown(config: &Config, pems: &Pems) -> Result<PresentedCertificate, InvalidConfigError> {
+pub(super) fn shown(
+    config: &Config,
+    pems: &Pems,
+) -> Result<PresentedCertificate, InvalidConfigError> {
     let der = certificates("cert", &config.cert, &pems.cert)?.remove(0);
-    let (_, parsed) = parse_x509_certificate(&der).map_err(|error| unusable("cert", &config.cert, &error))?;
+    let (_, parsed) =
+        parse_x509_certificate(&der).map_err(|error| unusable("cert", &config.cert, &error))?;
     let expires_s = parsed.validity().not_after.timestamp();
     let Some(name) = renewed_by(&parsed) else {
         return Ok(PresentedCertificate {
@@ -49,21 +54,45 @@ pub(super) fn shown(config: &Config, pems: &Pems) -> Result<PresentedCertificate
     if parsed.public_key().subject_public_key.data != signs.der_bytes() {
         return Err(unusable("key", &config.key, &"it isn't the key of `cert`"));
     }
-    let hosts = parsed.subject_alternative_name().map_err(|error| unusable("cert", &config.cert, &error))?;
-    let (now_s, life_s) = (clock::wall_ms() / 1_000, config.certificate_life.as_secs() as i64);
-    let time = |seconds: i64| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0) as u64);
+    let hosts = parsed
+        .subject_alternative_name()
+        .map_err(|error| unusable("cert", &config.cert, &error))?;
+    let (now_s, life_s) = (
+        clock::wall_ms() / 1_000,
+        config.certificate_life.as_secs() as i64,
+    );
+    let time =
+        |seconds: i64| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0) as u64);
 
     let mut params = CertificateParams::default();
     params.distinguished_name = subject("coordinator", name);
-    params.subject_alt_names = hosts.iter().flat_map(|hosts| &hosts.value.general_names).filter_map(host).collect();
+    params.subject_alt_names = hosts
+        .iter()
+        .flat_map(|hosts| &hosts.value.general_names)
+        .filter_map(host)
+        .collect();
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
     params.use_authority_key_identifier_extension = true;
     (params.not_before, params.not_after) = (time(now_s - BACKDATED_S), time(now_s + life_s));
 
     let failed = |error: rcgen::Error| unusable("cert", &config.cert, &error);
-    let (key, renewer) = (KeyPair::generate().map_err(failed)?, Issuer::from_ca_cert_der(&der, signs).map_err(failed)?);
-    let cert = [params.signed_by(&key, &renewer).map_err(failed)?.pem().as_bytes(), &pems.cert].concat();
+    let (key, renewer) = (
+        KeyPair::generate().map_err(failed)?,
+        Issuer::from_ca_cert_der(&der, signs).map_err(failed)?,
+    );
+    let cert = [
+        params
+            .signed_by(&key, &renewer)
+            .map_err(failed)?
+            .pem()
+            .as_bytes(),
+        &pems.cert,
+    ]
+    .concat();
     Ok(PresentedCertificate {
         cert,
         key: key.serialize_pem().into_bytes(),
@@ -77,7 +106,10 @@ fn host(name: &GeneralName) -> Option<SanType> {
         GeneralName::DNSName(name) => name.try_into().ok().map(SanType::DnsName),
         GeneralName::IPAddress(bytes) => {
             let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            address.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(SanType::IpAddress)
+            address
+                .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+                .ok()
+                .map(SanType::IpAddress)
         }
         _ => None,
     }

@@ -30,18 +30,28 @@ pub(super) struct Position<'a> {
 
 /// The URLs of the backups with writes that `source` lacks: a later one of its own cluster, and the newest one of the
 /// cluster that holds the prefix lock, if that is another.
-pub(super) async fn newer_backups(bucket: &Bucket, source: &Position<'_>) -> Result<Vec<String>, BucketError> {
+pub(super) async fn newer_backups(
+    bucket: &Bucket,
+    source: &Position<'_>,
+) -> Result<Vec<String>, BucketError> {
     if !bucket.is_set() {
         return Ok(Vec::new());
     }
-    let successor = match Claim::read(bucket).await?.filter(|claim| claim.cluster_id != source.cluster_id) {
+    let successor = match Claim::read(bucket)
+        .await?
+        .filter(|claim| claim.cluster_id != source.cluster_id)
+    {
         Some(claim) => backup::newest_of(bucket, &claim.cluster_id).await?,
         None => None,
     };
     // A deposed leader's log can be longer than the backup's and still lack entries of a later term.
     let own = backup::newest_of(bucket, source.cluster_id).await?;
     let own = own.filter(|own| own.index > source.index || own.term > source.term);
-    Ok(successor.iter().chain(&own).map(|newer| bucket.url(&newer.key())).collect())
+    Ok(successor
+        .iter()
+        .chain(&own)
+        .map(|newer| bucket.url(&newer.key()))
+        .collect())
 }
 
 /// The cluster that holds the prefix lock, watched for signs of life. `cluster::active_lease` relies on this watch.
@@ -61,14 +71,33 @@ impl<'a> Predecessor<'a> {
         claim: &Claim,
         silence: Duration,
     ) -> Result<Self, RestoreError> {
-        let failed = |trouble| RestoreError::Bucket { place: bucket.url(""), trouble };
+        let failed = |trouble| RestoreError::Bucket {
+            place: bucket.url(""),
+            trouble,
+        };
         let published = MemberAddress::read_all(bucket).await.map_err(failed)?;
-        let members = claim.members.iter().cloned().chain(published).map(Member::from).collect();
+        let members = claim
+            .members
+            .iter()
+            .cloned()
+            .chain(published)
+            .map(Member::from)
+            .collect();
         let heartbeat = prefix_lock::heartbeat(bucket).await.map_err(failed)?;
-        let watched = Self { bucket, tls, cluster_id: claim.cluster_id.clone(), members, heartbeat };
+        let watched = Self {
+            bucket,
+            tls,
+            cluster_id: claim.cluster_id.clone(),
+            members,
+            heartbeat,
+        };
         let end = Instant::now() + silence;
         watched.check().await?;
-        eprintln!("waiting {} s to make sure that cluster {} is down ...", silence.as_secs(), claim.cluster_id);
+        eprintln!(
+            "waiting {} s to make sure that cluster {} is down ...",
+            silence.as_secs(),
+            claim.cluster_id
+        );
         while Instant::now() < end {
             sleep(silence / LIVENESS_CHECKS).await;
             watched.check().await?;
@@ -81,11 +110,13 @@ impl<'a> Predecessor<'a> {
         refuse_living(&self.cluster_id, None, &self.members, self.tls).await?;
         let place = self.bucket.url(prefix_lock::LEADS);
         match prefix_lock::heartbeat(self.bucket).await {
-            Ok(Some(now)) if Some(&now) != self.heartbeat.as_ref() => Err(RestoreError::Refused(format!(
-                "cluster {} is still running: its leader writes to {place}; stop it first, or give the new cluster \
+            Ok(Some(now)) if Some(&now) != self.heartbeat.as_ref() => {
+                Err(RestoreError::Refused(format!(
+                    "cluster {} is still running: its leader writes to {place}; stop it first, or give the new cluster \
                  another `grid_prefix`",
-                self.cluster_id
-            ))),
+                    self.cluster_id
+                )))
+            }
             Ok(_) => Ok(()),
             Err(trouble) => Err(RestoreError::Bucket { place, trouble }),
         }
@@ -99,10 +130,15 @@ pub(super) async fn refuse_living(
     members: &[Member],
     tls: &ClientTlsConfig,
 ) -> Result<(), RestoreError> {
-    let asked = members.iter().filter(|member| own != Some(member.id)).map(|member| ask_who(&member.address, tls));
+    let asked = members
+        .iter()
+        .filter(|member| own != Some(member.id))
+        .map(|member| ask_who(&member.address, tls));
     let answers = join_all(asked).await.into_iter().flatten();
-    let living: BTreeMap<String, usize> =
-        answers.filter(|one| one.cluster_id == cluster_id).map(|one| (one.name, one.members.len())).collect();
+    let living: BTreeMap<String, usize> = answers
+        .filter(|one| one.cluster_id == cluster_id)
+        .map(|one| (one.name, one.members.len()))
+        .collect();
     // Live members know the current number of members best.
     let of = living.values().copied().max().unwrap_or(members.len());
     if living.len() + usize::from(own.is_some()) <= of / 2 {
@@ -111,10 +147,13 @@ pub(super) async fn refuse_living(
     let names = listed(&living.into_keys().collect::<Vec<_>>());
     Err(RestoreError::Refused(match (own, names.as_str()) {
         (Some(_), "") => {
-            "this coordinator is its cluster's only member, so nothing is lost; start it as usual".to_owned()
+            "this coordinator is its cluster's only member, so nothing is lost; start it as usual"
+                .to_owned()
         }
         (Some(_), names) => {
-            format!("{names} of this cluster can answer and form a quorum with this coordinator; start it as usual")
+            format!(
+                "{names} of this cluster can answer and form a quorum with this coordinator; start it as usual"
+            )
         }
         (None, names) => format!(
             "cluster {cluster_id} is still running on {names}; stop them first, or give the new cluster another \

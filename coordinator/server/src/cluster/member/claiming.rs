@@ -50,25 +50,33 @@ impl Member {
             () = self.look_for_backups() => None,
         };
         let Some(running) = running else { return };
-        let (mut leadership, mut troubled, mut published, mut paused) = (running.leadership(), false, false, false);
+        let (mut leadership, mut troubled, mut published, mut paused) =
+            (running.leadership(), false, false, false);
         while self.ending.decided().is_none() {
             let leads = leadership.borrow_and_update().leading;
             let checked = self.bucket.within(CHECK_TIMEOUT, async {
                 let checked = self.check_claim(&running, leads).await;
                 if !published {
-                    MemberAddress::from(&self.record()).write(&self.bucket).await?;
+                    MemberAddress::from(&self.record())
+                        .write(&self.bucket)
+                        .await?;
                     published = true;
                 }
                 checked
             });
             let checked = checked.await;
             match &checked {
-                Err(trouble) if !troubled => warn!(%trouble, "can't read or write `grid_prefix` on S3"),
+                Err(trouble) if !troubled => {
+                    warn!(%trouble, "can't read or write `grid_prefix` on S3")
+                }
                 Ok(()) if troubled => info!("`grid_prefix` on S3 is accessible again"),
                 _ => {}
             }
             troubled = checked.is_err();
-            match (std::mem::replace(&mut paused, troubled && running.is_unconfirmed()), paused) {
+            match (
+                std::mem::replace(&mut paused, troubled && running.is_unconfirmed()),
+                paused,
+            ) {
                 (false, true) => error!(
                     "writes are paused until S3 confirms that this cluster is still the active one; to override, run \
                      `millgrid cluster confirm-active`"
@@ -94,7 +102,11 @@ impl Member {
     /// Checks the claim once. A leader writes its heartbeat, and regains its lease if that has run out.
     async fn check_claim(&self, running: &Running, leads: bool) -> Result<(), BucketError> {
         match self.own_claim(running).await? {
-            None if leads => Claim::new(running.cluster_id(), &running.members()).begin(&self.bucket).await?,
+            None if leads => {
+                Claim::new(running.cluster_id(), &running.members())
+                    .begin(&self.bucket)
+                    .await?
+            }
             Some(true) if leads => {}
             _ => return Ok(()),
         }
@@ -109,10 +121,15 @@ impl Member {
 
     /// Whether the claim is this cluster's; `None` if there is no claim. Ends the process if it is another cluster's.
     async fn own_claim(&self, running: &Running) -> Result<Option<bool>, BucketError> {
-        let Some(Claim { cluster_id, .. }) = Claim::read(&self.bucket).await? else { return Ok(None) };
+        let Some(Claim { cluster_id, .. }) = Claim::read(&self.bucket).await? else {
+            return Ok(None);
+        };
         let is_own = cluster_id == running.cluster_id();
         if !is_own {
-            error!(place = self.bucket.url("cluster"), cluster_id, "another cluster has taken over `grid_prefix`");
+            error!(
+                place = self.bucket.url("cluster"),
+                cluster_id, "another cluster has taken over `grid_prefix`"
+            );
             self.ending.end(Exit::Superseded);
         }
         Ok(Some(is_own))
@@ -122,8 +139,12 @@ impl Member {
     async fn look_for_backups(&self) {
         loop {
             let found = self.bucket.within(CHECK_TIMEOUT, async {
-                let Some(claim) = Claim::read(&self.bucket).await? else { return Ok(None) };
-                Ok(backup::newest_of(&self.bucket, &claim.cluster_id).await?.map(|newest| newest.cluster_id))
+                let Some(claim) = Claim::read(&self.bucket).await? else {
+                    return Ok(None);
+                };
+                Ok(backup::newest_of(&self.bucket, &claim.cluster_id)
+                    .await?
+                    .map(|newest| newest.cluster_id))
             });
             if let Ok(cluster_id) = found.await {
                 self.backed_up_cluster.send_replace(cluster_id);
@@ -138,9 +159,15 @@ impl Member {
             return Ok(());
         }
         let seen = timeout(ANSWER, async {
-            let present = Claim::read(&self.bucket).await?.filter(|present| present.cluster_id != request.cluster_id);
-            let Some(present) = present else { return Ok(None) };
-            let is_backed_up = backup::newest_of(&self.bucket, &present.cluster_id).await?.is_some();
+            let present = Claim::read(&self.bucket)
+                .await?
+                .filter(|present| present.cluster_id != request.cluster_id);
+            let Some(present) = present else {
+                return Ok(None);
+            };
+            let is_backed_up = backup::newest_of(&self.bucket, &present.cluster_id)
+                .await?
+                .is_some();
             Ok::<_, BucketError>(Some((present, is_backed_up)))
         });
         let later = |trouble: &dyn std::fmt::Display| {
@@ -154,7 +181,13 @@ impl Member {
                 let (place, cluster) = (self.bucket.url(""), &present.cluster_id);
                 let refused = |why: &str, hint| {
                     let message = format!("{place} belongs to cluster {cluster}, {why}");
-                    Err(status::refused(Code::FailedPrecondition, ErrorReason::PrefixInUse, &message, hint, ""))
+                    Err(status::refused(
+                        Code::FailedPrecondition,
+                        ErrorReason::PrefixInUse,
+                        &message,
+                        hint,
+                        "",
+                    ))
                 };
                 if let Some(member) = self.living_member(&present).await {
                     let hint = "give the new grid another `grid_prefix`, or stop the old one first";
@@ -169,7 +202,12 @@ impl Member {
             Ok(Err(trouble)) => return later(&trouble),
             Err(_) => return later(&"S3 doesn't answer"),
         }
-        match timeout(ANSWER, Claim::new(&request.cluster_id, &request.members).take(&self.bucket)).await {
+        match timeout(
+            ANSWER,
+            Claim::new(&request.cluster_id, &request.members).take(&self.bucket),
+        )
+        .await
+        {
             Ok(Ok(())) => Ok(()),
             Ok(Err(trouble)) => later(&trouble),
             Err(_) => later(&"S3 doesn't answer"),
@@ -178,11 +216,20 @@ impl Member {
 
     /// The name of a coordinator that answers as a member of the cluster.
     async fn living_member(&self, claim: &Claim) -> Option<String> {
-        let places = MemberAddress::read_all(&self.bucket).await.unwrap_or_default();
+        let places = MemberAddress::read_all(&self.bucket)
+            .await
+            .unwrap_or_default();
         let tls = self.tls.client();
-        let asked = claim.members.iter().chain(&places).map(|place| ask_who(&place.address, &tls));
+        let asked = claim
+            .members
+            .iter()
+            .chain(&places)
+            .map(|place| ask_who(&place.address, &tls));
         let answers = join_all(asked).await.into_iter().flatten();
-        answers.filter(|member| member.cluster_id == claim.cluster_id).map(|member| member.name).next()
+        answers
+            .filter(|member| member.cluster_id == claim.cluster_id)
+            .map(|member| member.name)
+            .next()
     }
 
     /// Bootstraps a grid automatically with the coordinators that `bootstrap` names, or finds the grid that they have
@@ -212,14 +259,25 @@ impl Member {
                     claim.cluster_id
                 )));
             }
-            info!(cluster_id = claim.cluster_id, "bootstrapping a grid with the other coordinators");
+            info!(
+                cluster_id = claim.cluster_id,
+                "bootstrapping a grid with the other coordinators"
+            );
             let told = self.set_first_members(&claim.bootstrap()).await;
-            return told.map(drop).map_err(|refused| BucketError::Refused(refused.message().to_owned()));
+            return told
+                .map(drop)
+                .map_err(|refused| BucketError::Refused(refused.message().to_owned()));
         }
         mine.write(&self.bucket).await?;
         let places = MemberAddress::read_all(&self.bucket).await?;
         let named = |name: &String| places.iter().find(|place| place.name == *name);
-        let Some(places) = self.config.bootstrap.iter().map(named).collect::<Option<Vec<_>>>() else {
+        let Some(places) = self
+            .config
+            .bootstrap
+            .iter()
+            .map(named)
+            .collect::<Option<Vec<_>>>()
+        else {
             debug!("not all coordinators of `bootstrap` are there yet");
             return Ok(());
         };
@@ -227,11 +285,15 @@ impl Member {
         let tls = self.tls.client();
         let answers = join_all(places.iter().map(|place| ask_who(&place.address, &tls))).await;
         let is_there = |(place, answer): (&&MemberAddress, &Option<v1::Member>)| {
-            **place == mine || answer.as_ref().is_some_and(|one| one.id == place.id && one.cluster_id.is_empty())
+            **place == mine
+                || answer
+                    .as_ref()
+                    .is_some_and(|one| one.id == place.id && one.cluster_id.is_empty())
         };
         if places.iter().zip(&answers).all(is_there) {
             let cluster_id = draw_cluster_id();
-            let members: Vec<v1::Member> = places.into_iter().cloned().map(v1::Member::from).collect();
+            let members: Vec<v1::Member> =
+                places.into_iter().cloned().map(v1::Member::from).collect();
             let claim = Claim::new(&cluster_id, &members);
             claim.begin(&self.bucket).await?;
         }
@@ -244,11 +306,20 @@ impl Member {
             return Vec::new();
         }
         let mut places = self.places.0.lock().await;
-        if places.as_ref().is_none_or(|(read, _)| read.elapsed() > HOLDS) {
-            let found = timeout(ANSWER, MemberAddress::read_all(&self.bucket)).await.ok().and_then(Result::ok);
+        if places
+            .as_ref()
+            .is_none_or(|(read, _)| read.elapsed() > HOLDS)
+        {
+            let found = timeout(ANSWER, MemberAddress::read_all(&self.bucket))
+                .await
+                .ok()
+                .and_then(Result::ok);
             *places = Some((Instant::now(), found.unwrap_or_default()));
         }
-        let known = places.iter().flat_map(|(_, places)| places).filter(|place| place.id != self.id());
+        let known = places
+            .iter()
+            .flat_map(|(_, places)| places)
+            .filter(|place| place.id != self.id());
         known.map(|place| place.address.clone()).collect()
     }
 }

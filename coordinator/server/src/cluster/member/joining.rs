@@ -11,7 +11,9 @@ use std::{
 
 use proto::{
     ErrorReason,
-    internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, peer_service_client::PeerServiceClient},
+    internal::{
+        FetchSnapshotRequest, JoinRequest, JoinResponse, peer_service_client::PeerServiceClient,
+    },
     v1::{self, cluster_service_client::ClusterServiceClient},
 };
 use tokio::time::{sleep, timeout};
@@ -57,12 +59,18 @@ impl Member {
             }
             match self.ask(&mut leader).await {
                 Ok(()) => said.clear(),
-                Err(status) if status::reason(&status).is_some_and(|reason| reason == ErrorReason::Removed) => {
+                Err(status)
+                    if status::reason(&status)
+                        .is_some_and(|reason| reason == ErrorReason::Removed) =>
+                {
                     error!(%status, "this disk was removed from the grid");
                     return self.ending.end(Exit::Removed);
                 }
                 Err(status) if status.message() != said => {
-                    warn!(reason = status.message(), "this coordinator can't join yet; retrying");
+                    warn!(
+                        reason = status.message(),
+                        "this coordinator can't join yet; retrying"
+                    );
                     status.message().clone_into(&mut said);
                 }
                 Err(_) => {}
@@ -76,18 +84,30 @@ impl Member {
         let running = self.running().ok();
         let known = leader.take().or_else(|| match &running {
             Some(running) => running.other_leader().map(|leader| leader.peer_address),
-            None => self.lost.cluster().map(|cluster| cluster.peer_address).filter(|address| !address.is_empty()),
+            None => self
+                .lost
+                .cluster()
+                .map(|cluster| cluster.peer_address)
+                .filter(|address| !address.is_empty()),
         });
         let known = match known {
             Some(address) => Some(address),
-            None => self.discover_members().await.first().map(|member| member.peer_address.clone()),
+            None => self
+                .discover_members()
+                .await
+                .first()
+                .map(|member| member.peer_address.clone()),
         };
         let Some(address) = known else { return Ok(()) };
-        let endpoint =
-            channels::endpoint(&address, &self.tls.client()).map_err(|error| Status::unknown(error.to_string()))?;
-        let client = PeerServiceClient::new(endpoint.connect_lazy()).max_decoding_message_size(channels::MESSAGE_BYTES);
+        let endpoint = channels::endpoint(&address, &self.tls.client())
+            .map_err(|error| Status::unknown(error.to_string()))?;
+        let client = PeerServiceClient::new(endpoint.connect_lazy())
+            .max_decoding_message_size(channels::MESSAGE_BYTES);
         let request = JoinRequest {
-            cluster_id: running.as_ref().map(|running| running.cluster_id().to_owned()).unwrap_or_default(),
+            cluster_id: running
+                .as_ref()
+                .map(|running| running.cluster_id().to_owned())
+                .unwrap_or_default(),
             member: Some(self.record()),
             ready: running.as_ref().is_some_and(|running| running.has_all()),
         };
@@ -98,15 +118,28 @@ impl Member {
             Ok(answer) => answer?.into_inner(),
             Err(_) => return Ok(()),
         };
-        *leader = Some(answer.leader.as_ref().map_or(address, |leader| leader.peer_address.clone()));
-        if answer.learner && running.is_none() { self.begin(&answer, client).await } else { Ok(()) }
+        *leader = Some(
+            answer
+                .leader
+                .as_ref()
+                .map_or(address, |leader| leader.peer_address.clone()),
+        );
+        if answer.learner && running.is_none() {
+            self.begin(&answer, client).await
+        } else {
+            Ok(())
+        }
     }
 
     /// The other coordinators that answer at the endpoints of `join`, or else at the addresses that are published on S3.
     /// Each answer lists the members as that coordinator knows them.
     async fn discover_members(&self) -> Vec<v1::Member> {
         let found = self.ask_at(&self.config.join).await;
-        if found.is_empty() { self.ask_at(&self.addresses_on_bucket().await).await } else { found }
+        if found.is_empty() {
+            self.ask_at(&self.addresses_on_bucket().await).await
+        } else {
+            found
+        }
     }
 
     async fn ask_at(&self, urls: &[String]) -> Vec<v1::Member> {
@@ -126,13 +159,25 @@ impl Member {
     /// Rediscovers the other members after all of them have changed address. While there is no leader, the endpoints of
     /// `join` or the addresses on S3 are asked for the members' addresses.
     pub async fn keep_in_touch(self: Arc<Self>) {
-        let Some(running) = self.wait_until_running().await else { return };
+        let Some(running) = self.wait_until_running().await else {
+            return;
+        };
         let mut leadership = running.leadership();
         loop {
-            if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
+            if leadership
+                .wait_for(|now| now.leader.is_none())
+                .await
+                .is_err()
+            {
                 return;
             }
-            if timeout(LEADERLESS_TIMEOUT, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
+            if timeout(
+                LEADERLESS_TIMEOUT,
+                leadership.wait_for(|now| now.leader.is_some()),
+            )
+            .await
+            .is_ok()
+            {
                 continue;
             }
             for answer in self.discover_members().await {
@@ -142,16 +187,29 @@ impl Member {
     }
 
     /// Fetches a snapshot from the leader and starts as a member from it.
-    async fn begin(&self, joined: &JoinResponse, mut client: PeerServiceClient<Channel>) -> Result<(), Status> {
+    async fn begin(
+        &self,
+        joined: &JoinResponse,
+        mut client: PeerServiceClient<Channel>,
+    ) -> Result<(), Status> {
         let cluster_id = joined.cluster_id.clone();
-        let request = FetchSnapshotRequest { cluster_id: cluster_id.clone(), member_id: self.id() };
+        let request = FetchSnapshotRequest {
+            cluster_id: cluster_id.clone(),
+            member_id: self.id(),
+        };
         let mut chunks = match client.fetch_snapshot(request).await {
             Err(status) if status.code() == Code::Unavailable => return Ok(()),
             chunks => chunks?.into_inner(),
         };
-        let Some(first) = snapshot::next(&mut chunks).await? else { return Ok(()) };
-        let metadata = first.message.as_ref().and_then(|message| message.snapshot.clone());
-        let metadata = metadata.ok_or_else(|| Status::invalid_argument("the first chunk names no snapshot"))?;
+        let Some(first) = snapshot::next(&mut chunks).await? else {
+            return Ok(());
+        };
+        let metadata = first
+            .message
+            .as_ref()
+            .and_then(|message| message.snapshot.clone());
+        let metadata = metadata
+            .ok_or_else(|| Status::invalid_argument("the first chunk names no snapshot"))?;
         let failed = |failure: replication::ReplicaError| {
             self.ending.fail(&failure);
             Status::internal("the disk failed")
@@ -160,12 +218,18 @@ impl Member {
         if directory.bootstrap_record().is_some() {
             return Ok(());
         }
-        info!(cluster_id, index = metadata.index, "joining from this snapshot");
+        info!(
+            cluster_id,
+            index = metadata.index,
+            "joining from this snapshot"
+        );
         let files = Arc::new(Mutex::new(directory.snapshots().map_err(failed)?));
         match snapshot::store(Arc::clone(&files), metadata.clone(), first, chunks).await? {
             Ok(()) => {}
             // A recoverable failure, such as a damaged transfer: the snapshot is requested again.
-            Err(failure) if failure.exit_code() == 1 => return Err(Status::aborted(failure.to_string())),
+            Err(failure) if failure.exit_code() == 1 => {
+                return Err(Status::aborted(failure.to_string()));
+            }
             Err(failure) => return Err(failed(failure)),
         }
         drop(files);
@@ -180,8 +244,10 @@ impl Member {
 
 /// The member at this URL, if it is a coordinator of the same authority.
 pub async fn ask_who(url: &str, tls: &ClientTlsConfig) -> Option<v1::Member> {
-    let endpoint = Endpoint::from_shared(url.to_owned()).and_then(|one| one.tls_config(tls.clone()));
-    let mut client = ClusterServiceClient::new(endpoint.ok()?.connect_timeout(ANSWER).connect_lazy());
+    let endpoint =
+        Endpoint::from_shared(url.to_owned()).and_then(|one| one.tls_config(tls.clone()));
+    let mut client =
+        ClusterServiceClient::new(endpoint.ok()?.connect_timeout(ANSWER).connect_lazy());
     let answer = timeout(ANSWER, client.get_member(v1::GetMemberRequest {})).await;
     Some(answer.ok()?.ok()?.into_inner())
 }

@@ -44,11 +44,27 @@ impl LostDisk {
         if batch.to == own_id {
             return;
         }
-        let peer_address = batch.sender.as_ref().map(|sender| sender.peer_address.clone()).unwrap_or_default();
-        let cluster = Cluster { id: batch.cluster_id.clone(), member: sender.to_owned(), peer_address };
+        let peer_address = batch
+            .sender
+            .as_ref()
+            .map(|sender| sender.peer_address.clone())
+            .unwrap_or_default();
+        let cluster = Cluster {
+            id: batch.cluster_id.clone(),
+            member: sender.to_owned(),
+            peer_address,
+        };
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.as_ref().is_none_or(|(_, known)| known.id != cluster.id) {
-            warn!(cluster_id = cluster.id, member = sender, "{}", cluster.problem());
+        if last
+            .as_ref()
+            .is_none_or(|(_, known)| known.id != cluster.id)
+        {
+            warn!(
+                cluster_id = cluster.id,
+                member = sender,
+                "{}",
+                cluster.problem()
+            );
         }
         *last = Some((Instant::now(), cluster));
     }
@@ -56,7 +72,9 @@ impl LostDisk {
     /// The cluster that recently addressed this coordinator's former disk, if any.
     pub fn cluster(&self) -> Option<Cluster> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.as_ref().filter(|(heard, _)| heard.elapsed() < HOLDS).map(|(_, cluster)| cluster.clone())
+        last.as_ref()
+            .filter(|(heard, _)| heard.elapsed() < HOLDS)
+            .map(|(_, cluster)| cluster.clone())
     }
 }
 
@@ -73,7 +91,13 @@ impl Cluster {
     pub fn refusal(&self) -> Status {
         let hint = "it rejoins by itself once there is a leader; see `millgrid cluster status`. For \
                     a new grid, stop the coordinators of the old one";
-        status::refused(Code::FailedPrecondition, ErrorReason::DiskLost, &self.problem(), hint, "")
+        status::refused(
+            Code::FailedPrecondition,
+            ErrorReason::DiskLost,
+            &self.problem(),
+            hint,
+            "",
+        )
     }
 }
 
@@ -84,11 +108,22 @@ mod tests {
     #[test]
     fn only_what_is_meant_for_another_disk_counts() {
         let lost = LostDisk::default();
-        let batch = |to| PeerBatch { cluster_id: "grid".to_owned(), to, ..PeerBatch::default() };
+        let batch = |to| PeerBatch {
+            cluster_id: "grid".to_owned(),
+            to,
+            ..PeerBatch::default()
+        };
         lost.heard("c2", &batch(7), 7);
         assert_eq!(lost.cluster(), None);
         lost.heard("c2", &batch(6), 7);
         let (id, member) = ("grid".to_owned(), "c2".to_owned());
-        assert_eq!(lost.cluster(), Some(Cluster { id, member, peer_address: String::new() }));
+        assert_eq!(
+            lost.cluster(),
+            Some(Cluster {
+                id,
+                member,
+                peer_address: String::new()
+            })
+        );
     }
 }

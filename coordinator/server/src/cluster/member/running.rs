@@ -14,7 +14,9 @@ use proto::{
     internal::Refusal,
     v1::{self, MemberStatus},
 };
-use replication::{Configuration, Input, MembershipError, RaftRole, Replica, SnapshotFiles, Status};
+use replication::{
+    Configuration, Input, MembershipError, RaftRole, Replica, SnapshotFiles, Status,
+};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,
@@ -26,7 +28,8 @@ use crate::{
     auth::tls::Tls,
     backup::BackupHealth,
     cluster::{
-        active_lease::ActiveLease, address_book::Roster, channels::Channels, leadership::Leadership, peers::Membership,
+        active_lease::ActiveLease, address_book::Roster, channels::Channels,
+        leadership::Leadership, peers::Membership,
     },
     disk::Disk,
     exit::Ending,
@@ -106,8 +109,14 @@ impl Running {
     /// The number of voters that this member can reach, itself included.
     pub fn reachable_voters(&self) -> u64 {
         let voters = self.roster().configuration().voters;
-        let reachable = self.reachable.lock().unwrap_or_else(PoisonError::into_inner);
-        voters.iter().filter(|id| **id == self.id() || reachable.contains(id)).count() as u64
+        let reachable = self
+            .reachable
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        voters
+            .iter()
+            .filter(|id| **id == self.id() || reachable.contains(id))
+            .count() as u64
     }
 
     /// Whether this member leads, and refuses users' writes because its lease has run out.
@@ -137,12 +146,19 @@ impl Running {
 
     /// The replica's status, as of the last 50 ms.
     pub fn replica_status(&self) -> Status {
-        self.status.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.status
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// The core's counts, as of the last 50 ms.
     pub fn figures(&self) -> Metrics {
-        *self.published.figures.read().unwrap_or_else(PoisonError::into_inner)
+        *self
+            .published
+            .figures
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The core's applied index.
@@ -153,7 +169,12 @@ impl Running {
     /// Waits until the core has applied the log so far.
     pub async fn wait_until_applied(&self, index: u64) {
         // The wait fails only when the process is ending.
-        let _ = self.published.applied.subscribe().wait_for(|applied| *applied >= index).await;
+        let _ = self
+            .published
+            .applied
+            .subscribe()
+            .wait_for(|applied| *applied >= index)
+            .await;
     }
 
     /// The leader, if it is known and another member.
@@ -164,28 +185,39 @@ impl Running {
 
     /// A member's name, or `unknown`.
     pub fn name_of(&self, id: u64) -> String {
-        self.roster().find(id).map_or_else(|| "unknown".to_owned(), |member| member.name)
+        self.roster()
+            .find(id)
+            .map_or_else(|| "unknown".to_owned(), |member| member.name)
     }
 
     /// The id of the member with this name. A voter is preferred to a learner of the same name.
     pub fn member_named(&self, name: &str) -> Result<u64, Refusal> {
-        let Configuration { voters, members, .. } = self.roster().configuration();
-        let named = members.iter().filter(|member| member.name == name).map(|member| member.id);
-        named.max_by_key(|id| voters.contains(id)).ok_or_else(|| Refusal {
-            field: "member".to_owned(),
-            ..refusal::refusal(
-                refusal::Code::NotFound,
-                ErrorReason::NotFound,
-                format!("no member is named `{name}`"),
-                "see `millgrid cluster status`",
-            )
-        })
+        let Configuration {
+            voters, members, ..
+        } = self.roster().configuration();
+        let named = members
+            .iter()
+            .filter(|member| member.name == name)
+            .map(|member| member.id);
+        named
+            .max_by_key(|id| voters.contains(id))
+            .ok_or_else(|| Refusal {
+                field: "member".to_owned(),
+                ..refusal::refusal(
+                    refusal::Code::NotFound,
+                    ErrorReason::NotFound,
+                    format!("no member is named `{name}`"),
+                    "see `millgrid cluster status`",
+                )
+            })
     }
 
     /// The other member whose certificate this request came with.
     pub fn peer_of<T>(&self, request: &Request<T>) -> Result<Arc<Identity>, tonic::Status> {
         let identity = request.extensions().get::<Arc<Identity>>().cloned();
-        identity.filter(|identity| self.is_other(identity)).ok_or_else(not_a_member)
+        identity
+            .filter(|identity| self.is_other(identity))
+            .ok_or_else(not_a_member)
     }
 
     /// Checks that the member id `id` belongs to the peer with this certificate and was not removed. An unknown id
@@ -194,18 +226,28 @@ impl Running {
         if self.roster().configuration().removed.contains(&id) {
             let message = format!("the disk with id {id} was removed from the grid");
             let hint = format!("start `{}` with an empty data directory", identity.name);
-            return Err(status::refused(Code::FailedPrecondition, ErrorReason::Removed, &message, &hint, ""));
+            return Err(status::refused(
+                Code::FailedPrecondition,
+                ErrorReason::Removed,
+                &message,
+                &hint,
+                "",
+            ));
         }
         let known = self.members().into_iter().find(|member| member.id == id);
         match known {
             _ if !self.is_other(identity) => Err(not_a_member()),
-            Some(member) if member.name != identity.name => Err(status::wrong_peer("a disk in another member's name")),
+            Some(member) if member.name != identity.name => {
+                Err(status::wrong_peer("a disk in another member's name"))
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     fn is_other(&self, identity: &Identity) -> bool {
-        self.members().iter().any(|member| member.name == identity.name && member.id != self.id())
+        self.members()
+            .iter()
+            .any(|member| member.name == identity.name && member.id != self.id())
     }
 
     /// Changes the members at an operator's request; leader only. A removal returns once it is committed.
@@ -229,23 +271,38 @@ impl Running {
                 ));
             }
             // A leader can't take itself out: the caller's next try reaches its successor.
-            self.begin_transfer("").map_err(|refused| status::from_refusal(&refused))?;
+            self.begin_transfer("")
+                .map_err(|refused| status::from_refusal(&refused))?;
             return Err(crate::cluster::peers::refused(&MembershipError::NotLeading));
         }
         let named = name.clone();
         let unchanged = match change {
             Change::Add if is_known => Err(MembershipError::NameInUse { name: named }),
-            Change::Replace | Change::Remove if !is_known => Err(MembershipError::Unknown { name: named }),
-            Change::Add | Change::Replace => self.ask_replica(move |replica| replica.invite(&named)).await?,
-            Change::Remove => self.ask_replica(move |replica| replica.remove(&named)).await?,
+            Change::Replace | Change::Remove if !is_known => {
+                Err(MembershipError::Unknown { name: named })
+            }
+            Change::Add | Change::Replace => {
+                self.ask_replica(move |replica| replica.invite(&named))
+                    .await?
+            }
+            Change::Remove => {
+                self.ask_replica(move |replica| replica.remove(&named))
+                    .await?
+            }
             Change::Unspecified => {
-                return Err(status::invalid("change", "change: is missing", "name what is to change"));
+                return Err(status::invalid(
+                    "change",
+                    "change: is missing",
+                    "name what is to change",
+                ));
             }
         };
         unchanged.map_err(|unchanged| crate::cluster::peers::refused(&unchanged))?;
         let mut changes = self.roster().changes();
         let gone = async {
-            while change == Change::Remove && self.members().iter().any(|member| member.name == name) {
+            while change == Change::Remove
+                && self.members().iter().any(|member| member.name == name)
+            {
                 if changes.changed().await.is_err() {
                     return;
                 }
@@ -265,7 +322,9 @@ impl Running {
         let (answer, answered) = oneshot::channel();
         // The send fails only if the caller has timed out.
         let ask = replica::Message::Ask(Box::new(move |replica| _ = answer.send(ask(replica))));
-        self.replica.try_send(ask).map_err(|_| tonic::Status::resource_exhausted("the replica is busy"))?;
+        self.replica
+            .try_send(ask)
+            .map_err(|_| tonic::Status::resource_exhausted("the replica is busy"))?;
         match timeout(REPLICA_WAIT, answered).await {
             Ok(Ok(answer)) => Ok(answer),
             _ => Err(tonic::Status::unavailable("the replica doesn't answer")),
@@ -292,14 +351,19 @@ impl Running {
             // The two indexes are read at different moments, and an applied entry is always committed.
             commit_index: status.commit_index.max(applied_index),
             applied_index,
-            certificate_expire_time: Some(Timestamp { seconds: self.tls.expires_s(), nanos: 0 }),
+            certificate_expire_time: Some(Timestamp {
+                seconds: self.tls.expires_s(),
+                nanos: 0,
+            }),
             version: self.membership.record.version.clone(),
             commit: env!("BUILD_COMMIT").to_owned(),
             zone: self.membership.record.zone.clone(),
             disk_free_bytes: Some(self.disk.free_bytes()),
             active_unconfirmed: self.is_unconfirmed(),
             backup_age: self.backup_health.age().and_then(|age| age.try_into().ok()),
-            backup_overdue: self.backup_interval.is_some_and(|interval| self.backup_health.is_overdue(interval)),
+            backup_overdue: self
+                .backup_interval
+                .is_some_and(|interval| self.backup_health.is_overdue(interval)),
             ..known.unwrap_or_default()
         })
     }
@@ -310,7 +374,11 @@ impl Running {
         if !leads.leading {
             return Err(crate::api::calls::not_leading());
         }
-        let to = if member.is_empty() { None } else { Some(self.member_named(member)?) };
+        let to = if member.is_empty() {
+            None
+        } else {
+            Some(self.member_named(member)?)
+        };
         let status = self.replica_status();
         let ready = status.followers.iter().any(|follower| {
             to.is_none_or(|to| to == follower.id)
@@ -318,8 +386,11 @@ impl Running {
                 && follower.matched_index + CAUGHT_UP >= status.last_index
         });
         if !ready && to != Some(self.id()) {
-            let who =
-                if member.is_empty() { "no other member".to_owned() } else { format!("`{member}` is unreachable or") };
+            let who = if member.is_empty() {
+                "no other member".to_owned()
+            } else {
+                format!("`{member}` is unreachable or")
+            };
             return Err(refusal::refusal(
                 refusal::Code::FailedPrecondition,
                 ErrorReason::NotCaughtUp,
@@ -327,12 +398,20 @@ impl Running {
                 "see `millgrid cluster status`, then retry",
             ));
         }
-        let asked = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to }));
+        let asked = self
+            .replica
+            .try_send(replica::Message::Step(Input::TransferLeader { to }));
         asked.map_err(|_| crate::api::calls::overloaded())
     }
 }
 
 fn not_a_member() -> tonic::Status {
     let message = "the certificate is of none of the other members";
-    status::refused(Code::PermissionDenied, ErrorReason::NotAMember, message, "see `millgrid cluster status`", "")
+    status::refused(
+        Code::PermissionDenied,
+        ErrorReason::NotAMember,
+        message,
+        "see `millgrid cluster status`",
+        "",
+    )
 }

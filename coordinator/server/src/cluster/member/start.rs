@@ -30,7 +30,8 @@ use crate::{
     insights::{self, Series},
     telemetry::audit,
     threads::{
-        activity::CoreActivity, calendar, core, digests, history, inbox::Inbox, log, replica, snapshots, watchdog,
+        activity::CoreActivity, calendar, core, digests, history, inbox::Inbox, log, replica,
+        snapshots, watchdog,
     },
 };
 
@@ -55,7 +56,8 @@ impl StartError {
     /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {
-            StartError::Disk(failure) | StartError::Snapshot(snapshots::SnapshotLoadError::Failure(failure)) => {
+            StartError::Disk(failure)
+            | StartError::Snapshot(snapshots::SnapshotLoadError::Failure(failure)) => {
                 Exit::of(failure)
             }
             StartError::Snapshot(snapshots::SnapshotLoadError::Malformed { .. }) => Exit::Corrupt,
@@ -81,14 +83,22 @@ pub(super) fn start(
     let me = directory.identity().member_id;
     let (file_log, files, recovered) = directory.recover(LogSettings::default())?;
     let files = Arc::new(Mutex::new(files));
-    let segments = Arc::new(Files::open(&config.data_dir.join(HISTORY), directory.reserve().cloned())?);
+    let segments = Arc::new(Files::open(
+        &config.data_dir.join(HISTORY),
+        directory.reserve().cloned(),
+    )?);
     let members = recovered.configuration.clone();
     let stored = recovered.snapshot.clone();
     let (index, state) = match &recovered.snapshot {
         Some(metadata) => (metadata.index, snapshots::load(&files, metadata)?),
         None => (0, State::new()),
     };
-    info!(id = me, snapshot = index, last = recovered.last_index(), "disk read");
+    info!(
+        id = me,
+        snapshot = index,
+        last = recovered.last_index(),
+        "disk read"
+    );
 
     let mut settings = replication::Settings::new(me, random(), random());
     settings.election = config.election;
@@ -117,7 +127,10 @@ pub(super) fn start(
     core_settings.memory_bytes = config.memory_bytes;
     core_settings.sends_ends = config.sends_ends();
     core_settings.accounting = config.accounting.is_some();
-    core_settings.accounting_tasks = config.accounting.as_ref().is_some_and(|accounting| accounting.tasks);
+    core_settings.accounting_tasks = config
+        .accounting
+        .as_ref()
+        .is_some_and(|accounting| accounting.tasks);
     core_settings.cut_pause_ms = config.history_pause.as_millis() as u64;
     core_settings.grid_prefix = config.grid_prefix.clone();
     core_settings.folders = config.folders.clone();
@@ -125,17 +138,25 @@ pub(super) fn start(
 
     let inbox = Arc::new(Inbox::default());
     let (to_replica, from_all) = replica::channel();
-    let membership = Membership { cluster_id: record.cluster_id.clone(), me, record: member.record() };
+    let membership = Membership {
+        cluster_id: record.cluster_id.clone(),
+        me,
+        record: member.record(),
+    };
     let roster = Arc::new(Roster::new(index, members));
     roster.note(clock::wall_ns(), member.record());
     let channels = Arc::new(Channels::new(Arc::clone(&roster), me, member.tls.dials()));
-    let newest = watch::Sender::new(stored.map(|metadata| snapshots::NewestSnapshot::of(metadata, &state)));
+    let newest =
+        watch::Sender::new(stored.map(|metadata| snapshots::NewestSnapshot::of(metadata, &state)));
     let leadership = watch::Sender::new(Leadership::default());
     let status = Arc::new(RwLock::new(consensus.status()));
     let decider = Core::new(core_settings, index, state);
     let figures = RwLock::new(decider.figures());
-    let published =
-        Arc::new(core::Published { figures, applied: watch::Sender::new(index), revoked: Arc::clone(&member.revoked) });
+    let published = Arc::new(core::Published {
+        figures,
+        applied: watch::Sender::new(index),
+        revoked: Arc::clone(&member.revoked),
+    });
 
     let mut threads = Vec::new();
     let (to_log, handle) = log::start(
@@ -166,11 +187,19 @@ pub(super) fn start(
     let series = Series::open(&config.data_dir);
     let (to_insights, handle) = insights::start(Arc::clone(&inbox), series.clone())?;
     threads.push(handle);
-    tokio::spawn(insights::peers::copy(Arc::clone(&channels), record.cluster_id.clone(), series.clone()));
+    tokio::spawn(insights::peers::copy(
+        Arc::clone(&channels),
+        record.cluster_id.clone(),
+        series.clone(),
+    ));
     let counts = Arc::new(Counts::default());
     let (history, handles) = history::start(history::Parts {
         files: Arc::clone(&segments),
-        fetcher: Fetcher::new(Arc::clone(&channels), record.cluster_id.clone(), Handle::current()),
+        fetcher: Fetcher::new(
+            Arc::clone(&channels),
+            record.cluster_id.clone(),
+            Handle::current(),
+        ),
         core: Arc::clone(&inbox),
         ending: member.ending.clone(),
         counts: Arc::clone(&counts),
@@ -178,7 +207,11 @@ pub(super) fn start(
     threads.extend(handles);
     let to_others = watch::Sender::default();
     let duty = Arc::new(CoreActivity::default());
-    tokio::spawn(reports::tell(Arc::clone(&channels), to_others.subscribe(), Arc::clone(&duty)));
+    tokio::spawn(reports::tell(
+        Arc::clone(&channels),
+        to_others.subscribe(),
+        Arc::clone(&duty),
+    ));
     let (lives, core_lives) = mpsc::channel();
     let watchdog = watchdog::Parts {
         look: watchdog::CHECK_INTERVAL,
@@ -200,7 +233,10 @@ pub(super) fn start(
         insights: to_insights,
         audit: to_audit,
         fleet: fleet::start(
-            Fleet { command: config.fleet_command.clone(), cluster_id: membership.cluster_id.clone() },
+            Fleet {
+                command: config.fleet_command.clone(),
+                cluster_id: membership.cluster_id.clone(),
+            },
             Arc::clone(&inbox),
         ),
         history,
@@ -235,11 +271,20 @@ pub(super) fn start(
     )?);
     let disk = Arc::new(Disk::default());
     if let Some(reserve) = directory.reserve() {
-        tokio::spawn(disk::watch(reserve.clone(), Arc::clone(&disk), Arc::clone(&inbox), leads.clone()));
+        tokio::spawn(disk::watch(
+            reserve.clone(),
+            Arc::clone(&disk),
+            Arc::clone(&inbox),
+            leads.clone(),
+        ));
     }
     let links = watch::Sender::new(None);
     let linked = links.subscribe();
-    tokio::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
+    tokio::spawn(relay::keep_link(
+        Arc::clone(&channels),
+        leads.clone(),
+        links,
+    ));
 
     let running = Arc::new(Running {
         membership,
@@ -265,7 +310,10 @@ pub(super) fn start(
         backup_health: BackupHealth::default(),
         backup_interval: config.backup_interval,
     });
-    tokio::spawn(active_lease::keep(Arc::clone(&running), prefix_lock::retry_pause(config)));
+    tokio::spawn(active_lease::keep(
+        Arc::clone(&running),
+        prefix_lock::retry_pause(config),
+    ));
     Ok(running)
 }
 
@@ -295,7 +343,8 @@ impl Running {
         // The send fails only if the thread has ended already.
         let _ = self.replica.send(replica::Message::Stop);
         self.core.inbox().close();
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads =
+            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
             let _ = thread.join();
         }

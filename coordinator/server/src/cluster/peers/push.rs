@@ -49,11 +49,15 @@ impl Stream {
         let mut epoch = 0;
         loop {
             // The peer is not dialled before the first message.
-            let Some(first) = self.next().await else { return };
+            let Some(first) = self.next().await else {
+                return;
+            };
             // The address is looked up each time, since the peer may have moved.
-            let Some(channel) = self.channels.own(self.peer) else { return };
-            let client =
-                PeerServiceClient::new(channel).max_encoding_message_size(crate::cluster::channels::MESSAGE_BYTES);
+            let Some(channel) = self.channels.own(self.peer) else {
+                return;
+            };
+            let client = PeerServiceClient::new(channel)
+                .max_encoding_message_size(crate::cluster::channels::MESSAGE_BYTES);
             epoch = clock::wall_ns().max(epoch + 1);
             let broken = self.feed(client, epoch, first).await;
             let Some(status) = broken else { return };
@@ -110,13 +114,22 @@ impl Stream {
         let mut bytes = size(&first);
         let mut messages = vec![first];
         while messages.len() < BATCH_MESSAGES && bytes < BATCH_BYTES {
-            let Ok(message) = self.messages.try_recv() else { break };
+            let Ok(message) = self.messages.try_recv() else {
+                break;
+            };
             self.bytes.fetch_sub(size(&message), Ordering::Relaxed);
             bytes += size(&message);
             messages.push(message);
         }
         let (cluster_id, from) = (self.membership.cluster_id.clone(), self.membership.me);
-        PeerBatch { cluster_id, from, to: self.peer, epoch, messages, sender: None }
+        PeerBatch {
+            cluster_id,
+            from,
+            to: self.peer,
+            epoch,
+            messages,
+            sender: None,
+        }
     }
 
     async fn next(&mut self) -> Option<PeerMessage> {
@@ -133,7 +146,9 @@ impl Stream {
 
     fn unreachable(&self) {
         // If the inbox is full, the next break of the stream reports the peer again.
-        let _ = self.replica.try_send(replica::Message::Step(Input::Unreachable { to: self.peer }));
+        let _ = self
+            .replica
+            .try_send(replica::Message::Step(Input::Unreachable { to: self.peer }));
     }
 }
 

@@ -13,13 +13,19 @@ use tracing::warn;
 use crate::{api::status, cluster::member::Running};
 
 /// The segment from this disk, verified.
-pub(super) async fn read(running: &Running, request: FetchSegmentRequest) -> Result<FetchSegmentResponse, Status> {
+pub(super) async fn read(
+    running: &Running,
+    request: FetchSegmentRequest,
+) -> Result<FetchSegmentResponse, Status> {
     if request.cluster_id != running.cluster_id() {
         return Err(status::wrong_peer("a segment of another cluster"));
     }
     let (files, number) = (Arc::clone(&running.segments), request.number);
     let read = spawn_blocking(move || files.read(number, None));
-    match read.await.map_err(|_| Status::internal("the reader ended"))? {
+    match read
+        .await
+        .map_err(|_| Status::internal("the reader ended"))?
+    {
         Ok(data) => Ok(FetchSegmentResponse { data }),
         Err(unreadable) => {
             if unreadable.is_damage() {

@@ -9,9 +9,9 @@ use std::{
 use proto::{
     ErrorReason,
     internal::{
-        FetchSamplesRequest, FetchSamplesResponse, FetchSegmentRequest, FetchSegmentResponse, FetchSnapshotRequest,
-        JoinRequest, JoinResponse, PeerBatch, ProbeRequest, ProbeResponse, PushResponse, SendSnapshotResponse,
-        SnapshotChunk, peer_service_server::PeerService,
+        FetchSamplesRequest, FetchSamplesResponse, FetchSegmentRequest, FetchSegmentResponse,
+        FetchSnapshotRequest, JoinRequest, JoinResponse, PeerBatch, ProbeRequest, ProbeResponse,
+        PushResponse, SendSnapshotResponse, SnapshotChunk, peer_service_server::PeerService,
     },
 };
 use replication::Input;
@@ -46,14 +46,21 @@ pub(super) fn known_epoch(status: &Status) -> Option<u64> {
 impl PeerListener {
     /// The service of this member.
     pub fn new(member: Arc<Member>) -> Self {
-        Self { member, epochs: Mutex::default() }
+        Self {
+            member,
+            epochs: Mutex::default(),
+        }
     }
 
     /// Before bootstrap: checks the stream's first batch for a sign that this coordinator has lost its disk.
     async fn detect_lost_disk(&self, request: Request<Streaming<PeerBatch>>) {
-        let Ok(sender) = identity(request.extensions()) else { return };
+        let Ok(sender) = identity(request.extensions()) else {
+            return;
+        };
         if let Ok(Ok(Some(batch))) = timeout(FIRST_BATCH, request.into_inner().message()).await {
-            self.member.lost.heard(&sender.name, &batch, self.member.id());
+            self.member
+                .lost
+                .heard(&sender.name, &batch, self.member.id());
         }
     }
 
@@ -62,8 +69,13 @@ impl PeerListener {
         let mut epochs = self.epochs.lock().unwrap_or_else(PoisonError::into_inner);
         let known = epochs.entry(from).or_insert(0);
         if epoch < *known || (first && epoch == *known) {
-            let mut refused =
-                status::refused(Code::FailedPrecondition, ErrorReason::OldEpoch, "a newer stream took over", "", "");
+            let mut refused = status::refused(
+                Code::FailedPrecondition,
+                ErrorReason::OldEpoch,
+                "a newer stream took over",
+                "",
+                "",
+            );
             if let Ok(value) = known.to_string().parse() {
                 refused.metadata_mut().insert(EPOCH, value);
             }
@@ -76,7 +88,10 @@ impl PeerListener {
 
 #[tonic::async_trait]
 impl PeerService for PeerListener {
-    async fn push(&self, request: Request<Streaming<PeerBatch>>) -> Result<Response<PushResponse>, Status> {
+    async fn push(
+        &self,
+        request: Request<Streaming<PeerBatch>>,
+    ) -> Result<Response<PushResponse>, Status> {
         let running = match self.member.running() {
             Ok(running) => running,
             Err(refused) => {
@@ -95,12 +110,17 @@ impl PeerService for PeerListener {
                 running.check_disk(&identity, sender)?;
             }
             self.newest(sender, batch.epoch, first)?;
-            if let Some(record) = batch.sender.filter(|one| one.id == sender && one.name == identity.name) {
+            if let Some(record) = batch
+                .sender
+                .filter(|one| one.id == sender && one.name == identity.name)
+            {
                 running.roster().note(batch.epoch, record);
             }
             for message in batch.messages {
                 // A full inbox drops the message, as a network does.
-                let _ = running.replica.try_send(replica::Message::Step(Input::Message(message)));
+                let _ = running
+                    .replica
+                    .try_send(replica::Message::Step(Input::Message(message)));
             }
         }
         Ok(Response::new(PushResponse {}))
@@ -122,7 +142,9 @@ impl PeerService for PeerListener {
     ) -> Result<Response<FetchSegmentResponse>, Status> {
         let running = self.member.running()?;
         running.peer_of(&request)?;
-        segment::read(&running, request.into_inner()).await.map(Response::new)
+        segment::read(&running, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn fetch_samples(
@@ -131,23 +153,32 @@ impl PeerService for PeerListener {
     ) -> Result<Response<FetchSamplesResponse>, Status> {
         let running = self.member.running()?;
         running.peer_of(&request)?;
-        insights::peers::page(&running, request.into_inner()).await.map(Response::new)
+        insights::peers::page(&running, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let running = self.member.running()?;
         let identity = identity(request.extensions())?;
-        joining::join(&running, &identity, request.into_inner()).await.map(Response::new)
+        joining::join(&running, &identity, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
-    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+    async fn probe(
+        &self,
+        request: Request<ProbeRequest>,
+    ) -> Result<Response<ProbeResponse>, Status> {
         let running = self.member.running()?;
         running.peer_of(&request)?;
         let ProbeRequest { cluster_id, to } = request.into_inner();
         if cluster_id != running.cluster_id() || to != running.id() {
             return Err(status::wrong_peer("a probe for another member"));
         }
-        Ok(Response::new(ProbeResponse { active_age_ms: running.lease.age_ms(clock::boot_ms()) }))
+        Ok(Response::new(ProbeResponse {
+            active_age_ms: running.lease.age_ms(clock::boot_ms()),
+        }))
     }
 
     type FetchSnapshotStream = joining::Chunks;
@@ -171,7 +202,12 @@ fn check(running: &Running, sender: u64, batch: &PeerBatch) -> Result<(), Status
     if batch.from != sender || batch.messages.iter().any(|message| message.from != sender) {
         return refuse("messages in another member's name");
     }
-    if batch.to != running.id() || batch.messages.iter().any(|message| message.to != running.id()) {
+    if batch.to != running.id()
+        || batch
+            .messages
+            .iter()
+            .any(|message| message.to != running.id())
+    {
         return refuse("messages for another member");
     }
     Ok(())

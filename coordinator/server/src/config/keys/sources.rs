@@ -31,11 +31,18 @@ pub enum Task {
 /// A line that clap refuses ends the process, and so does `--help`.
 pub fn read(line: Vec<OsString>) -> Result<(Task, Sources), InvalidConfigError> {
     let matches = Line::command().get_matches_from(line);
-    let verb = Line::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).verb;
+    let verb = Line::from_arg_matches(&matches)
+        .unwrap_or_else(|error| error.exit())
+        .verb;
     let task = match verb {
         None => Task::Serve,
         Some(Verb::Restore { from, .. }) => Task::Restore { from },
-        Some(Verb::Recover { ignore_newer_backup, .. }) => Task::Recover { ignore_newer_backup },
+        Some(Verb::Recover {
+            ignore_newer_backup,
+            ..
+        }) => Task::Recover {
+            ignore_newer_backup,
+        },
     };
     let flags = matches.subcommand().map_or(&matches, |(_, flags)| flags);
     Ok((task, sources(flags)?))
@@ -44,8 +51,12 @@ pub fn read(line: Vec<OsString>) -> Result<(Task, Sources), InvalidConfigError> 
 fn sources(flags: &ArgMatches) -> Result<Sources, InvalidConfigError> {
     let keys = Keys::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
     let is_given = |key: &str| flags.value_source(key) == Some(ValueSource::CommandLine);
-    let sources = Sources::new(ENVIRONMENT).ignoring_variables(&["config"]).with_flags(&keys, is_given)?;
-    let Some(path) = &keys.config else { return Ok(sources) };
+    let sources = Sources::new(ENVIRONMENT)
+        .ignoring_variables(&["config"])
+        .with_flags(&keys, is_given)?;
+    let Some(path) = &keys.config else {
+        return Ok(sources);
+    };
     let text = std::fs::read_to_string(path).map_err(|error| {
         InvalidConfigError::Unreadable(format!(
             "`config`: can't read {}: {error}; give the file's path with --config",
@@ -53,8 +64,12 @@ fn sources(flags: &ArgMatches) -> Result<Sources, InvalidConfigError> {
         ))
     })?;
     let command = Keys::command();
-    let paths = command.get_arguments().filter(|key| key.get_value_hint() == ValueHint::AnyPath);
-    Ok(sources.with_file(path, text)?.with_relative_paths(paths.map(|key| key.get_id().as_str())))
+    let paths = command
+        .get_arguments()
+        .filter(|key| key.get_value_hint() == ValueHint::AnyPath);
+    Ok(sources
+        .with_file(path, text)?
+        .with_relative_paths(paths.map(|key| key.get_id().as_str())))
 }
 
 /// The error message for a missing required key.

@@ -22,14 +22,20 @@ fn damaged(files: &Files, content: &[u8]) {
 fn refused(files: &Files, expected: &Expected, part: &str) {
     for expected in [Some(expected), None] {
         let unreadable = files.read(2, expected).unwrap_err();
-        assert!(unreadable.is_damage() && unreadable.to_string().contains(part), "`{part}` isn't in: {unreadable}");
+        assert!(
+            unreadable.is_damage() && unreadable.to_string().contains(part),
+            "`{part}` isn't in: {unreadable}"
+        );
     }
 }
 
 #[test]
 fn segments_come_back_as_they_were_and_survive_opening_again() {
     let (folder, files, data) = three();
-    assert!(fs::metadata(files.file(2)).unwrap().len() < 1_000, "it is compressed");
+    assert!(
+        fs::metadata(files.file(2)).unwrap().len() < 1_000,
+        "it is compressed"
+    );
     drop(files);
     let files = Files::open(&folder.path().join("history"), None).unwrap();
     for (number, data) in (1..).zip(&data) {
@@ -54,7 +60,10 @@ fn storing_again_takes_the_place_of_what_was_there() {
     let (_folder, files, _) = three();
     damaged(&files, b"nonsense");
     files.store(2, b"right").unwrap();
-    assert_eq!(files.read(2, Some(&Expected::of(b"right"))).unwrap(), &b"right"[..]);
+    assert_eq!(
+        files.read(2, Some(&Expected::of(b"right"))).unwrap(),
+        &b"right"[..]
+    );
 }
 
 #[test]
@@ -112,7 +121,15 @@ fn a_flipped_bit_never_gives_other_bytes() {
                 assert_eq!(read, data, "byte {at}");
                 unnoticed += 1;
             }
-            Err(_) => refused(&files, &expected, if at < Header::BYTES { "its header" } else { "its content" }),
+            Err(_) => refused(
+                &files,
+                &expected,
+                if at < Header::BYTES {
+                    "its header"
+                } else {
+                    "its content"
+                },
+            ),
         }
     }
     // One flip may go unnoticed: LZ4 ignores the match length of its last sequence.
@@ -134,13 +151,21 @@ fn a_whole_file_with_other_bytes_than_the_state_knows_is_damaged() {
     let expected = Expected::of(&data[1]);
     assert!(!files.has(2, &expected));
     let unreadable = files.read(2, Some(&expected)).unwrap_err();
-    assert!(unreadable.to_string().contains("not the segment that the state knows"), "{unreadable}");
+    assert!(
+        unreadable
+            .to_string()
+            .contains("not the segment that the state knows"),
+        "{unreadable}"
+    );
 }
 
 #[test]
 fn a_header_that_names_an_absurd_size_allocates_nothing() {
     let (_folder, files, _) = three();
-    let is = Expected { bytes: u32::MAX, checksum: [0; 32] };
+    let is = Expected {
+        bytes: u32::MAX,
+        checksum: [0; 32],
+    };
     damaged(&files, &format::encode_header(2, is, 0));
     refused(&files, &is, "larger than a segment can be");
 }

@@ -34,14 +34,28 @@ impl Connection {
     pub async fn open(settings: &Accounting, secrets: &Secrets) -> Result<Self, DatabaseError> {
         let mut server = settings.server.clone();
         server.application_name(settings.server.get_application_name().unwrap_or("millgrid"));
-        server.connect_timeout(settings.server.get_connect_timeout().copied().unwrap_or(DIAL_TIMEOUT));
+        server.connect_timeout(
+            settings
+                .server
+                .get_connect_timeout()
+                .copied()
+                .unwrap_or(DIAL_TIMEOUT),
+        );
         if let Some(source) = settings.password() {
             server.password(secrets.read(source).await?);
         }
         let tls = tls::connector(settings).await?;
-        let (client, driver) = within_timeout(server.connect(tls)).await?.map_err(DatabaseError::Connect)?;
-        let connection = Self { client, driver: tokio::spawn(driver).abort_handle(), opened: Instant::now() };
-        within_timeout(connection.client.batch_execute(SET_TIMEOUTS)).await?.map_err(DatabaseError::Connect)?;
+        let (client, driver) = within_timeout(server.connect(tls))
+            .await?
+            .map_err(DatabaseError::Connect)?;
+        let connection = Self {
+            client,
+            driver: tokio::spawn(driver).abort_handle(),
+            opened: Instant::now(),
+        };
+        within_timeout(connection.client.batch_execute(SET_TIMEOUTS))
+            .await?
+            .map_err(DatabaseError::Connect)?;
         Ok(connection)
     }
 
@@ -54,10 +68,19 @@ impl Connection {
     pub async fn upsert(&self, table: &Table, rows: &[Value]) -> Result<(), DatabaseError> {
         let rows = serde_json::to_string(rows).expect("JSON values can be serialized");
         match self.insert(table, &rows).await {
-            Err(DatabaseError::Write { error, .. }) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
-                let created = within_timeout(self.client.batch_execute(&table.create_statement())).await?;
-                created.map_err(|error| DatabaseError::Create { table: table.name, error })?;
-                info!(table = table.name, "created an accounting table; `millgrid accounting load` adds earlier jobs");
+            Err(DatabaseError::Write { error, .. })
+                if error.code() == Some(&SqlState::UNDEFINED_TABLE) =>
+            {
+                let created =
+                    within_timeout(self.client.batch_execute(&table.create_statement())).await?;
+                created.map_err(|error| DatabaseError::Create {
+                    table: table.name,
+                    error,
+                })?;
+                info!(
+                    table = table.name,
+                    "created an accounting table; `millgrid accounting load` adds earlier jobs"
+                );
                 self.insert(table, &rows).await
             }
             outcome => outcome,
@@ -66,8 +89,15 @@ impl Connection {
 
     async fn insert(&self, table: &Table, rows: &str) -> Result<(), DatabaseError> {
         let statement = table.upsert_statement();
-        let inserted = within_timeout(self.client.execute_typed(&statement, &[(&rows, Type::TEXT)])).await?;
-        inserted.map(drop).map_err(|error| DatabaseError::Write { table: table.name, error })
+        let inserted = within_timeout(
+            self.client
+                .execute_typed(&statement, &[(&rows, Type::TEXT)]),
+        )
+        .await?;
+        inserted.map(drop).map_err(|error| DatabaseError::Write {
+            table: table.name,
+            error,
+        })
     }
 }
 
@@ -85,5 +115,7 @@ impl Drop for Connection {
 }
 
 async fn within_timeout<T>(answer: impl Future<Output = T>) -> Result<T, DatabaseError> {
-    timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| DatabaseError::Timeout(ANSWER_TIMEOUT))
+    timeout(ANSWER_TIMEOUT, answer)
+        .await
+        .map_err(|_| DatabaseError::Timeout(ANSWER_TIMEOUT))
 }

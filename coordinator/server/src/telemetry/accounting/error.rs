@@ -25,9 +25,15 @@ pub enum DatabaseError {
     #[error("can't connect to the database: {}{}", cause(.0), connection_hint(.0))]
     Connect(tokio_postgres::Error),
     #[error("can't create the table {table}: {}; grant CREATE on the schema, or create the table as the manual shows", cause(.error))]
-    Create { table: &'static str, error: tokio_postgres::Error },
+    Create {
+        table: &'static str,
+        error: tokio_postgres::Error,
+    },
     #[error("can't write to {table}: {}", cause(.error))]
-    Write { table: &'static str, error: tokio_postgres::Error },
+    Write {
+        table: &'static str,
+        error: tokio_postgres::Error,
+    },
     #[error("the database didn't answer within {} s", .0.as_secs())]
     Timeout(Duration),
 }
@@ -35,10 +41,14 @@ pub enum DatabaseError {
 impl DatabaseError {
     /// The database's answer, if it objects to a row's content and would accept other rows.
     pub(super) fn row_refusal(&self, table: &Table) -> Option<&DbError> {
-        let Self::Write { error, .. } = self else { return None };
+        let Self::Write { error, .. } = self else {
+            return None;
+        };
         error.as_db_error().filter(|answer| match *answer.code() {
             // An added column without a default, and a missing partition, would refuse all rows.
-            SqlState::NOT_NULL_VIOLATION => table.columns().any(|column| answer.column() == Some(column)),
+            SqlState::NOT_NULL_VIOLATION => table
+                .columns()
+                .any(|column| answer.column() == Some(column)),
             SqlState::CHECK_VIOLATION => answer.constraint().is_some(),
             _ => is_in(answer.code(), &ROW_CLASSES),
         })
@@ -49,10 +59,15 @@ impl DatabaseError {
         match self {
             Self::Password(error) => error.is_transient(),
             Self::CaFile { .. } | Self::NoAuthorities(_) => false,
-            Self::Connect(error) | Self::Create { error, .. } | Self::Write { error, .. } => match error.code() {
-                Some(code) => is_in(code, &TRANSIENT_CLASSES),
-                None => error.is_closed() || (io_error(error).is_some() && !is_bad_certificate(error)),
-            },
+            Self::Connect(error) | Self::Create { error, .. } | Self::Write { error, .. } => {
+                match error.code() {
+                    Some(code) => is_in(code, &TRANSIENT_CLASSES),
+                    None => {
+                        error.is_closed()
+                            || (io_error(error).is_some() && !is_bad_certificate(error))
+                    }
+                }
+            }
             Self::Timeout(_) => true,
         }
     }
@@ -64,7 +79,10 @@ fn is_in(code: &SqlState, classes: &[&str]) -> bool {
 
 /// The error without the database's details, which may quote rows that the reader of a status may not see.
 fn cause(error: &tokio_postgres::Error) -> String {
-    error.as_db_error().map_or_else(|| millgrid_aws::root_cause(error), |answer| format!("{:.300}", answer.message()))
+    error.as_db_error().map_or_else(
+        || millgrid_aws::root_cause(error),
+        |answer| format!("{:.300}", answer.message()),
+    )
 }
 
 fn connection_hint(error: &tokio_postgres::Error) -> &'static str {
@@ -78,7 +96,8 @@ fn connection_hint(error: &tokio_postgres::Error) -> &'static str {
 }
 
 fn is_bad_certificate(error: &tokio_postgres::Error) -> bool {
-    let tls_error = io_error(error).and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
+    let tls_error =
+        io_error(error).and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
     matches!(tls_error, Some(rustls::Error::InvalidCertificate(_)))
 }
 

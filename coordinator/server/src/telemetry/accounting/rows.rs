@@ -12,10 +12,26 @@ use crate::telemetry::{
 
 /// The row of a job or a task, as an object with one field for each column.
 pub fn row(grid: &str, cluster_id: &str, end: &End) -> Value {
-    let End { job, task, terms, revision, totals, log_index, .. } = end;
+    let End {
+        job,
+        task,
+        terms,
+        revision,
+        totals,
+        log_index,
+        ..
+    } = end;
     let (requested, time_limit) = match revision {
-        Some(revision) => (revision.resources, revision.time_limit.and_then(|limit| Duration::try_from(limit).ok())),
-        None => (terms.resources, (terms.time_limit_ms > 0).then(|| Duration::from_millis(terms.time_limit_ms))),
+        Some(revision) => (
+            revision.resources,
+            revision
+                .time_limit
+                .and_then(|limit| Duration::try_from(limit).ok()),
+        ),
+        None => (
+            terms.resources,
+            (terms.time_limit_ms > 0).then(|| Duration::from_millis(terms.time_limit_ms)),
+        ),
     };
     let requested = requested.unwrap_or_default();
     let mut row = task.as_ref().map_or_else(|| job_outcome(job), task_outcome);
@@ -31,12 +47,21 @@ pub fn row(grid: &str, cluster_id: &str, end: &End) -> Value {
         ("memory_mib", bigint(requested.memory_mib)),
         ("gpus", json!(requested.gpus)),
         ("scratch_gib", bigint(requested.scratch_gib)),
-        ("time_limit_seconds", json!(time_limit.map(|limit| seconds(limit.as_secs_f64())))),
+        (
+            "time_limit_seconds",
+            json!(time_limit.map(|limit| seconds(limit.as_secs_f64()))),
+        ),
         ("attempts", json!(totals.attempts)),
         ("seconds", seconds(totals.seconds)),
         ("cpu_seconds", seconds(totals.cpu_seconds)),
-        ("requested_cpu_seconds", seconds(totals.requested_cpu_seconds)),
-        ("requested_gpu_seconds", seconds(totals.requested_gpu_seconds)),
+        (
+            "requested_cpu_seconds",
+            seconds(totals.requested_cpu_seconds),
+        ),
+        (
+            "requested_gpu_seconds",
+            seconds(totals.requested_gpu_seconds),
+        ),
         ("max_memory_mib", bigint(totals.max_memory_mib)),
         ("cluster_id", json!(cluster_id)),
         ("log_index", json!(log_index)),
@@ -107,9 +132,14 @@ pub fn escape(value: &mut Value, is_unstorable: fn(char) -> bool) {
     match value {
         Value::String(text) if text.contains(is_unstorable) => *text = escaped(text),
         Value::Object(fields) => {
-            fields.values_mut().for_each(|value| escape(value, is_unstorable));
+            fields
+                .values_mut()
+                .for_each(|value| escape(value, is_unstorable));
             if fields.keys().any(|name| name.contains(is_unstorable)) {
-                *fields = std::mem::take(fields).into_iter().map(|(name, value)| (escaped(&name), value)).collect();
+                *fields = std::mem::take(fields)
+                    .into_iter()
+                    .map(|(name, value)| (escaped(&name), value))
+                    .collect();
             }
         }
         _ => {}
@@ -122,8 +152,22 @@ mod tests {
 
     #[test]
     fn nul_is_escaped_and_other_text_is_kept() {
-        let job = Job { name: "é\0'".into(), labels: [("a\0".into(), "\0".into())].into(), ..Job::default() };
-        let row = row("lab", "1", &End { job: job.into(), ..End::default() });
-        assert_eq!((&row["name"], &row["labels"]), (&json!(r"é\u{0}'"), &json!({r"a\u{0}": r"\u{0}"})));
+        let job = Job {
+            name: "é\0'".into(),
+            labels: [("a\0".into(), "\0".into())].into(),
+            ..Job::default()
+        };
+        let row = row(
+            "lab",
+            "1",
+            &End {
+                job: job.into(),
+                ..End::default()
+            },
+        );
+        assert_eq!(
+            (&row["name"], &row["labels"]),
+            (&json!(r"é\u{0}'"), &json!({r"a\u{0}": r"\u{0}"}))
+        );
     }
 }

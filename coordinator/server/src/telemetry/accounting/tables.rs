@@ -10,11 +10,17 @@ pub struct Table {
 }
 
 /// One row for each finished job.
-pub const JOBS: Table =
-    Table { name: "millgrid_jobs", key: "grid, job, create_time", definition: include_str!("jobs.sql") };
+pub const JOBS: Table = Table {
+    name: "millgrid_jobs",
+    key: "grid, job, create_time",
+    definition: include_str!("jobs.sql"),
+};
 /// One row for each finished task.
-pub const TASKS: Table =
-    Table { name: "millgrid_tasks", key: "grid, job, create_time, index", definition: include_str!("tasks.sql") };
+pub const TASKS: Table = Table {
+    name: "millgrid_tasks",
+    key: "grid, job, create_time, index",
+    definition: include_str!("tasks.sql"),
+};
 
 /// The key of the advisory lock under which tables are created. `IF NOT EXISTS` alone fails when two sessions race.
 const CREATION_LOCK: i64 = i64::from_be_bytes(*b"millgrid");
@@ -22,7 +28,10 @@ const CREATION_LOCK: i64 = i64::from_be_bytes(*b"millgrid");
 impl Table {
     /// The statements that create the table, to be sent as one query.
     pub fn create_statement(&self) -> String {
-        format!("SELECT pg_advisory_xact_lock({CREATION_LOCK}); {}", self.definition)
+        format!(
+            "SELECT pg_advisory_xact_lock({CREATION_LOCK}); {}",
+            self.definition
+        )
     }
 
     /// The statement that writes the JSON array `$1`. It leaves alone the columns that a site has added.
@@ -45,7 +54,10 @@ impl Table {
 
     /// The columns that Millgrid writes.
     pub fn columns(&self) -> impl Iterator<Item = &'static str> {
-        let first_words = self.definition.lines().filter_map(|line| line.split_whitespace().next());
+        let first_words = self
+            .definition
+            .lines()
+            .filter_map(|line| line.split_whitespace().next());
         first_words.filter(|word| word.starts_with(char::is_lowercase))
     }
 }
@@ -59,12 +71,31 @@ mod tests {
 
     #[test]
     fn rows_and_the_manual_have_the_columns_of_the_tables() -> std::io::Result<()> {
-        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/accounting.md"))?;
+        let manual = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/operate/accounting.md"
+        ))?;
         for (table, task) in [(JOBS, None), (TASKS, Some(Default::default()))] {
-            let row = row("lab", "1", &End { task, ..End::default() });
-            let fields: BTreeSet<_> = row.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+            let row = row(
+                "lab",
+                "1",
+                &End {
+                    task,
+                    ..End::default()
+                },
+            );
+            let fields: BTreeSet<_> = row
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(name, _)| name.as_str())
+                .collect();
             assert_eq!(fields, table.columns().collect());
-            assert!(manual.contains(table.definition), "the manual has another definition of {}", table.name);
+            assert!(
+                manual.contains(table.definition),
+                "the manual has another definition of {}",
+                table.name
+            );
         }
         Ok(())
     }

@@ -23,8 +23,15 @@ use crate::config::Accounting;
 /// The TLS settings of a new connection.
 pub async fn connector(settings: &Accounting) -> Result<MakeRustlsConnect, DatabaseError> {
     let mut config = match &settings.ca {
-        _ if settings.server.get_ssl_mode() == SslMode::Disable => millgrid_http::tls_with(RootCertStore::empty()),
-        Some(path) => trusting(path).await.map_err(|error| DatabaseError::CaFile { path: path.clone(), error })?,
+        _ if settings.server.get_ssl_mode() == SslMode::Disable => {
+            millgrid_http::tls_with(RootCertStore::empty())
+        }
+        Some(path) => trusting(path)
+            .await
+            .map_err(|error| DatabaseError::CaFile {
+                path: path.clone(),
+                error,
+            })?,
         None => millgrid_http::native_tls().map_err(DatabaseError::NoAuthorities)?,
     };
     // `sslnegotiation=direct` requires it.
@@ -34,13 +41,23 @@ pub async fn connector(settings: &Accounting) -> Result<MakeRustlsConnect, Datab
 
 async fn trusting(path: &Path) -> io::Result<ClientConfig> {
     let pem = tokio::fs::read(path).await?;
-    let listed = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
+    let listed = CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(io::Error::other)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(listed.iter().cloned());
-    let chains = WebPkiServerVerifier::builder_with_provider(roots.clone().into(), ring::default_provider().into());
-    let verifier = CaFileVerifier { chains: chains.build().map_err(io::Error::other)?, listed };
+    let chains = WebPkiServerVerifier::builder_with_provider(
+        roots.clone().into(),
+        ring::default_provider().into(),
+    );
+    let verifier = CaFileVerifier {
+        chains: chains.build().map_err(io::Error::other)?,
+        listed,
+    };
     let mut config = millgrid_http::tls_with(roots);
-    config.dangerous().set_certificate_verifier(Arc::new(verifier));
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(verifier));
     Ok(config)
 }
 
@@ -61,14 +78,29 @@ impl ServerCertVerifier for CaFileVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.listed.iter().any(|listed| listed[..] == certificate[..]) {
-            return self.chains.verify_server_cert(certificate, intermediates, host, ocsp_response, now);
+        if !self
+            .listed
+            .iter()
+            .any(|listed| listed[..] == certificate[..])
+        {
+            return self.chains.verify_server_cert(
+                certificate,
+                intermediates,
+                host,
+                ocsp_response,
+                now,
+            );
         }
-        let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let (_, parsed) =
+            parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
         if !parsed.validity().is_valid() {
             return Err(CertificateError::Expired.into());
         }
-        let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        let common_name = parsed
+            .subject()
+            .iter_common_name()
+            .next()
+            .and_then(|name| name.as_str().ok());
         if !common_name.is_some_and(|name| name.eq_ignore_ascii_case(&host.to_str())) {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, host)?;
         }
@@ -81,7 +113,8 @@ impl ServerCertVerifier for CaFileVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
+        self.chains
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -90,7 +123,8 @@ impl ServerCertVerifier for CaFileVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
+        self.chains
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

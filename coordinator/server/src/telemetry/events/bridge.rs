@@ -38,26 +38,37 @@ pub struct Bridge {
 
 impl Bridge {
     pub fn new(bus: EventBus) -> Self {
-        Self { bus, client: OnceCell::new() }
+        Self {
+            bus,
+            client: OnceCell::new(),
+        }
     }
 
     /// An end as an entry of a request.
     pub fn entry(&self, grid: &str, end: &End) -> Entry {
-        let kind = if end.task.is_some() { "Millgrid Task Ended" } else { "Millgrid Job Ended" };
+        let kind = if end.task.is_some() {
+            "Millgrid Task Ended"
+        } else {
+            "Millgrid Job Ended"
+        };
         self.entry_of(kind, &detail(grid, end))
     }
 
     /// An entry with this `detail-type` and `detail`.
     pub fn entry_of(&self, kind: &str, detail: &serde_json::Value) -> Entry {
-        let entry = Entry::builder().event_bus_name(&self.bus.arn).source("millgrid").detail_type(kind);
+        let entry = Entry::builder()
+            .event_bus_name(&self.bus.arn)
+            .source("millgrid")
+            .detail_type(kind);
         entry.detail(detail.to_string()).build()
     }
 
     /// Sends each entry once. Entries that were not taken stay in `entries`, and the error says why for one of them.
     pub async fn put(&self, entries: &mut Vec<Entry>, round: &Round) -> Result<(), DeliveryError> {
         let requests = stream::iter(batches(std::mem::take(entries)));
-        let mut answers =
-            requests.map(|batch| async move { (self.request(&batch).await, batch) }).buffered(MAX_CONCURRENT_REQUESTS);
+        let mut answers = requests
+            .map(|batch| async move { (self.request(&batch).await, batch) })
+            .buffered(MAX_CONCURRENT_REQUESTS);
         let mut result = Ok(());
         while let Some((answer, batch)) = answers.next().await {
             let mut receipts = match answer {
@@ -69,16 +80,24 @@ impl Bridge {
                 }
             };
             for entry in batch {
-                let receipt = receipts.next().unwrap_or_else(|| PutEventsResultEntry::builder().build());
+                let receipt = receipts
+                    .next()
+                    .unwrap_or_else(|| PutEventsResultEntry::builder().build());
                 match receipt.error_code.as_deref() {
                     None if receipt.event_id.is_some() => {}
                     // A retry would fail too, and one job's labels would block all events.
                     Some("MalformedDetail") => {
-                        error!(detail = entry.detail(), "EventBridge can't read this event; it is left out");
+                        error!(
+                            detail = entry.detail(),
+                            "EventBridge can't read this event; it is left out"
+                        );
                         round.abandon(1, "EventBridge can't read the event");
                     }
                     code => {
-                        result = Err(refused(code.unwrap_or("no receipt"), &receipt.error_message.unwrap_or_default()));
+                        result = Err(refused(
+                            code.unwrap_or("no receipt"),
+                            &receipt.error_message.unwrap_or_default(),
+                        ));
                         entries.push(entry);
                     }
                 }
@@ -89,16 +108,29 @@ impl Bridge {
 
     async fn request(&self, batch: &[Entry]) -> Result<Vec<PutEventsResultEntry>, DeliveryError> {
         let client = self.client.get_or_init(|| self.connect()).await;
-        let answer = client.put_events().set_entries(Some(batch.to_vec())).send().await.map_err(CallError::from)?;
+        let answer = client
+            .put_events()
+            .set_entries(Some(batch.to_vec()))
+            .send()
+            .await
+            .map_err(CallError::from)?;
         Ok(answer.entries.unwrap_or_default())
     }
 
     async fn connect(&self) -> Client {
         let region = Some(self.bus.region.clone());
-        let access = Access { region, attempts: 1, attempt_timeout: Some(REQUEST_TIMEOUT), ..Access::default() };
+        let access = Access {
+            region,
+            attempts: 1,
+            attempt_timeout: Some(REQUEST_TIMEOUT),
+            ..Access::default()
+        };
         let mut config = config::Builder::from(&millgrid_aws::load(access).await);
         if let Some(url) = &self.bus.endpoint {
-            config = config.endpoint_url(url).use_fips(false).use_dual_stack(false);
+            config = config
+                .endpoint_url(url)
+                .use_fips(false)
+                .use_dual_stack(false);
         }
         Client::from_conf(config.build())
     }
@@ -106,7 +138,10 @@ impl Bridge {
 
 fn refused(code: &str, message: &str) -> DeliveryError {
     let cut = |text: &str| text.chars().take(MESSAGE_CHARS).collect();
-    DeliveryError::Refused { code: cut(code), message: cut(message) }
+    DeliveryError::Refused {
+        code: cut(code),
+        message: cut(message),
+    }
 }
 
 fn batches(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
@@ -114,7 +149,8 @@ fn batches(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
     let mut batches: Vec<Vec<Entry>> = Vec::new();
     for entry in entries {
         let fits = |batch: &[Entry]| {
-            batch.len() < REQUEST_ENTRIES && batch.iter().map(size).sum::<usize>() + size(&entry) <= REQUEST_BYTES
+            batch.len() < REQUEST_ENTRIES
+                && batch.iter().map(size).sum::<usize>() + size(&entry) <= REQUEST_BYTES
         };
         match batches.last_mut() {
             Some(batch) if fits(batch) => batch.push(entry),
@@ -131,7 +167,12 @@ mod tests {
     #[test]
     fn a_request_is_bounded_by_entries_and_by_bytes() {
         let entry = |bytes| Entry::builder().detail("x".repeat(bytes)).build();
-        let sizes = |count, bytes| batches(vec![entry(bytes); count]).iter().map(Vec::len).collect::<Vec<_>>();
+        let sizes = |count, bytes| {
+            batches(vec![entry(bytes); count])
+                .iter()
+                .map(Vec::len)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(sizes(21, 500), [10, 10, 1]);
         assert_eq!(sizes(5, 100_000), [2, 2, 1]);
     }

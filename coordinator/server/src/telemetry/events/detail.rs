@@ -39,10 +39,17 @@ pub fn detail(grid: &str, End { job, task, .. }: &End) -> Value {
         }),
     };
     let which = match task {
-        None => job.end_time.map_or(0, |time| since_epoch(time).as_millis()).to_string(),
+        None => job
+            .end_time
+            .map_or(0, |time| since_epoch(time).as_millis())
+            .to_string(),
         Some(task) => format!("{}/{}", task.index, task.attempt),
     };
-    detail["key"] = json!(format!("{}/{which}/{}", job.id, detail["state"].as_str().unwrap_or_default()));
+    detail["key"] = json!(format!(
+        "{}/{which}/{}",
+        job.id,
+        detail["state"].as_str().unwrap_or_default()
+    ));
     detail["grid"] = json!(grid);
     detail["job"] = json!(job.id);
     detail["name"] = json!(job.name);
@@ -68,7 +75,10 @@ pub fn slot_detail(grid: &str, slot: &SkippedSlot) -> Value {
 
 /// A time, moved into the years 1970 to 9999.
 pub fn since_epoch(time: Timestamp) -> Duration {
-    Duration::new(time.seconds.clamp(0, LAST_SECOND) as u64, time.nanos.clamp(0, 999_999_999) as u32)
+    Duration::new(
+        time.seconds.clamp(0, LAST_SECOND) as u64,
+        time.nanos.clamp(0, 999_999_999) as u32,
+    )
 }
 
 pub fn time(time: Option<Timestamp>) -> Option<String> {
@@ -90,7 +100,13 @@ mod tests {
     #[test]
     fn any_time_that_a_worker_reports_can_be_written() {
         let written = |seconds| time(Some(Timestamp { seconds, nanos: -1 }));
-        assert_eq!(written(i64::MIN).as_deref(), Some("1970-01-01T00:00:00.000Z"));
-        assert_eq!(written(i64::MAX).as_deref(), Some("9999-12-31T23:59:59.000Z"));
+        assert_eq!(
+            written(i64::MIN).as_deref(),
+            Some("1970-01-01T00:00:00.000Z")
+        );
+        assert_eq!(
+            written(i64::MAX).as_deref(),
+            Some("9999-12-31T23:59:59.000Z")
+        );
     }
 }

@@ -9,7 +9,9 @@ use opentelemetry::{
     InstrumentationScope, KeyValue,
     trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState},
 };
-use opentelemetry_otlp::{ExporterBuildError, Protocol, RetryPolicy, SpanExporter, WithExportConfig, WithHttpConfig};
+use opentelemetry_otlp::{
+    ExporterBuildError, Protocol, RetryPolicy, SpanExporter, WithExportConfig, WithHttpConfig,
+};
 use opentelemetry_sdk::{
     Resource,
     error::OTelSdkError,
@@ -34,7 +36,17 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The newest attempts of a task that get a span.
 const ATTEMPTS: usize = 10;
 /// The fields of an event that become attributes.
-const ATTRIBUTES: [&str; 9] = ["grid", "job", "index", "name", "owner", "queue", "state", "cause", "exit_code"];
+const ATTRIBUTES: [&str; 9] = [
+    "grid",
+    "job",
+    "index",
+    "name",
+    "owner",
+    "queue",
+    "state",
+    "cause",
+    "exit_code",
+];
 /// The latest time of a span. OTLP counts nanoseconds in 64 bits, which some collectors read as signed.
 const LATEST: Duration = Duration::from_nanos(i64::MAX as u64);
 
@@ -57,14 +69,24 @@ pub struct Collector {
 
 impl Collector {
     pub fn new(url: String) -> Self {
-        Self { url, exporter: None, failed: None }
+        Self {
+            url,
+            exporter: None,
+            failed: None,
+        }
     }
 
     pub async fn send(&mut self, grid: &str, ends: &[End]) {
-        if ends.is_empty() || self.failed.is_some_and(|failed| failed.elapsed() < FAILURE_BACKOFF) {
+        if ends.is_empty()
+            || self
+                .failed
+                .is_some_and(|failed| failed.elapsed() < FAILURE_BACKOFF)
+        {
             return;
         }
-        let sent = self.export(ends.iter().flat_map(|end| spans(grid, end)).collect()).await;
+        let sent = self
+            .export(ends.iter().flat_map(|end| spans(grid, end)).collect())
+            .await;
         match (&sent, self.failed) {
             (Err(trouble), None) => {
                 warn!(%trouble, "can't send traces to the collector; they are dropped until it recovers")
@@ -93,45 +115,84 @@ fn exporter(url: &str) -> Result<SpanExporter, ExportError> {
         // The exporter's retries would sleep on a thread of the runtime.
         .with_retry_policy(RetryPolicy::disabled())
         .build()?;
-    exporter.set_resource(&Resource::builder_empty().with_service_name("millgrid").build());
+    exporter.set_resource(
+        &Resource::builder_empty()
+            .with_service_name("millgrid")
+            .build(),
+    );
     Ok(exporter)
 }
 
 fn spans(grid: &str, end: &End) -> Vec<SpanData> {
     let job = &end.job;
     // Ids are derived, so that every leader makes the same. X-Ray reads a trace's first four bytes as its start in seconds.
-    let hash = |name: &str| *blake3::hash(format!("{grid}/{}/{name}", job.id).as_bytes()).as_bytes();
-    let id = |name: &str| SpanId::from_bytes(*hash(name).first_chunk().expect("a hash has 32 bytes"));
+    let hash =
+        |name: &str| *blake3::hash(format!("{grid}/{}/{name}", job.id).as_bytes()).as_bytes();
+    let id =
+        |name: &str| SpanId::from_bytes(*hash(name).first_chunk().expect("a hash has 32 bytes"));
     let mut trace = [0; 16];
     trace[..4].copy_from_slice(&(job.create_time.unwrap_or_default().seconds as u32).to_be_bytes());
     trace[4..].copy_from_slice(&hash("trace")[..12]);
     let trace = TraceId::from_bytes(trace);
-    let span =
-        |name: &str, parent: Option<&str>, times: [Option<Timestamp>; 2], failed: bool, attributes: Vec<KeyValue>| {
-            let [start, end] = times.map(|time| UNIX_EPOCH + since_epoch(time.unwrap_or_default()).min(LATEST));
-            SpanData {
-                span_context: SpanContext::new(trace, id(name), TraceFlags::SAMPLED, false, TraceState::default()),
-                parent_span_id: parent.map_or(SpanId::INVALID, id),
-                parent_span_is_remote: false,
-                // X-Ray makes a segment of a server's span, and subsegments of the others.
-                span_kind: if parent.is_some() { SpanKind::Internal } else { SpanKind::Server },
-                name: name.split(' ').next().unwrap_or(name).to_owned().into(),
-                start_time: start,
-                end_time: end.max(start),
-                attributes,
-                dropped_attributes_count: 0,
-                events: SpanEvents::default(),
-                links: SpanLinks::default(),
-                status: if failed { Status::error("") } else { Status::Unset },
-                instrumentation_scope: InstrumentationScope::builder("millgrid").build(),
-            }
-        };
+    let span = |name: &str,
+                parent: Option<&str>,
+                times: [Option<Timestamp>; 2],
+                failed: bool,
+                attributes: Vec<KeyValue>| {
+        let [start, end] =
+            times.map(|time| UNIX_EPOCH + since_epoch(time.unwrap_or_default()).min(LATEST));
+        SpanData {
+            span_context: SpanContext::new(
+                trace,
+                id(name),
+                TraceFlags::SAMPLED,
+                false,
+                TraceState::default(),
+            ),
+            parent_span_id: parent.map_or(SpanId::INVALID, id),
+            parent_span_is_remote: false,
+            // X-Ray makes a segment of a server's span, and subsegments of the others.
+            span_kind: if parent.is_some() {
+                SpanKind::Internal
+            } else {
+                SpanKind::Server
+            },
+            name: name.split(' ').next().unwrap_or(name).to_owned().into(),
+            start_time: start,
+            end_time: end.max(start),
+            attributes,
+            dropped_attributes_count: 0,
+            events: SpanEvents::default(),
+            links: SpanLinks::default(),
+            status: if failed {
+                Status::error("")
+            } else {
+                Status::Unset
+            },
+            instrumentation_scope: InstrumentationScope::builder("millgrid").build(),
+        }
+    };
     let detail = detail(grid, end);
-    let attributes = ATTRIBUTES.iter().filter_map(|name| attribute(name, &detail[name])).collect();
+    let attributes = ATTRIBUTES
+        .iter()
+        .filter_map(|name| attribute(name, &detail[name]))
+        .collect();
     let Some(task) = &end.task else {
         return vec![
-            span("job", None, [job.create_time, job.end_time], job.state() == JobState::Failed, attributes),
-            span("waiting", Some("job"), [job.create_time, job.start_time.or(job.end_time)], false, Vec::new()),
+            span(
+                "job",
+                None,
+                [job.create_time, job.end_time],
+                job.state() == JobState::Failed,
+                attributes,
+            ),
+            span(
+                "waiting",
+                Some("job"),
+                [job.create_time, job.start_time.or(job.end_time)],
+                false,
+                Vec::new(),
+            ),
         ];
     };
     let name = format!("task {}", task.index);
@@ -148,7 +209,13 @@ fn spans(grid: &str, end: &End) -> Vec<SpanData> {
             attributes,
         )
     });
-    let own = span(&name, Some("job"), [job.create_time, task.end_time], task.state() == TaskState::Failed, attributes);
+    let own = span(
+        &name,
+        Some("job"),
+        [job.create_time, task.end_time],
+        task.state() == TaskState::Failed,
+        attributes,
+    );
     std::iter::once(own).chain(attempts).collect()
 }
 

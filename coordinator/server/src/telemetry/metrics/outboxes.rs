@@ -27,7 +27,11 @@ pub(super) struct OutboxMetrics {
 impl OutboxMetrics {
     pub fn register(registry: &mut Registry) -> Self {
         let waiting = Family::default();
-        registry.register("outbox_waiting", "Items that wait to be sent to a `destination`", waiting.clone());
+        registry.register(
+            "outbox_waiting",
+            "Items that wait to be sent to a `destination`",
+            waiting.clone(),
+        );
         let mut counter = |name: &str, help: &str| {
             let family = ByDestination::<Counter>::default();
             registry.register(name, help, family.clone());
@@ -36,22 +40,36 @@ impl OutboxMetrics {
         Self {
             health: Destination::ALL.map(|destination| Arc::new(Health::new(destination))),
             waiting,
-            dropped: counter("outbox_dropped", "Items that found their outbox full, in the grid's whole life"),
-            failures: counter("outbox_failures", "Tries of this coordinator to send that failed and were repeated"),
-            abandoned: counter("outbox_abandoned", "Items that this coordinator gave up sending"),
+            dropped: counter(
+                "outbox_dropped",
+                "Items that found their outbox full, in the grid's whole life",
+            ),
+            failures: counter(
+                "outbox_failures",
+                "Tries of this coordinator to send that failed and were repeated",
+            ),
+            abandoned: counter(
+                "outbox_abandoned",
+                "Items that this coordinator gave up sending",
+            ),
         }
     }
 
     pub fn update(&self, backlog: &Backlog) {
         for (number, health) in self.health.iter().enumerate() {
             let label = [("destination", health.destination.name())];
-            self.waiting.get_or_create(&label).set(backlog.unsent_ends[number]);
+            self.waiting
+                .get_or_create(&label)
+                .set(backlog.unsent_ends[number]);
             for (family, count) in [
                 (&self.dropped, backlog.dropped_ends[number]),
                 (&self.failures, health.failures()),
                 (&self.abandoned, health.abandoned()),
             ] {
-                family.get_or_create(&label).inner().store(count, Ordering::Relaxed);
+                family
+                    .get_or_create(&label)
+                    .inner()
+                    .store(count, Ordering::Relaxed);
             }
         }
     }

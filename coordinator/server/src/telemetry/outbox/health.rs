@@ -24,7 +24,10 @@ struct Record {
 
 impl Health {
     pub fn new(destination: Destination) -> Self {
-        Self { destination, record: Mutex::default() }
+        Self {
+            destination,
+            record: Mutex::default(),
+        }
     }
 
     pub fn status(&self, state: &State) -> DestinationStatus {

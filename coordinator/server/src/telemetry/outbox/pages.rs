@@ -10,7 +10,12 @@ use crate::threads::inbox::Inbox;
 
 /// Jobs and tasks in one page.
 const PAGE: usize = 500;
-const ENDED: [TaskState; 4] = [TaskState::Succeeded, TaskState::Failed, TaskState::Cancelled, TaskState::Skipped];
+const ENDED: [TaskState; 4] = [
+    TaskState::Succeeded,
+    TaskState::Failed,
+    TaskState::Cancelled,
+    TaskState::Skipped,
+];
 
 /// A page of ends from the state and the history, newest job first, and the start of the next page. A page may be empty.
 pub async fn ended_page(
@@ -18,10 +23,20 @@ pub async fn ended_page(
     from: LoadAccountingRequest,
     with_tasks: bool,
 ) -> Result<(Vec<End>, Option<LoadAccountingRequest>), HistoryError> {
-    let state = Arc::new(inbox.ask_state().await.map_err(|_| HistoryError::Stopping)?);
-    let newest = if from.job_id == 0 { u64::MAX } else { from.job_id };
+    let state = Arc::new(
+        inbox
+            .ask_state()
+            .await
+            .map_err(|_| HistoryError::Stopping)?,
+    );
+    let newest = if from.job_id == 0 {
+        u64::MAX
+    } else {
+        from.job_id
+    };
     let jobs: Vec<u64> = state.job_ids_from(newest).take(PAGE + 1).collect();
-    let (mut reader, mut wanted, mut next) = (Reader::new(Destination::Accounting), Vec::new(), None);
+    let (mut reader, mut wanted, mut next) =
+        (Reader::new(Destination::Accounting), Vec::new(), None);
     for job in jobs {
         // The ordinal at which the next page continues, if this one ends here.
         let mut rest = (wanted.len() >= PAGE).then_some(0);
@@ -30,12 +45,25 @@ pub async fn ended_page(
             && let Some(source) = reader.source(inbox, &state, job, Detail::Tasks).await?
         {
             let first = if job == from.job_id { from.ordinal } else { 0 };
-            let (ordinals, more) = source.ordinals(job, &[], &ENDED, first, PAGE - wanted.len()).unwrap_or_default();
-            wanted.extend(ordinals.into_iter().map(|ordinal| (0, UnsentEnd { job, task: Some(ordinal) })));
+            let (ordinals, more) = source
+                .ordinals(job, &[], &ENDED, first, PAGE - wanted.len())
+                .unwrap_or_default();
+            wanted.extend(ordinals.into_iter().map(|ordinal| {
+                (
+                    0,
+                    UnsentEnd {
+                        job,
+                        task: Some(ordinal),
+                    },
+                )
+            }));
             rest = more;
         }
         if let Some(ordinal) = rest {
-            next = Some(LoadAccountingRequest { job_id: job, ordinal });
+            next = Some(LoadAccountingRequest {
+                job_id: job,
+                ordinal,
+            });
             break;
         }
         wanted.push((0, UnsentEnd { job, task: None }));

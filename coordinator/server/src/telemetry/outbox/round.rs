@@ -58,8 +58,15 @@ pub(super) struct Reporter {
 impl Round {
     /// Takes an end out of the round's confirmation, so that it holds up no other.
     pub fn defer(&self, end: &End) -> Receipt {
-        self.positions.lock().unwrap_or_else(PoisonError::into_inner).remove(&end.position);
-        Receipt { position: end.position, claim: end.webhook.clone(), reporter: self.reporter.clone() }
+        self.positions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&end.position);
+        Receipt {
+            position: end.position,
+            claim: end.webhook.clone(),
+            reporter: self.reporter.clone(),
+        }
     }
 
     /// Counts items that the destination will never take.
@@ -75,26 +82,56 @@ impl Round {
         from: u64,
     ) -> Result<Option<Self>, HistoryError> {
         let (mut positions, mut wanted, mut slots) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for (position, notice) in state.outbox(reporter.health.destination).since(from).take(ROUND) {
+        for (position, notice) in state
+            .outbox(reporter.health.destination)
+            .since(from)
+            .take(ROUND)
+        {
             positions.insert(position);
             match notice {
                 Notice::End(end) => wanted.push((position, end)),
-                Notice::Slot { schedule, run } => slots.extend(SkippedSlot::read(&state, schedule, run)),
+                Notice::Slot { schedule, run } => {
+                    slots.extend(SkippedSlot::read(&state, schedule, run))
+                }
             }
         }
-        let Some(next_position) = positions.last().map(|last| last + 1) else { return Ok(None) };
-        wanted.sort_unstable_by_key(|(position, end)| (end.job, end.task.is_none(), end.task, Reverse(*position)));
+        let Some(next_position) = positions.last().map(|last| last + 1) else {
+            return Ok(None);
+        };
+        wanted.sort_unstable_by_key(|(position, end)| {
+            (end.job, end.task.is_none(), end.task, Reverse(*position))
+        });
         wanted.dedup_by_key(|(_, end)| *end);
-        let ends = reader.read(reporter.inbox(), &Arc::new(state), &wanted).await?;
-        let (grid, positions) = (reporter.running.cluster_id().to_owned(), Mutex::new(positions));
-        Ok(Some(Self { grid, ends, slots, positions, next_position, reporter: reporter.clone() }))
+        let ends = reader
+            .read(reporter.inbox(), &Arc::new(state), &wanted)
+            .await?;
+        let (grid, positions) = (
+            reporter.running.cluster_id().to_owned(),
+            Mutex::new(positions),
+        );
+        Ok(Some(Self {
+            grid,
+            ends,
+            slots,
+            positions,
+            next_position,
+            reporter: reporter.clone(),
+        }))
     }
 
     /// Confirms all items that weren't deferred, and returns the position of the next round.
     pub(super) fn confirm(self) -> u64 {
-        let positions = self.positions.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter().collect();
+        let positions = self
+            .positions
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner)
+            .into_iter()
+            .collect();
         let destination = self.reporter.health.destination;
-        self.reporter.inbox().push(Input::Delivery(Delivery::Sent { destination, positions }));
+        self.reporter.inbox().push(Input::Delivery(Delivery::Sent {
+            destination,
+            positions,
+        }));
         self.next_position
     }
 }
@@ -104,16 +141,28 @@ impl SkippedSlot {
     fn read(state: &State, id: u64, number: u32) -> Option<Self> {
         let mut view = state.schedule_view(state.schedule_by_id(id)?, |run| run == number);
         let run = view.runs.pop()?;
-        let key = format!("schedule/{id}/{number}/{}", run.slot.unwrap_or_default().seconds);
-        Some(Self { key, owner: view.owner, name: view.name, run })
+        let key = format!(
+            "schedule/{id}/{number}/{}",
+            run.slot.unwrap_or_default().seconds
+        );
+        Some(Self {
+            key,
+            owner: view.owner,
+            name: view.name,
+            run,
+        })
     }
 }
 
 impl Receipt {
     /// Whether the job may still use its webhook.
     pub async fn is_granted(&self) -> bool {
-        let Ok(state) = self.reporter.inbox().ask_state().await else { return false };
-        self.claim.as_ref().is_some_and(|claim| claim.is_granted(&state))
+        let Ok(state) = self.reporter.inbox().ask_state().await else {
+            return false;
+        };
+        self.claim
+            .as_ref()
+            .is_some_and(|claim| claim.is_granted(&state))
     }
 
     /// Shows the job's owner why there has been no try yet.
@@ -140,8 +189,16 @@ impl Receipt {
 
     fn report(&self, state: WebhookState, reason: &str) {
         let detail = reason[..reason.floor_char_boundary(WEBHOOK_DETAIL_BYTES)].to_owned();
-        let status = WebhookStatus { state: state.into(), detail };
-        self.reporter.inbox().push(Input::Delivery(Delivery::Webhook { position: self.position, status }));
+        let status = WebhookStatus {
+            state: state.into(),
+            detail,
+        };
+        self.reporter
+            .inbox()
+            .push(Input::Delivery(Delivery::Webhook {
+                position: self.position,
+                status,
+            }));
     }
 }
 

@@ -13,7 +13,8 @@ use crate::telemetry::events::detail::{since_epoch, word};
 /// blocks display `text` as Markdown, so names are code spans there.
 pub fn body(job: &Job, detail: Value) -> Value {
     let (id, name, owner, outcome) = (job.id, escape(&job.name), escape(&job.owner), outcome(job));
-    let sentence = |quote: char| format!("Job {id} {quote}{name}{quote} of {quote}{owner}{quote} {outcome}");
+    let sentence =
+        |quote: char| format!("Job {id} {quote}{name}{quote} of {quote}{owner}{quote} {outcome}");
     json!({
         "text": sentence('`'),
         "blocks": [{ "type": "section", "text": { "type": "plain_text", "text": sentence('"'), "emoji": false } }],
@@ -27,16 +28,28 @@ pub fn body(job: &Job, detail: Value) -> Value {
 fn escape(name: &str) -> String {
     let name = if name.is_empty() { "-" } else { name };
     let one_span = name.replace('`', "'").replace(char::is_control, " ");
-    one_span.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    one_span
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 /// For example `failed after 8m (exit code 3). Tasks: 99 succeeded, 1 failed.`
 fn outcome(job: &Job) -> String {
-    let was = if matches!(job.state(), JobState::Cancelled | JobState::Skipped) { "was " } else { "" };
+    let was = if matches!(job.state(), JobState::Cancelled | JobState::Skipped) {
+        "was "
+    } else {
+        ""
+    };
     let mut text = format!("{was}{}", word(job.state().as_str_name(), "JOB_STATE_"));
     if let Some((start, end)) = job.start_time.zip(job.end_time) {
-        let seconds = since_epoch(end).saturating_sub(since_epoch(start)).as_secs();
-        text += &format!(" after {}", humantime::format_duration(Duration::from_secs(seconds)));
+        let seconds = since_epoch(end)
+            .saturating_sub(since_epoch(start))
+            .as_secs();
+        text += &format!(
+            " after {}",
+            humantime::format_duration(Duration::from_secs(seconds))
+        );
     }
     if job.state() == JobState::Failed && job.cause() != Cause::Unspecified {
         text += &format!(" ({})", cause(job));
@@ -63,7 +76,10 @@ fn task_counts(job: &Job) -> String {
         (tasks.cancelled, "cancelled"),
         (tasks.skipped, "skipped"),
     ];
-    let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!("{count} {state}"));
+    let counts = counts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, state)| format!("{count} {state}"));
     counts.collect::<Vec<_>>().join(", ")
 }
 
@@ -83,13 +99,19 @@ mod tests {
             cause: Cause::ExitCode.into(),
             exit_code: Some(3),
             start_time: Some(Timestamp::default()),
-            end_time: Some(Timestamp { seconds: 480, nanos: 5 }),
+            end_time: Some(Timestamp {
+                seconds: 480,
+                nanos: 5,
+            }),
             task_count: 100,
-            tasks: Some(TaskCounts { succeeded: 99, failed: 1, ..TaskCounts::default() }),
+            tasks: Some(TaskCounts {
+                succeeded: 99,
+                failed: 1,
+                ..TaskCounts::default()
+            }),
             ..Job::default()
         };
-        let text =
-            "Job 42 `'&lt;!channel&gt; &amp;` of `ann` failed after 8m (exit code 3). Tasks: 99 succeeded, 1 failed.";
+        let text = "Job 42 `'&lt;!channel&gt; &amp;` of `ann` failed after 8m (exit code 3). Tasks: 99 succeeded, 1 failed.";
         let body = body(&job, Value::Null);
         assert_eq!(body["text"], text);
         assert_eq!(body["blocks"][0]["text"]["text"], text.replace('`', "\""));

@@ -57,7 +57,9 @@ pub struct Lane {
 /// The reason why a message has not arrived. The job's owner sees it.
 #[derive(Debug, thiserror::Error)]
 enum WebhookError {
-    #[error("the owner no longer has a grant for the secret; an admin can run `millgrid secret grant`")]
+    #[error(
+        "the owner no longer has a grant for the secret; an admin can run `millgrid secret grant`"
+    )]
     NotGranted,
     #[error("this coordinator doesn't support the secret's source; upgrade it")]
     UnknownSource,
@@ -76,7 +78,12 @@ impl Delivery {
         let mut lane = self.wait_for(previous).await.unwrap_or_default();
         // Boxed, so that thousands of waiting messages don't each reserve the memory of a request.
         let try_once = || Box::pin(self.try_once());
-        match lane.retry_until(queued + MAX_AGE, try_once, |reason| self.receipt.retrying(reason)).await {
+        match lane
+            .retry_until(queued + MAX_AGE, try_once, |reason| {
+                self.receipt.retrying(reason)
+            })
+            .await
+        {
             Ok(()) => self.receipt.confirm(),
             Err(error) => {
                 info!(job = self.job, %error, "a webhook was not delivered");
@@ -91,7 +98,8 @@ impl Delivery {
         if let Ok(lane) = timeout(FIRST_PAUSE, &mut previous).await {
             return lane.ok();
         }
-        self.receipt.waiting("earlier messages to this webhook come first");
+        self.receipt
+            .waiting("earlier messages to this webhook come first");
         previous.await.ok()
     }
 
@@ -105,7 +113,11 @@ impl Delivery {
             self.read_limit.lock().await.tick().await;
         }
         let url = self.services.secrets.read(source).await?;
-        Ok(self.services.http.post_json(&url, self.body.clone(), REQUEST_TIMEOUT).await?)
+        Ok(self
+            .services
+            .http
+            .post_json(&url, self.body.clone(), REQUEST_TIMEOUT)
+            .await?)
     }
 }
 
@@ -118,7 +130,9 @@ impl Lane {
         try_once: impl Fn() -> F,
         report: impl Fn(&str),
     ) -> Result<(), WebhookError> {
-        let deadline = self.last_success.map_or(deadline, |success| deadline.max(success + MAX_AGE));
+        let deadline = self
+            .last_success
+            .map_or(deadline, |success| deadline.max(success + MAX_AGE));
         let mut pause = FIRST_PAUSE;
         while Instant::now() < deadline {
             let Err(error) = try_once().await else {
@@ -130,10 +144,17 @@ impl Lane {
                 return Err(error);
             }
             report(&self.last_failure);
-            sleep(pause.max(error.retry_after()).min(deadline.saturating_duration_since(Instant::now()))).await;
+            sleep(
+                pause
+                    .max(error.retry_after())
+                    .min(deadline.saturating_duration_since(Instant::now())),
+            )
+            .await;
             pause = (pause * 2).min(MAX_PAUSE);
         }
-        Err(WebhookError::Expired { last_failure: self.last_failure.clone() })
+        Err(WebhookError::Expired {
+            last_failure: self.last_failure.clone(),
+        })
     }
 }
 
@@ -148,7 +169,10 @@ impl WebhookError {
 
     fn retry_after(&self) -> Duration {
         match self {
-            Self::Post(PostError::Status { retry_after: Some(pause), .. }) => *pause,
+            Self::Post(PostError::Status {
+                retry_after: Some(pause),
+                ..
+            }) => *pause,
             _ => Duration::ZERO,
         }
     }
@@ -157,7 +181,9 @@ impl WebhookError {
 fn hint(error: &PostError) -> &'static str {
     match error {
         PostError::NotPublic => "; an operator can list it in the coordinators' `webhook_servers`",
-        PostError::Status { status, .. } if status.is_redirection() => "; store the URL that it redirects to",
+        PostError::Status { status, .. } if status.is_redirection() => {
+            "; store the URL that it redirects to"
+        }
         _ if error.is_transient() => "",
         _ => "; check the URL in the secret",
     }
@@ -173,24 +199,42 @@ mod tests {
 
     #[tokio::test]
     async fn retry_after_is_respected_until_the_deadline() {
-        let limited = || PostError::Status { status: StatusCode::TOO_MANY_REQUESTS, retry_after: Some(Duration::MAX) };
+        let limited = || PostError::Status {
+            status: StatusCode::TOO_MANY_REQUESTS,
+            retry_after: Some(Duration::MAX),
+        };
         let failures = Cell::new(0);
         let deadline = Instant::now() + 3 * FIRST_PAUSE;
         let mut lane = Lane::default();
-        let result =
-            lane.retry_until(deadline, || ready(Err(limited().into())), |_| failures.set(failures.get() + 1)).await;
+        let result = lane
+            .retry_until(
+                deadline,
+                || ready(Err(limited().into())),
+                |_| failures.set(failures.get() + 1),
+            )
+            .await;
         let error = result.expect_err("no try succeeds").to_string();
-        assert_eq!(error, "gave up after 60 minutes: the server answered with status 429 Too Many Requests");
+        assert_eq!(
+            error,
+            "gave up after 60 minutes: the server answered with status 429 Too Many Requests"
+        );
         assert_eq!(failures.get(), 1);
         let follower = lane.retry_until(deadline, || ready(Ok(())), |_| {}).await;
-        assert_eq!(follower.expect_err("it has waited too long").to_string(), error);
+        assert_eq!(
+            follower.expect_err("it has waited too long").to_string(),
+            error
+        );
     }
 
     #[tokio::test]
     async fn a_message_outlives_its_deadline_behind_others_that_arrive() {
         let (mut lane, now) = (Lane::default(), Instant::now());
         for deadline in [now + MAX_AGE, now] {
-            assert!(lane.retry_until(deadline, || ready(Ok(())), |_| {}).await.is_ok());
+            assert!(
+                lane.retry_until(deadline, || ready(Ok(())), |_| {})
+                    .await
+                    .is_ok()
+            );
         }
     }
 }

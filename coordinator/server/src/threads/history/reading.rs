@@ -27,9 +27,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A message to the thread.
 pub enum Message {
     /// Read these segments and answer.
-    Read { asker: ReadRecipient, segments: Vec<(u32, Segment)> },
+    Read {
+        asker: ReadRecipient,
+        segments: Vec<(u32, Segment)>,
+    },
     /// The results of fetching a read's missing segments, in their order.
-    Fetched { reading: PendingRead, fetched: Vec<Option<Bytes>> },
+    Fetched {
+        reading: PendingRead,
+        fetched: Vec<Option<Bytes>>,
+    },
     /// End the thread.
     Stop,
 }
@@ -51,9 +57,17 @@ pub struct PendingRead {
 }
 
 /// Starts the thread. It ends at [`Message::Stop`].
-pub fn start(parts: Parts, keeper: Sender<writer::Message>) -> std::io::Result<(Sender<Message>, JoinHandle<()>)> {
+pub fn start(
+    parts: Parts,
+    keeper: Sender<writer::Message>,
+) -> std::io::Result<(Sender<Message>, JoinHandle<()>)> {
     let (sender, inbox): (_, Receiver<Message>) = channel();
-    let mut thread = Thread { parts, keeper, myself: sender.clone(), recent: Recent::default() };
+    let mut thread = Thread {
+        parts,
+        keeper,
+        myself: sender.clone(),
+        recent: Recent::default(),
+    };
     let handle = super::super::spawn("archives", move || {
         loop {
             match inbox.recv_timeout(IDLE_TIMEOUT) {
@@ -77,10 +91,20 @@ struct Thread {
 
 impl Thread {
     fn read(&mut self, asker: ReadRecipient, segments: &[(u32, Segment)]) {
-        let segments: Vec<_> = segments.iter().map(|(number, segment)| (*number, Expected::from(segment))).collect();
+        let segments: Vec<_> = segments
+            .iter()
+            .map(|(number, segment)| (*number, Expected::from(segment)))
+            .collect();
         self.recent.pin(segments.iter().map(|(number, _)| *number));
-        let found = segments.iter().map(|(number, expected)| self.find(*number, expected)).collect();
-        let reading = PendingRead { asker, segments, found };
+        let found = segments
+            .iter()
+            .map(|(number, expected)| self.find(*number, expected))
+            .collect();
+        let reading = PendingRead {
+            asker,
+            segments,
+            found,
+        };
         let missing = reading.missing();
         if missing.is_empty() {
             return self.answer(reading);
@@ -111,7 +135,12 @@ impl Thread {
         for ((number, _), data) in reading.missing().into_iter().zip(fetched) {
             let Some(data) = data else { continue };
             let archive = self.decode(number, &data);
-            for (place, _) in reading.segments.iter().enumerate().filter(|(_, (other, _))| *other == number) {
+            for (place, _) in reading
+                .segments
+                .iter()
+                .enumerate()
+                .filter(|(_, (other, _))| *other == number)
+            {
                 reading.found[place].clone_from(&archive);
             }
             // The send fails only when the process is ending.
@@ -125,7 +154,8 @@ impl Thread {
         match Archive::read(number, data) {
             Ok(archive) => {
                 let archive = Arc::new(archive);
-                self.recent.put(number, Arc::clone(&archive), archive.bytes());
+                self.recent
+                    .put(number, Arc::clone(&archive), archive.bytes());
                 Some(archive)
             }
             Err(malformed) => {
@@ -138,7 +168,10 @@ impl Thread {
     fn answer(&self, reading: PendingRead) {
         let archives = reading.found.into_iter().collect();
         match reading.asker {
-            ReadRecipient::Core(ticket) => self.parts.core.push(Input::HistoryRead { ticket, archives }),
+            ReadRecipient::Core(ticket) => self
+                .parts
+                .core
+                .push(Input::HistoryRead { ticket, archives }),
             ReadRecipient::Other(answer) => drop(answer.send(archives)),
         }
     }
@@ -147,6 +180,9 @@ impl Thread {
 impl PendingRead {
     fn missing(&self) -> Vec<(u32, Expected)> {
         let places = self.segments.iter().zip(&self.found);
-        places.filter(|(_, found)| found.is_none()).map(|(segment, _)| *segment).collect()
+        places
+            .filter(|(_, found)| found.is_none())
+            .map(|(segment, _)| *segment)
+            .collect()
     }
 }

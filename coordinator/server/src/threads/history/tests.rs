@@ -33,7 +33,11 @@ impl SingleMember {
     fn start(folder: TempDir) -> SingleMember {
         let runtime = Runtime::new().unwrap();
         let roster = Arc::new(Roster::new(0, Configuration::default()));
-        let channels = Arc::new(Channels::new(roster, 1, Box::new(|| (0, ClientTlsConfig::new()))));
+        let channels = Arc::new(Channels::new(
+            roster,
+            1,
+            Box::new(|| (0, ClientTlsConfig::new())),
+        ));
         let parts = Parts {
             files: Arc::new(Files::open(&folder.path().join("history"), None).unwrap()),
             fetcher: Fetcher::new(channels, "test".to_owned(), runtime.handle().clone()),
@@ -42,7 +46,13 @@ impl SingleMember {
             counts: Arc::default(),
         };
         let (history, threads) = start(parts.clone()).unwrap();
-        SingleMember { history, threads, parts, folder, _runtime: runtime }
+        SingleMember {
+            history,
+            threads,
+            parts,
+            folder,
+            _runtime: runtime,
+        }
     }
 
     fn new() -> SingleMember {
@@ -52,20 +62,28 @@ impl SingleMember {
     /// Ends the threads as the core thread does.
     fn stop(self) -> TempDir {
         drop(self.history);
-        self.threads.into_iter().for_each(|thread| thread.join().unwrap());
+        self.threads
+            .into_iter()
+            .for_each(|thread| thread.join().unwrap());
         assert_eq!(self.parts.ending.decided(), None);
         self.folder
     }
 
     fn file(&self, number: u32) -> PathBuf {
-        self.folder.path().join("history").join(format!("segment-{number:010}"))
+        self.folder
+            .path()
+            .join("history")
+            .join(format!("segment-{number:010}"))
     }
 
     /// The next inputs that the core receives.
     fn told(&self) -> Vec<Input> {
         let mut messages = Vec::new();
         while messages.is_empty() {
-            let taken = self.parts.core.take(&mut messages, Duration::from_secs(60), Instant::now());
+            let taken =
+                self.parts
+                    .core
+                    .take(&mut messages, Duration::from_secs(60), Instant::now());
             assert!(!taken.closed);
         }
         let input = |message| match message {
@@ -80,7 +98,9 @@ impl SingleMember {
         let mut numbers = Vec::new();
         while numbers.len() < count {
             for input in self.told() {
-                let Input::SegmentsHeld { first, last } = input else { unreachable!("{input:?}") };
+                let Input::SegmentsHeld { first, last } = input else {
+                    unreachable!("{input:?}")
+                };
                 numbers.extend(first..=last);
             }
         }
@@ -95,7 +115,12 @@ fn data(number: u32) -> Bytes {
 fn segments(count: u32) -> Segments {
     let segment = |number| {
         let Expected { bytes, checksum } = Expected::of(&data(number));
-        Segment { index: number.into(), bytes, checksum, jobs: 1 }
+        Segment {
+            index: number.into(),
+            bytes,
+            checksum,
+            jobs: 1,
+        }
     };
     (1..=count).map(segment).collect()
 }
@@ -127,7 +152,10 @@ fn only_what_is_there_and_right_is_held() {
     // The thread answers this store only after it has processed the whole list.
     alone.history.store(6, data(6));
     assert_eq!(alone.held(1), [6]);
-    assert_eq!((alone.parts.counts.segments(), alone.parts.counts.held()), (6, 4));
+    assert_eq!(
+        (alone.parts.counts.segments(), alone.parts.counts.held()),
+        (6, 4)
+    );
     alone.stop();
 }
 
@@ -147,8 +175,17 @@ fn a_segment_that_the_disk_does_not_take_is_stored_later() {
 #[test]
 fn what_nobody_has_can_not_be_read_now() {
     let alone = SingleMember::new();
-    let missing = segments(1).into_iter().map(|segment| (1, segment)).collect();
+    let missing = segments(1)
+        .into_iter()
+        .map(|segment| (1, segment))
+        .collect();
     alone.history.read(7, missing);
-    assert!(matches!(alone.told()[..], [Input::HistoryRead { ticket: 7, archives: None }]));
+    assert!(matches!(
+        alone.told()[..],
+        [Input::HistoryRead {
+            ticket: 7,
+            archives: None
+        }]
+    ));
     alone.stop();
 }

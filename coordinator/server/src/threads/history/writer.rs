@@ -34,7 +34,11 @@ pub enum Message {
     /// A reader found the file missing or damaged, and fetched the segment from another member.
     Mend { number: u32, data: Bytes },
     /// The result of fetching a missing segment.
-    Fetched { number: u32, expected: Expected, data: Option<Bytes> },
+    Fetched {
+        number: u32,
+        expected: Expected,
+        data: Option<Bytes>,
+    },
     /// End the thread.
     Stop,
 }
@@ -151,7 +155,11 @@ impl Thread {
                 self.missing.insert(number, Expected::of(&data));
                 self.store_fetched(number, &data)
             }
-            Message::Fetched { number, expected, data } => {
+            Message::Fetched {
+                number,
+                expected,
+                data,
+            } => {
                 self.fetching = false;
                 // Another state may have come from a snapshot meanwhile.
                 if self.missing.get(&number) != Some(&expected) {
@@ -173,7 +181,8 @@ impl Thread {
     /// Stores a segment that was cut here, now or when there is room. After a log replay it may be stored already.
     fn store(&mut self, number: u32, data: Bytes) -> Result<(), ReplicaError> {
         let expected = Expected::of(&data);
-        let here = self.parts.files.has(number, &expected) && self.parts.files.read(number, Some(&expected)).is_ok();
+        let here = self.parts.files.has(number, &expected)
+            && self.parts.files.read(number, Some(&expected)).is_ok();
         if here {
             self.missing.remove(&number);
             self.held(number, number);
@@ -209,7 +218,10 @@ impl Thread {
                 self.fetch_at = Instant::now() + FETCH_INTERVAL;
                 self.stored(number);
                 if self.missing.is_empty() {
-                    info!(segments = self.segments, "nothing of the history is missing here any more");
+                    info!(
+                        segments = self.segments,
+                        "nothing of the history is missing here any more"
+                    );
                 }
                 Ok(())
             }
@@ -259,7 +271,11 @@ impl Thread {
         }
         if !self.missing.is_empty() {
             let (missing, of) = (self.missing.len(), self.segments);
-            info!(missing, of, "segments of the history are missing here; the other members are asked for them");
+            info!(
+                missing,
+                of,
+                "segments of the history are missing here; the other members are asked for them"
+            );
         }
     }
 
@@ -272,18 +288,32 @@ impl Thread {
     fn count(&self) {
         let lacking = (self.missing.len() + self.waiting.len()) as u64;
         let segments = u64::from(self.segments);
-        self.parts.counts.set(segments, segments.saturating_sub(lacking));
+        self.parts
+            .counts
+            .set(segments, segments.saturating_sub(lacking));
     }
 
     fn fetch_next(&mut self) {
-        let next = self.missing.range(self.cursor..).next().or_else(|| self.missing.first_key_value());
-        let Some((&number, &expected)) = next else { return };
+        let next = self
+            .missing
+            .range(self.cursor..)
+            .next()
+            .or_else(|| self.missing.first_key_value());
+        let Some((&number, &expected)) = next else {
+            return;
+        };
         self.fetching = true;
         let myself = self.myself.clone();
-        self.parts.fetcher.fetch(vec![(number, expected)], move |mut fetched| {
-            // The send fails only when the process is ending.
-            let _ = myself.send(Message::Fetched { number, expected, data: fetched.pop().flatten() });
-        });
+        self.parts
+            .fetcher
+            .fetch(vec![(number, expected)], move |mut fetched| {
+                // The send fails only when the process is ending.
+                let _ = myself.send(Message::Fetched {
+                    number,
+                    expected,
+                    data: fetched.pop().flatten(),
+                });
+            });
     }
 
     fn verify(&mut self, number: u32, expected: Expected) {

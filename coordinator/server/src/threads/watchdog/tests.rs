@@ -36,7 +36,11 @@ impl WatchedLeader {
         let (inbox, duty) = (Arc::<Inbox>::default(), Arc::<CoreActivity>::default());
         let (to_replica, replica) = replica::channel();
         let (lives, core_lives) = channel();
-        let leadership = watch::Sender::new(Leadership { term: 1, leader: Some(1), leading: true });
+        let leadership = watch::Sender::new(Leadership {
+            term: 1,
+            leader: Some(1),
+            leading: true,
+        });
         let watchdog = Parts {
             look: Duration::from_millis(50),
             duty: Arc::clone(&duty),
@@ -68,23 +72,53 @@ impl WatchedLeader {
             metrics: Arc::default(),
             core,
         };
-        inbox.push(CoreInput::Role { term: 1, leading: true });
-        inbox.push(CoreInput::Committed { index: 1, term: 1, data: Bytes::new() });
-        let threads = [start(watchdog, core_lives).unwrap(), core::start(parts).unwrap()];
+        inbox.push(CoreInput::Role {
+            term: 1,
+            leading: true,
+        });
+        inbox.push(CoreInput::Committed {
+            index: 1,
+            term: 1,
+            data: Bytes::new(),
+        });
+        let threads = [
+            start(watchdog, core_lives).unwrap(),
+            core::start(parts).unwrap(),
+        ];
         let core = CoreHandle::new(Arc::clone(&inbox), Arc::clone(&duty));
-        WatchedLeader { core, duty, inbox, replica, threads }
+        WatchedLeader {
+            core,
+            duty,
+            inbox,
+            replica,
+            threads,
+        }
     }
 
     fn ask(&self, name: &str) -> Result<AnswerReceiver, Refusal> {
         let (sender, answers) = Call::channel(&Arc::default());
-        let caller = Caller { name: name.to_owned(), role: Role::Client.into(), ..Caller::default() };
-        let request = Request::ListTasks(ListTasksRequest { job_id: 5, ..ListTasksRequest::default() });
-        self.core.open(caller, request, Sink::Caller(sender)).map(|_| answers)
+        let caller = Caller {
+            name: name.to_owned(),
+            role: Role::Client.into(),
+            ..Caller::default()
+        };
+        let request = Request::ListTasks(ListTasksRequest {
+            job_id: 5,
+            ..ListTasksRequest::default()
+        });
+        self.core
+            .open(caller, request, Sink::Caller(sender))
+            .map(|_| answers)
     }
 
     /// Whether leadership is to be handed on.
     fn is_handed_on(&self) -> bool {
-        let transfers = |message| matches!(message, replica::Message::Step(Input::TransferLeader { to: None }));
+        let transfers = |message| {
+            matches!(
+                message,
+                replica::Message::Step(Input::TransferLeader { to: None })
+            )
+        };
         std::iter::from_fn(|| self.replica.try_recv()).any(transfers)
     }
 }
@@ -99,7 +133,10 @@ fn reason(answers: &mut AnswerReceiver) -> String {
 fn eventually(what: &str, is_so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "not within a minute: {what}");
+        assert!(
+            begun.elapsed() < Duration::from_secs(60),
+            "not within a minute: {what}"
+        );
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -110,7 +147,9 @@ fn a_call_that_holds_the_core_up_is_refused_from_then_on_and_another_member_is_t
     // The core gets stuck on the first call.
     led.duty.board.stuck.store(1, Ordering::Relaxed);
     let mut guilty = led.ask("eve").unwrap();
-    eventually("the core is at it", || led.duty.board.work() == Work::Call(CallId(1)));
+    eventually("the core is at it", || {
+        led.duty.board.work() == Work::Call(CallId(1))
+    });
     let mut innocent = led.ask("ann").unwrap();
 
     assert_eq!(reason(&mut guilty), "HELD_UP");
@@ -119,20 +158,32 @@ fn a_call_that_holds_the_core_up_is_refused_from_then_on_and_another_member_is_t
     assert!(led.core.is_held_up());
     assert_eq!(led.ask("eve").err().unwrap().reason, "HELD_UP");
     assert_eq!(led.duty.culprits.told().len(), 1);
-    assert_eq!((&*led.duty.culprits.told()[0].caller, &*led.duty.culprits.told()[0].method), ("eve", "ListTasks"));
+    assert_eq!(
+        (
+            &*led.duty.culprits.told()[0].caller,
+            &*led.duty.culprits.told()[0].method
+        ),
+        ("eve", "ListTasks")
+    );
 
     led.duty.board.stuck.store(0, Ordering::Relaxed);
     eventually("the core goes on", || !led.core.is_held_up());
     led.inbox.close();
-    led.threads.into_iter().for_each(|thread| thread.join().unwrap());
+    led.threads
+        .into_iter()
+        .for_each(|thread| thread.join().unwrap());
 }
 
 #[test]
 fn a_core_that_sleeps_or_is_done_soon_is_left_alone() {
     let led = WatchedLeader::start();
     let _answers = led.ask("ann").unwrap();
-    eventually("it was looked at", || led.duty.board.round.load(Ordering::Relaxed) > 40);
+    eventually("it was looked at", || {
+        led.duty.board.round.load(Ordering::Relaxed) > 40
+    });
     assert!(!led.core.is_held_up() && !led.is_handed_on() && led.duty.culprits.told().is_empty());
     led.inbox.close();
-    led.threads.into_iter().for_each(|thread| thread.join().unwrap());
+    led.threads
+        .into_iter()
+        .for_each(|thread| thread.join().unwrap());
 }

@@ -45,48 +45,137 @@ fn every<R: Unary + Clone + Sync>(seconds: u64, request: R) -> Poll {
         let request = request.clone();
         Box::pin(async move { grid.unary("", &request).await.map(drop) })
     };
-    Poll { pause: Duration::from_secs(seconds), call: Arc::new(call) }
+    Poll {
+        pause: Duration::from_secs(seconds),
+        call: Arc::new(call),
+    }
 }
 
 /// Ten tabs, each with another page. `job_id` is the large array, which has finished.
 pub fn all(job_id: u64) -> Vec<Page> {
-    let all = || v1::ListJobsRequest { all: true, page_size: 100, ..Default::default() };
+    let all = || v1::ListJobsRequest {
+        all: true,
+        page_size: 100,
+        ..Default::default()
+    };
     let count = |filter, group_by: GroupBy| {
-        every(3, v1::CountJobsRequest { filter: Some(filter), group_by: group_by.into(), label: String::new() })
+        every(
+            3,
+            v1::CountJobsRequest {
+                filter: Some(filter),
+                group_by: group_by.into(),
+                label: String::new(),
+            },
+        )
     };
     let open = [JobState::Waiting, JobState::Queued, JobState::Running].map(i32::from);
-    let backlog = || count(v1::ListJobsRequest { states: open.to_vec(), ..all() }, GroupBy::Queue);
+    let backlog = || {
+        count(
+            v1::ListJobsRequest {
+                states: open.to_vec(),
+                ..all()
+            },
+            GroupBy::Queue,
+        )
+    };
     let budgets = || every(10, v1::ListBudgetsRequest {});
-    let series = |scope: SeriesScope| every(5, v1::GetSeriesRequest { scope: scope.into(), ..Default::default() });
+    let series = |scope: SeriesScope| {
+        every(
+            5,
+            v1::GetSeriesRequest {
+                scope: scope.into(),
+                ..Default::default()
+            },
+        )
+    };
     let jobs = vec![
         count(all(), GroupBy::Unspecified),
-        every(3, v1::ListJobsRequest { page_size: 50, ..all() }),
+        every(
+            3,
+            v1::ListJobsRequest {
+                page_size: 50,
+                ..all()
+            },
+        ),
         every(30, v1::ListQueuesRequest::default()),
         series(SeriesScope::Grid),
         backlog(),
         budgets(),
     ];
-    let job = || every(2, v1::GetJobRequest { job_id, last: false });
+    let job = || {
+        every(
+            2,
+            v1::GetJobRequest {
+                job_id,
+                last: false,
+            },
+        )
+    };
     let worker = || "sim-0".to_owned();
     let page = |name, polls| Page { name, polls };
     vec![
         page("jobs", jobs.clone()),
-        page("jobs by owner", [jobs, vec![count(all(), GroupBy::Owner)]].concat()),
+        page(
+            "jobs by owner",
+            [jobs, vec![count(all(), GroupBy::Owner)]].concat(),
+        ),
         page(
             "job",
             vec![
                 job(),
-                every(3, v1::GetTaskMapRequest { job_id, cells: 2_500, ..Default::default() }),
+                every(
+                    3,
+                    v1::GetTaskMapRequest {
+                        job_id,
+                        cells: 2_500,
+                        ..Default::default()
+                    },
+                ),
                 every(10, v1::GetJobUsageRequest { job_id }),
-                every(5, v1::ExplainJobRequest { job_id, index: None }),
-                every(5, v1::ListProgressRequest { job_ids: vec![job_id], ..Default::default() }),
+                every(
+                    5,
+                    v1::ExplainJobRequest {
+                        job_id,
+                        index: None,
+                    },
+                ),
+                every(
+                    5,
+                    v1::ListProgressRequest {
+                        job_ids: vec![job_id],
+                        ..Default::default()
+                    },
+                ),
             ],
         ),
         page(
             "tasks",
-            vec![job(), every(3, v1::ListTasksRequest { job_id, page_size: 100, rows: true, ..Default::default() })],
+            vec![
+                job(),
+                every(
+                    3,
+                    v1::ListTasksRequest {
+                        job_id,
+                        page_size: 100,
+                        rows: true,
+                        ..Default::default()
+                    },
+                ),
+            ],
         ),
-        page("timeline", vec![job(), every(5, v1::GetTimelineRequest { job_id, ..Default::default() })]),
+        page(
+            "timeline",
+            vec![
+                job(),
+                every(
+                    5,
+                    v1::GetTimelineRequest {
+                        job_id,
+                        ..Default::default()
+                    },
+                ),
+            ],
+        ),
         page(
             "queues",
             vec![
@@ -98,16 +187,37 @@ pub fn all(job_id: u64) -> Vec<Page> {
                 budgets(),
             ],
         ),
-        page("pools", vec![every(5, v1::ListPoolsRequest::default()), series(SeriesScope::Pool)]),
+        page(
+            "pools",
+            vec![
+                every(5, v1::ListPoolsRequest::default()),
+                series(SeriesScope::Pool),
+            ],
+        ),
         page("workers", vec![every(5, v1::ListWorkersRequest::default())]),
         page(
             "worker",
             vec![
                 every(5, v1::GetWorkerRequest { name: worker() }),
-                every(3, v1::ListJobsRequest { worker: worker(), ..all() }),
-                every(5, v1::GetTimelineRequest { worker: worker(), ..Default::default() }),
+                every(
+                    3,
+                    v1::ListJobsRequest {
+                        worker: worker(),
+                        ..all()
+                    },
+                ),
+                every(
+                    5,
+                    v1::GetTimelineRequest {
+                        worker: worker(),
+                        ..Default::default()
+                    },
+                ),
             ],
         ),
-        page("cluster", vec![every(10, v1::GetClusterStatusRequest::default())]),
+        page(
+            "cluster",
+            vec![every(10, v1::GetClusterStatusRequest::default())],
+        ),
     ]
 }

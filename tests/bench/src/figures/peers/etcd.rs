@@ -47,38 +47,77 @@ struct EtcdResponse {
 impl Etcd {
     pub fn start(grid: &Loaded) -> anyhow::Result<Self> {
         let (folder, authority) = (grid.grid.folder(), grid.grid.state().join("ca"));
-        let peers = PORTS.map(|port| format!("{port}={}", url(port + 100))).join(",");
+        let peers = PORTS
+            .map(|port| format!("{port}={}", url(port + 100)))
+            .join(",");
         let mut members = Vec::new();
         for port in PORTS {
             let mut etcd = Command::new("etcd");
-            etcd.args([format!("--name={port}"), format!("--initial-cluster={peers}"), "--logger=zap".to_owned()]);
-            etcd.args(["listen", "advertise"].map(|use_| format!("--{use_}-client-urls={}", url(port))));
-            etcd.args(["listen", "initial-advertise"].map(|use_| format!("--{use_}-peer-urls={}", url(port + 100))));
+            etcd.args([
+                format!("--name={port}"),
+                format!("--initial-cluster={peers}"),
+                "--logger=zap".to_owned(),
+            ]);
+            etcd.args(
+                ["listen", "advertise"].map(|use_| format!("--{use_}-client-urls={}", url(port))),
+            );
+            etcd.args(
+                ["listen", "initial-advertise"]
+                    .map(|use_| format!("--{use_}-peer-urls={}", url(port + 100))),
+            );
             for side in ["", "peer-"] {
                 etcd.arg(format!("--{side}client-cert-auth"));
-                for (option, file) in [("trusted-ca", "ca.pem"), ("cert", "c1.pem"), ("key", "c1.key")] {
-                    etcd.arg(format!("--{side}{option}-file")).arg(authority.join(file));
+                for (option, file) in [
+                    ("trusted-ca", "ca.pem"),
+                    ("cert", "c1.pem"),
+                    ("key", "c1.key"),
+                ] {
+                    etcd.arg(format!("--{side}{option}-file"))
+                        .arg(authority.join(file));
                 }
             }
             // Rarer garbage collection trades memory for speed, and a busy machine must not cause elections.
-            etcd.env("GOGC", "400").arg("--election-timeout=3000").current_dir(folder);
-            members.push(Daemon::start(&mut etcd, &folder.join(format!("etcd-{port}.log")))?);
+            etcd.env("GOGC", "400")
+                .arg("--election-timeout=3000")
+                .current_dir(folder);
+            members.push(Daemon::start(
+                &mut etcd,
+                &folder.join(format!("etcd-{port}.log")),
+            )?);
         }
         let mut status = Command::new("etcdctl");
-        status.args(["endpoint", "status", "--write-out=json", "--endpoints", &PORTS.map(url).join(",")]);
-        status.args(["--cacert=ca.pem", "--cert=c1.pem", "--key=c1.key"]).current_dir(authority);
+        status.args([
+            "endpoint",
+            "status",
+            "--write-out=json",
+            "--endpoints",
+            &PORTS.map(url).join(","),
+        ]);
+        status
+            .args(["--cacert=ca.pem", "--cert=c1.pem", "--key=c1.key"])
+            .current_dir(authority);
         let leader = eventually("etcd has a leader", TIMEOUT, || {
             let members: Vec<Value> = serde_json::from_str(&output(&mut status).ok()?).ok()?;
-            members.iter().position(|one| one["Status"]["header"]["member_id"] == one["Status"]["leader"])
+            members
+                .iter()
+                .position(|one| one["Status"]["header"]["member_id"] == one["Status"]["leader"])
         });
-        Ok(Self { _members: members, leader })
+        Ok(Self {
+            _members: members,
+            leader,
+        })
     }
 
     /// Connects a client to the member at each position.
-    pub async fn connect(grid: &Loaded, positions: impl Iterator<Item = usize>) -> anyhow::Result<Vec<Client>> {
+    pub async fn connect(
+        grid: &Loaded,
+        positions: impl Iterator<Item = usize>,
+    ) -> anyhow::Result<Vec<Client>> {
         let mut clients = Vec::new();
         for position in positions {
-            let connected = grid.connection_to(&url(PORTS[position % PORTS.len()])).await;
+            let connected = grid
+                .connection_to(&url(PORTS[position % PORTS.len()]))
+                .await;
             let (connection, origin) = connected.context("can't connect to etcd")?;
             clients.push(Client(Grpc::with_origin(connection, origin)));
         }
@@ -88,19 +127,45 @@ impl Etcd {
 
 impl Client {
     pub async fn put(self, key: String, value: Vec<u8>) -> Result<(), Status> {
-        self.call("/etcdserverpb.KV/Put", KeyValue { key, value }).await.map(drop)
+        self.call("/etcdserverpb.KV/Put", KeyValue { key, value })
+            .await
+            .map(drop)
     }
 
     /// Reads a key that must exist.
     pub async fn get(self, key: String) -> Result<(), Status> {
-        let answer = self.call("/etcdserverpb.KV/Range", KeyValue { key, value: Vec::new() }).await?;
-        (answer.count == 1).then_some(()).ok_or_else(|| Status::not_found("etcd lacks a key"))
+        let answer = self
+            .call(
+                "/etcdserverpb.KV/Range",
+                KeyValue {
+                    key,
+                    value: Vec::new(),
+                },
+            )
+            .await?;
+        (answer.count == 1)
+            .then_some(())
+            .ok_or_else(|| Status::not_found("etcd lacks a key"))
     }
 
-    async fn call(mut self, method: &'static str, request: KeyValue) -> Result<EtcdResponse, Status> {
-        self.0.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (path, codec) = (PathAndQuery::from_static(method), tonic_prost::ProstCodec::default());
-        Ok(self.0.unary(Request::new(request), path, codec).await?.into_inner())
+    async fn call(
+        mut self,
+        method: &'static str,
+        request: KeyValue,
+    ) -> Result<EtcdResponse, Status> {
+        self.0
+            .ready()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let (path, codec) = (
+            PathAndQuery::from_static(method),
+            tonic_prost::ProstCodec::default(),
+        );
+        Ok(self
+            .0
+            .unary(Request::new(request), path, codec)
+            .await?
+            .into_inner())
     }
 }
 

@@ -30,7 +30,8 @@ struct Turn {
 }
 
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let python = env::var_os("BENCH_PYTHON").context("BENCH_PYTHON must name a Python with millgrid, Ray and Dask")?;
+    let python = env::var_os("BENCH_PYTHON")
+        .context("BENCH_PYTHON must name a Python with millgrid, Ray and Dask")?;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../python/bench/turn.py");
     let mut results = SYSTEMS.map(|system| (system.to_owned(), RatesByMode::default(), Vec::new()));
     for _ in 0..shrunk(ROUNDS) {
@@ -38,7 +39,9 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
             let printed = output(Command::new(&python).arg(&script).arg(system))?;
             let turn: Turn = serde_json::from_str(printed.lines().last().unwrap_or_default())?;
             *title = format!("{system} {}", turn.version);
-            turn.rates.iter().for_each(|(way, rate)| ways.add(way, *rate));
+            turn.rates
+                .iter()
+                .for_each(|(way, rate)| ways.add(way, *rate));
             call_ms.push(median(turn.call_ms));
         }
     }

@@ -42,21 +42,36 @@ pub struct Slurm {
 
 impl Slurm {
     pub fn start() -> anyhow::Result<Self> {
-        let mut slurm = Self { daemons: Vec::new(), folder: tempfile::tempdir()? };
+        let mut slurm = Self {
+            daemons: Vec::new(),
+            folder: tempfile::tempdir()?,
+        };
         let (at, system) = (slurm.folder.path().display(), rustix::system::uname());
-        let host = system.nodename().to_str()?.split('.').next().unwrap_or_default();
+        let host = system
+            .nodename()
+            .to_str()?
+            .split('.')
+            .next()
+            .unwrap_or_default();
         let places = format!(
             "SlurmctldHost={host}(127.0.0.1)\nStateSaveLocation={at}/state\nSlurmdSpoolDir={at}/spool\n\
              SlurmctldPidFile={at}/slurmctld.pid\nSlurmdPidFile={at}/slurmd.pid"
         );
         fs::write(slurm.folder.path().join("slurm.conf"), places + SLURM_CONF)?;
         fs::create_dir(slurm.folder.path().join("spool"))?;
-        for (program, arguments) in [("slurmctld", &["-D"][..]), ("slurmd", &["-D", "-N", "node"])] {
+        for (program, arguments) in [
+            ("slurmctld", &["-D"][..]),
+            ("slurmd", &["-D", "-N", "node"]),
+        ] {
             let log = slurm.folder.path().join(format!("{program}.log"));
-            slurm.daemons.push(Daemon::start(&mut slurm.command(program, arguments), &log)?);
+            slurm
+                .daemons
+                .push(Daemon::start(&mut slurm.command(program, arguments), &log)?);
         }
         let state = || output(&mut slurm.command("sinfo", &["--noheader", "--format=%T"]));
-        until("Slurm's node is idle", TIMEOUT, || state().is_ok_and(|state| state.trim() == "idle"));
+        until("Slurm's node is idle", TIMEOUT, || {
+            state().is_ok_and(|state| state.trim() == "idle")
+        });
         Ok(slurm)
     }
 
@@ -77,7 +92,10 @@ impl Slurm {
 
     fn command(&self, program: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
-        command.args(arguments).env("SLURM_CONF", self.folder.path().join("slurm.conf")).current_dir(&self.folder);
+        command
+            .args(arguments)
+            .env("SLURM_CONF", self.folder.path().join("slurm.conf"))
+            .current_dir(&self.folder);
         command
     }
 }
@@ -90,13 +108,22 @@ pub struct HyperQueue {
 
 impl HyperQueue {
     pub fn start() -> anyhow::Result<Self> {
-        let mut hq = Self { daemons: Vec::new(), folder: tempfile::tempdir()? };
-        for (role, option, check) in
-            [("server", "--host=127.0.0.1", &["server", "info"][..]), ("worker", "--cpus=2", &["worker", "info", "1"])]
-        {
+        let mut hq = Self {
+            daemons: Vec::new(),
+            folder: tempfile::tempdir()?,
+        };
+        for (role, option, check) in [
+            ("server", "--host=127.0.0.1", &["server", "info"][..]),
+            ("worker", "--cpus=2", &["worker", "info", "1"]),
+        ] {
             let log = hq.folder.path().join(format!("{role}.log"));
-            hq.daemons.push(Daemon::start(&mut hq.command(&[role, "start", option]), &log)?);
-            until(&format!("HyperQueue's {role} is up"), TIMEOUT, || output(&mut hq.command(check)).is_ok());
+            hq.daemons.push(Daemon::start(
+                &mut hq.command(&[role, "start", option]),
+                &log,
+            )?);
+            until(&format!("HyperQueue's {role} is up"), TIMEOUT, || {
+                output(&mut hq.command(check)).is_ok()
+            });
         }
         Ok(hq)
     }
@@ -104,12 +131,24 @@ impl HyperQueue {
     /// Runs an array without output files.
     pub fn array(&self, tasks: u32) -> Command {
         let array = format!("--array=1-{tasks}");
-        self.command(&["submit", "--wait", &array, "--stdout=none", "--stderr=none", "--", "/bin/true"])
+        self.command(&[
+            "submit",
+            "--wait",
+            &array,
+            "--stdout=none",
+            "--stderr=none",
+            "--",
+            "/bin/true",
+        ])
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("hq");
-        command.arg("--server-dir").arg(self.folder.path().join("server")).args(arguments).current_dir(&self.folder);
+        command
+            .arg("--server-dir")
+            .arg(self.folder.path().join("server"))
+            .args(arguments)
+            .current_dir(&self.folder);
         command
     }
 }

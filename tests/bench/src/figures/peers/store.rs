@@ -36,28 +36,52 @@ const READ: u64 = 500;
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     print_version("etcd", "--version")?;
     let (etcd, (leader, _)) = (Etcd::start(grid)?, grid.leader()?);
-    let leader = COORDINATORS.iter().position(|name| *name == leader).unwrap_or_default();
+    let leader = COORDINATORS
+        .iter()
+        .position(|name| *name == leader)
+        .unwrap_or_default();
     let ways = [
-        ("all members", clients::connect(grid, CLIENTS).await?, Etcd::connect(grid, 0..CLIENTS).await?),
+        (
+            "all members",
+            clients::connect(grid, CLIENTS).await?,
+            Etcd::connect(grid, 0..CLIENTS).await?,
+        ),
         (
             "leader only",
             clients::connect_to(grid, repeat_n(leader, CLIENTS)).await?,
             Etcd::connect(grid, repeat_n(etcd.leader, CLIENTS)).await?,
         ),
     ];
-    let [mut submits, mut puts, mut reads, mut gets] = std::array::from_fn(|_| RatesByMode::default());
+    let [mut submits, mut puts, mut reads, mut gets] =
+        std::array::from_fn(|_| RatesByMode::default());
     let mut acknowledged = Vec::new();
-    for (turn, (way, ours, theirs)) in ways.iter().cycle().take(shrunk(ROUNDS) as usize * ways.len()).enumerate() {
+    for (turn, (way, ours, theirs)) in ways
+        .iter()
+        .cycle()
+        .take(shrunk(ROUNDS) as usize * ways.len())
+        .enumerate()
+    {
         let submit = move |client, number| async move {
-            submits::submit(client, name(turn, number)).await.map_err(|error| Status::unknown(format!("{error:#}")))
+            submits::submit(client, name(turn, number))
+                .await
+                .map_err(|error| Status::unknown(format!("{error:#}")))
         };
         acknowledged.extend(window(&mut submits, way, Callers::start(ours, submit)).await?);
         let put = move |client: Client, number| {
-            client.put(name(turn, number), clients::job(name(turn, number)).encode_to_vec())
+            client.put(
+                name(turn, number),
+                clients::job(name(turn, number)).encode_to_vec(),
+            )
         };
         window(&mut puts, way, Callers::start(theirs, put)).await?;
         let read = |mut client: Jobs, number| async move {
-            client.get_job(GetJobRequest { job_id: 1 + number % READ, last: false }).await.map(drop)
+            client
+                .get_job(GetJobRequest {
+                    job_id: 1 + number % READ,
+                    last: false,
+                })
+                .await
+                .map(drop)
         };
         window(&mut reads, way, Callers::start(ours, read)).await?;
         let get = |client: Client, number| client.get(name(0, number % READ));
@@ -70,7 +94,11 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-async fn window<T: Send + 'static>(rates: &mut RatesByMode, way: &str, callers: Callers<T>) -> anyhow::Result<Vec<T>> {
+async fn window<T: Send + 'static>(
+    rates: &mut RatesByMode,
+    way: &str,
+    callers: Callers<T>,
+) -> anyhow::Result<Vec<T>> {
     callers.rate(WARM_UP).await;
     rates.add(way, callers.rate(WINDOW).await);
     callers.stop().await

@@ -43,11 +43,20 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
             hq.push(rate(TASKS, &mut server.array(TASKS))?);
         }
         for (way, options) in PARALLEL_WAYS {
-            parallel.add(way, rate(PARALLEL_TASKS, &mut gnu_parallel(folder.path(), options))?);
+            parallel.add(
+                way,
+                rate(PARALLEL_TASKS, &mut gnu_parallel(folder.path(), options))?,
+            );
         }
         let cluster = schedulers::Slurm::start()?;
-        slurm.add("job array", rate(SLURM_TASKS, &mut cluster.array(SLURM_TASKS))?);
-        slurm.add("steps in one allocation", rate(SLURM_TASKS, &mut cluster.steps(SLURM_TASKS))?);
+        slurm.add(
+            "job array",
+            rate(SLURM_TASKS, &mut cluster.array(SLURM_TASKS))?,
+        );
+        slurm.add(
+            "steps in one allocation",
+            rate(SLURM_TASKS, &mut cluster.steps(SLURM_TASKS))?,
+        );
     }
     let mut figures = vec![
         LOOP.beside(&ours, &loops),
@@ -59,13 +68,25 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 }
 
 /// The second way is from "Speeding up fast jobs" in GNU parallel's examples. Its other ways there don't track each task.
-const PARALLEL_WAYS: [(&str, &str); 2] =
-    [("one process", "-j2"), ("nested", "-j2 -q -I,, --pipe -N $(($1 / 2)) parallel --ungroup -j1")];
+const PARALLEL_WAYS: [(&str, &str); 2] = [
+    ("one process", "-j2"),
+    (
+        "nested",
+        "-j2 -q -I,, --pipe -N $(($1 / 2)) parallel --ungroup -j1",
+    ),
+];
 
 fn gnu_parallel(home: &Path, options: &str) -> Command {
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("seq $1 | parallel --ungroup {options} /bin/true"), "sh", &PARALLEL_TASKS.to_string()]);
-    shell.env("PARALLEL_SHELL", "/bin/sh").env("PARALLEL_HOME", home);
+    shell.args([
+        "-c",
+        &format!("seq $1 | parallel --ungroup {options} /bin/true"),
+        "sh",
+        &PARALLEL_TASKS.to_string(),
+    ]);
+    shell
+        .env("PARALLEL_SHELL", "/bin/sh")
+        .env("PARALLEL_HOME", home);
     shell
 }
 

@@ -40,44 +40,103 @@ impl Postgres {
     /// Creates and starts a server; `None`, and the test is skipped, if PostgreSQL isn't installed.
     pub fn create(encoding: &str) -> Option<Self> {
         static NEXT_PORT: AtomicU16 = AtomicU16::new(25_432);
-        let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let Some(programs) = versions.map(|version| version.path().join("bin")).find(|bin| bin.join("initdb").exists())
+        let versions = fs::read_dir("/usr/lib/postgresql")
+            .into_iter()
+            .flatten()
+            .flatten();
+        let Some(programs) = versions
+            .map(|version| version.path().join("bin"))
+            .find(|bin| bin.join("initdb").exists())
         else {
             e2e::skip("PostgreSQL", "install the package `postgresql`");
             return None;
         };
-        let host = Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 0).to_bits() + process::id()).to_string();
-        let (port, directory) = (NEXT_PORT.fetch_add(1, Ordering::Relaxed), tempfile::tempdir_in("/tmp").unwrap());
+        let host =
+            Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 0).to_bits() + process::id()).to_string();
+        let (port, directory) = (
+            NEXT_PORT.fetch_add(1, Ordering::Relaxed),
+            tempfile::tempdir_in("/tmp").unwrap(),
+        );
         chown(&directory, server_user(), None).unwrap();
-        let mut postgres = Self { host, port, programs, directory, server: None };
-        postgres.run("initdb", &["--no-sync", "--no-locale", "--username=postgres", "--encoding", encoding]).ok();
-        postgres.write("data/pg_hba.conf", "local all all trust\nhostssl all all 127.0.0.0/8 scram-sha-256\n");
+        let mut postgres = Self {
+            host,
+            port,
+            programs,
+            directory,
+            server: None,
+        };
+        postgres
+            .run(
+                "initdb",
+                &[
+                    "--no-sync",
+                    "--no-locale",
+                    "--username=postgres",
+                    "--encoding",
+                    encoding,
+                ],
+            )
+            .ok();
+        postgres.write(
+            "data/pg_hba.conf",
+            "local all all trust\nhostssl all all 127.0.0.0/8 scram-sha-256\n",
+        );
         postgres.write("password", &format!("{PASSWORD}\n"));
         postgres.certify(&postgres.host);
         postgres.start();
         let role = format!("CREATE ROLE millgrid LOGIN PASSWORD '{PASSWORD}'");
-        postgres.run("psql", &["-X", "-c", &role, "-c", "CREATE DATABASE grid OWNER millgrid"]).ok();
+        postgres
+            .run(
+                "psql",
+                &[
+                    "-X",
+                    "-c",
+                    &role,
+                    "-c",
+                    "CREATE DATABASE grid OWNER millgrid",
+                ],
+            )
+            .ok();
         Some(postgres)
     }
 
     /// Makes a new CA in `ca.pem`, and a certificate for this host that the server uses from its next start.
     pub fn certify(&self, host: &str) {
-        let (mut authority, [ca_key, key]) =
-            (CertificateParams::default(), [(); 2].map(|()| KeyPair::generate().unwrap()));
+        let (mut authority, [ca_key, key]) = (
+            CertificateParams::default(),
+            [(); 2].map(|()| KeyPair::generate().unwrap()),
+        );
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        authority.distinguished_name.push(DnType::CommonName, "database CA");
+        authority
+            .distinguished_name
+            .push(DnType::CommonName, "database CA");
         self.write("ca.pem", &authority.self_signed(&ca_key).unwrap().pem());
         let server = CertificateParams::new([host.to_owned()]).unwrap();
-        self.write("data/server.crt", &server.signed_by(&key, &Issuer::new(authority, ca_key)).unwrap().pem());
+        self.write(
+            "data/server.crt",
+            &server
+                .signed_by(&key, &Issuer::new(authority, ca_key))
+                .unwrap()
+                .pem(),
+        );
         self.write("data/server.key", &key.serialize_pem());
     }
 
     /// Starts the server, and waits until it accepts connections.
     pub fn start(&mut self) {
         let mut server = self.command("postgres");
-        server.args(["-l", "-F", "-h", &self.host, "-k"]).arg(self.directory.path());
-        self.server = Some(server.stderr(File::create(self.file("log")).unwrap()).spawn().unwrap());
-        until("PostgreSQL is ready", TIMEOUT, || self.run("pg_isready", &[]).code == 0);
+        server
+            .args(["-l", "-F", "-h", &self.host, "-k"])
+            .arg(self.directory.path());
+        self.server = Some(
+            server
+                .stderr(File::create(self.file("log")).unwrap())
+                .spawn()
+                .unwrap(),
+        );
+        until("PostgreSQL is ready", TIMEOUT, || {
+            self.run("pg_isready", &[]).code == 0
+        });
     }
 
     /// Stops the server without a checkpoint, as a crash does.
@@ -99,7 +158,9 @@ impl Postgres {
     /// The value of the key `accounting`.
     pub fn url(&self) -> String {
         let (host, port, directory) = (&self.host, self.port, self.directory.path().display());
-        format!("postgres://millgrid@{host}:{port}/grid?sslmode=verify-full&sslrootcert={directory}/ca.pem")
+        format!(
+            "postgres://millgrid@{host}:{port}/grid?sslmode=verify-full&sslrootcert={directory}/ca.pem"
+        )
     }
 
     /// Restarts a grid's coordinators with this database and more keys, and waits until ends are collected.
@@ -108,7 +169,9 @@ impl Postgres {
         grid.reconfigure(|keys| {
             format!("accounting = '{url}'\naccounting_password = 'file:{directory}/password'\n{more}\n{keys}")
         });
-        until("accounting has started", TIMEOUT, || delivery(grid)["open"] == true);
+        until("accounting has started", TIMEOUT, || {
+            delivery(grid)["open"] == true
+        });
     }
 
     /// Runs SQL as the superuser, and returns its rows with `|` between the columns.
@@ -120,7 +183,9 @@ impl Postgres {
     /// Waits until a query has this result.
     #[track_caller]
     pub fn wait_for(&self, query: &str, rows: &str) {
-        until(&format!("`{query}` gives `{rows}`"), TIMEOUT, || self.psql(query).stdout.trim_end() == rows);
+        until(&format!("`{query}` gives `{rows}`"), TIMEOUT, || {
+            self.psql(query).stdout.trim_end() == rows
+        });
     }
 
     /// Checks that the table has exactly the jobs of `ls`, and that their cost adds up to that of `ls --cost`.
@@ -129,12 +194,24 @@ impl Postgres {
         until("nothing waits", TIMEOUT, || delivery(grid)["waiting"] == 0);
         let listed = grid.json(&["ls", "--all", "--cost"]);
         let jobs = listed.as_array().unwrap();
-        let states: Vec<_> = jobs.iter().map(|job| format!("{}|{}", job["id"], e2e::text(job, "state"))).collect();
-        assert_eq!(self.sql("SELECT job, state FROM millgrid_jobs ORDER BY job DESC"), states.join("\n"));
-        let nanos: u64 =
-            jobs.iter().filter_map(|job| job["cost"].as_f64()).map(|cost| (cost * 1e9).round() as u64).sum();
+        let states: Vec<_> = jobs
+            .iter()
+            .map(|job| format!("{}|{}", job["id"], e2e::text(job, "state")))
+            .collect();
+        assert_eq!(
+            self.sql("SELECT job, state FROM millgrid_jobs ORDER BY job DESC"),
+            states.join("\n")
+        );
+        let nanos: u64 = jobs
+            .iter()
+            .filter_map(|job| job["cost"].as_f64())
+            .map(|cost| (cost * 1e9).round() as u64)
+            .sum();
         assert!(nanos > 0, "no job has a cost");
-        assert_eq!(self.sql("SELECT (sum(cost) * 1e9)::bigint FROM millgrid_jobs"), nanos.to_string());
+        assert_eq!(
+            self.sql("SELECT (sum(cost) * 1e9)::bigint FROM millgrid_jobs"),
+            nanos.to_string()
+        );
     }
 
     /// Writes a file that only the server's user can read.
@@ -153,15 +230,29 @@ impl Postgres {
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> Finished {
-        Running::start(self.command(program).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped())).output()
+        Running::start(
+            self.command(program)
+                .args(arguments)
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped()),
+        )
+        .output()
     }
 
     /// One of PostgreSQL's programs, set up for this server.
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.programs.join(program));
-        command.env_clear().current_dir(&self.directory).stdin(Stdio::null());
-        command.env("PGDATA", self.file("data")).env("PGHOST", self.directory.path());
-        command.env("PGPORT", self.port.to_string()).env("PGUSER", "postgres").env("PGCLIENTENCODING", "UTF8");
+        command
+            .env_clear()
+            .current_dir(&self.directory)
+            .stdin(Stdio::null());
+        command
+            .env("PGDATA", self.file("data"))
+            .env("PGHOST", self.directory.path());
+        command
+            .env("PGPORT", self.port.to_string())
+            .env("PGUSER", "postgres")
+            .env("PGCLIENTENCODING", "UTF8");
         if let Some(user) = server_user() {
             command.uid(user).gid(user);
         }
@@ -173,7 +264,10 @@ impl Drop for Postgres {
     fn drop(&mut self) {
         self.stop();
         if std::thread::panicking() {
-            eprintln!("{:.4000}", String::from_utf8_lossy(&fs::read(self.file("log")).unwrap_or_default()));
+            eprintln!(
+                "{:.4000}",
+                String::from_utf8_lossy(&fs::read(self.file("log")).unwrap_or_default())
+            );
         }
     }
 }
@@ -182,19 +276,26 @@ impl Drop for Postgres {
 pub fn delivery(grid: &Grid) -> Value {
     let status = grid.json(&["cluster", "status"]);
     let mut destinations = status["destinations"].as_array().unwrap().iter();
-    destinations.find(|destination| destination["name"] == "accounting").cloned().unwrap_or_default()
+    destinations
+        .find(|destination| destination["name"] == "accounting")
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// Waits until `cluster status` shows this text.
 #[track_caller]
 pub fn wait_for_status(grid: &impl CommandLine, text: &str) {
-    until(&format!("the status has `{text}`"), TIMEOUT, || grid.millgrid(["cluster", "status"]).stdout.contains(text));
+    until(&format!("the status has `{text}`"), TIMEOUT, || {
+        grid.millgrid(["cluster", "status"]).stdout.contains(text)
+    });
 }
 
 /// The SQL of the manual's page on accounting, block by block.
 pub fn manual_sql() -> impl Iterator<Item = &'static str> {
     let page = include_str!("../../../../../docs/operate/accounting.md");
-    page.split("```sql\n").skip(1).map(|block| block.split_once("```").unwrap().0)
+    page.split("```sql\n")
+        .skip(1)
+        .map(|block| block.split_once("```").unwrap().0)
 }
 
 fn server_user() -> Option<u32> {

@@ -40,33 +40,62 @@ else:
 
 #[test]
 fn commands_share_one_tunnel_which_outlives_its_coordinator_and_lets_a_colleague_log_in() {
-    let grid = Grid::start(Options { workers: 0, ..Options::default() });
-    let port = grid.variable("MILLGRID_ENDPOINT").rsplit(':').next().unwrap().to_owned();
+    let grid = Grid::start(Options {
+        workers: 0,
+        ..Options::default()
+    });
+    let port = grid
+        .variable("MILLGRID_ENDPOINT")
+        .rsplit(':')
+        .next()
+        .unwrap()
+        .to_owned();
     let calls = Arc::new(Mutex::new(Vec::new()));
     let logged = Arc::clone(&calls);
     let url = e2e::serve(move |_, body| {
         let Ok(request) = serde_json::from_str::<Value>(body) else {
             let instance = |id| {
-                format!("<member><InstanceId>{id}</InstanceId><LifecycleState>InService</LifecycleState></member>")
+                format!(
+                    "<member><InstanceId>{id}</InstanceId><LifecycleState>InService</LifecycleState></member>"
+                )
             };
-            let group = format!("<member><Instances>{}</Instances></member>", ["i-1", "i-2"].map(instance).concat());
+            let group = format!(
+                "<member><Instances>{}</Instances></member>",
+                ["i-1", "i-2"].map(instance).concat()
+            );
             return (
                 200,
-                query_response("DescribeAutoScalingGroups", &format!("<AutoScalingGroups>{group}</AutoScalingGroups>")),
+                query_response(
+                    "DescribeAutoScalingGroups",
+                    &format!("<AutoScalingGroups>{group}</AutoScalingGroups>"),
+                ),
             );
         };
-        let call = request["Target"].as_str().map_or("end".to_owned(), |target| format!("start {target}"));
+        let call = request["Target"]
+            .as_str()
+            .map_or("end".to_owned(), |target| format!("start {target}"));
         logged.lock().unwrap().push(call);
-        (200, json!({ "SessionId": "s", "TokenValue": port, "StreamUrl": "" }).to_string())
+        (
+            200,
+            json!({ "SessionId": "s", "TokenValue": port, "StreamUrl": "" }).to_string(),
+        )
     });
     let home = tempfile::tempdir().unwrap();
-    install(&home.path().join("session-manager-plugin"), PLUGIN.as_bytes());
+    install(
+        &home.path().join("session-manager-plugin"),
+        PLUGIN.as_bytes(),
+    );
     let start = |arguments: &[&str], is_admin: bool| {
         let mut command = bare_millgrid(home.path());
-        use_stand_in(&mut command, &url)
-            .env("PATH", format!("{}:{}", home.path().display(), env::var("PATH").unwrap()));
+        use_stand_in(&mut command, &url).env(
+            "PATH",
+            format!("{}:{}", home.path().display(), env::var("PATH").unwrap()),
+        );
         if is_admin {
-            command.envs(["MILLGRID_CA", "MILLGRID_CERT", "MILLGRID_KEY"].map(|name| (name, grid.variable(name))));
+            command.envs(
+                ["MILLGRID_CA", "MILLGRID_CERT", "MILLGRID_KEY"]
+                    .map(|name| (name, grid.variable(name))),
+            );
             command.env("MILLGRID_ENDPOINT", "ssm://eu-central-1/lab");
         }
         Running::start(command.args(arguments))
@@ -75,16 +104,23 @@ fn commands_share_one_tunnel_which_outlives_its_coordinator_and_lets_a_colleague
     for together in [start(&["ls"], true), start(&["whoami"], true)] {
         together.output().ok();
     }
-    let token = start(&["token", "create", "--role", "submitter"], true).output().ok().stdout;
+    let token = start(&["token", "create", "--role", "submitter"], true)
+        .output()
+        .ok()
+        .stdout;
     assert_eq!(*calls.lock().unwrap(), ["start i-1"]);
 
     fs::write(home.path().join("i-1.gone"), "").unwrap();
-    start(&["login", "--token", token.trim()], false).output().ok();
+    start(&["login", "--token", token.trim()], false)
+        .output()
+        .ok();
     start(&["ls"], false).output().ok();
     assert_eq!(*calls.lock().unwrap(), ["start i-1", "end", "start i-2"]);
     let contexts = fs::read_to_string(home.path().join(".config/millgrid/config.toml")).unwrap();
     assert!(contexts.contains("ssm://eu-central-1/lab"), "{contexts}");
 
     fs::remove_dir_all(home.path().join(".local/state/millgrid/tunnels")).unwrap();
-    e2e::until("the tunnel ends its session", crate::SHORT_TIMEOUT, || calls.lock().unwrap().len() == 4);
+    e2e::until("the tunnel ends its session", crate::SHORT_TIMEOUT, || {
+        calls.lock().unwrap().len() == 4
+    });
 }

@@ -25,29 +25,59 @@ impl Podman {
     /// Moves the calling thread into a new network. `None` if that, podman or the `needed` path is unavailable.
     pub fn start(needed: &Path) -> Option<Self> {
         if !needed.exists() || Command::new("podman").arg("--version").output().is_err() {
-            e2e::skip("podman and the container image", "`cargo xtask test` and `soak` get them, as root on Debian");
+            e2e::skip(
+                "podman and the container image",
+                "`cargo xtask test` and `soak` get them, as root on Debian",
+            );
             return None;
         }
         let network = Network::of(&["grid"])?;
         network.enter("grid");
-        let grid = Grid::start(Options { workers: 0, ..Options::default() });
-        let token = grid.json(&["token", "create", "--role", "worker", "--pool", "boxes", "--uses", "20"]);
+        let grid = Grid::start(Options {
+            workers: 0,
+            ..Options::default()
+        });
+        let token = grid.json(&[
+            "token", "create", "--role", "worker", "--pool", "boxes", "--uses", "20",
+        ]);
         // Podman refuses a run directory of more than 50 characters.
-        Some(Self { grid, token, store: tempfile::tempdir_in("/var/tmp").unwrap(), _network: network })
+        Some(Self {
+            grid,
+            token,
+            store: tempfile::tempdir_in("/var/tmp").unwrap(),
+            _network: network,
+        })
     }
 
     pub fn call<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Finished {
         let mut podman = Command::new("podman");
+        podman.args(
+            ["root", "runroot", "tmpdir"]
+                .map(|name| format!("--{name}={}/{name}", self.store.path().display())),
+        );
         podman
-            .args(["root", "runroot", "tmpdir"].map(|name| format!("--{name}={}/{name}", self.store.path().display())));
-        podman.args(["--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=none"]).args(arguments);
-        podman.current_dir(self.grid.work()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+            .args([
+                "--runtime=runc",
+                "--cgroup-manager=cgroupfs",
+                "--events-backend=none",
+            ])
+            .args(arguments);
+        podman
+            .current_dir(self.grid.work())
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         Running::start(&mut podman).output()
     }
 
     /// Starts a container with the grid's S3 endpoint and the label `machine=NAME`. `arguments` include the image.
     pub fn run(&self, name: &str, arguments: &[&str]) {
-        let s3 = ["AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+        let s3 = [
+            "AWS_ENDPOINT_URL_S3",
+            "AWS_REGION",
+            "AWS_ACCESS_KEY_ID",
+            "AWS_SECRET_ACCESS_KEY",
+        ];
         let s3 = s3.map(|name| format!("--env={name}={}", self.grid.variable(name)));
         // The host's network is that of the calling thread.
         let run = format!(
@@ -55,23 +85,38 @@ impl Podman {
              --ulimit=nofile=4096:4096 --ulimit=nproc=4096:4096 --env=AWS_EC2_METADATA_DISABLED=true \
              --env=MILLGRID_WORKER_LABELS={{machine=\"{name}\"}}"
         );
-        self.call(run.split(' ').chain(s3.iter().map(String::as_str)).chain(arguments.iter().copied())).ok();
+        self.call(
+            run.split(' ')
+                .chain(s3.iter().map(String::as_str))
+                .chain(arguments.iter().copied()),
+        )
+        .ok();
     }
 
     /// Like [`Self::run`], with the token. Returns the worker once it has joined.
     pub fn join(&self, name: &str, arguments: &[&str]) -> Value {
-        let token = format!("--env=MILLGRID_WORKER_TOKEN={}", text(&self.token, "secret"));
+        let token = format!(
+            "--env=MILLGRID_WORKER_TOKEN={}",
+            text(&self.token, "secret")
+        );
         self.run(name, &[&[token.as_str()], arguments].concat());
         eventually("the worker joins", TIMEOUT, || {
             let workers = self.grid.json(&["worker", "ls"]);
-            workers.as_array().unwrap().iter().find(|worker| worker["labels"]["machine"] == name).cloned()
+            workers
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|worker| worker["labels"]["machine"] == name)
+                .cloned()
         })
     }
 
     /// Runs a script as a job, and returns its output.
     #[track_caller]
     pub fn output_of(&self, options: &[&str], script: &str) -> String {
-        let id = self.grid.submit_shell(options, &format!("set -e; {script}"));
+        let id = self
+            .grid
+            .submit_shell(options, &format!("set -e; {script}"));
         self.grid.succeeds(id, TIMEOUT);
         self.grid.logs(id)
     }
@@ -83,17 +128,28 @@ impl Podman {
     }
 
     pub fn exit_code(&self, name: &str) -> i32 {
-        self.call(["wait", name]).ok().stdout.trim().parse().unwrap()
+        self.call(["wait", name])
+            .ok()
+            .stdout
+            .trim()
+            .parse()
+            .unwrap()
     }
 }
 
 impl Drop for Podman {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- the last container\n{}", self.call(["logs", "--latest"]).stderr);
+            eprintln!(
+                "--- the last container\n{}",
+                self.call(["logs", "--latest"]).stderr
+            );
         }
         self.call(["rm", "--all", "--force", "--time=0"]);
         // Podman may leave its store mounted on itself.
-        let _ = Command::new("umount").arg("--lazy").arg(self.store.path().join("root/overlay")).output();
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(self.store.path().join("root/overlay"))
+            .output();
     }
 }

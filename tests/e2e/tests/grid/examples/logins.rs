@@ -26,24 +26,40 @@ fn the_examples_of_logins_run() {
         let line = example
             .replace("3f2a9c0b1d4e", text(&token, "id"))
             .replace("mg1.CgtodHRwczov...", text(&token, "secret"))
-            .replace("https://grid.example.com:7070", &grid.variable("MILLGRID_ENDPOINT"));
+            .replace(
+                "https://grid.example.com:7070",
+                &grid.variable("MILLGRID_ENDPOINT"),
+            );
         let home = grid.file(&format!("home-{number}"));
         fs::create_dir(&home).unwrap();
         let newcomer = |line: &str| {
             let mut command = grid.bare_command();
-            command.env("HOME", &home).env("BROWSER", format!("{OIDC}/browser.mjs"));
-            command.env_remove("SSH_CONNECTION").env_remove("SSH_TTY").env("AWS_EC2_METADATA_DISABLED", "true");
-            command.env("AWS_ACCESS_KEY_ID", "ann").env("AWS_SECRET_ACCESS_KEY", "secret");
+            command
+                .env("HOME", &home)
+                .env("BROWSER", format!("{OIDC}/browser.mjs"));
+            command
+                .env_remove("SSH_CONNECTION")
+                .env_remove("SSH_TTY")
+                .env("AWS_EC2_METADATA_DISABLED", "true");
+            command
+                .env("AWS_ACCESS_KEY_ID", "ann")
+                .env("AWS_SECRET_ACCESS_KEY", "secret");
             Running::start(command.args(line.split(' ').skip(1))).output()
         };
         let logs_in_as = |name: &str| {
             newcomer(&line).ok();
-            assert_eq!(text(&newcomer("millgrid whoami -o json").ok().json(), "name"), name, "{example}");
+            assert_eq!(
+                text(&newcomer("millgrid whoami -o json").ok().json(), "name"),
+                name,
+                "{example}"
+            );
         };
         if example.contains("revoke") {
             newcomer("millgrid login --token-file token.txt").ok();
             grid.shell(&line).ok();
-            until("the token's holder is refused", SHORT_TIMEOUT, || newcomer("millgrid ls").code == 4);
+            until("the token's holder is refused", SHORT_TIMEOUT, || {
+                newcomer("millgrid ls").code == 4
+            });
         } else if example.contains("logout") {
             newcomer("millgrid login --token-file token.txt").ok();
             newcomer(&line).ok();
@@ -55,11 +71,21 @@ fn the_examples_of_logins_run() {
             // A later login renews the current context, and leaves the default one alone.
             newcomer("millgrid --context lab login --token-file token.txt").ok();
             newcomer("millgrid login --aws").ok();
-            assert_eq!(text(&newcomer("millgrid --context lab whoami -o json").ok().json(), "name"), BY_AWS);
+            assert_eq!(
+                text(
+                    &newcomer("millgrid --context lab whoami -o json")
+                        .ok()
+                        .json(),
+                    "name"
+                ),
+                BY_AWS
+            );
         } else if provider.is_some() {
             logs_in_as(BY_BROWSER);
         } else {
-            eprintln!("SKIPPED: `{example}` needs Node.js, and `oidc-provider` of the npm registry");
+            eprintln!(
+                "SKIPPED: `{example}` needs Node.js, and `oidc-provider` of the npm registry"
+            );
         }
     }
 }
@@ -70,8 +96,13 @@ fn start_provider() -> Option<(Running, String)> {
     let (reader, writer) = io::pipe().unwrap();
     let mut node = Command::new("node");
     // npm's packages are kept beside the built programs.
-    node.arg(format!("{OIDC}/provider.mjs")).arg(Path::new(bare("millgrid").get_program()).parent().unwrap());
-    let provider = Running::start(node.stdin(Stdio::piped()).stdout(writer).stderr(Stdio::piped()));
+    node.arg(format!("{OIDC}/provider.mjs"))
+        .arg(Path::new(bare("millgrid").get_program()).parent().unwrap());
+    let provider = Running::start(
+        node.stdin(Stdio::piped())
+            .stdout(writer)
+            .stderr(Stdio::piped()),
+    );
     // The command's copy of the pipe would hide the end of a provider that fails.
     drop(node);
     let issuer = BufReader::new(reader).lines().next()?.unwrap();
@@ -80,7 +111,10 @@ fn start_provider() -> Option<(Running, String)> {
 
 /// A grid that trusts AWS and this issuer, and has a role for the one user of each.
 fn start(issuer: Option<&str>) -> e2e::Test {
-    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let grid = Grid::start(Options {
+        workers: 0,
+        ..Options::default()
+    });
     let (sts, issuer) = (start_sts(), issuer.unwrap_or_default());
     let keys = format!(
         "aws_region = 'eu-central-1'\naws_accounts = '123456789012'\naws_sts_endpoint = '{sts}'\n\
@@ -98,7 +132,11 @@ fn start(issuer: Option<&str>) -> e2e::Test {
 /// The URL of an STS that takes the id of a key for its user's name. The coordinator's own tests check signatures.
 fn start_sts() -> String {
     e2e::serve(|head, _| {
-        let (user, _) = head.split("Credential=").nth(1).and_then(|rest| rest.split_once('/')).unwrap();
+        let (user, _) = head
+            .split("Credential=")
+            .nth(1)
+            .and_then(|rest| rest.split_once('/'))
+            .unwrap();
         let body = format!(
             "<GetCallerIdentityResponse><GetCallerIdentityResult><Account>123456789012</Account>\
              <Arn>arn:aws:iam::123456789012:user/{user}</Arn></GetCallerIdentityResult></GetCallerIdentityResponse>"

@@ -17,7 +17,11 @@ pub const CREDENTIALS: &str = "ann:hunter2";
 /// The same credentials, hashed with bcrypt.
 const HTPASSWD: &str = "ann:$2y$04$abcdefghijklmnopqrstuuV3duMsC0HpUex6N9qapiuOHHWkwRXVm";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
+    "arm64"
+} else {
+    "amd64"
+};
 
 pub struct Layout(pub PathBuf);
 
@@ -41,7 +45,9 @@ impl Layout {
     pub fn layer_of(&self, folder: &Path) -> Value {
         shell(
             &self.0,
-            &format!("tar -cf new -I 'gzip -1' --exclude ./var/cache --exclude ./var/lib/apt -C {folder:?} ."),
+            &format!(
+                "tar -cf new -I 'gzip -1' --exclude ./var/cache --exclude ./var/lib/apt -C {folder:?} ."
+            ),
         );
         self.add("application/vnd.oci.image.layer.v1.tar+gzip")
     }
@@ -58,22 +64,33 @@ impl Layout {
             MANIFEST,
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers }),
         );
-        let listed = [(config, "s390x"), (manifest.clone(), ARCHITECTURE)].map(|(mut one, architecture)| {
-            one["platform"] = json!({ "os": "linux", "architecture": architecture });
-            one["annotations"] = json!({ "org.opencontainers.image.ref.name": "v1" });
-            one
-        });
-        fs::write(self.0.join("index.json"), json!({ "schemaVersion": 2, "manifests": listed }).to_string()).unwrap();
+        let listed =
+            [(config, "s390x"), (manifest.clone(), ARCHITECTURE)].map(|(mut one, architecture)| {
+                one["platform"] = json!({ "os": "linux", "architecture": architecture });
+                one["annotations"] = json!({ "org.opencontainers.image.ref.name": "v1" });
+                one
+            });
+        fs::write(
+            self.0.join("index.json"),
+            json!({ "schemaVersion": 2, "manifests": listed }).to_string(),
+        )
+        .unwrap();
         manifest
     }
 
     pub fn blob(&self, descriptor: &Value) -> PathBuf {
-        self.0.join("blobs").join(e2e::text(descriptor, "digest").replace(':', "/"))
+        self.0
+            .join("blobs")
+            .join(e2e::text(descriptor, "digest").replace(':', "/"))
     }
 
     fn add(&self, kind: &str) -> Value {
-        let (new, digest) = (self.0.join("new"), format!("sha256:{:.64}", shell(&self.0, "sha256sum new")));
-        let descriptor = json!({ "mediaType": kind, "digest": digest, "size": new.metadata().unwrap().len() });
+        let (new, digest) = (
+            self.0.join("new"),
+            format!("sha256:{:.64}", shell(&self.0, "sha256sum new")),
+        );
+        let descriptor =
+            json!({ "mediaType": kind, "digest": digest, "size": new.metadata().unwrap().len() });
         fs::rename(new, self.blob(&descriptor)).unwrap();
         descriptor
     }
@@ -90,7 +107,11 @@ pub struct Registry {
 impl Registry {
     /// `tls` is a PEM file with its certificate and key.
     pub fn start(program: &Path, folder: &Path, tls: Option<&Path>) -> Self {
-        let (config, users, log) = (folder.join("registry.yml"), folder.join("users"), folder.join("registry.log"));
+        let (config, users, log) = (
+            folder.join("registry.yml"),
+            folder.join("users"),
+            folder.join("registry.log"),
+        );
         let mut settings = json!({
             "version": "0.1",
             "storage": { "filesystem": { "rootdirectory": folder.join("registry") } },
@@ -101,20 +122,42 @@ impl Registry {
             settings["http"]["tls"] = json!({ "certificate": pem, "key": pem });
         }
         let scheme = if tls.is_some() { "https" } else { "http" };
-        fs::write(&config, settings.to_string()).and_then(|()| fs::write(users, HTPASSWD)).unwrap();
+        fs::write(&config, settings.to_string())
+            .and_then(|()| fs::write(users, HTPASSWD))
+            .unwrap();
         let file = File::create(&log).unwrap();
         let mut serve = Command::new(program);
-        let process = Running::start(serve.arg("serve").arg(config).stdout(file.try_clone().unwrap()).stderr(file));
+        let process = Running::start(
+            serve
+                .arg("serve")
+                .arg(config)
+                .stdout(file.try_clone().unwrap())
+                .stderr(file),
+        );
         let host = eventually("the registry listens", Duration::from_secs(30), || {
             let said = fs::read_to_string(&log).ok()?;
-            Some(said.split_once("listening on ")?.1.split_once(['"', ','])?.0.to_owned())
+            Some(
+                said.split_once("listening on ")?
+                    .1
+                    .split_once(['"', ','])?
+                    .0
+                    .to_owned(),
+            )
         });
-        Self { _process: process, log, scheme, host }
+        Self {
+            _process: process,
+            log,
+            scheme,
+            host,
+        }
     }
 
     /// Uploads an image of a layout, and returns its reference.
     pub fn push(&self, layout: &Layout, manifest: &Value, tag: &str) -> String {
-        let (url, manifest) = (format!("{}://{}/v2/lab/debian", self.scheme, self.host), layout.blob(manifest));
+        let (url, manifest) = (
+            format!("{}://{}/v2/lab/debian", self.scheme, self.host),
+            layout.blob(manifest),
+        );
         let script = format!(
             r#"send() {{ curl -fsSk --http1.1 --noproxy '*' -u {CREDENTIALS} "$@"; }}
             for blob in *; do
@@ -130,14 +173,24 @@ impl Registry {
 
     /// The number of downloads of a blob.
     pub fn downloads(&self, blob: &Value) -> usize {
-        let request = format!("GET /v2/lab/debian/blobs/{} HTTP/1.1\" 200", e2e::text(blob, "digest"));
-        fs::read_to_string(&self.log).unwrap().matches(&request).count()
+        let request = format!(
+            "GET /v2/lab/debian/blobs/{} HTTP/1.1\" 200",
+            e2e::text(blob, "digest")
+        );
+        fs::read_to_string(&self.log)
+            .unwrap()
+            .matches(&request)
+            .count()
     }
 }
 
 #[track_caller]
 fn shell(folder: &Path, script: &str) -> String {
-    let output = Command::new("sh").args(["-euc", script]).current_dir(folder).output().unwrap();
+    let output = Command::new("sh")
+        .args(["-euc", script])
+        .current_dir(folder)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{script}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

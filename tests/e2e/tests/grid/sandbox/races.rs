@@ -9,7 +9,13 @@ use crate::EXPIRY;
 
 #[test]
 fn renames_during_streaming_and_saving_carry_nothing_out() {
-    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 1, ..Options::default() }) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    }) else {
+        return;
+    };
     // The file is world-readable, so the task's user doesn't protect it.
     fs::write(grid.file("file"), "SECRET\n").unwrap();
     let attack = format!(
@@ -18,10 +24,20 @@ fn renames_during_streaming_and_saving_carry_nothing_out() {
         (until [ -e stop ]; do swap res folder; swap res/file link; swap res/file pipe; done; touch go) & true",
         grid.work().display()
     );
-    let options = ["--checkpoint", "res:1s", "--out-stream", "res/*=s3://dev/raced/"];
+    let options = [
+        "--checkpoint",
+        "res:1s",
+        "--out-stream",
+        "res/*=s3://dev/raced/",
+    ];
     let (id, directory) = start_waiting(&grid, &options, &attack, &grid.state().join("worker-1"));
     let has = |folder: &str, word: &str| {
-        Command::new("grep").args(["-rqs", word]).arg(grid.state().join(folder)).status().unwrap().success()
+        Command::new("grep")
+            .args(["-rqs", word])
+            .arg(grid.state().join(folder))
+            .status()
+            .unwrap()
+            .success()
     };
     until("both have read the folder", EXPIRY, || {
         assert!(!has("s3", "SECRET"));

@@ -9,7 +9,8 @@ use std::{
 use client::{Channel, Settings};
 use e2e::{CommandLine, Test};
 use proto::v1::{
-    ExplainJobRequest, GetJobRequest, Job, JobSpec, JobState, ListTasksRequest, SubmitJobRequest, TaskState,
+    ExplainJobRequest, GetJobRequest, Job, JobSpec, JobState, ListTasksRequest, SubmitJobRequest,
+    TaskState,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -40,22 +41,63 @@ pub struct Attacker {
 /// Reaches the grid with a certificate made for `name`.
 fn grid_of(grid: &Test, role: &str, name: &str) -> client::Grid {
     let (authority, issued) = (grid.state().join("ca"), grid.work().join("issued"));
-    let (ca, out) = (authority.display().to_string(), issued.display().to_string());
-    grid.millgrid(["cluster", "issue-cert", "--ca", &ca, "--role", role, "--name", name, "--out", &out]).ok();
+    let (ca, out) = (
+        authority.display().to_string(),
+        issued.display().to_string(),
+    );
+    grid.millgrid([
+        "cluster",
+        "issue-cert",
+        "--ca",
+        &ca,
+        "--role",
+        role,
+        "--name",
+        name,
+        "--out",
+        &out,
+    ])
+    .ok();
     let read = |folder: &Path, file: String| fs::read(folder.join(file)).unwrap();
-    let endpoints = grid.variable("MILLGRID_ENDPOINT").split(',').map(str::to_owned).collect();
-    let (ca, cert) = (read(&authority, "ca.pem".to_owned()), read(&issued, format!("{name}.pem")));
-    client::Grid::connect(Settings::new(endpoints, ca, cert, read(&issued, format!("{name}.key")))).unwrap()
+    let endpoints = grid
+        .variable("MILLGRID_ENDPOINT")
+        .split(',')
+        .map(str::to_owned)
+        .collect();
+    let (ca, cert) = (
+        read(&authority, "ca.pem".to_owned()),
+        read(&issued, format!("{name}.pem")),
+    );
+    client::Grid::connect(Settings::new(
+        endpoints,
+        ca,
+        cert,
+        read(&issued, format!("{name}.key")),
+    ))
+    .unwrap()
 }
 
 impl Victim {
     pub async fn new(grid: &Test) -> Self {
         let door = grid.file("door");
-        let words = format!("echo {WORDS}; until test -e '{}'; do sleep 0.1; done", door.display());
+        let words = format!(
+            "echo {WORDS}; until test -e '{}'; do sleep 0.1; done",
+            door.display()
+        );
         let client = grid_of(grid, "client", "ada");
         let job = submit(&client, &words).await.id;
-        let endpoint = grid.variable("MILLGRID_ENDPOINT").split(',').next().unwrap().replace("https://", "");
-        let victim = Self { grid: client, job, door, endpoint };
+        let endpoint = grid
+            .variable("MILLGRID_ENDPOINT")
+            .split(',')
+            .next()
+            .unwrap()
+            .replace("https://", "");
+        let victim = Self {
+            grid: client,
+            job,
+            door,
+            endpoint,
+        };
         let until = Instant::now() + super::ANSWERED;
         while !victim.runs().await {
             assert!(Instant::now() < until, "her task doesn't start");
@@ -71,9 +113,15 @@ impl Victim {
 
     /// Whether the first attempt of the victim's task is still the one that runs.
     async fn runs(&self) -> bool {
-        let request = ListTasksRequest { job_id: self.job, ..ListTasksRequest::default() };
+        let request = ListTasksRequest {
+            job_id: self.job,
+            ..ListTasksRequest::default()
+        };
         let tasks = self.grid.jobs().list_tasks(request).await.unwrap().tasks;
-        tasks.iter().all(|task| task.state() == TaskState::Running && task.attempt == 1) && tasks.len() == 1
+        tasks
+            .iter()
+            .all(|task| task.state() == TaskState::Running && task.attempt == 1)
+            && tasks.len() == 1
     }
 
     /// Fails if the attack has affected the victim.
@@ -81,9 +129,18 @@ impl Victim {
         let begun = Instant::now();
         let job = timeout(10 * MAX_SUBMIT_LATENCY, submit(&self.grid, "true")).await;
         let took = begun.elapsed();
-        assert!(job.is_ok() && took < MAX_SUBMIT_LATENCY, "after `{attack}` a submit took {took:?}");
-        assert!(self.runs().await, "after `{attack}` her task doesn't run any more");
-        let explain = ExplainJobRequest { job_id: self.job, ..ExplainJobRequest::default() };
+        assert!(
+            job.is_ok() && took < MAX_SUBMIT_LATENCY,
+            "after `{attack}` a submit took {took:?}"
+        );
+        assert!(
+            self.runs().await,
+            "after `{attack}` her task doesn't run any more"
+        );
+        let explain = ExplainJobRequest {
+            job_id: self.job,
+            ..ExplainJobRequest::default()
+        };
         self.grid.jobs().explain(explain).await.unwrap();
         println!("{attack}: {took:?}");
     }
@@ -92,12 +149,18 @@ impl Victim {
     pub async fn ends_well(self) {
         fs::write(&self.door, "").unwrap();
         let until = Instant::now() + super::ANSWERED;
-        let request = GetJobRequest { job_id: self.job, last: false };
+        let request = GetJobRequest {
+            job_id: self.job,
+            last: false,
+        };
         while self.grid.jobs().get(request).await.unwrap().state() != JobState::Succeeded {
             assert!(Instant::now() < until, "her task doesn't end");
             sleep(Duration::from_millis(50)).await;
         }
-        let read = proto::v1::ReadLogsRequest { job_id: self.job, ..Default::default() };
+        let read = proto::v1::ReadLogsRequest {
+            job_id: self.job,
+            ..Default::default()
+        };
         let mut logs = self.grid.jobs().logs(read);
         let mut text = Vec::new();
         while let Some(piece) = logs.next().await.unwrap() {
@@ -109,14 +172,32 @@ impl Victim {
 
 impl Attacker {
     pub async fn new(grid: &Test, victim: &Victim) -> Self {
-        let client = grid_of(grid, "client", "mallory").connection().await.unwrap().channel;
-        let worker = grid_of(grid, "worker", "worker-of-mallory").connection().await.unwrap().channel;
-        Self { client, worker, target: victim.job }
+        let client = grid_of(grid, "client", "mallory")
+            .connection()
+            .await
+            .unwrap()
+            .channel;
+        let worker = grid_of(grid, "worker", "worker-of-mallory")
+            .connection()
+            .await
+            .unwrap()
+            .channel;
+        Self {
+            client,
+            worker,
+            target: victim.job,
+        }
     }
 }
 
 async fn submit(grid: &client::Grid, script: &str) -> Job {
-    let spec = JobSpec { command: ["sh", "-c", script].map(str::to_owned).into(), ..JobSpec::default() };
-    let request = SubmitJobRequest { spec: Some(spec.into()), ..SubmitJobRequest::default() };
+    let spec = JobSpec {
+        command: ["sh", "-c", script].map(str::to_owned).into(),
+        ..JobSpec::default()
+    };
+    let request = SubmitJobRequest {
+        spec: Some(spec.into()),
+        ..SubmitJobRequest::default()
+    };
     grid.jobs().submit(request).await.unwrap()
 }

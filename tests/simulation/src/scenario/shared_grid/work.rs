@@ -23,13 +23,24 @@ const PRELUDE_US: u64 = 10_000_000;
 pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
     if random.chance(120) {
         let time_limit = random.chance(700).then(|| prost_duration(3_600_000));
-        return JobSpec { time_limit, ..task(&format!("{DRIVER} {number}"), "default", 100, ENDLESS_SECONDS) };
+        return JobSpec {
+            time_limit,
+            ..task(
+                &format!("{DRIVER} {number}"),
+                "default",
+                100,
+                ENDLESS_SECONDS,
+            )
+        };
     }
     let queue = ["low", "default", "default", LIMITED, "assured", "high"][random.below(6) as usize];
-    let (cpu_milli, seconds) = ([500, 1_000, 2_000, 2_000][random.below(4) as usize], random.between(1, 30));
+    let (cpu_milli, seconds) = (
+        [500, 1_000, 2_000, 2_000][random.below(4) as usize],
+        random.between(1, 30),
+    );
     let mut spec = task(&format!("job {number}"), queue, cpu_milli, seconds);
-    spec.time_limit =
-        [None, None, Some(seconds + 1), Some(300)][random.below(4) as usize].map(|limit| prost_duration(limit * 1_000));
+    spec.time_limit = [None, None, Some(seconds + 1), Some(300)][random.below(4) as usize]
+        .map(|limit| prost_duration(limit * 1_000));
     if random.chance(300) {
         make_gang(&mut spec, random.between(2, 3) as u32);
         if random.chance(300) {
@@ -41,7 +52,12 @@ pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
     }
     if random.chance(300) {
         let (label, values) = ("pool".to_owned(), vec![POOL.to_owned()]);
-        spec.constraints.push(Constraint { label, values, negated: random.chance(500), ..Constraint::default() });
+        spec.constraints.push(Constraint {
+            label,
+            values,
+            negated: random.chance(500),
+            ..Constraint::default()
+        });
     }
     spec
 }
@@ -50,15 +66,36 @@ pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
 pub(super) fn drive(world: &mut World) {
     let mut drivers: Vec<(usize, Key)> = Vec::new();
     for (at, worker) in world.workers.iter().enumerate() {
-        for (key, process) in worker.processes.iter().filter(|(_, one)| world.now_us > one.started_us + PRELUDE_US) {
+        for (key, process) in worker
+            .processes
+            .iter()
+            .filter(|(_, one)| world.now_us > one.started_us + PRELUDE_US)
+        {
             drivers.extend(
-                process.task.job.spec.as_ref().filter(|spec| spec.name.starts_with(DRIVER)).map(|_| (at, *key)),
+                process
+                    .task
+                    .job
+                    .spec
+                    .as_ref()
+                    .filter(|spec| spec.name.starts_with(DRIVER))
+                    .map(|_| (at, *key)),
             );
         }
     }
     for (worker, key) in drivers {
         let name = format!("child of {key}");
-        let jobs = world.oracle.state.jobs(&JobFilter { ended: true, ..JobFilter::default() }, None, 1_000).jobs;
+        let jobs = world
+            .oracle
+            .state
+            .jobs(
+                &JobFilter {
+                    ended: true,
+                    ..JobFilter::default()
+                },
+                None,
+                1_000,
+            )
+            .jobs;
         match jobs.iter().find(|job| job.name == name) {
             Some(child) if is_over(child.state()) => {
                 world.figures.nested += 1;
@@ -67,9 +104,18 @@ pub(super) fn drive(world: &mut World) {
             Some(_) => {}
             None => {
                 // With a limit beyond its driver's, the job is never backfilled.
-                let spec = JobSpec { time_limit: Some(prost_duration(7_200_000)), ..task(&name, "default", 1_000, 2) };
-                let request = Some(Request::SubmitJob(SubmitJobRequest { spec: Some(spec.into()), request_id: name }));
-                let call = TaskCall { attempt: Some(key.into()), request: Some(Box::new(CallRequest { request })) };
+                let spec = JobSpec {
+                    time_limit: Some(prost_duration(7_200_000)),
+                    ..task(&name, "default", 1_000, 2)
+                };
+                let request = Some(Request::SubmitJob(SubmitJobRequest {
+                    spec: Some(spec.into()),
+                    request_id: name,
+                }));
+                let call = TaskCall {
+                    attempt: Some(key.into()),
+                    request: Some(Box::new(CallRequest { request })),
+                };
                 world.send(Some(worker), Request::TaskCall(call.into()));
             }
         }

@@ -22,10 +22,17 @@ pub struct Connection {
 impl Connection {
     /// Has the keeper connect to a port of this attempt.
     pub async fn open(state_dir: PathBuf, key: Key, port: u32) -> io::Result<Self> {
-        let socket = task::spawn_blocking(move || worker_keeper::exec::connect(&state_dir, key.into(), port)).await??;
+        let socket = task::spawn_blocking(move || {
+            worker_keeper::exec::connect(&state_dir, key.into(), port)
+        })
+        .await??;
         socket.set_nonblocking(true)?;
         socket.set_nodelay(true)?;
-        Ok(Self { socket: TcpStream::from_std(socket)?, reading: Mutex::default(), writing: Mutex::default() })
+        Ok(Self {
+            socket: TcpStream::from_std(socket)?,
+            reading: Mutex::default(),
+            writing: Mutex::default(),
+        })
     }
 
     /// Waits for bytes from the server. Their end is answered as an exit.
@@ -33,13 +40,27 @@ impl Connection {
         let mut latest = self.reading.lock().await;
         if latest.is_followed_by(number)? {
             let mut data = Vec::with_capacity(EXEC_PIECE_BYTES);
-            let read = || Ok(rustix::io::read(&self.socket, rustix::buffer::spare_capacity(&mut data))?);
+            let read = || {
+                Ok(rustix::io::read(
+                    &self.socket,
+                    rustix::buffer::spare_capacity(&mut data),
+                )?)
+            };
             let exit = match self.socket.async_io(Interest::READABLE, read).await {
                 Ok(length) => (length == 0).then(ExecExit::default),
-                Err(error) => Some(ExecExit { code: 1, detail: error.to_string() }),
+                Err(error) => Some(ExecExit {
+                    code: 1,
+                    detail: error.to_string(),
+                }),
             };
-            *latest =
-                LatestStep { number, answer: ExecTaskResponse { stdout: data.into(), exit, ..Default::default() } };
+            *latest = LatestStep {
+                number,
+                answer: ExecTaskResponse {
+                    stdout: data.into(),
+                    exit,
+                    ..Default::default()
+                },
+            };
         }
         Ok(latest.answer.clone())
     }
@@ -52,8 +73,18 @@ impl Connection {
                 [] => Ok(shutdown(&self.socket, Shutdown::Write).map(|()| 0)?),
                 _ => Ok(rustix::io::write(&self.socket, data)?),
             };
-            let written = self.socket.async_io(Interest::WRITABLE, write).await.unwrap_or(0) as u32;
-            *latest = LatestStep { number, answer: ExecTaskResponse { written, ..Default::default() } };
+            let written = self
+                .socket
+                .async_io(Interest::WRITABLE, write)
+                .await
+                .unwrap_or(0) as u32;
+            *latest = LatestStep {
+                number,
+                answer: ExecTaskResponse {
+                    written,
+                    ..Default::default()
+                },
+            };
         }
         Ok(latest.answer.clone())
     }

@@ -64,18 +64,37 @@ pub struct LatestStep {
 impl Process {
     /// Has the keeper start the command beside this attempt.
     pub async fn start(state_dir: PathBuf, key: Key, start: ExecStart) -> io::Result<Self> {
-        let ExecStart { command: argv, terminal, term, from_node: is_part, .. } = start;
-        let order =
-            Exec { key: Some(key.into()), argv, terminal: terminal.map(window), term, is_part, ..Exec::default() };
-        let ExecProcess { control, stdin, stdout, stderr } =
-            task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
+        let ExecStart {
+            command: argv,
+            terminal,
+            term,
+            from_node: is_part,
+            ..
+        } = start;
+        let order = Exec {
+            key: Some(key.into()),
+            argv,
+            terminal: terminal.map(window),
+            term,
+            is_part,
+            ..Exec::default()
+        };
+        let ExecProcess {
+            control,
+            stdin,
+            stdout,
+            stderr,
+        } = task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
         Ok(Self {
             control: register(control)?,
             stdout: register(stdout)?,
             stderr: stderr.map(register).transpose()?,
             reading: Mutex::default(),
             signalled: Mutex::default(),
-            writing: Mutex::new(Writing { latest: LatestStep::default(), stdin: Some(register(stdin)?) }),
+            writing: Mutex::new(Writing {
+                latest: LatestStep::default(),
+                stdin: Some(register(stdin)?),
+            }),
         })
     }
 
@@ -84,8 +103,14 @@ impl Process {
         let mut reading = self.reading.lock().await;
         while reading.latest.is_followed_by(number)? {
             // The end is looked for first: then all that was written before it is in the pipes.
-            reading.exit = reading.exit.take().or_else(|| exec::end(self.control.get_ref()).map(exit));
-            let (stdout, stderr) = (piece(&self.stdout), self.stderr.as_ref().map(piece).unwrap_or_default());
+            reading.exit = reading
+                .exit
+                .take()
+                .or_else(|| exec::end(self.control.get_ref()).map(exit));
+            let (stdout, stderr) = (
+                piece(&self.stdout),
+                self.stderr.as_ref().map(piece).unwrap_or_default(),
+            );
             let length = stdout.len() + stderr.len();
             if reading.exit.is_some() {
                 reading.bytes_since_exit += length;
@@ -97,9 +122,19 @@ impl Process {
                 }
                 continue;
             }
-            let exit = reading.exit.clone().filter(|_| length == 0 || reading.bytes_since_exit > LAST_BYTES);
-            reading.latest =
-                LatestStep { number, answer: ExecTaskResponse { stdout, stderr, exit, ..Default::default() } };
+            let exit = reading
+                .exit
+                .clone()
+                .filter(|_| length == 0 || reading.bytes_since_exit > LAST_BYTES);
+            reading.latest = LatestStep {
+                number,
+                answer: ExecTaskResponse {
+                    stdout,
+                    stderr,
+                    exit,
+                    ..Default::default()
+                },
+            };
         }
         Ok(reading.latest.answer.clone())
     }
@@ -108,13 +143,25 @@ impl Process {
     pub async fn write(&self, number: u64, data: &[u8]) -> io::Result<ExecTaskResponse> {
         let mut writing = self.writing.lock().await;
         if writing.latest.is_followed_by(number)? {
-            let bytes = if data.is_empty() && self.stderr.is_none() { END_OF_TERMINAL_INPUT } else { data };
+            let bytes = if data.is_empty() && self.stderr.is_none() {
+                END_OF_TERMINAL_INPUT
+            } else {
+                data
+            };
             let written = match &writing.stdin {
-                Some(stdin) if !bytes.is_empty() => offer(stdin, bytes).await?.min(data.len()) as u32,
+                Some(stdin) if !bytes.is_empty() => {
+                    offer(stdin, bytes).await?.min(data.len()) as u32
+                }
                 _ => 0,
             };
             writing.stdin.take_if(|_| written == 0);
-            writing.latest = LatestStep { number, answer: ExecTaskResponse { written, ..Default::default() } };
+            writing.latest = LatestStep {
+                number,
+                answer: ExecTaskResponse {
+                    written,
+                    ..Default::default()
+                },
+            };
         }
         Ok(writing.latest.answer.clone())
     }
@@ -127,7 +174,9 @@ impl Process {
     /// Has the keeper send a signal to the command's own process, unless that has ended.
     pub async fn signal(&self, ExecSignal { number, signal }: ExecSignal) -> io::Result<()> {
         let Ok(signal @ 1..=64) = u8::try_from(signal) else {
-            return Err(io::Error::other(format!("`signal` is {signal}, but must be from 1 to 64")));
+            return Err(io::Error::other(format!(
+                "`signal` is {signal}, but must be from 1 to 64"
+            )));
         };
         let mut latest = self.signalled.lock().await;
         if latest.is_followed_by(number)? {
@@ -148,7 +197,10 @@ impl LatestStep {
     pub fn is_followed_by(&self, number: u64) -> io::Result<bool> {
         match number.checked_sub(self.number) {
             Some(ahead @ 0..=1) => Ok(ahead == 1),
-            _ => Err(io::Error::other(format!("`number` is {number}, but the next step is {}", self.number + 1))),
+            _ => Err(io::Error::other(format!(
+                "`number` is {number}, but the next step is {}",
+                self.number + 1
+            ))),
         }
     }
 }
@@ -162,7 +214,9 @@ fn register<T: AsRawFd + Into<OwnedFd>>(file: T) -> io::Result<AsyncFd<T>> {
 /// The output that can be read without waiting. A terminal gives a few kilobytes at a time.
 fn piece(output: &AsyncFd<OwnedFd>) -> Bytes {
     let mut data = Vec::with_capacity(EXEC_PIECE_BYTES);
-    while data.len() < EXEC_PIECE_BYTES && matches!(rustix::io::read(output, spare_capacity(&mut data)), Ok(1..)) {}
+    while data.len() < EXEC_PIECE_BYTES
+        && matches!(rustix::io::read(output, spare_capacity(&mut data)), Ok(1..))
+    {}
     data.into()
 }
 
@@ -195,5 +249,8 @@ fn exit(exited: Exited) -> ExecExit {
         End::CommandNotExecutable => 126,
         _ => 125,
     };
-    ExecExit { code: code.cast_unsigned(), detail: exited.detail }
+    ExecExit {
+        code: code.cast_unsigned(),
+        detail: exited.detail,
+    }
 }

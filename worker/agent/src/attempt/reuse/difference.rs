@@ -39,21 +39,41 @@ impl Lookup {
         if let Some(reason) = names_job(self.plan.spec()) {
             return reason;
         }
-        let Ok(spec) = significant_spec(&self.task) else { return NO_RECORD.to_owned() };
-        let own = Parts { job: self.task.key.job, key: key.clone(), hashes: hashes(&self.task, &spec, versions) };
+        let Ok(spec) = significant_spec(&self.task) else {
+            return NO_RECORD.to_owned();
+        };
+        let own = Parts {
+            job: self.task.key.job,
+            key: key.clone(),
+            hashes: hashes(&self.task, &spec, versions),
+        };
         match tokio::time::timeout(TIMEOUT, self.replace_latest(&own)).await {
             Ok(Ok(latest)) => own.compare(&latest, self.task.index),
-            Ok(Err(failure)) if !failure.retryable => format!("the worker can't store records for reuse: {failure}"),
+            Ok(Err(failure)) if !failure.retryable => {
+                format!("the worker can't store records for reuse: {failure}")
+            }
             Ok(Err(_)) | Err(_) => NO_RECORD.to_owned(),
         }
     }
 
     async fn replace_latest(&self, own: &Parts) -> Result<Parts, StageFailure> {
         let index = self.task.index.to_string();
-        let name = [self.labels.cluster.as_str(), &self.task.job.owner, &self.plan.spec().name, &index].join("\0");
-        let url = format!("{}manifests/reuse/latest/{}", self.grounds.grid_prefix, blake3::hash(name.as_bytes()));
+        let name = [
+            self.labels.cluster.as_str(),
+            &self.task.job.owner,
+            &self.plan.spec().name,
+            &index,
+        ]
+        .join("\0");
+        let url = format!(
+            "{}manifests/reuse/latest/{}",
+            self.grounds.grid_prefix,
+            blake3::hash(name.as_bytes())
+        );
         let latest = self.stage.read_record(&url).await?;
-        self.stage.put_object(&url, own.encode_to_vec().into()).await?;
+        self.stage
+            .put_object(&url, own.encode_to_vec().into())
+            .await?;
         Ok(latest)
     }
 }
@@ -69,14 +89,27 @@ impl Parts {
                 "the identical {earlier} left no record: it failed, was still running or published no file"
             );
         }
-        let changed = self.hashes.iter().filter(|(name, hash)| latest.hashes.get(*name) != Some(*hash));
-        let dropped = latest.hashes.iter().filter(|(name, _)| !self.hashes.contains_key(*name));
-        let names: Vec<&str> = changed.chain(dropped).map(|(name, _)| name.as_str()).collect();
+        let changed = self
+            .hashes
+            .iter()
+            .filter(|(name, hash)| latest.hashes.get(*name) != Some(*hash));
+        let dropped = latest
+            .hashes
+            .iter()
+            .filter(|(name, _)| !self.hashes.contains_key(*name));
+        let names: Vec<&str> = changed
+            .chain(dropped)
+            .map(|(name, _)| name.as_str())
+            .collect();
         match names.len() {
             0 => format!("it differs from {earlier} in a secret's value or another option"),
             1..=MAX_NAMED => format!("it differs from {earlier} in {}", names.join(", ")),
             all => {
-                format!("it differs from {earlier} in {} and {} more", names[..MAX_NAMED].join(", "), all - MAX_NAMED)
+                format!(
+                    "it differs from {earlier} in {} and {} more",
+                    names[..MAX_NAMED].join(", "),
+                    all - MAX_NAMED
+                )
             }
         }
     }
@@ -84,11 +117,23 @@ impl Parts {
 
 /// The reason why a job can never be reused, if a part of its key has the job's id in it.
 fn names_job(spec: &JobSpec) -> Option<String> {
-    let command = spec.command.iter().map(|text| ("its command".to_owned(), text));
-    let env = spec.env.iter().filter(|(name, _)| !NOT_IN_KEY.contains(&name.as_str()));
+    let command = spec
+        .command
+        .iter()
+        .map(|text| ("its command".to_owned(), text));
+    let env = spec
+        .env
+        .iter()
+        .filter(|(name, _)| !NOT_IN_KEY.contains(&name.as_str()));
     let env = env.map(|(name, text)| (format!("the variable {name}"), text));
-    let globs = spec.outputs.iter().map(|output| ("an output's pattern".to_owned(), &output.glob));
-    let paths = spec.inputs.iter().map(|input| ("an input's path".to_owned(), &input.path));
+    let globs = spec
+        .outputs
+        .iter()
+        .map(|output| ("an output's pattern".to_owned(), &output.glob));
+    let paths = spec
+        .inputs
+        .iter()
+        .map(|input| ("an input's path".to_owned(), &input.path));
     command.chain(env).chain(globs).chain(paths).find_map(|(part, text)| {
         let name =
             template::placeholders(text).into_iter().find(|name| ["job", task_id::PLACEHOLDER].contains(name))?;
@@ -98,24 +143,69 @@ fn names_job(spec: &JobSpec) -> Option<String> {
 
 fn hashes(task: &Task, spec: &JobSpec, versions: &Versions) -> BTreeMap<String, u64> {
     let mut parts: BTreeMap<String, blake3::Hasher> = BTreeMap::new();
-    let mut add = |name: &str, part: &[u8]| _ = parts.entry(name.to_owned()).or_default().update(part).update(b"\0");
-    spec.command.iter().for_each(|word| add("its command", word.as_bytes()));
+    let mut add = |name: &str, part: &[u8]| {
+        _ = parts
+            .entry(name.to_owned())
+            .or_default()
+            .update(part)
+            .update(b"\0")
+    };
+    spec.command
+        .iter()
+        .for_each(|word| add("its command", word.as_bytes()));
     add("its script", &spec.script);
     add("its row", task.row.as_bytes());
     add("its queue", spec.queue.as_bytes());
-    add("its worker's architecture", std::env::consts::ARCH.as_bytes());
-    spec.env.iter().for_each(|(name, value)| add(&format!("the variable {name}"), value.as_bytes()));
-    spec.files.iter().for_each(|file| add(&format!("the input `{}`", file.path), &file.encode_to_vec()));
-    spec.archives.iter().for_each(|archive| add("its shipped files", &archive.encode_to_vec()));
-    spec.python_environment.iter().for_each(|wanted| add("its Python environment", &wanted.encode_to_vec()));
-    spec.outputs.iter().for_each(|output| add("its output patterns", output.glob.as_bytes()));
-    spec.image.iter().for_each(|image| add("its image", &image.encode_to_vec()));
-    versions.image.iter().for_each(|digest| add("its image", &digest.0));
-    for InputVersion { path, source, etag, executable, .. } in &versions.inputs {
+    add(
+        "its worker's architecture",
+        std::env::consts::ARCH.as_bytes(),
+    );
+    spec.env
+        .iter()
+        .for_each(|(name, value)| add(&format!("the variable {name}"), value.as_bytes()));
+    spec.files
+        .iter()
+        .for_each(|file| add(&format!("the input `{}`", file.path), &file.encode_to_vec()));
+    spec.archives
+        .iter()
+        .for_each(|archive| add("its shipped files", &archive.encode_to_vec()));
+    spec.python_environment
+        .iter()
+        .for_each(|wanted| add("its Python environment", &wanted.encode_to_vec()));
+    spec.outputs
+        .iter()
+        .for_each(|output| add("its output patterns", output.glob.as_bytes()));
+    spec.image
+        .iter()
+        .for_each(|image| add("its image", &image.encode_to_vec()));
+    versions
+        .image
+        .iter()
+        .for_each(|digest| add("its image", &digest.0));
+    for InputVersion {
+        path,
+        source,
+        etag,
+        executable,
+        ..
+    } in &versions.inputs
+    {
         let is_named = versions.inputs.len() <= MAX_NAMED_INPUTS;
-        let name = if is_named { format!("the input `{path}`") } else { "its inputs".to_owned() };
-        add(&name, format!("{path} {source} {etag} {executable}").as_bytes());
+        let name = if is_named {
+            format!("the input `{path}`")
+        } else {
+            "its inputs".to_owned()
+        };
+        add(
+            &name,
+            format!("{path} {source} {etag} {executable}").as_bytes(),
+        );
     }
-    let short = |hasher: blake3::Hasher| u64::from_le_bytes(std::array::from_fn(|at| hasher.finalize().as_bytes()[at]));
-    parts.into_iter().map(|(name, hasher)| (name, short(hasher))).collect()
+    let short = |hasher: blake3::Hasher| {
+        u64::from_le_bytes(std::array::from_fn(|at| hasher.finalize().as_bytes()[at]))
+    };
+    parts
+        .into_iter()
+        .map(|(name, hasher)| (name, short(hasher)))
+        .collect()
 }

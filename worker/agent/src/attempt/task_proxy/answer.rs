@@ -29,14 +29,22 @@ pub fn until(inner: Body, mut over: watch::Receiver<()>, open: Arc<()>) -> Body 
         // Nothing is ever sent: this returns when the sender is dropped.
         let _ = over.changed().await;
     });
-    Body::new(AnswerBody { inner, over, ended: false, _open: open })
+    Body::new(AnswerBody {
+        inner,
+        over,
+        ended: false,
+        _open: open,
+    })
 }
 
 impl http_body::Body for AnswerBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
         if this.ended {
             return Poll::Ready(None);
@@ -46,8 +54,16 @@ impl http_body::Body for AnswerBody {
         } else {
             match Pin::new(&mut this.inner).poll_frame(context) {
                 Poll::Ready(Some(Err(lost))) => {
-                    let message = format!("the connection to the coordinator was lost: {}", lost.message());
-                    refused(Code::Unavailable, ErrorReason::NoCoordinator, &message, "call again")
+                    let message = format!(
+                        "the connection to the coordinator was lost: {}",
+                        lost.message()
+                    );
+                    refused(
+                        Code::Unavailable,
+                        ErrorReason::NoCoordinator,
+                        &message,
+                        "call again",
+                    )
                 }
                 Poll::Ready(frame) => return Poll::Ready(frame.and_then(Result::ok).map(Ok)),
                 Poll::Pending => return Poll::Pending,

@@ -68,15 +68,25 @@ mod tests {
     fn a_token_is_good_for_its_attempt_alone_and_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let secrets = Secrets::of(folder.path()).unwrap();
-        let key = Key { job: 41, ordinal: 7, attempt: 1 };
+        let key = Key {
+            job: 41,
+            ordinal: 7,
+            attempt: 1,
+        };
         let token = secrets.token(key);
-        assert_eq!(Secrets::of(folder.path()).unwrap().attempt_of(&token), Some(key));
+        assert_eq!(
+            Secrets::of(folder.path()).unwrap().attempt_of(&token),
+            Some(key)
+        );
         let stolen = token.replacen("41.7.1", "42.7.1", 1);
         for other in [stolen.as_str(), "41.7.1", "41.7.1.", "", "41.7.1.00"] {
             assert_eq!(secrets.attempt_of(other), None, "{other}");
         }
         let elsewhere = tempfile::tempdir().unwrap();
-        assert_eq!(Secrets::of(elsewhere.path()).unwrap().attempt_of(&token), None);
+        assert_eq!(
+            Secrets::of(elsewhere.path()).unwrap().attempt_of(&token),
+            None
+        );
     }
 
     #[test]

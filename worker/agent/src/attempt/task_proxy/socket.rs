@@ -16,7 +16,11 @@ pub const FOLDER: &str = "grid";
 
 /// The socket's path. `is_open`: tasks run as other users.
 pub fn path(state_dir: &Path, is_open: bool) -> PathBuf {
-    if is_open { state_dir.join(FOLDER).join(NAME) } else { state_dir.join(NAME) }
+    if is_open {
+        state_dir.join(FOLDER).join(NAME)
+    } else {
+        state_dir.join(NAME)
+    }
 }
 
 /// Listens, replacing a previous agent's socket so that its tasks find this agent at the same path. Callers
@@ -29,7 +33,10 @@ pub fn listen(state_dir: &Path, is_open: bool) -> io::Result<UnixListener> {
     }
     let directory = File::open(path.parent().unwrap_or(state_dir))?;
     let listener = UnixListener::bind(format!("/proc/self/fd/{}/{NAME}", directory.as_raw_fd()))?;
-    fs::set_permissions(&path, Permissions::from_mode(if is_open { 0o666 } else { 0o600 }))?;
+    fs::set_permissions(
+        &path,
+        Permissions::from_mode(if is_open { 0o666 } else { 0o600 }),
+    )?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }

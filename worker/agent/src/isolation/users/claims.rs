@@ -20,19 +20,32 @@ const SHARE: u32 = 1_000_000;
 /// free one. The range of a worker whose state directory is gone is free.
 pub fn claim(folder: &Path, state_dir: &Path, wanted: Option<Range>) -> io::Result<Range> {
     let named = |error: io::Error| {
-        let problem = format!("can't record this worker's task users in `{}`: {error}", folder.display());
+        let problem = format!(
+            "can't record this worker's task users in `{}`: {error}",
+            folder.display()
+        );
         io::Error::new(error.kind(), problem)
     };
     // The folder is private, since any user who could open it could lock it and block all workers.
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(named)?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)
+        .map_err(named)?;
     let alone = File::open(folder).map_err(named)?;
-    flock(&alone, FlockOperation::LockExclusive).map_err(io::Error::from).map_err(named)?;
+    flock(&alone, FlockOperation::LockExclusive)
+        .map_err(io::Error::from)
+        .map_err(named)?;
     let (mut own, mut others) = (None, Vec::new());
     for entry in fs::read_dir(folder).map_err(named)? {
         let entry = entry.map_err(named)?;
-        let Some(range) = entry.file_name().to_str().and_then(Range::parse) else { continue };
+        let Some(range) = entry.file_name().to_str().and_then(Range::parse) else {
+            continue;
+        };
         match fs::read_link(entry.path()).map_err(named)? {
-            worker if worker == state_dir && wanted.is_none_or(|wanted| wanted == range) => own = Some(range),
+            worker if worker == state_dir && wanted.is_none_or(|wanted| wanted == range) => {
+                own = Some(range)
+            }
             worker if worker != state_dir && worker.exists() => others.push((range, worker)),
             _ => fs::remove_file(entry.path()).map_err(named)?,
         }
@@ -44,12 +57,19 @@ pub fn claim(folder: &Path, state_dir: &Path, wanted: Option<Range>) -> io::Resu
     let shares = (Range::OURS.first..Range::OURS.last).step_by(SHARE as usize);
     let found = match wanted {
         Some(wanted) => Some(wanted).filter(is_free),
-        None => shares.map(|first| Range { first, last: first + SHARE - 1 }).find(is_free),
+        None => shares
+            .map(|first| Range {
+                first,
+                last: first + SHARE - 1,
+            })
+            .find(is_free),
     };
     let Some(range) = found else {
         let wanted = wanted.unwrap_or(Range::OURS);
-        let problem =
-            format!("other workers have users of {wanted}, see `{}`; choose other `task_users`", folder.display());
+        let problem = format!(
+            "other workers have users of {wanted}, see `{}`; choose other `task_users`",
+            folder.display()
+        );
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, problem));
     };
     symlink(state_dir, folder.join(range.to_string())).map_err(named)?;
@@ -73,12 +93,24 @@ mod tests {
         let of = |name: &str, wanted| claim(&folder, &state(name), wanted);
         let (first, second) = (of("1", None).unwrap(), of("2", None).unwrap());
         assert!(!first.overlaps(&second) && first.count() == SHARE);
-        assert_eq!((of("2", None).unwrap(), of("1", None).unwrap()), (second, first));
-        let within = Range { first: second.first + 5, last: second.first + 5_000 };
+        assert_eq!(
+            (of("2", None).unwrap(), of("1", None).unwrap()),
+            (second, first)
+        );
+        let within = Range {
+            first: second.first + 5,
+            last: second.first + 5_000,
+        };
         let problem = of("3", Some(within)).unwrap_err().to_string();
-        assert!(problem.contains(&within.to_string()) && problem.contains("task_users"), "{problem}");
+        assert!(
+            problem.contains(&within.to_string()) && problem.contains("task_users"),
+            "{problem}"
+        );
         // Worker 2 now wants another range, which frees its old one.
-        let wanted = Range { first: 200_000, last: 265_535 };
+        let wanted = Range {
+            first: 200_000,
+            last: 265_535,
+        };
         assert_eq!(of("2", Some(wanted)).unwrap(), wanted);
         assert_eq!(of("3", Some(within)).unwrap(), within);
         fs::remove_dir(state("1")).unwrap();
@@ -91,9 +123,21 @@ mod tests {
         let folder = root.path().join("claims");
         fs::create_dir(&folder).unwrap();
         // Stale claims of removed workers, which all starting workers will find.
-        let shares = (Range::OURS.first..Range::OURS.last).step_by(SHARE as usize).take(40);
+        let shares = (Range::OURS.first..Range::OURS.last)
+            .step_by(SHARE as usize)
+            .take(40);
         for first in shares {
-            symlink("/no/such/worker", folder.join(Range { first, last: first + SHARE - 1 }.to_string())).unwrap();
+            symlink(
+                "/no/such/worker",
+                folder.join(
+                    Range {
+                        first,
+                        last: first + SHARE - 1,
+                    }
+                    .to_string(),
+                ),
+            )
+            .unwrap();
         }
         let claim = |name: usize| {
             let state = root.path().join(name.to_string());

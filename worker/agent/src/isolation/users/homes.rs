@@ -25,22 +25,31 @@ pub fn of(state_dir: &Path, user: u32) -> PathBuf {
 /// Starts a thread that names the user of the largest home, again and again while that home has to give way.
 pub fn watch(state_dir: &Path, tell: impl Fn(u32) + Send + 'static) -> io::Result<()> {
     let homes = state_dir.join(HOMES);
-    thread::Builder::new().name("homes".to_owned()).spawn(move || {
-        loop {
-            let start = Instant::now();
-            if let Some(user) = worker_keeper::folder_to_evict(&homes).and_then(|home| user_of(&home)) {
-                tell(user);
+    thread::Builder::new()
+        .name("homes".to_owned())
+        .spawn(move || {
+            loop {
+                let start = Instant::now();
+                if let Some(user) =
+                    worker_keeper::folder_to_evict(&homes).and_then(|home| user_of(&home))
+                {
+                    tell(user);
+                }
+                thread::sleep(INTERVAL.max(start.elapsed() * WALK_PAUSE_FACTOR));
             }
-            thread::sleep(INTERVAL.max(start.elapsed() * WALK_PAUSE_FACTOR));
-        }
-    })?;
+        })?;
     Ok(())
 }
 
 impl Users {
     /// Takes a user from its owner. Tasks that have the user already keep it, and its home.
     pub fn retire(&mut self, user: u32) {
-        for (owner, _) in self.owners.users.iter().filter(|(_, known)| **known == user) {
+        for (owner, _) in self
+            .owners
+            .users
+            .iter()
+            .filter(|(_, known)| **known == user)
+        {
             tracing::warn!("the disk is nearly full: deleting the home directory of `{owner}`");
             self.is_saved = false;
         }
@@ -51,9 +60,16 @@ impl Users {
     /// disk may allow only after that deletion.
     pub fn abandoned_homes(&mut self, has_tasks: impl Fn(u32) -> bool) -> Vec<PathBuf> {
         self.is_saved = self.is_saved || self.save().is_ok();
-        let is_abandoned = |user: u32| !self.owners.users.values().any(|known| *known == user) && !has_tasks(user);
-        let entries = fs::read_dir(self.state_dir.join(HOMES)).into_iter().flatten().flatten();
-        entries.map(|entry| entry.path()).filter(|home| user_of(home).is_some_and(is_abandoned)).collect()
+        let is_abandoned =
+            |user: u32| !self.owners.users.values().any(|known| *known == user) && !has_tasks(user);
+        let entries = fs::read_dir(self.state_dir.join(HOMES))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .map(|entry| entry.path())
+            .filter(|home| user_of(home).is_some_and(is_abandoned))
+            .collect()
     }
 }
 

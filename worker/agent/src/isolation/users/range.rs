@@ -14,9 +14,18 @@ const MIN_IDS: u32 = 1_000;
 const HIGHEST: u32 = i32::MAX as u32;
 /// The ranges that a container tries. One with a user namespace usually has only 65,536 ids, and its image may use some.
 const IN_CONTAINER: [Range; 3] = [
-    Range { first: 2_140_000_000, last: Range::OURS.last },
-    Range { first: 20_000, last: 49_999 },
-    Range { first: 61_000, last: 64_999 },
+    Range {
+        first: 2_140_000_000,
+        last: Range::OURS.last,
+    },
+    Range {
+        first: 20_000,
+        last: 49_999,
+    },
+    Range {
+        first: 61_000,
+        last: 64_999,
+    },
 ];
 
 /// The users that tasks run as.
@@ -41,9 +50,13 @@ impl TaskUsers {
     /// Separate users if this container has the capabilities and the ids for them, and otherwise the worker's own.
     pub fn in_container() -> Self {
         let for_files = CapabilitySet::CHOWN | CapabilitySet::DAC_OVERRIDE | CapabilitySet::FOWNER;
-        let needed = for_files | CapabilitySet::KILL | CapabilitySet::SETGID | CapabilitySet::SETUID;
-        let is_able = geteuid().is_root() && capabilities(None).is_ok_and(|sets| sets.effective.contains(needed));
-        let range = IN_CONTAINER.into_iter().find(|range| is_able && range.check().is_ok());
+        let needed =
+            for_files | CapabilitySet::KILL | CapabilitySet::SETGID | CapabilitySet::SETUID;
+        let is_able = geteuid().is_root()
+            && capabilities(None).is_ok_and(|sets| sets.effective.contains(needed));
+        let range = IN_CONTAINER
+            .into_iter()
+            .find(|range| is_able && range.check().is_ok());
         range.map_or(Self::Worker, |range| Self::Own(Some(range)))
     }
 
@@ -52,13 +65,16 @@ impl TaskUsers {
         match written {
             Some("none") => Ok(Self::Worker),
             None if !geteuid().is_root() => Ok(Self::Worker),
-            Some(_) if !geteuid().is_root() => {
-                Err("only root can run tasks as other users; leave it out, or start the worker as root".to_owned())
-            }
+            Some(_) if !geteuid().is_root() => Err(
+                "only root can run tasks as other users; leave it out, or start the worker as root"
+                    .to_owned(),
+            ),
             None => Range::OURS.check().map(|()| Self::Own(None)),
             Some(text) => {
-                let range = Range::parse(text).filter(|range| range.first > 0 && range.last <= HIGHEST);
-                let range = range.filter(|range| range.first <= range.last && range.count() >= MIN_IDS);
+                let range =
+                    Range::parse(text).filter(|range| range.first > 0 && range.last <= HIGHEST);
+                let range =
+                    range.filter(|range| range.first <= range.last && range.count() >= MIN_IDS);
                 let range = range.ok_or_else(|| {
                     format!(
                         "`{text}` is not a range of at least {MIN_IDS} users; write e.g. `200000-265535`, or `none`"
@@ -84,12 +100,18 @@ impl Range {
     /// The default range, of which each worker of a machine takes a part. It is unassigned: containers, directory
     /// accounts (sssd-ldap(5), `ldap_idmap_range_max`) and dynamic service users are below, foreign images above
     /// (systemd.io/UIDS-GIDS).
-    pub const OURS: Self = Self { first: 2_001_000_000, last: 2_140_999_999 };
+    pub const OURS: Self = Self {
+        first: 2_001_000_000,
+        last: 2_140_999_999,
+    };
 
     /// Reads `FIRST-LAST`.
     pub fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once('-')?;
-        Some(Self { first: first.trim().parse().ok()?, last: last.trim().parse().ok()? })
+        Some(Self {
+            first: first.trim().parse().ok()?,
+            last: last.trim().parse().ok()?,
+        })
     }
 
     /// The number of ids.
@@ -110,7 +132,10 @@ impl Range {
     /// Whether this machine has these numbers, and nobody else uses them.
     fn check(&self) -> Result<(), String> {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
-        for (map, accounts) in [("/proc/self/uid_map", "/etc/passwd"), ("/proc/self/gid_map", "/etc/group")] {
+        for (map, accounts) in [
+            ("/proc/self/uid_map", "/etc/passwd"),
+            ("/proc/self/gid_map", "/etc/group"),
+        ] {
             if !self.is_mapped(&read(map)) {
                 return Err(format!(
                     "this container has no users {self} ({map}); name some that it has, or set `none`: then tasks can do \
@@ -118,7 +143,9 @@ impl Range {
                 ));
             }
             if let Some(name) = self.account(&read(accounts)) {
-                return Err(format!("`{name}` of {accounts} is one of {self}; choose IDs that no account uses"));
+                return Err(format!(
+                    "`{name}` of {accounts} is one of {self}; choose IDs that no account uses"
+                ));
             }
         }
         Ok(())
@@ -127,7 +154,10 @@ impl Range {
     /// Reads user_namespaces(7): first number here, first number outside, how many.
     fn is_mapped(&self, map: &str) -> bool {
         map.lines().any(|line| {
-            let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+            let numbers: Vec<u64> = line
+                .split_whitespace()
+                .filter_map(|word| word.parse().ok())
+                .collect();
             matches!(numbers[..], [first, _, count]
                 if first <= self.first.into() && u64::from(self.last) < first.saturating_add(count))
         })
@@ -138,7 +168,11 @@ impl Range {
         accounts.lines().find_map(|line| {
             let mut words = line.split(':');
             let name = words.next()?;
-            words.nth(1)?.parse().is_ok_and(|id| self.contains(id)).then_some(name)
+            words
+                .nth(1)?
+                .parse()
+                .is_ok_and(|id| self.contains(id))
+                .then_some(name)
         })
     }
 }
@@ -155,7 +189,10 @@ mod tests {
 
     #[test]
     fn only_numbers_that_are_there_and_nobodys_will_do() {
-        let range = Range { first: 1_000, last: 1_999 };
+        let range = Range {
+            first: 1_000,
+            last: 1_999,
+        };
         for (map, expected) in [
             ("         0          0 4294967295\n", true),
             ("0 100000 65536", true),
@@ -166,9 +203,17 @@ mod tests {
         ] {
             assert_eq!(range.is_mapped(map), expected, "{map}");
         }
-        let accounts = "root:x:0:0:root:/root:/bin/bash\n+::::::\nada:x:1000:1000::/home/ada:/bin/sh\n";
+        let accounts =
+            "root:x:0:0:root:/root:/bin/bash\n+::::::\nada:x:1000:1000::/home/ada:/bin/sh\n";
         assert_eq!(range.account(accounts), Some("ada"));
-        assert_eq!(Range { first: 1_001, last: 1_999 }.account(accounts), None);
+        assert_eq!(
+            Range {
+                first: 1_001,
+                last: 1_999
+            }
+            .account(accounts),
+            None
+        );
     }
 
     #[test]
@@ -179,7 +224,15 @@ mod tests {
             assert_eq!(TaskUsers::read(None), Ok(TaskUsers::Worker));
             return eprintln!("SKIPPED in part: only root can have a range of users");
         }
-        for text in ["", "7", "0-5000", "5000-10", "200000-200998", "200000-2147483648", "-1-5000"] {
+        for text in [
+            "",
+            "7",
+            "0-5000",
+            "5000-10",
+            "200000-200998",
+            "200000-2147483648",
+            "-1-5000",
+        ] {
             let problem = TaskUsers::read(Some(text)).expect_err(text);
             assert!(problem.contains("`none`"), "{problem}");
         }

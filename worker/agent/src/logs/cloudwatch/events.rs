@@ -38,22 +38,30 @@ pub struct Events {
 impl Events {
     /// Adds an event for each line. A line is a JSON string in it, so a task can't pass for another.
     pub fn add(&mut self, piece: &Piece) {
-        let Piece { key, index, stream, .. } = piece;
-        let lines = piece.bytes.split_inclusive(|byte| *byte == b'\n').flat_map(|line| line.chunks(LINE_BYTES));
+        let Piece {
+            key, index, stream, ..
+        } = piece;
+        let lines = piece
+            .bytes
+            .split_inclusive(|byte| *byte == b'\n')
+            .flat_map(|line| line.chunks(LINE_BYTES));
         let newest: Vec<&[u8]> = lines.rev().take(PIECE_LINES).collect();
         let taken: usize = newest.iter().map(|line| line.len()).sum();
         let mut skipped = piece.skipped + (piece.bytes.len() - taken) as u64;
         for line in newest.into_iter().rev() {
             let line = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line));
-            let mut fields =
-                json!({"job": key.job, "index": index, "attempt": key.attempt, "stream": stream, "line": line});
+            let mut fields = json!({"job": key.job, "index": index, "attempt": key.attempt, "stream": stream, "line": line});
             if let bytes @ 1.. = std::mem::take(&mut skipped) {
                 fields["skipped_bytes"] = bytes.into();
             }
             let message = fields.to_string();
             self.bytes += message.len() + EVENT_OVERHEAD;
-            let event = Event::builder().timestamp(piece.time_ms).message(message).build();
-            self.waiting.push_back(event.expect("both required fields are set"));
+            let event = Event::builder()
+                .timestamp(piece.time_ms)
+                .message(message)
+                .build();
+            self.waiting
+                .push_back(event.expect("both required fields are set"));
         }
     }
 
@@ -68,7 +76,10 @@ impl Events {
     /// Takes the oldest events that fit one call.
     pub fn batch(&mut self) -> Vec<Event> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(size) = self.waiting.front().map(|event| event.message.len() + EVENT_OVERHEAD)
+        while let Some(size) = self
+            .waiting
+            .front()
+            .map(|event| event.message.len() + EVENT_OVERHEAD)
             && bytes + size <= BATCH_BYTES
             && batch.len() < BATCH_EVENTS
         {
@@ -88,17 +99,33 @@ mod tests {
     use super::*;
 
     fn events(bytes: Vec<u8>) -> Events {
-        let (mut events, key) = (Events::default(), Key { job: 4, ordinal: 0, attempt: 1 });
-        events.add(&Piece { key, index: 7, stream: "stdout", time_ms: 1, skipped: 5, bytes });
+        let (mut events, key) = (
+            Events::default(),
+            Key {
+                job: 4,
+                ordinal: 0,
+                attempt: 1,
+            },
+        );
+        events.add(&Piece {
+            key,
+            index: 7,
+            stream: "stdout",
+            time_ms: 1,
+            skipped: 5,
+            bytes,
+        });
         events
     }
 
     #[test]
     fn the_first_line_after_a_gap_says_how_much_is_missing() {
         let batch = events(b"\xff\"\n".repeat(PIECE_LINES + 10)).batch();
-        let expected =
-            json!({"job": 4, "index": 7, "attempt": 1, "stream": "stdout", "line": "\u{fffd}\"", "skipped_bytes": 35});
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&batch[0].message).unwrap(), expected);
+        let expected = json!({"job": 4, "index": 7, "attempt": 1, "stream": "stdout", "line": "\u{fffd}\"", "skipped_bytes": 35});
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&batch[0].message).unwrap(),
+            expected
+        );
         assert!(batch.len() == PIECE_LINES && !batch[1].message.contains("skipped"));
     }
 
@@ -106,6 +133,9 @@ mod tests {
     fn binary_output_is_split_by_its_escaped_size() {
         let mut events = events(vec![0; 16 * LINE_BYTES]);
         assert!(events.fill_a_batch());
-        assert_eq!([events.batch().len(), events.batch().len(), events.bytes], [10, 6, 0]);
+        assert_eq!(
+            [events.batch().len(), events.batch().len(), events.bytes],
+            [10, 6, 0]
+        );
     }
 }

@@ -20,14 +20,28 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Sends until the queue is closed.
 pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiver<Queued>) {
     // Failed calls are repeated below, so the SDK doesn't repeat them.
-    let access = Access { attempts: 1, attempt_timeout: Some(REQUEST_TIMEOUT), ..Access::default() };
+    let access = Access {
+        attempts: 1,
+        attempt_timeout: Some(REQUEST_TIMEOUT),
+        ..Access::default()
+    };
     let client = Client::new(&millgrid_aws::load(access).await);
     // CloudWatch allows any other character in a stream's name.
     let name = worker.replace([':', '*'], "_");
-    let (mut stream, mut events) = (Stream { client, group, name, exists: false }, Events::default());
+    let (mut stream, mut events) = (
+        Stream {
+            client,
+            group,
+            name,
+            exists: false,
+        },
+        Events::default(),
+    );
     loop {
         if events.is_empty() {
-            let Some((piece, _room)) = queue.recv().await else { return };
+            let Some((piece, _room)) = queue.recv().await else {
+                return;
+            };
             events.add(&piece);
             sleep(BATCH_DELAY).await;
         }
@@ -38,7 +52,9 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
         }
         let batch = events.batch();
         for number in 0..MAX_TRIES {
-            let Err(trouble) = stream.put(&batch).await else { break };
+            let Err(trouble) = stream.put(&batch).await else {
+                break;
+            };
             if number == 0 {
                 tracing::warn!(
                     group = stream.group,
@@ -60,15 +76,32 @@ struct Stream {
 impl Stream {
     async fn put(&mut self, batch: &[Event]) -> Result<(), CallError> {
         if !self.exists
-            && let Err(error) =
-                self.client.create_log_stream().log_group_name(&self.group).log_stream_name(&self.name).send().await
-            && !error.as_service_error().is_some_and(|error| error.is_resource_already_exists_exception())
+            && let Err(error) = self
+                .client
+                .create_log_stream()
+                .log_group_name(&self.group)
+                .log_stream_name(&self.name)
+                .send()
+                .await
+            && !error
+                .as_service_error()
+                .is_some_and(|error| error.is_resource_already_exists_exception())
         {
             return Err(error.into());
         }
-        let request = self.client.put_log_events().log_group_name(&self.group).log_stream_name(&self.name);
-        let sent = request.set_log_events(Some(batch.to_vec())).send().await.map_err(CallError::from);
-        self.exists = !sent.as_ref().is_err_and(|error| error.code.as_deref() == Some("ResourceNotFoundException"));
+        let request = self
+            .client
+            .put_log_events()
+            .log_group_name(&self.group)
+            .log_stream_name(&self.name);
+        let sent = request
+            .set_log_events(Some(batch.to_vec()))
+            .send()
+            .await
+            .map_err(CallError::from);
+        self.exists = !sent
+            .as_ref()
+            .is_err_and(|error| error.code.as_deref() == Some("ResourceNotFoundException"));
         sent.map(drop)
     }
 }

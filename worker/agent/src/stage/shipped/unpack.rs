@@ -36,16 +36,27 @@ const BUFFER_BYTES: usize = 256 << 10;
 const STEP_BYTES: u64 = 64 << 20;
 
 /// Copies `content` to the archive's path below `directory`. Stops early once `wanted` is dead.
-pub(super) fn copy(content: File, archive: &Archive, directory: &Path, wanted: &Weak<()>) -> io::Result<()> {
-    let target = Target { wanted, time: SystemTime::now() };
+pub(super) fn copy(
+    content: File,
+    archive: &Archive,
+    directory: &Path,
+    wanted: &Weak<()>,
+) -> io::Result<()> {
+    let target = Target {
+        wanted,
+        time: SystemTime::now(),
+    };
     if archive.path == proto::archives::PROJECT_PATH {
         return target.extract(content, directory);
     }
-    let parts = parts(&archive.path).ok_or_else(|| invalid("its path is not below the task's directory"))?;
+    let parts = parts(&archive.path)
+        .ok_or_else(|| invalid("its path is not below the task's directory"))?;
     files::folders(directory, &parts[..parts.len() - 1])?;
     let path = directory.join(parts.join("/"));
     match archive.format() {
-        ArchiveFormat::Tar => target.directory(&path, 0o755).and_then(|()| target.extract(content, &path)),
+        ArchiveFormat::Tar => target
+            .directory(&path, 0o755)
+            .and_then(|()| target.extract(content, &path)),
         // Between two files, the kernel shares blocks where the file system can.
         ArchiveFormat::File => target.file(&path, 0o600, |file| target.copy(&content, file)),
         ArchiveFormat::Executable => target.file(&path, 0o700, |file| target.copy(&content, file)),
@@ -55,9 +66,13 @@ pub(super) fn copy(content: File, archive: &Archive, directory: &Path, wanted: &
 
 /// Whether an error would recur on any worker: a malformed archive, or something in the way.
 pub(super) fn is_permanent(error: &io::Error) -> bool {
-    use ErrorKind::{InvalidData, InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound};
-    matches!(error.kind(), InvalidData | InvalidFilename | InvalidInput | IsADirectory | NotADirectory | NotFound)
-        || error.raw_os_error() == Some(libc::ELOOP)
+    use ErrorKind::{
+        InvalidData, InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound,
+    };
+    matches!(
+        error.kind(),
+        InvalidData | InvalidFilename | InvalidInput | IsADirectory | NotADirectory | NotFound
+    ) || error.raw_os_error() == Some(libc::ELOOP)
 }
 
 struct Target<'a> {
@@ -74,17 +89,33 @@ impl Target<'_> {
         for entry in tar.entries()?.raw(true) {
             let mut entry = entry.map_err(malformed)?;
             match entry.header().entry_type() {
-                EntryType::GNULongName if long_name.is_none() => long_name = Some(long_text(&mut entry)?),
-                EntryType::GNULongLink if long_link.is_none() => long_link = Some(long_text(&mut entry)?),
-                _ if count == ARCHIVE_ENTRIES => return Err(invalid(format!("it has more than {count} entries"))),
+                EntryType::GNULongName if long_name.is_none() => {
+                    long_name = Some(long_text(&mut entry)?)
+                }
+                EntryType::GNULongLink if long_link.is_none() => {
+                    long_link = Some(long_text(&mut entry)?)
+                }
+                _ if count == ARCHIVE_ENTRIES => {
+                    return Err(invalid(format!("it has more than {count} entries")));
+                }
                 _ => {
                     count += 1;
-                    let name = long_name.take().unwrap_or_else(|| entry.header().path_bytes().into_owned());
+                    let name = long_name
+                        .take()
+                        .unwrap_or_else(|| entry.header().path_bytes().into_owned());
                     let name = Path::new(OsStr::from_bytes(&name));
-                    self.entry(&mut entry, root, name, long_link.take()).map_err(|error| {
-                        let kind = if is_permanent(&error) { ErrorKind::InvalidData } else { error.kind() };
-                        io::Error::new(kind, format!("can't unpack `{}`: {error}", name.display()))
-                    })?;
+                    self.entry(&mut entry, root, name, long_link.take())
+                        .map_err(|error| {
+                            let kind = if is_permanent(&error) {
+                                ErrorKind::InvalidData
+                            } else {
+                                error.kind()
+                            };
+                            io::Error::new(
+                                kind,
+                                format!("can't unpack `{}`: {error}", name.display()),
+                            )
+                        })?;
                 }
             }
         }
@@ -98,7 +129,11 @@ impl Target<'_> {
         name: &Path,
         long_link: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        if name.file_name().is_none() || !name.components().all(|part| matches!(part, Component::Normal(_))) {
+        if name.file_name().is_none()
+            || !name
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)))
+        {
             return Err(invalid("its name must be relative, without `.` or `..`"));
         }
         let (path, header) = (root.join(name), entry.header());
@@ -106,14 +141,17 @@ impl Target<'_> {
         match header.entry_type() {
             EntryType::Directory => self.directory(&path, mode),
             EntryType::Symlink => {
-                let target = long_link.or_else(|| Some(header.link_name_bytes()?.into_owned())).unwrap_or_default();
+                let target = long_link
+                    .or_else(|| Some(header.link_name_bytes()?.into_owned()))
+                    .unwrap_or_default();
                 let (parent, name) = self.parent(&path)?;
                 remove(&parent, name)?;
                 Ok(symlinkat(target.as_slice(), &parent, name)?)
             }
             EntryType::Regular => self.file(&path, mode, |file| {
                 let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, file);
-                self.copy(entry, &mut buffered).and_then(|()| buffered.flush())
+                self.copy(entry, &mut buffered)
+                    .and_then(|()| buffered.flush())
             }),
             _ => Err(invalid("it is not a file, a directory or a symbolic link")),
         }
@@ -126,12 +164,22 @@ impl Target<'_> {
             Err(Errno::ISDIR) => {}
             removed => removed.and_then(|()| mkdirat(&parent, name, Mode::RWXU))?,
         }
-        let made = openat(&parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        let made = openat(
+            &parent,
+            name,
+            OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
         // The directory has to be filled now, and removed later.
         Ok(fchmod(made, Mode::from_raw_mode(mode | 0o700))?)
     }
 
-    fn file(&self, path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    fn file(
+        &self,
+        path: &Path,
+        mode: u32,
+        fill: impl FnOnce(&mut File) -> io::Result<()>,
+    ) -> io::Result<()> {
         let (parent, name) = self.parent(path)?;
         remove(&parent, name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
@@ -150,25 +198,39 @@ impl Target<'_> {
 
     fn parent<'p>(&self, path: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
         self.check_wanted()?;
-        let (parent, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidInput)?;
+        let (parent, name) = path
+            .parent()
+            .zip(path.file_name())
+            .ok_or(ErrorKind::InvalidInput)?;
         Ok((files::directory(parent)?, name))
     }
 
     fn check_wanted(&self) -> io::Result<()> {
-        self.wanted.upgrade().map(drop).ok_or_else(|| io::Error::other("the attempt has ended"))
+        self.wanted
+            .upgrade()
+            .map(drop)
+            .ok_or_else(|| io::Error::other("the attempt has ended"))
     }
 }
 
 /// Removes a file or a link, if there is one.
 fn remove(parent: &OwnedFd, name: &OsStr) -> Result<(), Errno> {
-    unlinkat(parent, name, AtFlags::empty()).or_else(|error| if error == Errno::NOENT { Ok(()) } else { Err(error) })
+    unlinkat(parent, name, AtFlags::empty()).or_else(|error| {
+        if error == Errno::NOENT {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 /// The content of a GNU long name or long link, without its closing zero byte.
 fn long_text(entry: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     if entry.take(MAX_PATH_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_PATH_BYTES {
-        return Err(invalid(format!("it has a name of more than {MAX_PATH_BYTES} bytes")));
+        return Err(invalid(format!(
+            "it has a name of more than {MAX_PATH_BYTES} bytes"
+        )));
     }
     text.pop_if(|last| *last == 0);
     Ok(text)
@@ -176,7 +238,11 @@ fn long_text(entry: &mut impl Read) -> io::Result<Vec<u8>> {
 
 /// The tar library's own errors have no code of the operating system.
 fn malformed(error: io::Error) -> io::Error {
-    if error.raw_os_error().is_some() { error } else { invalid(format!("it is not a valid tar archive: {error}")) }
+    if error.raw_os_error().is_some() {
+        error
+    } else {
+        invalid(format!("it is not a valid tar archive: {error}"))
+    }
 }
 
 fn invalid(why: impl Into<String>) -> io::Error {
@@ -210,7 +276,10 @@ mod tests {
             tar.append(&header, content.as_bytes()).unwrap();
         }
         let waiting = Arc::new(());
-        let target = Target { wanted: &Arc::downgrade(&waiting), time: SystemTime::now() };
+        let target = Target {
+            wanted: &Arc::downgrade(&waiting),
+            time: SystemTime::now(),
+        };
         target.extract(tar.into_inner().unwrap().as_slice(), root)
     }
 
@@ -220,13 +289,26 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let long = format!("bin/{}", "x".repeat(200));
         let name = format!("{long}\0");
-        let entries =
-            [(Directory, "bin/", ""), (GNULongName, "-", &*name), (Regular, "-", "text"), (Symlink, "up", "../x")];
+        let entries = [
+            (Directory, "bin/", ""),
+            (GNULongName, "-", &*name),
+            (Regular, "-", "text"),
+            (Symlink, "up", "../x"),
+        ];
         extract(root.path(), &entries).unwrap();
-        let mode = |name: &str| fs::metadata(root.path().join(name)).unwrap().permissions().mode() & 0o7777;
+        let mode = |name: &str| {
+            fs::metadata(root.path().join(name))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o7777
+        };
         assert_eq!((mode("bin"), mode(&long)), (0o751, 0o551));
         assert_eq!(fs::read(root.path().join(&long)).unwrap(), b"text");
-        assert_eq!(fs::read_link(root.path().join("up")).unwrap(), Path::new("../x"));
+        assert_eq!(
+            fs::read_link(root.path().join("up")).unwrap(),
+            Path::new("../x")
+        );
     }
 
     #[test]
@@ -243,13 +325,27 @@ mod tests {
             (&[(Link, "same", "../kept")], false),
             (&[(Char, "device", "")], false),
             (&[(GNULongName, "-", &endless), (Regular, "-", "x")], false),
-            (&[(Symlink, "link", "../kept"), (Regular, "link", "x")], true),
-            (&[(Symlink, "up", ".."), (Directory, "up", ""), (Regular, "up/kept", "x")], true),
+            (
+                &[(Symlink, "link", "../kept"), (Regular, "link", "x")],
+                true,
+            ),
+            (
+                &[
+                    (Symlink, "up", ".."),
+                    (Directory, "up", ""),
+                    (Regular, "up/kept", "x"),
+                ],
+                true,
+            ),
         ];
         for (entries, is_accepted) in cases {
             let root = tempfile::tempdir_in(outside.path()).unwrap();
             let result = extract(root.path(), entries);
-            assert_eq!(result.as_ref().err().map(is_permanent), (!is_accepted).then_some(true), "{entries:?}");
+            assert_eq!(
+                result.as_ref().err().map(is_permanent),
+                (!is_accepted).then_some(true),
+                "{entries:?}"
+            );
             assert_eq!(fs::read(&kept).unwrap(), b"kept", "{entries:?}");
         }
     }

@@ -24,18 +24,39 @@ fn attack(name: &str, stage: impl Fn(&Path) -> Option<Vec<u8>> + Sync) {
             while outcomes.iter().any(|count| *count < MIN_TRIES) {
                 let read = stage(&task);
                 outcomes[usize::from(read.is_some())] += 1;
-                assert!(!String::from_utf8_lossy(&read.unwrap_or_default()).contains("SECRET"), "{name}");
-                assert!(began.elapsed() < Duration::from_secs(120), "{name}: no race, {outcomes:?}");
+                assert!(
+                    !String::from_utf8_lossy(&read.unwrap_or_default()).contains("SECRET"),
+                    "{name}"
+                );
+                assert!(
+                    began.elapsed() < Duration::from_secs(120),
+                    "{name}: no race, {outcomes:?}"
+                );
             }
         });
         for swap in (0_u64..).take_while(|_| !victim.is_finished()) {
-            renameat_with(CWD, task.join(name), CWD, task.join("link"), RenameFlags::EXCHANGE).unwrap();
+            renameat_with(
+                CWD,
+                task.join(name),
+                CWD,
+                task.join("link"),
+                RenameFlags::EXCHANGE,
+            )
+            .unwrap();
             // Pauses of many lengths let the victim get to each of its steps.
             thread::sleep(Duration::from_micros((swap % 31).saturating_sub(10).pow(2)));
         }
     });
-    assert_eq!(fs::read_dir(outside.join("res/deep")).unwrap().count(), 1, "{name}");
-    assert_eq!(fs::read(outside.join("res/deep/file")).unwrap(), b"SECRET", "{name}");
+    assert_eq!(
+        fs::read_dir(outside.join("res/deep")).unwrap().count(),
+        1,
+        "{name}"
+    );
+    assert_eq!(
+        fs::read(outside.join("res/deep/file")).unwrap(),
+        b"SECRET",
+        "{name}"
+    );
 }
 
 #[test]
@@ -51,7 +72,11 @@ fn no_rename_makes_an_output_of_a_file_outside() {
         attack(name, |task| {
             let mut read = Vec::new();
             for file in select::select(task, &outputs).ok()? {
-                upload::open(task, 0, &file.path).ok()?.0.read_to_end(&mut read).unwrap();
+                upload::open(task, 0, &file.path)
+                    .ok()?
+                    .0
+                    .read_to_end(&mut read)
+                    .unwrap();
             }
             Some(read)
         });
@@ -61,7 +86,12 @@ fn no_rename_makes_an_output_of_a_file_outside() {
 #[test]
 fn no_rename_brings_a_file_outside_into_a_checkpoint() {
     for name in ["res", "res/deep", "res/deep/file"] {
-        attack(name, |task| archive::Snapshot::take(&task.join("res")).ok()??.read_part(1 << 14).ok());
+        attack(name, |task| {
+            archive::Snapshot::take(&task.join("res"))
+                .ok()??
+                .read_part(1 << 14)
+                .ok()
+        });
     }
 }
 
@@ -71,7 +101,8 @@ fn no_rename_has_an_input_placed_outside() {
     for name in ["res", "res/deep"] {
         attack(name, |task| {
             let (cached, path) = (task.with_file_name("cached"), "res/deep/input");
-            (placer.link(&cached, task, path) || placer.place(&cached, task, path).is_ok()).then(Vec::new)
+            (placer.link(&cached, task, path) || placer.place(&cached, task, path).is_ok())
+                .then(Vec::new)
         });
     }
 }

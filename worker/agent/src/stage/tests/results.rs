@@ -15,11 +15,23 @@ use crate::stage::{
 
 fn results(job: u64) -> ResolvedOutput {
     let prefix = format!("{PREFIX}results/ann/c/{job}/3/");
-    ResolvedOutput { glob: "res/".into(), prefix, optional: false, current_staging: true, to_grid: true }
+    ResolvedOutput {
+        glob: "res/".into(),
+        prefix,
+        optional: false,
+        current_staging: true,
+        to_grid: true,
+    }
 }
 
-async fn take(grid: &Grid, output: ResolvedOutput, earlier: EarlierUploads) -> Result<Manifest, StageFailure> {
-    stage_of(grid, "ann").stage_out(&grid.directory(), 0, &[output], earlier, &labels(1), PREFIX).await
+async fn take(
+    grid: &Grid,
+    output: ResolvedOutput,
+    earlier: EarlierUploads,
+) -> Result<Manifest, StageFailure> {
+    stage_of(grid, "ann")
+        .stage_out(&grid.directory(), 0, &[output], earlier, &labels(1), PREFIX)
+        .await
 }
 
 #[tokio::test]
@@ -34,27 +46,58 @@ async fn a_result_is_streamed_published_reused_and_read_by_another_job() {
         labels: labels(1),
         grid_prefix: PREFIX.into(),
     };
-    let streamer = Streamer::start(&tokio::runtime::Handle::current(), ready(Ok(ann.clone())), source);
+    let streamer = Streamer::start(
+        &tokio::runtime::Handle::current(),
+        ready(Ok(ann.clone())),
+        source,
+    );
     let begun = async {
         while uploading(&grid).await.is_empty() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), begun).await.unwrap();
-    let earlier = EarlierUploads { streamed: streamer.finish().await, ..EarlierUploads::default() };
-    let made = Manifest { reuse_key: key.to_vec().into(), ..take(&grid, results(7), earlier).await.unwrap() };
-    let next = UploadLabels { job: 8, ..labels(1) };
+    tokio::time::timeout(Duration::from_secs(60), begun)
+        .await
+        .unwrap();
+    let earlier = EarlierUploads {
+        streamed: streamer.finish().await,
+        ..EarlierUploads::default()
+    };
+    let made = Manifest {
+        reuse_key: key.to_vec().into(),
+        ..take(&grid, results(7), earlier).await.unwrap()
+    };
+    let next = UploadLabels {
+        job: 8,
+        ..labels(1)
+    };
     ann.publish(&made, &next, PREFIX).await.unwrap_err();
     ann.publish(&made, &labels(1), PREFIX).await.unwrap();
-    let copy = ann.recall(&key, &[results(8)], &next, PREFIX).await.unwrap().unwrap();
+    let copy = ann
+        .recall(&key, &[results(8)], &next, PREFIX)
+        .await
+        .unwrap()
+        .unwrap();
     let etag = ann.publish(&copy, &next, PREFIX).await.unwrap().pop();
     for (job, is_allowed) in [(None, false), (Some(7), false), (Some(8), true)] {
-        let inputs =
-            vec![ResolvedInput { source: results(8).prefix + "res/a", path: "in".into(), etag: etag.clone(), job }];
-        assert_eq!(ann.stage_in(&grid.directory(), &inputs, PREFIX, "ann").await.is_ok(), is_allowed);
+        let inputs = vec![ResolvedInput {
+            source: results(8).prefix + "res/a",
+            path: "in".into(),
+            etag: etag.clone(),
+            job,
+        }];
+        assert_eq!(
+            ann.stage_in(&grid.directory(), &inputs, PREFIX, "ann")
+                .await
+                .is_ok(),
+            is_allowed
+        );
         assert_eq!(ann.versions(inputs, PREFIX).await.is_ok(), is_allowed);
     }
-    assert_eq!(fs::read_to_string(grid.directory().join("in")).unwrap(), "result");
+    assert_eq!(
+        fs::read_to_string(grid.directory().join("in")).unwrap(),
+        "result"
+    );
     assert!(uploading(&grid).await.is_empty());
 }
 
@@ -62,20 +105,49 @@ async fn a_result_is_streamed_published_reused_and_read_by_another_job() {
 async fn the_probe_and_the_upload_refuse_all_but_the_jobs_own_place() {
     let grid = Grid::start().await;
     grid.leave("res/a", "result");
-    let at = |prefix| ResolvedOutput { prefix, ..results(7) };
+    let at = |prefix| ResolvedOutput {
+        prefix,
+        ..results(7)
+    };
     for output in [
         results(77),
-        ResolvedOutput { to_grid: false, ..results(7) },
+        ResolvedOutput {
+            to_grid: false,
+            ..results(7)
+        },
         at(results(7).prefix + "../../8/3/"),
         at(format!("{PREFIX}logs/ann/c/7/")),
         at("s3://dev/bob/".into()),
     ] {
-        assert!(!stage_of(&grid, "ann").probe(&output, 7, PREFIX).await.unwrap_err().retryable);
-        assert!(!take(&grid, output, EarlierUploads::default()).await.unwrap_err().retryable);
+        assert!(
+            !stage_of(&grid, "ann")
+                .probe(&output, 7, PREFIX)
+                .await
+                .unwrap_err()
+                .retryable
+        );
+        assert!(
+            !take(&grid, output, EarlierUploads::default())
+                .await
+                .unwrap_err()
+                .retryable
+        );
     }
-    let small = EarlierUploads { quota_bytes: Some(5), ..EarlierUploads::default() };
-    assert!(take(&grid, results(7), small).await.unwrap_err().detail.contains("exceed the quota"));
-    stage_of(&grid, "ann").probe(&results(7), 7, PREFIX).await.unwrap();
+    let small = EarlierUploads {
+        quota_bytes: Some(5),
+        ..EarlierUploads::default()
+    };
+    assert!(
+        take(&grid, results(7), small)
+            .await
+            .unwrap_err()
+            .detail
+            .contains("exceed the quota")
+    );
+    stage_of(&grid, "ann")
+        .probe(&results(7), 7, PREFIX)
+        .await
+        .unwrap();
     assert!(uploading(&grid).await.is_empty());
 }
 
@@ -85,13 +157,23 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
     grid.leave("staged", "12");
     files::next_tick().await;
     let start_ns = files::now_ns();
-    for (path, content) in [("res/z", "12"), ("large", "123456"), ("other", "12"), ("__pycache__/a.pyc", "12")] {
+    for (path, content) in [
+        ("res/z", "12"),
+        ("large", "123456"),
+        ("other", "12"),
+        ("__pycache__/a.pyc", "12"),
+    ] {
         grid.leave(path, content);
     }
     grid.put("outside", "12");
     symlink(grid.object("outside"), grid.directory().join("res/link")).unwrap();
     for (keeps_others, room, note, expected) in [
-        (false, 99, "1 file kept for `millgrid job fetch 7 --failed`", "res/z"),
+        (
+            false,
+            99,
+            "1 file kept for `millgrid job fetch 7 --failed`",
+            "res/z",
+        ),
         (true, 10, "3 files kept for", "large other res/z"),
         (true, 6, "2 of 3 files kept (room for", "other res/z"),
         (true, 0, "0 of 3 files kept", ""),
@@ -106,10 +188,21 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
             prefix: prefix.clone(),
             labels: labels(1),
         };
-        let quota = ResultQuota { limit_bytes: 100, failed_bytes: 100 - room, ..ResultQuota::default() };
+        let quota = ResultQuota {
+            limit_bytes: 100,
+            failed_bytes: 100 - room,
+            ..ResultQuota::default()
+        };
         let found = grid.stage.keep_files(attempt, ready(Some(quota))).await;
         assert!(found.starts_with(note), "{found}");
-        let kept: Vec<_> = grid.stage.list(&prefix).await.unwrap().iter().map(ToString::to_string).collect();
+        let kept: Vec<_> = grid
+            .stage
+            .list(&prefix)
+            .await
+            .unwrap()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(kept.join(" ").replace(&prefix, ""), expected);
     }
 }
@@ -118,8 +211,15 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
 async fn the_failure_of_an_input_has_no_password_or_signature() {
     let grid = Grid::start().await;
     for scheme in ["https", "ftp"] {
-        let source = format!("{scheme}://ann:hunter2@{}/a@b?sig=hunter2#sha256={}", grid.address, "0".repeat(64));
+        let source = format!(
+            "{scheme}://ann:hunter2@{}/a@b?sig=hunter2#sha256={}",
+            grid.address,
+            "0".repeat(64)
+        );
         let detail = grid.bring(&source, "in").await.unwrap_err().detail;
-        assert!(detail.contains("/a@b: ") && !detail.contains("hunter2"), "{detail}");
+        assert!(
+            detail.contains("/a@b: ") && !detail.contains("hunter2"),
+            "{detail}"
+        );
     }
 }

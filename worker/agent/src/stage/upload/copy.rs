@@ -10,7 +10,11 @@ use super::{Upload, part_len};
 use crate::stage::{MAX_REQUESTS, Stage, StageFailure, UploadLabels, object::ObjectUrl};
 
 /// The characters that are escaped in the header `x-amz-copy-source`.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.');
 
 /// A published output that is to be copied.
 #[derive(Clone, Copy)]
@@ -31,26 +35,42 @@ impl Stage {
         labels: &UploadLabels,
     ) -> Result<ManifestEntry, StageFailure> {
         let source = original.entry;
-        let upload = self.begin_upload(&target, labels.with_mode(original.executable)).await?;
+        let upload = self
+            .begin_upload(&target, labels.with_mode(original.executable))
+            .await?;
         let part_etags = match source.size.div_ceil(part_len(source.size)) {
             0 => vec![upload.send(0, Bytes::new()).await?.etag],
             parts => {
-                let copies = stream::iter(0..parts).map(|number| upload.copy_part(original, number));
+                let copies =
+                    stream::iter(0..parts).map(|number| upload.copy_part(original, number));
                 copies.buffered(MAX_REQUESTS).try_collect().await?
             }
         };
         let ObjectUrl { bucket, key } = target;
-        Ok(ManifestEntry { bucket, key, upload_id: upload.keep(), part_etags, ..source.clone() })
+        Ok(ManifestEntry {
+            bucket,
+            key,
+            upload_id: upload.keep(),
+            part_etags,
+            ..source.clone()
+        })
     }
 }
 
 impl Upload {
     /// Copies the part of this number, from 0, and returns its ETag.
     async fn copy_part(&self, original: Original<'_>, number: u64) -> Result<String, StageFailure> {
-        let Original { entry: source, etag, version, .. } = original;
+        let Original {
+            entry: source,
+            etag,
+            version,
+            ..
+        } = original;
         let (url, length) = (self.object.to_string(), part_len(source.size));
         let last = (number + 1).saturating_mul(length).min(source.size) - 1;
-        let version = version.map(|id| format!("?versionId={}", utf8_percent_encode(id, ESCAPED))).unwrap_or_default();
+        let version = version
+            .map(|id| format!("?versionId={}", utf8_percent_encode(id, ESCAPED)))
+            .unwrap_or_default();
         let request = |client: Client| {
             client
                 .upload_part_copy()
@@ -58,14 +78,23 @@ impl Upload {
                 .key(&self.object.key)
                 .upload_id(&self.id)
                 .part_number(number as i32 + 1)
-                .copy_source(format!("{}/{}{version}", source.bucket, utf8_percent_encode(&source.key, ESCAPED)))
+                .copy_source(format!(
+                    "{}/{}{version}",
+                    source.bucket,
+                    utf8_percent_encode(&source.key, ESCAPED)
+                ))
                 .copy_source_if_match(etag)
                 // S3 refuses a range of an object below 5 MB.
-                .set_copy_source_range((source.size > length).then(|| format!("bytes={}-{last}", number * length)))
+                .set_copy_source_range(
+                    (source.size > length).then(|| format!("bytes={}-{last}", number * length)),
+                )
                 .send()
         };
         let copied = self.stage.ask(&self.object.bucket, request).await;
-        let part = copied.map_err(|error| StageFailure::of_request(&url, &error))?.copy_part_result;
-        part.and_then(|part| part.e_tag).ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
+        let part = copied
+            .map_err(|error| StageFailure::of_request(&url, &error))?
+            .copy_part_result;
+        part.and_then(|part| part.e_tag)
+            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
     }
 }

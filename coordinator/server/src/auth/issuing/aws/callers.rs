@@ -20,15 +20,23 @@ impl Callers {
     pub fn new(settings: &Settings) -> Result<Self, SettingsError> {
         let mut workers = BTreeMap::new();
         for role in &settings.roles {
-            let (account, name) = role_of(&role.arn).ok_or_else(|| SettingsError::Role(role.arn.clone()))?;
+            let (account, name) =
+                role_of(&role.arn).ok_or_else(|| SettingsError::Role(role.arn.clone()))?;
             if workers.insert(key(account, name), role.clone()).is_some() {
                 return Err(SettingsError::SameRole(role.arn.clone()));
             }
         }
-        if let Some(account) = settings.accounts.iter().find(|account| !is_account(account)) {
+        if let Some(account) = settings
+            .accounts
+            .iter()
+            .find(|account| !is_account(account))
+        {
             return Err(SettingsError::Account(account.clone()));
         }
-        Ok(Self { workers, accounts: settings.accounts.iter().cloned().collect() })
+        Ok(Self {
+            workers,
+            accounts: settings.accounts.iter().cloned().collect(),
+        })
     }
 
     /// These callers and the workers of declared pools, whose roles yield to configured ones.
@@ -44,7 +52,9 @@ impl Callers {
 
     /// Whether the caller is an instance or a container whose role is not among those of workers.
     pub fn is_unknown_instance(&self, caller: &Caller) -> bool {
-        let Some(Principal::Role { name, session }) = parse(caller) else { return false };
+        let Some(Principal::Role { name, session }) = parse(caller) else {
+            return false;
+        };
         is_machine(session) && !self.workers.contains_key(&key(&caller.account, name))
     }
 
@@ -69,7 +79,13 @@ impl Callers {
                 ));
             }
             let (name, pool, labels) = (session.to_owned(), role.pool.clone(), role.labels.clone());
-            return Ok(Proven { role: Role::Worker, name, groups: Vec::new(), pool, labels });
+            return Ok(Proven {
+                role: Role::Worker,
+                name,
+                groups: Vec::new(),
+                pool,
+                labels,
+            });
         }
         if !self.accounts.contains(account) {
             return Err(refused(
@@ -81,7 +97,13 @@ impl Callers {
             Principal::Role { name, .. } => format!("aws:{account}/{name}"),
             Principal::User { name } => format!("aws:{account}/user/{name}"),
         };
-        Ok(Proven { role: Role::Client, name, groups: Vec::new(), pool: String::new(), labels: BTreeMap::new() })
+        Ok(Proven {
+            role: Role::Client,
+            name,
+            groups: Vec::new(),
+            pool: String::new(),
+            labels: BTreeMap::new(),
+        })
     }
 }
 
@@ -104,7 +126,9 @@ fn parse(caller: &Caller) -> Option<Principal<'_>> {
             Principal::Role { name, session }
         }
         // An account has one user of a name, whatever the path.
-        ("iam", "user") => Principal::User { name: rest.rsplit('/').next()? },
+        ("iam", "user") => Principal::User {
+            name: rest.rsplit('/').next()?,
+        },
         _ => return None,
     };
     let is_known = match somebody {
@@ -125,7 +149,8 @@ fn role_of(text: &str) -> Option<(&str, &str)> {
 fn arn(text: &str) -> Option<[&str; 4]> {
     let mut parts = text.splitn(6, ':');
     let mut next = || parts.next();
-    let (arn, partition, service, region, account, resource) = (next()?, next()?, next()?, next()?, next()?, next()?);
+    let (arn, partition, service, region, account, resource) =
+        (next()?, next()?, next()?, next()?, next()?, next()?);
     (arn == "arn" && partition.starts_with("aws") && region.is_empty())
         .then_some([partition, service, account, resource])
 }
@@ -143,13 +168,19 @@ fn is_account(text: &str) -> bool {
 /// (docs.aws.amazon.com/IAM/latest/UserGuide/reference_iam-quotas.html).
 fn is_name(text: &str) -> bool {
     (1..=64).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte))
 }
 
 /// Whether a session name is one that AWS gives to a single machine: an instance id (`i-` and 17 hexadecimal digits; 8 until
 /// 2016), an ECS task id (32 digits), or `eks-CLUSTER-POD-UUID` of EKS Pod Identity.
 fn is_machine(session: &str) -> bool {
-    let is_hex = |digits: &str| digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let is_hex = |digits: &str| {
+        digits
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    };
     match session.split_once('-') {
         Some(("i", digits)) => matches!(digits.len(), 8 | 17) && is_hex(digits),
         Some((prefix, pod)) => prefix == "eks" && !pod.is_empty(),

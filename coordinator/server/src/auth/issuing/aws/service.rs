@@ -41,12 +41,22 @@ impl Service {
     /// A client for the endpoint at `uri`, addressed as `host`. Nothing is sent yet.
     pub fn new(host: String, uri: Uri, patience: Duration) -> Self {
         let (url, places) = (uri.to_string(), Semaphore::new(MAX_QUESTIONS));
-        Self { host, variant_host: String::new(), url, http: OnceCell::new(), patience, places }
+        Self {
+            host,
+            variant_host: String::new(),
+            url,
+            http: OnceCell::new(),
+            patience,
+            places,
+        }
     }
 
     /// Also accepts proofs that are signed for this host. Older clients know only the standard one.
     pub fn with_variant(self, variant_host: String) -> Self {
-        Self { variant_host, ..self }
+        Self {
+            variant_host,
+            ..self
+        }
     }
 
     /// The host that was given to [`Self::with_variant`], or an empty text.
@@ -55,12 +65,18 @@ impl Service {
     }
 
     /// The AWS identity that made this signature for `binding` and `host`. An empty host is the standard one.
-    pub async fn who_signed(&self, signed: &Signed, host: &str, binding: &str) -> Result<Caller, ProofError> {
+    pub async fn who_signed(
+        &self,
+        signed: &Signed,
+        host: &str,
+        binding: &str,
+    ) -> Result<Caller, ProofError> {
         let host = match host {
             "" => &self.host,
             host if host == self.variant_host => &self.variant_host,
             _ => {
-                let hint = "give all coordinators the same FIPS and dual-stack settings, and try again";
+                let hint =
+                    "give all coordinators the same FIPS and dual-stack settings, and try again";
                 return Err(ProofError {
                     passing: true,
                     ..refused("the AWS proof is signed for another STS host", hint)
@@ -79,21 +95,49 @@ impl Service {
         }
         let answer = async {
             let _place = self.places.acquire().await.expect("it is never closed");
-            let service = self.http.get_or_try_init(|| async { millgrid_http::Service::at(&self.url) }).await?;
-            service.send(&self.url, &headers, Bytes::from_static(caller::BODY.as_bytes()), self.patience).await
+            let service = self
+                .http
+                .get_or_try_init(|| async { millgrid_http::Service::at(&self.url) })
+                .await?;
+            service
+                .send(
+                    &self.url,
+                    &headers,
+                    Bytes::from_static(caller::BODY.as_bytes()),
+                    self.patience,
+                )
+                .await
         };
-        let slow = |_| self.unreachable(&format!("no answer within {} s", self.patience.as_secs_f32()));
+        let slow = |_| {
+            self.unreachable(&format!(
+                "no answer within {} s",
+                self.patience.as_secs_f32()
+            ))
+        };
         let answer = timeout(self.patience, answer).await.map_err(slow)?;
-        let millgrid_http::Answer { status, body, .. } = answer.map_err(|failure| self.unreachable(&failure))?;
+        let millgrid_http::Answer { status, body, .. } =
+            answer.map_err(|failure| self.unreachable(&failure))?;
         if status == StatusCode::OK {
-            let named = texts(&body, ["GetCallerIdentityResponse", "GetCallerIdentityResult"], ["Account", "Arn"]);
-            let [account, arn] =
-                named.ok_or_else(|| self.unreachable(&"it answers with something other than a caller's identity"))?;
+            let named = texts(
+                &body,
+                ["GetCallerIdentityResponse", "GetCallerIdentityResult"],
+                ["Account", "Arn"],
+            );
+            let [account, arn] = named.ok_or_else(|| {
+                self.unreachable(&"it answers with something other than a caller's identity")
+            })?;
             return Ok(Caller { account, arn });
         }
-        let code = texts(&body, ["ErrorResponse", "Error"], ["Code"]).map(|[code]| code).unwrap_or_default();
-        let is_word = (1..=64).contains(&code.len()) && code.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        if !status.is_client_error() || status == StatusCode::TOO_MANY_REQUESTS || !is_word || code == "Throttling" {
+        let code = texts(&body, ["ErrorResponse", "Error"], ["Code"])
+            .map(|[code]| code)
+            .unwrap_or_default();
+        let is_word =
+            (1..=64).contains(&code.len()) && code.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if !status.is_client_error()
+            || status == StatusCode::TOO_MANY_REQUESTS
+            || !is_word
+            || code == "Throttling"
+        {
             return Err(self.unreachable(&format!("it answers with {status}")));
         }
         Err(refused(
@@ -106,7 +150,10 @@ impl Service {
         ProofError {
             passing: true,
             message: format!("AWS STS can't be reached: {trouble}"),
-            hint: format!("try again; if it persists, check the coordinators' network path to {}", self.url),
+            hint: format!(
+                "try again; if it persists, check the coordinators' network path to {}",
+                self.url
+            ),
         }
     }
 }
@@ -124,7 +171,12 @@ fn texts<const N: usize>(body: &[u8], path: [&str; 2], names: [&str; N]) -> Opti
         }
         let mut found = [const { None }; N];
         while let Some(mut element) = part.next_tag() {
-            let Some(index) = names.iter().position(|name| element.start_el().matches(name)) else { continue };
+            let Some(index) = names
+                .iter()
+                .position(|name| element.start_el().matches(name))
+            else {
+                continue;
+            };
             let text = try_data(&mut element).ok()?.into_owned();
             if found[index].replace(text).is_some() {
                 return None;

@@ -28,7 +28,10 @@ impl UsedSignatures {
         let mut signatures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Signatures { bindings, order } = &mut *signatures;
         // A clock that was set back keeps signatures longer, no more than `MAX_SIGNATURES` in any case.
-        let over = |time: SystemTime| now.duration_since(time).is_ok_and(|age| age > SIGNATURE_LIFETIME);
+        let over = |time: SystemTime| {
+            now.duration_since(time)
+                .is_ok_and(|age| age > SIGNATURE_LIFETIME)
+        };
         while order.len() >= MAX_SIGNATURES || order.front().is_some_and(|(time, _)| over(*time)) {
             let (_, oldest) = order.pop_front().expect("it isn't empty");
             bindings.remove(&oldest);
@@ -56,7 +59,10 @@ mod tests {
         assert!(used.claim("a", "one", at(600)), "asked again");
         assert!(!used.claim("a", "two", at(600)));
         assert!(used.claim("b", "two", at(600)));
-        assert!(used.claim("a", "two", at(601)), "AWS itself takes it no longer");
+        assert!(
+            used.claim("a", "two", at(601)),
+            "AWS itself takes it no longer"
+        );
     }
 
     #[test]
@@ -66,9 +72,14 @@ mod tests {
             assert!(used.claim(&number.to_string(), "one", UNIX_EPOCH));
         }
         let signatures = used.0.lock().unwrap_or_else(PoisonError::into_inner);
-        assert_eq!((signatures.bindings.len(), signatures.order.len()), (MAX_SIGNATURES, MAX_SIGNATURES));
+        assert_eq!(
+            (signatures.bindings.len(), signatures.order.len()),
+            (MAX_SIGNATURES, MAX_SIGNATURES)
+        );
         assert!(
-            signatures.bindings.contains_key(&(MAX_SIGNATURES + 9).to_string())
+            signatures
+                .bindings
+                .contains_key(&(MAX_SIGNATURES + 9).to_string())
                 && !signatures.bindings.contains_key("9")
         );
     }

@@ -74,13 +74,23 @@ struct Published {
 impl Keys {
     /// An empty key cache for this issuer. Nothing is fetched yet.
     pub fn of(issuer: &str) -> Result<Self, Failure> {
-        let source = Source { service: Service::at(issuer)?, issuer: issuer.to_owned() };
-        Ok(Self { source: Arc::new(source), kept: watch::Sender::new(CachedKeys::default()) })
+        let source = Source {
+            service: Service::at(issuer)?,
+            issuer: issuer.to_owned(),
+        };
+        Ok(Self {
+            source: Arc::new(source),
+            kept: watch::Sender::new(CachedKeys::default()),
+        })
     }
 
     /// The keys that match a token's key id and algorithm. Keys are fetched if none matches or the cache is stale;
     /// stale keys stay valid while the provider doesn't answer.
-    pub async fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Vec<DecodingKey>, ProofError> {
+    pub async fn find(
+        &self,
+        id: Option<&str>,
+        algorithm: Algorithm,
+    ) -> Result<Vec<DecodingKey>, ProofError> {
         let begins = self.kept.send_if_modified(|kept| kept.begin(id, algorithm));
         if begins {
             let (source, kept) = (Arc::clone(&self.source), self.kept.clone());
@@ -91,17 +101,28 @@ impl Keys {
         }
         let mut kept = self.kept.subscribe();
         let settled = kept.wait_for(|kept| !kept.asking || !kept.wants(id, algorithm));
-        let Ok(kept) = settled.await else { return Ok(Vec::new()) };
+        let Ok(kept) = settled.await else {
+            return Ok(Vec::new());
+        };
         let found = kept.fitting(id, algorithm);
         if !found.is_empty() {
             return Ok(found);
         }
         if kept.keys.is_empty() {
-            let message = format!("the keys of `{}` can't be read: {}", self.source.issuer, kept.problem);
+            let message = format!(
+                "the keys of `{}` can't be read: {}",
+                self.source.issuer, kept.problem
+            );
             let hint = "try again in a moment; the coordinators have to reach the provider";
-            return Err(ProofError { passing: true, ..refused(message, hint) });
+            return Err(ProofError {
+                passing: true,
+                ..refused(message, hint)
+            });
         }
-        let message = format!("the id token is signed with a key that `{}` doesn't publish", self.source.issuer);
+        let message = format!(
+            "the id token is signed with a key that `{}` doesn't publish",
+            self.source.issuer
+        );
         Err(refused(
             message,
             "get a new one of the provider that the grid trusts; a key that is new to it counts within a minute",
@@ -114,23 +135,39 @@ impl CachedKeys {
         let fits = |key: &&Jwk| {
             let common = &key.common;
             (id.is_none() || common.key_id.as_deref() == id)
-                && common.key_algorithm.is_none_or(|own| own == KeyAlgorithm::from(algorithm))
-                && common.public_key_use.as_ref().is_none_or(|purpose| *purpose == PublicKeyUse::Signature)
+                && common
+                    .key_algorithm
+                    .is_none_or(|own| own == KeyAlgorithm::from(algorithm))
+                && common
+                    .public_key_use
+                    .as_ref()
+                    .is_none_or(|purpose| *purpose == PublicKeyUse::Signature)
         };
-        let keys = self.keys.iter().filter(fits).filter_map(|key| DecodingKey::from_jwk(key).ok());
-        keys.filter(|key| key.family() == algorithm.family()).collect()
+        let keys = self
+            .keys
+            .iter()
+            .filter(fits)
+            .filter_map(|key| DecodingKey::from_jwk(key).ok());
+        keys.filter(|key| key.family() == algorithm.family())
+            .collect()
     }
 
     /// Whether newer keys would help.
     fn wants(&self, id: Option<&str>, algorithm: Algorithm) -> bool {
-        self.read.is_none_or(|read| read.elapsed() >= GOOD) || self.fitting(id, algorithm).is_empty()
+        self.read.is_none_or(|read| read.elapsed() >= GOOD)
+            || self.fitting(id, algorithm).is_empty()
     }
 
     /// Whether a fetch should start now. If so, marks it as started, so that only one runs.
     fn begin(&mut self, id: Option<&str>, algorithm: Algorithm) -> bool {
-        let rest = if self.keys.is_empty() { MIN_FETCH_INTERVAL_WITHOUT_KEYS } else { MIN_FETCH_INTERVAL };
-        let begins =
-            !self.asking && self.asked.is_none_or(|asked| asked.elapsed() >= rest) && self.wants(id, algorithm);
+        let rest = if self.keys.is_empty() {
+            MIN_FETCH_INTERVAL_WITHOUT_KEYS
+        } else {
+            MIN_FETCH_INTERVAL
+        };
+        let begins = !self.asking
+            && self.asked.is_none_or(|asked| asked.elapsed() >= rest)
+            && self.wants(id, algorithm);
         if begins {
             (self.asking, self.asked) = (true, Some(Instant::now()));
         }
@@ -140,7 +177,9 @@ impl CachedKeys {
     fn end(&mut self, read: Result<Vec<Jwk>, String>) {
         self.asking = false;
         match read {
-            Ok(keys) => (self.keys, self.read, self.problem) = (keys, Some(Instant::now()), String::new()),
+            Ok(keys) => {
+                (self.keys, self.read, self.problem) = (keys, Some(Instant::now()), String::new())
+            }
             Err(problem) => {
                 tracing::warn!("the provider of identities doesn't tell its keys: {problem}");
                 self.problem = problem;
@@ -151,19 +190,35 @@ impl CachedKeys {
 
 impl Source {
     async fn read(&self) -> Result<Vec<Jwk>, String> {
-        let metadata: Metadata = self.get(&format!("{}{DISCOVERY}", self.issuer.trim_end_matches('/'))).await?;
+        let metadata: Metadata = self
+            .get(&format!("{}{DISCOVERY}", self.issuer.trim_end_matches('/')))
+            .await?;
         if metadata.issuer != self.issuer {
             return Err(format!("it calls itself `{}`", metadata.issuer));
         }
         let published: Published = self.get(&metadata.jwks_uri).await?;
-        let keys = published.keys.into_iter().take(MAX_KEYS).filter_map(|key| serde_json::from_value(key).ok());
+        let keys = published
+            .keys
+            .into_iter()
+            .take(MAX_KEYS)
+            .filter_map(|key| serde_json::from_value(key).ok());
         let keys: Vec<Jwk> = keys.collect();
-        if keys.is_empty() { Err("it publishes none".to_owned()) } else { Ok(keys) }
+        if keys.is_empty() {
+            Err("it publishes none".to_owned())
+        } else {
+            Ok(keys)
+        }
     }
 
     async fn get<T: serde::de::DeserializeOwned>(&self, url: &str) -> Result<T, String> {
-        let answer = self.service.get(url).await.and_then(millgrid_http::Answer::succeeded);
-        answer.and_then(|answer| answer.json()).map_err(|error| error.to_string())
+        let answer = self
+            .service
+            .get(url)
+            .await
+            .and_then(millgrid_http::Answer::succeeded);
+        answer
+            .and_then(|answer| answer.json())
+            .map_err(|error| error.to_string())
     }
 }
 

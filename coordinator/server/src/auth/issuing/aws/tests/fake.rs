@@ -43,17 +43,33 @@ pub struct Request {
 
 impl Request {
     pub fn header(&self, name: &str) -> &str {
-        self.headers.iter().find(|(header, _)| header == name).map_or("", |(_, value)| value)
+        self.headers
+            .iter()
+            .find(|(header, _)| header == name)
+            .map_or("", |(_, value)| value)
     }
 
     /// The signature of the headers that `signed` names, in the scope `DAY/REGION/SERVICE/aws4_request`.
     pub fn signature(&self, signed: &str, scope: &str, secret: &str) -> String {
-        let headers: String = signed.split(';').map(|name| format!("{name}:{}\n", self.header(name))).collect();
+        let headers: String = signed
+            .split(';')
+            .map(|name| format!("{name}:{}\n", self.header(name)))
+            .collect();
         let body = hex(Sha256::digest(&self.body));
-        let canonical = format!("{}\n{}\n{}\n{headers}\n{signed}\n{body}", self.method, self.path, self.query);
+        let canonical = format!(
+            "{}\n{}\n{}\n{headers}\n{signed}\n{body}",
+            self.method, self.path, self.query
+        );
         let hash = hex(Sha256::digest(canonical));
-        let text = format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}", self.header("x-amz-date"));
-        let key = scope.split('/').fold(format!("AWS4{secret}").into_bytes(), |key, part| mac(&key, part));
+        let text = format!(
+            "AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}",
+            self.header("x-amz-date")
+        );
+        let key = scope
+            .split('/')
+            .fold(format!("AWS4{secret}").into_bytes(), |key, part| {
+                mac(&key, part)
+            });
         hex(mac(&key, &text))
     }
 }
@@ -66,7 +82,9 @@ fn mac(key: &[u8], text: &str) -> Vec<u8> {
 
 /// A moment as AWS writes it.
 pub fn date(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
+    humantime::format_rfc3339_seconds(time)
+        .to_string()
+        .replace(['-', ':'], "")
 }
 
 /// Starts a fake STS that knows only this key, and returns its URL.
@@ -79,8 +97,11 @@ pub async fn start(key: Key) -> String {
             let key = Arc::clone(&key);
             tokio::spawn(async move {
                 let key = &*key;
-                let service = service_fn(async |request| Ok::<_, Infallible>(answer(key, request).await));
-                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+                let service =
+                    service_fn(async |request| Ok::<_, Infallible>(answer(key, request).await));
+                let _ = http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await;
             });
         }
     });
@@ -94,31 +115,58 @@ async fn answer(key: &Key, request: hyper::Request<Incoming>) -> Response<Full<B
         method: head.method.to_string(),
         path: head.uri.path().to_owned(),
         query: head.uri.query().unwrap_or_default().to_owned(),
-        headers: head.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect(),
+        headers: head
+            .headers
+            .iter()
+            .map(|(name, value)| (name.to_string(), text(value)))
+            .collect(),
         body: body.collect().await.unwrap().to_bytes().to_vec(),
     };
     let (status, body) = match judge(key, &request) {
         Ok(()) => (200, identity(&key.account, &key.arn)),
         Err(code) => (403, failure(code)),
     };
-    Response::builder().status(status).header("content-type", "text/xml").body(Full::new(Bytes::from(body))).unwrap()
+    Response::builder()
+        .status(status)
+        .header("content-type", "text/xml")
+        .body(Full::new(Bytes::from(body)))
+        .unwrap()
 }
 
 /// Verifies a request as AWS does, which ignores unknown headers and doesn't require them to be signed.
 fn judge(key: &Key, request: &Request) -> Result<(), &'static str> {
-    let fields = request.header("authorization").strip_prefix("AWS4-HMAC-SHA256 ").ok_or("IncompleteSignature")?;
-    let field = |name: &str| fields.split(", ").find_map(|field| field.strip_prefix(name)).ok_or("IncompleteSignature");
-    let (id, scope) = field("Credential=")?.split_once('/').ok_or("IncompleteSignature")?;
+    let fields = request
+        .header("authorization")
+        .strip_prefix("AWS4-HMAC-SHA256 ")
+        .ok_or("IncompleteSignature")?;
+    let field = |name: &str| {
+        fields
+            .split(", ")
+            .find_map(|field| field.strip_prefix(name))
+            .ok_or("IncompleteSignature")
+    };
+    let (id, scope) = field("Credential=")?
+        .split_once('/')
+        .ok_or("IncompleteSignature")?;
     let signed = field("SignedHeaders=")?;
     if id != key.id || request.header("x-amz-security-token") != key.token {
         return Err("InvalidClientTokenId");
     }
     let date = request.header("x-amz-date");
     let minutes = |count: u64| Duration::from_secs(count * 60);
-    let (from, until) = (self::date(SystemTime::now() - minutes(15)), self::date(SystemTime::now() + minutes(15)));
+    let (from, until) = (
+        self::date(SystemTime::now() - minutes(15)),
+        self::date(SystemTime::now() + minutes(15)),
+    );
     let known = |name: &str| name == "host" || name.starts_with("x-amz-");
-    let all_signed = request.headers.iter().all(|(name, _)| !known(name) || signed.split(';').any(|one| one == name));
-    let expected = format!("{}/{REGION}/sts/aws4_request", date.get(..8).unwrap_or_default());
+    let all_signed = request
+        .headers
+        .iter()
+        .all(|(name, _)| !known(name) || signed.split(';').any(|one| one == name));
+    let expected = format!(
+        "{}/{REGION}/sts/aws4_request",
+        date.get(..8).unwrap_or_default()
+    );
     if !(from.as_str()..=until.as_str()).contains(&date)
         || !all_signed
         || scope != expected
@@ -155,7 +203,10 @@ pub fn failure(code: &str) -> String {
 #[test]
 fn it_signs_as_the_published_example_does() {
     let headers = [
-        ("content-type", "application/x-www-form-urlencoded; charset=utf-8"),
+        (
+            "content-type",
+            "application/x-www-form-urlencoded; charset=utf-8",
+        ),
         ("host", "iam.amazonaws.com"),
         ("x-amz-date", "20150830T123600Z"),
     ];
@@ -163,11 +214,19 @@ fn it_signs_as_the_published_example_does() {
         method: "GET".to_owned(),
         path: "/".to_owned(),
         query: "Action=ListUsers&Version=2010-05-08".to_owned(),
-        headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
+        headers: headers
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .to_vec(),
         body: Vec::new(),
     };
     let scope = "20150830/us-east-1/iam/aws4_request";
-    let signature =
-        request.signature("content-type;host;x-amz-date", scope, "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY");
-    assert_eq!(signature, "5d672d79c15b13162d9279b0855cfba6789a8edb4c82c400e06b5924a6f2b5d7");
+    let signature = request.signature(
+        "content-type;host;x-amz-date",
+        scope,
+        "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY",
+    );
+    assert_eq!(
+        signature,
+        "5d672d79c15b13162d9279b0855cfba6789a8edb4c82c400e06b5924a6f2b5d7"
+    );
 }

@@ -8,7 +8,9 @@ use std::{
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
+use hyper::{
+    Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
+};
 use hyper_util::rt::TokioIo;
 use ring::{
     rand::SystemRandom,
@@ -27,13 +29,23 @@ impl Key {
     pub fn new(id: &'static str) -> Self {
         let (way, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let document = EcdsaKeyPair::generate_pkcs8(way, &random).unwrap();
-        Self { id, pair: EcdsaKeyPair::from_pkcs8(way, document.as_ref(), &random).unwrap() }
+        Self {
+            id,
+            pair: EcdsaKeyPair::from_pkcs8(way, document.as_ref(), &random).unwrap(),
+        }
     }
 
     /// A token with these claims.
     pub fn sign(&self, claims: &Value) -> String {
-        let message = format!("{}.{}", encode(&json!({ "alg": "ES256", "kid": self.id })), encode(claims));
-        let signature = self.pair.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
+        let message = format!(
+            "{}.{}",
+            encode(&json!({ "alg": "ES256", "kid": self.id })),
+            encode(claims)
+        );
+        let signature = self
+            .pair
+            .sign(&SystemRandom::new(), message.as_bytes())
+            .unwrap();
         format!("{message}.{}", BASE64.encode(signature))
     }
 
@@ -70,7 +82,10 @@ impl FakeProvider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let issuer = format!("http://{}/of/ours", listener.local_addr().unwrap());
         let says = Arc::new(Mutex::new(ProviderState::default()));
-        let stand = Self { issuer, says: Arc::clone(&says) };
+        let stand = Self {
+            issuer,
+            says: Arc::clone(&says),
+        };
         stand.publish(keys);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -87,10 +102,16 @@ impl FakeProvider {
 
     /// Publishes these keys, along with some unusable ones.
     pub fn publish(&self, keys: &[&Key]) {
-        let mut published: Vec<Value> = vec![json!({ "kty": "new" }), json!(7), json!({ "kty": "RSA", "kid": "k1" })];
+        let mut published: Vec<Value> = vec![
+            json!({ "kty": "new" }),
+            json!(7),
+            json!({ "kty": "RSA", "kid": "k1" }),
+        ];
         published.extend(keys.iter().map(|key| key.published()));
         self.says.lock().unwrap().keys = json!({ "keys": published });
-        self.describe(json!({ "issuer": self.issuer, "jwks_uri": format!("{}/keys", self.issuer) }));
+        self.describe(
+            json!({ "issuer": self.issuer, "jwks_uri": format!("{}/keys", self.issuer) }),
+        );
     }
 
     pub fn describe(&self, metadata: Value) {
