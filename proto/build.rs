@@ -74,11 +74,10 @@ fn messages(descriptors: &FileDescriptorSet) -> String {
 
 /// The implementations of `Unary` and the rows of `src/methods.rs`.
 fn methods(descriptors: &FileDescriptorSet) -> Result<String, String> {
-    let (calls, answers) = (
-        variants(descriptors, "CallRequest"),
-        variants(descriptors, "CallResponse"),
-    );
-    let (mut rows, mut unary) = (String::new(), String::new());
+    let calls = variants(descriptors, "CallRequest");
+    let answers = variants(descriptors, "CallResponse");
+    let mut rows = String::new();
+    let mut unary = String::new();
     let public = descriptors
         .file
         .iter()
@@ -89,7 +88,8 @@ fn methods(descriptors: &FileDescriptorSet) -> Result<String, String> {
             .iter()
             .filter(|method| !method.server_streaming())
         {
-            let (input, output) = (method.input_type(), method.output_type());
+            let input = method.input_type();
+            let output = method.output_type();
             let path = format!("/millgrid.v1.{}/{}", service.name(), method.name());
             let [request, response] =
                 [input, output].map(|name| name.replace(".millgrid.v1.", "crate::v1::"));

@@ -140,7 +140,8 @@ impl Failure {
 
     /// A failure with any code and reason.
     pub fn new(code: Code, reason: ErrorReason, message: String) -> Self {
-        let (option, hint) = (String::new(), String::new());
+        let option = String::new();
+        let hint = String::new();
         Self::Local(Box::new(LocalError {
             code,
             reason,

@@ -71,7 +71,8 @@ pub fn bind(port: u16) -> Result<TcpListener, Failure> {
 
 /// Serves connections until the process ends.
 pub async fn serve<H: Handler>(listener: TcpListener, handler: H) {
-    let (handler, connections) = (Arc::new(handler), Connections::new(H::MAX_SIGNED_IN));
+    let handler = Arc::new(handler);
+    let connections = Connections::new(H::MAX_SIGNED_IN);
     loop {
         if let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(serve_connection(
@@ -110,7 +111,8 @@ async fn serve_connection<H: Handler>(
     let _ = stream.set_nodelay(true);
     let own = Arc::clone(&connection);
     let service = service_fn(move |request: Request| {
-        let (handler, connection) = (Arc::clone(&handler), Arc::clone(&own));
+        let handler = Arc::clone(&handler);
+        let connection = Arc::clone(&own);
         async move {
             if let Err(reason) = origin::check(request.headers()) {
                 return Ok::<_, Infallible>(response(StatusCode::FORBIDDEN, TEXT, reason));

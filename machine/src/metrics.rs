@@ -16,7 +16,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Publishes the figures that a coordinator has put into the environment.
 pub async fn publish(config: &SdkConfig, group: &str) -> anyhow::Result<()> {
-    let (needed, present, queued) = (figure("NEEDED")?, figure("PRESENT")?, figure("QUEUED")?);
+    let needed = figure("NEEDED")?;
+    let present = figure("PRESENT")?;
+    let queued = figure("QUEUED")?;
     let values = [
         ("NeededInstances", needed as f64),
         ("PresentInstances", present as f64),

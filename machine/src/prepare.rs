@@ -169,10 +169,8 @@ struct Retries {
 
 impl Retries {
     fn new(options: &Options) -> Self {
-        let (limit, period) = (
-            Duration::from_secs(options.retry_for),
-            Duration::from_millis(options.period),
-        );
+        let limit = Duration::from_secs(options.retry_for);
+        let period = Duration::from_millis(options.period);
         Self {
             began: Instant::now(),
             limit,
@@ -273,11 +271,9 @@ impl Preparation {
                         value: self.facts.instance.clone(),
                         ends_with_machine: true,
                     };
-                    let (size_gib, kind, tags) = (
-                        wanted.size_gib,
-                        SCRATCH_KIND.to_owned(),
-                        wanted.tags.clone(),
-                    );
+                    let size_gib = wanted.size_gib;
+                    let kind = SCRATCH_KIND.to_owned();
+                    let tags = wanted.tags.clone();
                     Some(
                         self.volume(
                             &purpose,
@@ -344,7 +340,8 @@ impl Preparation {
     }
 
     async fn write(&self) -> Result<(), PrepareError> {
-        let (host, told) = (&self.host, &self.told);
+        let host = &self.host;
+        let told = &self.told;
         for (name, content) in &told.files {
             files::put(host, name, content, PUBLIC, None)?;
         }

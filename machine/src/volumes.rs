@@ -115,7 +115,9 @@ pub async fn settle(
         made: Vec::new(),
         devices_tried: 0,
     };
-    let (since, mut said, mut backoff) = (Instant::now(), String::new(), 1);
+    let since = Instant::now();
+    let mut said = String::new();
+    let mut backoff = 1;
     loop {
         let progress = search.advance().await;
         backoff = if progress.is_ok() {
@@ -134,7 +136,8 @@ pub async fn settle(
             said.clone_from(&reason);
         }
         if since.elapsed() >= patience.limit {
-            let (tag, value) = (purpose.tag, purpose.value.clone());
+            let tag = purpose.tag;
+            let value = purpose.value.clone();
             return Err(VolumeError::Late {
                 tag,
                 value,
@@ -167,7 +170,9 @@ enum Progress {
 impl Search<'_> {
     /// Reads the state from EC2 and takes the next step.
     async fn advance(&mut self) -> Result<Progress, VolumeError> {
-        let (ec2, me, purpose) = (self.ec2, self.me, self.purpose);
+        let ec2 = self.ec2;
+        let me = self.me;
+        let purpose = self.purpose;
         let mut volumes = ec2
             .volumes(&self.new.zone, purpose.tag, &purpose.value)
             .await?;

@@ -93,7 +93,9 @@ pub async fn run(options: Options) -> Result<(), WatchError> {
         Role::Coordinator => Occupant::Coordinator { stopped: false },
     };
     let mut hooks = Hooks::new(facts.instance, &facts.region).await;
-    let (mut is_in, mut is_out, mut said) = (false, false, String::new());
+    let mut is_in = false;
+    let mut is_out = false;
+    let mut said = String::new();
     let began = Instant::now();
     loop {
         let round = async {
@@ -142,10 +144,8 @@ pub async fn run(options: Options) -> Result<(), WatchError> {
 }
 
 async fn read(metadata: &Metadata) -> anyhow::Result<End> {
-    let (action, target) = (
-        metadata.find("spot/instance-action").await?,
-        metadata.find(TARGET_STATE).await?,
-    );
+    let action = metadata.find("spot/instance-action").await?;
+    let target = metadata.find(TARGET_STATE).await?;
     Ok(end(action.as_deref(), target.as_deref())?)
 }
 

@@ -16,8 +16,10 @@ pub fn money(nanos: u64, currency: &str) -> String {
         .checked_ilog10()
         .filter(|power| *power < 7)
         .map_or(2, |power| (10 - power).min(9));
-    let (step, scale) = (10_u64.pow(9 - decimals), 10_u64.pow(decimals));
-    let (rounded, width) = (nanos.saturating_add(step / 2) / step, decimals as usize);
+    let step = 10_u64.pow(9 - decimals);
+    let scale = 10_u64.pow(decimals);
+    let rounded = nanos.saturating_add(step / 2) / step;
+    let width = decimals as usize;
     format!("{}.{:0width$} {currency}", rounded / scale, rounded % scale)
         .trim_end()
         .to_owned()

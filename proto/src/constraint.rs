@@ -9,7 +9,8 @@ impl Constraint {
     /// The constraint in the syntax of the command line: `zone=a,b`, `zone!=a`, `gpu`, `!gpu` or `avx2|avx512`.
     pub fn text(&self) -> String {
         let labels: Vec<&str> = self.labels().collect();
-        let (labels, sign) = (labels.join("|"), if self.negated { "!" } else { "" });
+        let labels = labels.join("|");
+        let sign = if self.negated { "!" } else { "" };
         match self.values.as_slice() {
             [] => format!("{sign}{labels}"),
             values => format!("{labels}{sign}={}", values.join(",")),

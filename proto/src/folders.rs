@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn no_spelling_leads_out_of_a_folder() {
-        let (read, write) = (vec!["s3://ref/".to_owned()], vec!["s3://b/ann/".to_owned()]);
+        let read = vec!["s3://ref/".to_owned()];
+        let write = vec!["s3://b/ann/".to_owned()];
         let folders = Folders {
             limited: true,
             read,

@@ -195,7 +195,8 @@ fn first_repeated(
     // Earlier progressions that reach the current one's first number, and so may intersect it.
     let mut open: Vec<Progression> = Vec::new();
     for row in rows {
-        let (mut hard, mut lowest) = (0, u64::MAX);
+        let mut hard = 0;
+        let mut lowest = u64::MAX;
         open.retain(|earlier| {
             let reaches = earlier.last >= row.first;
             if reaches {
@@ -259,7 +260,8 @@ pub fn select(
 ) -> Result<Vec<OrdinalRange>, Unselected> {
     let mut effort = Effort::of_a_request();
     let array = RangeIndex::of(ranges);
-    let (mut runs, mut rows) = (Vec::new(), Vec::new());
+    let mut runs = Vec::new();
+    let mut rows = Vec::new();
     for wanted in selection {
         let missing = Unselected::Missing(wanted.first);
         let Some(wanted) = Progression::of(wanted) else {

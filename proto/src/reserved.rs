@@ -51,7 +51,8 @@ fn tidy(key: &[u8]) -> Vec<u8> {
 /// The bytes that percent signs stand for.
 pub(crate) fn decoded(text: &str) -> Vec<u8> {
     let hex = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    let (mut rest, mut bytes) = (text.as_bytes(), Vec::with_capacity(text.len()));
+    let mut rest = text.as_bytes();
+    let mut bytes = Vec::with_capacity(text.len());
     while let Some((first, behind)) = rest.split_first() {
         match (first, hex(behind.first()), hex(behind.get(1))) {
             (b'%', Some(high), Some(low)) => {

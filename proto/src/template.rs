@@ -33,7 +33,9 @@ pub fn expand_halving(
 /// Replaces the placeholders that `value` knows. All else stays as it is written, doubled braces too, so that the result
 /// is a template again.
 pub fn fill(text: &str, mut value: impl FnMut(&str) -> Option<String>) -> String {
-    let (mut filled, mut begin, mut from) = (String::with_capacity(text.len()), 0, 0);
+    let mut filled = String::with_capacity(text.len());
+    let mut begin = 0;
+    let mut from = 0;
     while let Some(brace) = next_brace(text, from) {
         if let Some(name) = doubled_at(text, brace) {
             from = brace + name.len() + 4;
@@ -71,7 +73,8 @@ pub fn is_fixed(text: &str) -> bool {
 /// Escapes `text`, so that the result expands to `text` itself.
 pub fn literal(text: &str) -> Cow<'_, str> {
     let mut escaped = String::new();
-    let (mut begin, mut from) = (0, 0);
+    let mut begin = 0;
+    let mut from = 0;
     while let Some(brace) = next_brace(text, from) {
         from = brace + 1;
         if let Some(name) = placeholder_at(text, brace) {
@@ -106,7 +109,8 @@ fn join(
 
 fn pieces(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
-    let (mut begin, mut from) = (0, 0);
+    let mut begin = 0;
+    let mut from = 0;
     while let Some(brace) = next_brace(text, from) {
         let (piece, end) = if let Some(name) = doubled_at(text, brace) {
             let end = brace + name.len() + 3;
@@ -131,7 +135,8 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
 
 fn halved_pieces(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
-    let (mut rest, mut literal_end) = (text, 0);
+    let mut rest = text;
+    let mut literal_end = 0;
     while let Some(brace) = rest[literal_end..]
         .find(['{', '}'])
         .map(|found| found + literal_end)

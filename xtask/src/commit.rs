@@ -51,7 +51,8 @@ impl Commit {
 
     /// Unpacks the sources, replacing an earlier copy, and returns their directory.
     pub fn unpack(&self, workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
-        let (source, archive) = (self.cache.join("source"), self.cache.join("source.tar"));
+        let source = self.cache.join("source");
+        let archive = self.cache.join("source.tar");
         if source.exists() {
             fs::remove_dir_all(&source)
                 .with_context(|| format!("can't remove {}", source.display()))?;
@@ -88,10 +89,8 @@ impl Commit {
             .to_owned();
         let toolchain = workspace.output(&["--version"])?;
         tools::cached(self.cache.join(&subdirectory), &toolchain, |programs| {
-            let (source, target) = (
-                self.unpack(workspace, interrupt)?,
-                self.cache.with_file_name("target"),
-            );
+            let source = self.unpack(workspace, interrupt)?;
+            let target = self.cache.with_file_name("target");
             if workspace.profile == Profile::Dev {
                 remove_optimization(&source)?;
             }

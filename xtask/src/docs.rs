@@ -22,7 +22,8 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<ExitC
         process::run(&mut generate, interrupt)?,
         "can't generate the reference pages"
     );
-    let (site, mut build) = (workspace.target.join("site"), python(workspace, interrupt)?);
+    let site = workspace.target.join("site");
+    let mut build = python(workspace, interrupt)?;
     build.args(["-m", "mkdocs", "build", "--site-dir"]);
     ensure!(
         process::run(build.arg(&site), interrupt)?,

@@ -127,7 +127,8 @@ fn try_one(
     options: &Options,
     interrupt: &Interrupt,
 ) -> anyhow::Result<bool> {
-    let (corpus, found) = (folder.join("corpus").join(name), folder.join("found"));
+    let corpus = folder.join("corpus").join(name);
+    let found = folder.join("found");
     for folder in [&corpus, &found] {
         fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
     }

@@ -122,7 +122,8 @@ fn write(
     let directory = output.parent().unwrap_or(output);
     let work = fs::create_dir_all(directory).and_then(|()| tempfile::tempdir_in(directory));
     let work = work.with_context(|| format!("can't write to {}", directory.display()))?;
-    let (base, own) = (base.join("root"), work.path().join("own"));
+    let base = base.join("root");
+    let own = work.path().join("own");
     let others = [
         (
             base.join("etc/ssl/certs/ca-certificates.crt"),

@@ -139,7 +139,8 @@ pub fn make(
     let versions = process::output(&mut versions, interrupt)?;
     let glibc_minor = newest_glibc(&versions)?;
 
-    let (tarball, bill) = (format!("{name}.tar.gz"), format!("{name}.cdx.json"));
+    let tarball = format!("{name}.tar.gz");
+    let bill = format!("{name}.cdx.json");
     call(
         "tar",
         &[
@@ -158,10 +159,8 @@ pub fn make(
         files.push(bill);
     }
     if on_path("dpkg-deb").is_some() {
-        let (folder, package) = (
-            tempfile::tempdir_in(into)?,
-            format!("millgrid_{VERSION}_{architecture}.deb"),
-        );
+        let folder = tempfile::tempdir_in(into)?;
+        let package = format!("millgrid_{VERSION}_{architecture}.deb");
         fs::write(
             place(folder.path(), "DEBIAN/control")?,
             control(architecture, glibc_minor, &versions),

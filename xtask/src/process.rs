@@ -134,7 +134,8 @@ impl Captured {
 /// Runs with output and errors kept.
 pub fn capture(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<Captured> {
     interrupt.check()?;
-    let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    let mut stdout = tempfile::tempfile()?;
+    let mut stderr = tempfile::tempfile()?;
     command
         .stdin(Stdio::null())
         .stdout(stdout.try_clone()?)

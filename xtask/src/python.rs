@@ -106,10 +106,8 @@ impl Environment {
         interrupt: &Interrupt,
     ) -> anyhow::Result<Self> {
         let directory = cached(workspace.cache(name), requirements, |directory| {
-            let (environment, file) = (
-                Self::open(directory, interrupt)?,
-                directory.join("requirements.txt"),
-            );
+            let environment = Self::open(directory, interrupt)?;
+            let file = directory.join("requirements.txt");
             fs::write(&file, requirements)?;
             process::output(
                 environment.pip(["install", "--requirement"]).arg(file),

@@ -163,10 +163,8 @@ pub fn components(root: &Path) -> anyhow::Result<Vec<Value>> {
         .iter()
         .filter(|(_, package)| package["dev"].is_null());
     let components = shipped.filter_map(|(path, package)| {
-        let (name, version) = (
-            path.rsplit_once("node_modules/")?.1,
-            package["version"].as_str()?,
-        );
+        let name = path.rsplit_once("node_modules/")?.1;
+        let version = package["version"].as_str()?;
         let purl = format!("pkg:npm/{}@{version}", name.replace('@', "%40"));
         Some(json!({
             "type": "library",

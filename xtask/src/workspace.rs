@@ -118,10 +118,8 @@ impl Workspace {
                 .output()
                 .is_ok_and(|output| output.status.success())
         };
-        let (is_linted, is_ci) = (
-            profile == Profile::Dev && has_clippy(),
-            env::var("CI").is_ok_and(|ci| ci == "true"),
-        );
+        let is_linted = profile == Profile::Dev && has_clippy();
+        let is_ci = env::var("CI").is_ok_and(|ci| ci == "true");
         Ok(Self {
             root,
             target,

@@ -50,7 +50,8 @@ pub async fn many(call: &Call, scope: Scope, request: StopJobs) -> ApiResult<Val
             .map(|id| stop(call, scope, id, &request.reason)),
     )
     .await;
-    let (mut successful, mut errors) = (Vec::new(), Vec::new());
+    let mut successful = Vec::new();
+    let mut errors = Vec::new();
     for (id, result) in request.jobs.iter().zip(results) {
         match result {
             Ok(()) => successful.push(id),

@@ -30,7 +30,8 @@ shapes! {
 pub async fn register(call: &Call, definition: JobDefinition) -> ApiResult<Value> {
     check_name("jobDefinitionName", &definition.job_definition_name)?;
     spec::of_definition(&definition)?;
-    let (request_id, body) = (call.request_id.clone(), encode(json!(definition)).into());
+    let request_id = call.request_id.clone();
+    let body = encode(json!(definition)).into();
     let request = v1::RegisterDefinitionRequest {
         request_id,
         name: definition.job_definition_name,
@@ -69,19 +70,15 @@ pub async fn deregister(call: &Call, request: DeregisterJobDefinition) -> ApiRes
 
 /// A token is `POSITION/TOKEN`: the entry of `jobDefinitions` to go on with, and the grid's token for it.
 pub async fn describe(call: &Call, request: DescribeJobDefinitions) -> ApiResult<Value> {
-    let (size, queries) = (
-        page_size("maxResults", request.max_results, 100)?,
-        request.queries()?,
-    );
+    let size = page_size("maxResults", request.max_results, 100)?;
+    let queries = request.queries()?;
     let token = request
         .next_token
         .and_then(next_token)
         .unwrap_or_else(|| "0/".to_owned());
     let (position, token) = token.split_once('/').ok_or_else(invalid_token)?;
-    let (mut position, mut token) = (
-        position.parse::<usize>().map_err(|_| invalid_token())?,
-        token.to_owned(),
-    );
+    let mut position = position.parse::<usize>().map_err(|_| invalid_token())?;
+    let mut token = token.to_owned();
     let mut found = Vec::new();
     while position < queries.len() && found.len() < size {
         let page_size = (size - found.len()) as u32;

@@ -62,7 +62,8 @@ pub async fn tags(call: &Call, arn: &str) -> ApiResult<Value> {
 
 /// A `JobSummary`.
 pub fn summary(call: &Call, job: &BatchJob) -> Value {
-    let (nodes, index) = (job.job.nodes, job.id.index());
+    let nodes = job.job.nodes;
+    let index = job.id.index();
     let node = json!({ "numNodes": nodes, "nodeIndex": index, "isMainNode": index.map(|index| index == 0) });
     let own = json!({
         "startedAt": job.started_ms(),

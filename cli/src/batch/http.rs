@@ -61,7 +61,8 @@ impl Gateway {
             request_id: request_id(&head, &body),
         };
         if path == CREDENTIALS_PATH {
-            let (key, expiry) = ("millgrid-placeholder", "2100-01-01T00:00:00Z");
+            let key = "millgrid-placeholder";
+            let expiry = "2100-01-01T00:00:00Z";
             return Ok(
                 json!({ "AccessKeyId": key, "SecretAccessKey": key, "Token": key, "Expiration": expiry }),
             );

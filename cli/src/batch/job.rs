@@ -178,7 +178,8 @@ impl BatchJob {
             start_time,
             ..
         } = self.task;
-        let (detail, worker) = (self.task.detail.clone(), self.task.worker.clone());
+        let detail = self.task.detail.clone();
+        let worker = self.task.worker.clone();
         let mut last = v1::Attempt {
             cause,
             exit_code,

@@ -18,7 +18,8 @@ pub(super) use shapes;
 /// Reads a request, or a document that [`encode`] wrote.
 pub fn decode<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
     serde_path_to_error::deserialize(parse_object(body)?).map_err(|error| {
-        let (field, problem) = (error.path().to_string(), error.inner().to_string());
+        let field = error.path().to_string();
+        let problem = error.inner().to_string();
         if problem.starts_with("unknown field") {
             unsupported(&field, "leave it out")
         } else {

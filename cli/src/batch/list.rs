@@ -82,7 +82,8 @@ async fn of_parent(call: &Call, id: &str, request: &ListJobs, size: usize) -> Ap
     if states.is_empty() {
         return Ok(Page::default());
     }
-    let (job_id, page_token) = (parent.id.job, request.next_token.clone());
+    let job_id = parent.id.job;
+    let page_token = request.next_token.clone();
     let query = v1::ListTasksRequest {
         job_id,
         states,
@@ -109,7 +110,8 @@ async fn in_queue(call: &Call, queue: &str, request: &ListJobs, size: usize) -> 
             name: queue.to_owned(),
         })
         .await?;
-    let (mut summaries, started) = (Vec::new(), Instant::now());
+    let mut summaries = Vec::new();
+    let started = Instant::now();
     loop {
         let page = call
             .grid

@@ -129,7 +129,8 @@ pub async fn filter_events(call: &Call, request: FilterLogEvents) -> ApiResult<V
     if !is_forward {
         streams.reverse();
     }
-    let (mut events, mut token) = (Vec::new(), None);
+    let mut events = Vec::new();
+    let mut token = None;
     for stream in &streams {
         let own = resumed
             .filter(|(key, _)| *key == stream.key)
@@ -180,7 +181,8 @@ impl FilterLogEvents {
     /// The streams to search, by key.
     async fn streams(&self, call: &Call) -> ApiResult<Vec<Stream>> {
         let group = group_name(&self.log_group_name, &self.log_group_identifier)?;
-        let (names, prefix) = (&self.log_stream_names, &self.log_stream_name_prefix);
+        let names = &self.log_stream_names;
+        let prefix = &self.log_stream_name_prefix;
         ensure(
             names.len() <= 100,
             "logStreamNames",
@@ -214,10 +216,8 @@ struct Search {
 
 impl Search {
     fn new(limit: Option<usize>, times_ms: Range<u64>, pattern: &str) -> ApiResult<Self> {
-        let (events_left, pattern) = (
-            page_size("limit", limit, MAX_EVENTS)?,
-            Pattern::parse(pattern)?,
-        );
+        let events_left = page_size("limit", limit, MAX_EVENTS)?;
+        let pattern = Pattern::parse(pattern)?;
         Ok(Self {
             times_ms,
             pattern,
@@ -229,11 +229,10 @@ impl Search {
 
     /// Returns the matching lines that fit into the page, and whether they are all.
     async fn read(&mut self, reader: &mut Reader<'_>) -> ApiResult<(Vec<Line>, bool)> {
-        let (mut lines, is_forward) = (Vec::new(), reader.cursor().is_forward);
-        let (started, Range { start, end }) = (
-            *self.started.get_or_insert_with(Instant::now),
-            self.times_ms.clone(),
-        );
+        let mut lines = Vec::new();
+        let is_forward = reader.cursor().is_forward;
+        let started = *self.started.get_or_insert_with(Instant::now);
+        let Range { start, end } = self.times_ms.clone();
         while started.elapsed() < SEARCH_TIME {
             let next = reader.peek().await?.filter(|line| {
                 if is_forward {

@@ -42,7 +42,8 @@ impl NodeProperties {
                 .len()
                 .max(overrides.node_property_overrides.len()),
         )?;
-        let (mut ranges, mut first) = (Vec::<NodeRange>::new(), 0);
+        let mut ranges = Vec::<NodeRange>::new();
+        let mut first = 0;
         for node in 0..num_nodes {
             let mut range = self.overridden(node, overrides)?;
             let is_same = |last: &mut NodeRange| {
@@ -96,8 +97,9 @@ impl NodeProperties {
 
     /// The job's spec. The grid's nodes are alike, so each gets the largest resources that any range asks for.
     pub fn to_spec(&self) -> ApiResult<v1::JobSpec> {
-        let (mut common, mut resources, mut overrides) =
-            (None, v1::Resources::default(), Vec::new());
+        let mut common = None;
+        let mut resources = v1::Resources::default();
+        let mut overrides = Vec::new();
         for range in self
             .resolve(&NodeOverrides::default())?
             .node_range_properties
@@ -107,10 +109,8 @@ impl NodeProperties {
             spec.constraints
                 .extend(constraint("instance_type", &range.instance_types));
             resources = largest(resources, spec.resources.take().unwrap_or_default());
-            let (command, env) = (
-                std::mem::take(&mut spec.command),
-                std::mem::take(&mut spec.env),
-            );
+            let command = std::mem::take(&mut spec.command);
+            let env = std::mem::take(&mut spec.env);
             overrides.push(v1::NodeOverride {
                 first,
                 last,

@@ -65,7 +65,8 @@ pub async fn describe_environments(
         &request.compute_environments,
         "compute-environment",
     )?;
-    let (pools, mut all) = (pools(call).await?, BTreeMap::new());
+    let pools = pools(call).await?;
+    let mut all = BTreeMap::new();
     if pools.is_empty() || names.contains(&GRID_ENVIRONMENT) {
         let workers = call.grid.workers().all().await?;
         let cpus = workers

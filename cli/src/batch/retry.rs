@@ -24,7 +24,8 @@ const BACKOFF: prost_types::Duration = prost_types::Duration {
 impl RetryStrategy {
     /// The equivalent policy; `None` if nothing is retried. As on AWS, a timeout never is.
     pub fn to_policy(&self) -> ApiResult<Option<RetryPolicy>> {
-        let (attempts, count) = (self.attempts.unwrap_or(1), self.evaluate_on_exit.len());
+        let attempts = self.attempts.unwrap_or(1);
+        let count = self.evaluate_on_exit.len();
         ensure(
             (1..=10).contains(&attempts),
             "retryStrategy.attempts",

@@ -46,10 +46,8 @@ shapes! {
 
 pub async fn submit(call: &Call, request: SubmitJob) -> ApiResult<Value> {
     check_name("jobName", &request.job_name)?;
-    let (name, queue) = (
-        request.job_name.clone(),
-        resource_name(&request.job_queue, "job-queue").to_owned(),
-    );
+    let name = request.job_name.clone();
+    let queue = resource_name(&request.job_queue, "job-queue").to_owned();
     ensure(
         !queue.is_empty(),
         "jobQueue",
@@ -97,7 +95,8 @@ async fn first_try(call: &Call, name: &str) -> ApiResult<Option<u64>> {
     if call.request_id.is_empty() {
         return Ok(None);
     }
-    let (states, name_contains) = (Status::job_states(None), name.to_owned());
+    let states = Status::job_states(None);
+    let name_contains = name.to_owned();
     let request = v1::ListJobsRequest {
         states,
         name_contains,
@@ -157,8 +156,9 @@ impl SubmitJob {
         definition.consumable_resource_properties = self
             .consumable_resource_properties_override
             .or(definition.consumable_resource_properties);
-        let (tags, share_identifier, depends_on) =
-            (self.tags, self.share_identifier, self.depends_on);
+        let tags = self.tags;
+        let share_identifier = self.share_identifier;
+        let depends_on = self.depends_on;
         Ok(Annotation {
             definition,
             tags,

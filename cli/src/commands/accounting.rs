@@ -33,11 +33,9 @@ pub async fn run(Verb::Load: Verb, context: &Context) -> Result<(), Failure> {
         0,
         "{spinner} {human_pos} rows loaded",
     );
-    let (mut report, mut refusal, mut next) = (
-        LoadReport::default(),
-        None,
-        Some(LoadAccountingRequest::default()),
-    );
+    let mut report = LoadReport::default();
+    let mut refusal = None;
+    let mut next = Some(LoadAccountingRequest::default());
     while let Some(request) = next {
         let page = grid.cluster().load_accounting(request).await?;
         report.jobs += page.jobs;

@@ -83,7 +83,8 @@ pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
     match context.config.settings() {
         Ok(settings) => {
             findings.push(certificate(&settings));
-            let (mut answers, mut all_down) = (0, true);
+            let mut answers = 0;
+            let mut all_down = true;
             for endpoint in &settings.endpoints {
                 let finding = coordinator(&settings, endpoint, &mut all_down).await;
                 let has_answered = finding.judgement != Judgement::Wrong;
@@ -118,7 +119,8 @@ fn certificate(settings: &client::Settings) -> Finding {
     let Some(validity) = client::certificate_validity(&settings.cert_pem) else {
         return Finding::wrong(name, "it can't be read", "run `millgrid login` again");
     };
-    let (now, until) = (SystemTime::now(), times::date(validity.end));
+    let now = SystemTime::now();
+    let until = times::date(validity.end);
     if validity.end <= now {
         return Finding::wrong(
             name,
@@ -157,7 +159,8 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
             return Finding::wrong(endpoint, "DNS doesn't answer", "check this machine's DNS");
         }
     };
-    let (looked_up, began) = (began.elapsed(), Instant::now());
+    let looked_up = began.elapsed();
+    let began = Instant::now();
     for address in &addresses {
         let why = match timeout(CALL_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => continue,
@@ -207,10 +210,8 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
     let theirs = member.time.and_then(|time| SystemTime::try_from(time).ok());
     // The coordinator read its clock between the request and now.
     let off = theirs.map(|theirs| {
-        let (before, after) = (
-            asked.duration_since(theirs),
-            theirs.duration_since(SystemTime::now()),
-        );
+        let before = asked.duration_since(theirs);
+        let after = theirs.duration_since(SystemTime::now());
         before.or(after).unwrap_or_default()
     });
     if let Some(off) = off.filter(|off| *off > CLOCK_SKEW_THRESHOLD) {
@@ -220,10 +221,8 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
         );
         return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
-    let (ours, theirs) = (
-        env!("BUILD_RELEASE"),
-        crate::view::cluster::release(&member.version, &member.commit),
-    );
+    let ours = env!("BUILD_RELEASE");
+    let theirs = crate::view::cluster::release(&member.version, &member.commit);
     let detail = format!(
         "{name} answers, release {theirs}; {} ms away",
         took.as_millis()

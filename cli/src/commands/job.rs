@@ -194,7 +194,9 @@ async fn clean(jobs: Targets, grid: &client::Grid, context: &Context) -> Result<
     whole_jobs(&jobs.selectors, "cleaned")?;
     context::require_rules(grid, 9, "`job clean`").await?;
     let clean = async |job_id, _| {
-        let (mut files, mut bytes, mut more) = (0, 0, true);
+        let mut files = 0;
+        let mut bytes = 0;
+        let mut more = true;
         while more {
             let deleted = grid
                 .jobs()

@@ -133,7 +133,8 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
 
 /// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
 fn context_to_write(context: &Context, shown: &Credential) -> String {
-    let (globals, current) = (&context.globals, &context.config.context);
+    let globals = &context.globals;
+    let current = &context.config.context;
     let names_grid = matches!(shown, Credential::Token(_))
         || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
     match &globals.context {

@@ -91,7 +91,8 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             },
         ));
     }
-    let (mut whole, mut listed) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut listed = Vec::new();
     for (selector, job, selection) in &jobs {
         if args.follow && selector.tasks.is_empty() && args.tail.is_none() && args.attempt.is_none()
         {
@@ -120,7 +121,8 @@ async fn in_order(
         attempts: true,
         ..Default::default()
     };
-    let (mut to_follow, mut latest) = (Vec::new(), 0);
+    let mut to_follow = Vec::new();
+    let mut latest = 0;
     loop {
         let page = grid.jobs().list_tasks(list.clone()).await?;
         latest = page

@@ -184,20 +184,16 @@ impl Change {
             gpus: self.gpus.unwrap_or_default(),
             scratch_gib: self.scratch.unwrap_or_default(),
         });
-        let (idle, boot) = (
-            self.idle.and_then(Idle::time).map(proto_duration),
-            self.boot.map(proto_duration),
-        );
+        let idle = self.idle.and_then(Idle::time).map(proto_duration);
+        let boot = self.boot.map(proto_duration);
         let price = |(instance_type, micros): &(String, Option<u64>)| {
             Some(MachinePrice {
                 instance_type: instance_type.clone(),
                 micros_an_hour: (*micros)?,
             })
         };
-        let (groups, prices) = (
-            self.group.clone(),
-            self.price.iter().filter_map(price).collect(),
-        );
+        let groups = self.group.clone();
+        let prices = self.price.iter().filter_map(price).collect();
         let removed = self.price.iter().filter(|(_, micros)| micros.is_none());
         PoolSettings {
             min: self.min,

@@ -116,7 +116,8 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             quota,
             delete,
         } => {
-            let (settings, owner) = (quota.message(), owner.unwrap_or_default());
+            let settings = quota.message();
+            let owner = owner.unwrap_or_default();
             if delete != (settings == QuotaSettings::default()) {
                 return Err(Failure::usage("", "pass at least one limit, or `--delete`")
                     .hint("e.g. `--max-cpus 64`; `millgrid queue show` lists the current quotas"));

@@ -159,10 +159,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     }
     if !skipped.is_empty() {
         let numbers: Vec<String> = skipped.iter().map(u64::to_string).collect();
-        let (jobs, numbers) = (
-            counted(numbers.len() as u64, "dependent job"),
-            numbers.join(" "),
-        );
+        let jobs = counted(numbers.len() as u64, "dependent job");
+        let numbers = numbers.join(" ");
         context.note(&format!("tasks of {jobs} stay skipped; to run them too:"));
         context.note(&format!("  millgrid retry {numbers} --skipped"));
     }
@@ -219,16 +217,15 @@ async fn retry_skipped(mut request: RetryJobRequest, grid: &client::Grid) -> Res
     if job.tasks.unwrap_or_default().skipped == job.task_count {
         return Ok(grid.jobs().retry(request).await?);
     }
-    let (ranges, states) = (request.ranges.clone(), vec![TaskState::Skipped.into()]);
-    let (mut list, mut retried) = (
-        ListTasksRequest {
-            job_id,
-            ranges,
-            states,
-            ..ListTasksRequest::default()
-        },
-        None,
-    );
+    let ranges = request.ranges.clone();
+    let states = vec![TaskState::Skipped.into()];
+    let mut list = ListTasksRequest {
+        job_id,
+        ranges,
+        states,
+        ..ListTasksRequest::default()
+    };
+    let mut retried = None;
     loop {
         let page = grid.jobs().list_tasks(list.clone()).await?;
         let runs = page

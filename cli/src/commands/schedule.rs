@@ -163,10 +163,8 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 .backfill(request)
                 .await
                 .map_err(by_option)?;
-            let (slots, name) = (
-                counted(schedule.backfill_slots.into(), "slot"),
-                schedule.name.clone(),
-            );
+            let slots = counted(schedule.backfill_slots.into(), "slot");
+            let name = schedule.name.clone();
             (
                 schedule,
                 format!(
@@ -204,7 +202,8 @@ fn by_option(mut error: client::Error) -> client::Error {
 }
 
 async fn list(all: bool, context: &Context) -> Result<(), Failure> {
-    let (grid, mut rows) = (context.grid()?, Vec::new());
+    let grid = context.grid()?;
+    let mut rows = Vec::new();
     let mut request = v1::ListSchedulesRequest {
         all,
         ..v1::ListSchedulesRequest::default()

@@ -92,7 +92,8 @@ fn one_task(selector: &Selector) -> Result<Option<u64>, Failure> {
 }
 
 async fn exec(args: Exec, context: &Context) -> Result<u8, Failure> {
-    let (index, grid) = (one_task(&args.task)?, context.grid()?);
+    let index = one_task(&args.task)?;
+    let grid = context.grid()?;
     let job_id = context::job_id(&grid, args.task.job).await?;
     let has_terminal =
         args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
@@ -222,8 +223,9 @@ impl RemoteCommand {
     }
 
     async fn copy_output(&self) -> Result<ExecExit, Failure> {
-        let (mut number, mut rests, has_terminal) =
-            (0, [Vec::new(), Vec::new()], self.has_terminal);
+        let mut number = 0;
+        let mut rests = [Vec::new(), Vec::new()];
+        let has_terminal = self.has_terminal;
         loop {
             number += 1;
             let ExecTaskResponse {

@@ -73,7 +73,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
 }
 
 async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8, Failure> {
-    let (mut board, filter) = (LiveJobList::default(), feeds::filter(false));
+    let mut board = LiveJobList::default();
+    let filter = feeds::filter(false);
     board.apply(
         grid.jobs()
             .list_up_to(filter.clone(), Some(feeds::LISTED_JOBS + 1))
@@ -94,7 +95,9 @@ async fn interact(
     grid: &client::Grid,
     model: &RefCell<Model>,
 ) -> Result<u8, Failure> {
-    let (board, mut events, mut frames) = (RefCell::default(), events(), interval(REDRAW_INTERVAL));
+    let board = RefCell::default();
+    let mut events = events();
+    let mut frames = interval(REDRAW_INTERVAL);
     frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut tables = Box::pin(feeds::grid(grid, model));
     let mut jobs = Box::pin(feeds::jobs(grid, false, &board));
@@ -111,7 +114,8 @@ async fn interact(
                         _ => {}
                     }
                     let mut now = model.borrow_mut();
-                    let (was_opened, was_active_only) = (now.opened, now.active_only);
+                    let was_opened = now.opened;
+                    let was_active_only = now.active_only;
                     now.press(key.code, &board.borrow());
                     if now.opened != was_opened {
                         opened = Box::pin(feeds::opened(grid, now.opened, model));

@@ -288,7 +288,8 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, AuthorityError> {
             },
         })
     };
-    let (certificate, key) = (read(&files.cert)?, read(&files.key)?);
+    let certificate = read(&files.cert)?;
+    let key = read(&files.key)?;
     let unreadable = |source| AuthorityError::Authority {
         path: dir.to_owned(),
         source,

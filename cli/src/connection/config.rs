@@ -334,11 +334,9 @@ impl Config {
             files::read_settings(path)
                 .map_err(|error| Failure::file(&format!("read --{option}"), path, &error))
         };
-        let (ca, cert, key) = (
-            read("ca", &self.ca)?,
-            read("cert", &self.cert)?,
-            read("key", &self.key)?,
-        );
+        let ca = read("ca", &self.ca)?;
+        let cert = read("cert", &self.cert)?;
+        let key = read("key", &self.key)?;
         let mut settings = client::Settings::new(self.endpoints.clone(), ca, cert, key);
         if let (Some(ca), Some(cert), Some(key)) =
             (self.ca.clone(), self.cert.clone(), self.key.clone())

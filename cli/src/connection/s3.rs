@@ -163,10 +163,8 @@ impl Store {
     /// Copies a file up, with its execute bit.
     pub async fn put(&self, file: &Path, to: &Location) -> Result<(), Failure> {
         let facts = std::fs::metadata(file).map_err(|error| Failure::file("read", file, &error))?;
-        let (size, metadata) = (
-            facts.len(),
-            &objects::metadata(facts.permissions().mode() & 0o100 != 0),
-        );
+        let size = facts.len();
+        let metadata = &objects::metadata(facts.permissions().mode() & 0o100 != 0);
         if size > PART_BYTES {
             return self.put_parts(file, size, metadata, to).await;
         }
@@ -254,7 +252,8 @@ impl Store {
         let part_bytes = PART_BYTES.max(size.div_ceil(MAX_PARTS));
         let parts = (0..size.div_ceil(part_bytes)).map(|number| async move {
             let offset = number * part_bytes;
-            let (length, number) = (part_bytes.min(size - offset), number as i32 + 1);
+            let length = part_bytes.min(size - offset);
+            let number = number as i32 + 1;
             let put = |client: Client| async move {
                 let read = ByteStream::read_from()
                     .path(file)
@@ -346,7 +345,8 @@ impl Store {
     /// All objects below a prefix.
     pub async fn list(&self, prefix: &Location) -> Result<Vec<Location>, Failure> {
         let Location { bucket, key } = prefix;
-        let (mut objects, mut token) = (Vec::new(), None);
+        let mut objects = Vec::new();
+        let mut token = None;
         loop {
             let list = |client: Client| {
                 client

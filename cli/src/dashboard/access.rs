@@ -31,10 +31,8 @@ impl Default for Access {
 impl Access {
     /// Draws a code for a link.
     pub fn new_code(&self, now: Instant) -> String {
-        let (code, mut codes) = (
-            Secret::random::<16>(),
-            self.codes.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        let code = Secret::random::<16>();
+        let mut codes = self.codes.lock().unwrap_or_else(PoisonError::into_inner);
         if codes.len() >= MAX_CODES {
             codes.pop_front();
         }
@@ -61,7 +59,8 @@ mod tests {
 
     #[test]
     fn a_code_works_once_and_for_a_minute() {
-        let (access, now) = (Access::default(), Instant::now());
+        let access = Access::default();
+        let now = Instant::now();
         let [used, late, beside_token] = [(); 3].map(|()| access.new_code(now));
         assert_eq!(access.admit("", "", now), None);
         let token = access.admit(&used, "", now).unwrap();

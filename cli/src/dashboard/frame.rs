@@ -63,7 +63,8 @@ impl From<client::Error> for CallError {
 
 /// Reads a frame as the call's number and the request; `None` if it is malformed.
 pub fn decode(mut frame: Bytes) -> Option<(u32, Request)> {
-    let (kind, call) = (frame.try_get_u8().ok()?, frame.try_get_u32().ok()?);
+    let kind = frame.try_get_u8().ok()?;
+    let call = frame.try_get_u32().ok()?;
     let request = match kind {
         CALL => {
             let length = usize::from(frame.try_get_u8().ok()?);

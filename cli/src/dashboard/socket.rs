@@ -199,7 +199,8 @@ async fn relay(socket: &mut Socket, server: &Server) -> Result<(), CloseReason> 
             }
             Request::Call { path, message } => {
                 let window = Arc::new(Semaphore::new(FIRST_WINDOW));
-                let (grid, read_only) = (server.grid.clone(), server.session.read_only);
+                let grid = server.grid.clone();
+                let read_only = server.session.read_only;
                 let call = Call {
                     grid,
                     read_only,

@@ -182,7 +182,8 @@ async fn wait_until_up(
     started: &mut ChildProcess,
 ) -> Result<(), DevError> {
     let until = Instant::now() + LISTEN_TIMEOUT;
-    let (record, name) = (&target.record, target.member.name.as_str());
+    let record = &target.record;
+    let name = target.member.name.as_str();
     let ports = match target.member.kind {
         Kind::Coordinator => vec![
             record.ports.grpc(name),

@@ -40,7 +40,8 @@ pub fn parse(text: &str) -> Result<Pool, String> {
     let read = || {
         let (name, counts) = text.split_once('=')?;
         let (min, max) = counts.split_once("..")?;
-        let (min, max) = (min.parse().ok()?, max.parse().ok()?);
+        let min = min.parse().ok()?;
+        let max = max.parse().ok()?;
         (!name.is_empty() && min <= max && (1..=64).contains(&max)).then(|| Pool {
             name: name.to_owned(),
             min,

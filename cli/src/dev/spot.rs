@@ -58,7 +58,8 @@ pub fn give(state: &State, name: &str, notice: Duration) -> Result<(), DevError>
         time,
     };
     let disk = state.disk(name);
-    let (path, new) = (path(&disk), disk.join("spot-notice.json.new"));
+    let path = path(&disk);
+    let new = disk.join("spot-notice.json.new");
     let text = serde_json::to_vec(&action)
         .map_err(|error| DevError::file("write", &path)(error.into()))?;
     fs::write(&new, text)

@@ -367,10 +367,8 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let state = State::chosen(Some(folder.path().to_owned())).unwrap();
-        let (first, again) = (
-            state.s3_credentials().unwrap(),
-            state.s3_credentials().unwrap(),
-        );
+        let first = state.s3_credentials().unwrap();
+        let again = state.s3_credentials().unwrap();
         assert_eq!(
             (first.access_key, first.secret_key),
             (again.access_key, again.secret_key)

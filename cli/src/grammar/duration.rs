@@ -52,12 +52,10 @@ fn clock(text: &str) -> Option<Duration> {
             && field.bytes().all(|byte| byte.is_ascii_digit());
         digits.then(|| field.parse::<u64>().ok()).flatten()
     };
-    let (days, hours, minutes, seconds) = (
-        number(days)?,
-        number(hours)?,
-        number(minutes)?,
-        number(seconds)?,
-    );
+    let days = number(days)?;
+    let hours = number(hours)?;
+    let minutes = number(minutes)?;
+    let seconds = number(seconds)?;
     (minutes < 60 && seconds < 60)
         .then(|| Duration::from_secs(((days * 24 + hours) * 60 + minutes) * 60 + seconds))
 }
@@ -65,7 +63,9 @@ fn clock(text: &str) -> Option<Duration> {
 /// A span as people say it, to two units: `3m12s`, `2d4h`.
 pub fn short(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3600 % 24;
+    let minutes = seconds / 60 % 60;
     match (days, hours, minutes, seconds % 60) {
         (0, 0, 0, seconds) => format!("{seconds}s"),
         (0, 0, minutes, seconds) => format!("{minutes}m{seconds}s"),

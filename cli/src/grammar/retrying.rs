@@ -118,7 +118,8 @@ fn exit_code(code: u32) -> Result<u32, Malformed> {
 /// `30s..10m`, or one time for both.
 pub fn backoff(text: &str) -> Result<Backoff, Malformed> {
     let (min, max) = text.split_once("..").unwrap_or((text, text));
-    let (min, max) = (duration::parse(min)?, duration::parse(max)?);
+    let min = duration::parse(min)?;
+    let max = duration::parse(max)?;
     if min > max {
         return Err(Malformed::new(
             "the shorter time must come first, e.g. `30s..10m`",

@@ -39,10 +39,8 @@ impl Account {
             .send()
             .await;
         let identity = identity.map_err(|error| failed("sts:GetCallerIdentity", &error))?;
-        let (id, caller) = (
-            identity.account.unwrap_or_default(),
-            identity.arn.unwrap_or_default(),
-        );
+        let id = identity.account.unwrap_or_default();
+        let caller = identity.arn.unwrap_or_default();
         Ok(Self {
             id,
             caller,

@@ -81,10 +81,8 @@ pub fn planned(facts: &Facts, prices: &Prices) -> Vec<CostItem> {
 /// The same for the resources in Terraform's state, of which a failed or stopped grid has only some.
 pub fn current(state: &StateDirectory, record: &GridRecord) -> Result<Vec<CostItem>, Failure> {
     let file = StateFile::of(&state.terraform());
-    let (count, facts) = (
-        file.counts()?,
-        record.facts.clone().or(file.outputs()?.facts),
-    );
+    let count = file.counts()?;
+    let facts = record.facts.clone().or(file.outputs()?.facts);
     let usual = CoordinatorFacts {
         instance_type: INSTANCE_PRICES[0].0.to_owned(),
         count: 3,

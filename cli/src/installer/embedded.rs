@@ -31,7 +31,8 @@ impl File {
 
 /// The files below a directory of the repository, ordered by path.
 pub fn below(directory: &str) -> Vec<File> {
-    let (mut found, mut pending) = (Vec::new(), vec![&EMBEDDED]);
+    let mut found = Vec::new();
+    let mut pending = vec![&EMBEDDED];
     while let Some(next) = pending.pop() {
         for entry in next.entries() {
             match entry {

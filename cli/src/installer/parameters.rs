@@ -139,7 +139,8 @@ impl<'a> Parameters<'a> {
 
     /// The wildcards cover the public load balancer and the accelerator, which may be added later, under names of AWS's choice.
     fn hosts(&self, coordinator: &str) -> Vec<String> {
-        let (grid, region) = (&self.state.name, self.region);
+        let grid = &self.state.name;
+        let region = self.region;
         let domain = match region.split('-').next() {
             Some("cn") => "amazonaws.com.cn",
             Some("eusc") => "amazonaws.eu",

@@ -186,10 +186,8 @@ fn named(text: &str) -> Result<(String, Pool), Malformed> {
         ));
     }
     let (min, max) = sizes.split_once("..").ok_or_else(syntax)?;
-    let (min_size, max_size): (u32, u32) = (
-        min.parse().map_err(|_| syntax())?,
-        max.parse().map_err(|_| syntax())?,
-    );
+    let min_size: u32 = min.parse().map_err(|_| syntax())?;
+    let max_size: u32 = max.parse().map_err(|_| syntax())?;
     if min_size > max_size || !(1..=MAX_MACHINES).contains(&max_size) {
         return Err(Malformed::new(format!(
             "MAX must be between 1 and {MAX_MACHINES}, and at least MIN"

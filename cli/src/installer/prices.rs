@@ -28,7 +28,8 @@ impl Prices {
         let Some(config) = account.billing_config() else {
             return Self::default();
         };
-        let (client, region) = (&Client::new(&config), account.region.as_str());
+        let client = &Client::new(&config);
+        let region = account.region.as_str();
         let instance = [&[("instanceType", coordinator_type)][..], &PLAIN_LINUX[..]].concat();
         let (coordinator, nat_gateway, load_balancer, disk_gib) = tokio::join!(
             price(client, region, "AmazonEC2", &instance, None),

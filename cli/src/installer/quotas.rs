@@ -103,7 +103,8 @@ impl QuotaDemand {
         count: u32,
         used: u32,
     ) -> Self {
-        let (name, users) = (name.to_owned(), vec!["the network".to_owned()]);
+        let name = name.to_owned();
+        let users = vec!["the network".to_owned()];
         Self {
             service,
             code,
@@ -133,7 +134,8 @@ impl QuotaDemand {
             ..
         } = &facts.coordinators;
         if let Some(need) = Self::of_type(instance_type, false) {
-            let (users, required) = (vec!["the coordinators".to_owned()], count * vcpus);
+            let users = vec!["the coordinators".to_owned()];
+            let required = count * vcpus;
             let own = COORDINATORS.into_iter().map(running).sum::<u32>() * vcpus;
             needs.insert(
                 need.code,
@@ -228,7 +230,8 @@ impl QuotaDemand {
             String::new()
         };
         let quota = format!("the quota \"{name}\" ({code}) is {limit} {unit}{taken}");
-        let (free, users) = (limit.saturating_sub(others), self.users.join(" and "));
+        let free = limit.saturating_sub(others);
+        let users = self.users.join(" and ");
         if free < *required {
             QuotaVerdict::TooLow(format!(
                 "{quota}, but the grid needs {required} for {users}"
@@ -270,7 +273,9 @@ pub async fn allows(account: &Account, instance_type: &str, spot: bool, vcpus: u
 
 /// Compares demands with the quotas. Unless `is_strict`, one that is too low is only a warning.
 pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool) -> QuotaReport {
-    let (mut warnings, mut problems, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
+    let mut problems = Vec::new();
+    let mut requests = Vec::new();
     for need in needs {
         let quota = match read_quota(account, need).await {
             Ok(quota) => quota,

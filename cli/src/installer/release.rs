@@ -112,10 +112,8 @@ mod tests {
     fn the_same_programs_give_the_same_archive_which_is_named_by_its_hash() {
         let root = tempfile::tempdir().unwrap();
         let packed = |origin: &str, content: &str| {
-            let (origin, contents) = (
-                origin.to_owned(),
-                NAMES.map(|name| (name, content.as_bytes().to_vec())).into(),
-            );
+            let origin = origin.to_owned();
+            let contents = NAMES.map(|name| (name, content.as_bytes().to_vec())).into();
             pack(
                 &Programs {
                     origin,

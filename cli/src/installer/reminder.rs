@@ -35,10 +35,8 @@ fn weekly(state: &StateDirectory, now: SystemTime) -> Option<String> {
     File::create(&marker)
         .and_then(|file| file.set_modified(now))
         .ok()?;
-    let (name, items) = (
-        &state.name,
-        cost::current(state, &state.read().ok()??).ok()?,
-    );
+    let name = &state.name;
+    let items = cost::current(state, &state.read().ok()??).ok()?;
     let cost = cost::describe(&items);
     Some(format!(
         "reminder: your grid `{name}` on AWS costs {cost} while idle; `millgrid aws down {name}` deletes it"

@@ -103,7 +103,8 @@ impl<'a> Rollout<'a> {
     /// Replaces all outdated coordinators at once, for a grid that has never worked. Each new instance starts only when
     /// the old one has released their network interface.
     pub async fn restart_coordinators(&self, step: &Step) -> Result<(), Failure> {
-        let (mut stopped, deadline) = (BTreeSet::new(), Instant::now() + self.timeout);
+        let mut stopped = BTreeSet::new();
+        let deadline = Instant::now() + self.timeout;
         loop {
             let groups = self.groups.describe([]).await?;
             let instances = groups.values().flat_map(|group| &group.instances);
@@ -128,7 +129,8 @@ impl<'a> Rollout<'a> {
 
     /// Replaces the outdated coordinators, and returns when all are healthy.
     pub async fn coordinators(&self, step: &Step) -> Result<(), Failure> {
-        let (mut stopped, mut deadline) = (BTreeSet::new(), Instant::now() + self.timeout);
+        let mut stopped = BTreeSet::new();
+        let mut deadline = Instant::now() + self.timeout;
         loop {
             let groups = self.groups.describe([]).await?;
             // The grid doesn't answer for a moment when the leader or the tunnel's coordinator goes.
@@ -184,7 +186,8 @@ impl<'a> Rollout<'a> {
 
     /// Drains the outdated workers, which their pools then replace. Returns how many are left after `timeout`.
     pub async fn workers(&self, step: &Step, timeout: Duration) -> Result<u64, Failure> {
-        let (grid, deadline) = (self.connection.grid().await?, Instant::now() + timeout);
+        let grid = self.connection.grid().await?;
+        let deadline = Instant::now() + timeout;
         loop {
             let mut groups = self.groups.describe(&self.outputs.pool_groups).await?;
             groups.retain(|name, _| self.outputs.pool_groups.contains_key(name));

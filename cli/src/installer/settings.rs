@@ -271,7 +271,8 @@ pub fn allow(text: &str) -> Result<Allow, Malformed> {
         Malformed::new("expected an IPv4 address, a network such as `203.0.113.0/24`, or `none`")
     })?;
     if network != network.trunc() {
-        let (whole, address) = (network.trunc(), network.addr());
+        let whole = network.trunc();
+        let address = network.addr();
         return Err(Malformed::new(format!(
             "write `{whole}` for the network, or `{address}` for that address alone"
         )));

@@ -122,10 +122,8 @@ pub async fn download(
             "try again with the newest `millgrid`, or restore an earlier version of that object",
         )
     };
-    let (mut body, mut bytes) = (
-        Box::pin(object.body.into_async_read().take(MAX_COPY_BYTES)),
-        Vec::new(),
-    );
+    let mut body = Box::pin(object.body.into_async_read().take(MAX_COPY_BYTES));
+    let mut bytes = Vec::new();
     body.read_to_end(&mut bytes)
         .await
         .map_err(|error| unusable(error.to_string()))?;

@@ -175,7 +175,8 @@ impl Terraform {
 
     async fn apply_with_log(&self, plan: &Plan, step: &Step, log: &str) -> Result<(), Failure> {
         self.state().back_up()?;
-        let (total, mut done) = (plan.steps(), 0);
+        let total = plan.steps();
+        let mut done = 0;
         let show = |event: &Event| {
             done += usize::from(event.is_finished_change());
             if let Some(activity) = event.activity() {

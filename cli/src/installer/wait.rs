@@ -39,7 +39,8 @@ pub async fn reporting_launches<T>(
 }
 
 async fn report_launches(groups: &Groups, step: &Step) -> Infallible {
-    let (since, mut reported) = (SystemTime::now(), BTreeMap::new());
+    let since = SystemTime::now();
+    let mut reported = BTreeMap::new();
     loop {
         sleep(ACTIVITY_INTERVAL).await;
         for coordinator in COORDINATORS {
@@ -150,10 +151,8 @@ async fn readiness(
             Readiness::Waiting(reason)
         });
     }
-    let (voters, all) = (
-        healthy_voters(&connection.invite_missing().await?).len(),
-        connection.coordinators.len(),
-    );
+    let voters = healthy_voters(&connection.invite_missing().await?).len();
+    let all = connection.coordinators.len();
     if voters < all {
         return Ok(Readiness::Waiting(format!(
             "{voters} of {all} coordinators are voters"

@@ -313,7 +313,8 @@ impl Sheet {
     }
 
     fn wrong_length(&self, line: u64, record: &StringRecord) -> Failure {
-        let (fields, columns) = (record.len(), self.columns.len());
+        let fields = record.len();
+        let columns = self.columns.len();
         let count = if fields == 1 {
             "1 field".to_owned()
         } else {

@@ -109,7 +109,8 @@ impl Read for LineEnds {
         {
             self.content.consume(1);
         }
-        let (length, mut kept) = (self.content.read(buffer)?, 0);
+        let length = self.content.read(buffer)?;
+        let mut kept = 0;
         for at in 0..length {
             let byte = buffer[at];
             if !(std::mem::replace(&mut self.is_after_return, byte == b'\r') && byte == b'\n') {
@@ -144,7 +145,8 @@ mod tests {
         };
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         packed.write_all(text.as_bytes()).unwrap();
-        let (marked, dos) = (format!("\u{feff}{text}"), text.replace('\n', "\r\n"));
+        let marked = format!("\u{feff}{text}");
+        let dos = text.replace('\n', "\r\n");
         for (form, bytes) in [
             ("mark", marked.clone().into_bytes()),
             ("CRLF", dos.clone().into_bytes()),

@@ -51,7 +51,8 @@ impl Connections {
         if self.lock().anonymous.len() >= MAX_ANONYMOUS {
             self.evict_oldest().await;
         }
-        let ((evict, is_evicted), mut table) = (watch::channel(false), self.lock());
+        let (evict, is_evicted) = watch::channel(false);
+        let mut table = self.lock();
         table.last_id += 1;
         let id = table.last_id;
         table.anonymous.insert(id, (Instant::now(), evict));
@@ -120,7 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_anonymous_connections_make_room() {
-        let (connections, mut others) = (Connections::new(1), Vec::new());
+        let connections = Connections::new(1);
+        let mut others = Vec::new();
         let user = connections.admit().await;
         assert!(user.sign_in());
         for _ in 0..=MAX_ANONYMOUS {

@@ -54,7 +54,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     }
     let cells = layout::list(&fields.join(","), field)?;
     let in_mib = given.flag("noconvert");
-    let (first, second) = (given.flag("parsable"), given.flag("parsable2"));
+    let first = given.flag("parsable");
+    let second = given.flag("parsable2");
     let delimiter = given.take("delimiter").unwrap_or_else(|| "|".to_owned());
     let join = if first | second {
         Join::By(delimiter, !second)
@@ -69,7 +70,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         jobs.iter()
             .map(|job| job.split('.').next().unwrap_or_default()),
     )?;
-    let (names, partitions) = (given.list("name"), given.list("partition"));
+    let names = given.list("name");
+    let partitions = given.list("partition");
     let mut users = given.list("user");
     // The default is the caller's own jobs of today.
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
@@ -85,12 +87,11 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let states = given
         .take("state")
         .map_or(Ok(States::ALL), |states| States::parse(&states))?;
-    let (whole, spread) = (given.flag("allocations"), given.flag("array"));
+    let whole = given.flag("allocations");
+    let spread = given.flag("array");
     let headers = !given.flag("noheader");
-    let (accounts, nodes) = (
-        given.list("accounts"),
-        listing::nodes(&mut given, "nodelist")?,
-    );
+    let accounts = given.list("accounts");
+    let nodes = listing::nodes(&mut given, "nodelist")?;
     given.pass_own_cluster();
     given.finish("sacct", "allclusters allusers local verbose");
     let filter = Filter {

@@ -44,7 +44,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         return Ok(BAD_OPTION);
     };
     let mut lines = header.map(|header| header.given).unwrap_or_default();
-    let (parsable, quiet) = (given.flag("parsable"), given.flag("quiet"));
+    let parsable = given.flag("parsable");
+    let quiet = given.flag("quiet");
     let mut given = given.over(
         SYNTAX
             .environment("SBATCH_")
@@ -55,7 +56,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         false => sbatch::pbs::read(&text),
     };
     let mut given = given.over(pbs).over(lines);
-    let (waits, tests) = (given.flag("wait"), given.flag("test-only"));
+    let waits = given.flag("wait");
+    let tests = given.flag("test-only");
     let quiet = quiet | given.flag("quiet");
     let parsable = parsable | given.flag("parsable");
     // In Slurm the controller reads the array, so a wrong one is a refusal and not a bad option.
@@ -191,7 +193,8 @@ pub async fn test(program: &str, built: PreparedJob, context: &Context) -> Resul
             plan.infeasible
         )));
     }
-    let (fits, free) = (plan.workers_that_fit, plan.workers_free_now);
+    let fits = plan.workers_that_fit;
+    let free = plan.workers_free_now;
     tell!(
         "{program}: Job could start on {fits} of {} workers, and on {free} of them now",
         plan.workers

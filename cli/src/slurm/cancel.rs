@@ -40,14 +40,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         }
     }
     let quiet = given.flag("quiet");
-    let (names, partitions) = (
-        [given.list("name"), given.list("jobname")].concat(),
-        given.list("partition"),
-    );
-    let (accounts, nodes) = (
-        given.list("account"),
-        listing::nodes(&mut given, "nodelist")?,
-    );
+    let names = [given.list("name"), given.list("jobname")].concat();
+    let partitions = given.list("partition");
+    let accounts = given.list("account");
+    let nodes = listing::nodes(&mut given, "nodelist")?;
     let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {

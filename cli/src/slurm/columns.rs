@@ -457,12 +457,10 @@ pub fn time(moment: Moment, manner: ColumnStyle) -> String {
 /// `[D-][HH:]M:SS`, or `[D-]HH:MM:SS`.
 pub fn span(span: Duration, manner: ColumnStyle) -> String {
     let seconds = span.as_secs();
-    let (days, hours, minutes, seconds) = (
-        seconds / 86_400,
-        seconds / 3600 % 24,
-        seconds / 60 % 60,
-        seconds % 60,
-    );
+    let days = seconds / 86_400;
+    let hours = seconds / 3600 % 24;
+    let minutes = seconds / 60 % 60;
+    let seconds = seconds % 60;
     match (days, hours) {
         (0, 0) if manner == ColumnStyle::Queue => format!("{minutes}:{seconds:02}"),
         (0, _) if manner == ColumnStyle::Queue => format!("{hours}:{minutes:02}:{seconds:02}"),

@@ -95,7 +95,8 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
             format!("{selector} is part of a job; only whole jobs can be held and released"),
         ));
     }
-    let (grid, request_id) = (context.grid()?, String::new());
+    let grid = context.grid()?;
+    let request_id = String::new();
     match verb {
         "hold" | "uhold" => {
             grid.jobs()

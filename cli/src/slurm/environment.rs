@@ -28,7 +28,8 @@ impl Export {
             named: Vec::new(),
         };
         // As in Slurm, quotes protect commas and stay in the value.
-        let (mut quote, mut previous) = (None, ',');
+        let mut quote = None;
+        let mut previous = ',';
         let separates = |letter: char| {
             match quote {
                 None if previous == '=' && matches!(letter, '"' | '\'') => quote = Some(letter),

@@ -89,7 +89,8 @@ impl<T: Field> Letters<T> {
         let before = parts.next().unwrap_or_default().to_owned();
         let cell = |part: &str| {
             let rest = part.strip_prefix('.');
-            let (right, rest) = (rest.is_some(), rest.unwrap_or(part));
+            let right = rest.is_some();
+            let rest = rest.unwrap_or(part);
             let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
             let letter = rest[digits..].chars().next();
             let found = letter

@@ -164,7 +164,8 @@ pub fn nodes(given: &mut ParsedArgs, option: &'static str) -> Result<Vec<String>
 
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
-    let (own, me) = (crate::local::user::name(), caller(grid).await);
+    let own = crate::local::user::name();
+    let me = caller(grid).await;
     let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
     let user = |job: &Job| {
         if is_mine(job) && !own.is_empty() {
@@ -377,7 +378,8 @@ async fn waiting(
     let states = [TaskState::Waiting, TaskState::Queued]
         .map(i32::from)
         .to_vec();
-    let (mut tasks, mut pages) = (Vec::new(), 0);
+    let mut tasks = Vec::new();
+    let mut pages = 0;
     let all = grid
         .jobs()
         .each_page_of_tasks(ListTasksRequest { states, ..request }, |page| {

@@ -42,8 +42,10 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX
         .parse(words)?
         .or_variables("partition=SINFO_PARTITION sort=SINFO_SORT");
-    let (by_node, summary) = (given.flag("Node"), given.flag("summarize"));
-    let (long, exact) = (given.flag("long"), given.flag("exact"));
+    let by_node = given.flag("Node");
+    let summary = given.flag("summarize");
+    let long = given.flag("long");
+    let exact = given.flag("exact");
     let usual = match (by_node, long) {
         (true, true) => LONG_BY_NODE,
         (true, false) => BY_NODE,
@@ -268,7 +270,8 @@ impl Row<'_> {
                 .filter(|worker| states.contains(&state(worker)))
                 .count()
         };
-        let (busy, idle) = (count(&["alloc", "mix"]), count(&["idle"]));
+        let busy = count(&["alloc", "mix"]);
+        let idle = count(&["idle"]);
         let total = self.workers.len();
         let least = |of: fn(&proto::v1::Capacity) -> u64| {
             self.workers

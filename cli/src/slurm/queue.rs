@@ -78,17 +78,17 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         }
     };
     let mut users = given.list("users");
-    let (names, partitions) = (given.list("name"), given.list("partition"));
+    let names = given.list("name");
+    let partitions = given.list("partition");
     if given.flag("me") {
         users.push(crate::local::user::name());
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");
-    let (accounts, nodes) = (
-        given.list("account"),
-        listing::nodes(&mut given, "nodelist")?,
-    );
-    let (order, in_mib) = (order(&mut given), given.flag("noconvert"));
+    let accounts = given.list("account");
+    let nodes = listing::nodes(&mut given, "nodelist")?;
+    let order = order(&mut given);
+    let in_mib = given.flag("noconvert");
     given.pass_own_cluster();
     // These options change nothing: all visible jobs are always shown, in their current state.
     given.finish("squeue", "all local hide only-job-state verbose");
@@ -219,7 +219,8 @@ mod tests {
             ..Job::default()
         };
         let running = |index| {
-            let (state, start_time) = (TaskState::Running.into(), Some(SystemTime::now().into()));
+            let state = TaskState::Running.into();
+            let start_time = Some(SystemTime::now().into());
             Part::Element(Box::new(Task {
                 index,
                 state,
@@ -232,7 +233,8 @@ mod tests {
         let letters = Letters::parse(FORMAT, by_letter).unwrap();
         let mut text = letters.write(|(_, header)| header.to_owned()) + "\n";
         for part in parts {
-            let (job, user) = (Arc::new(job.clone()), "root".to_owned());
+            let job = Arc::new(job.clone());
+            let user = "root".to_owned();
             let line = Line {
                 job,
                 part,

@@ -157,7 +157,9 @@ impl Step {
             name if name == "none" => "/dev/null".to_owned(),
             name => name,
         };
-        let (output, error, input) = (file("output"), file("error"), file("input"));
+        let output = file("output");
+        let error = file("error");
+        let input = file("input");
         let mode = given.take("open-mode");
         let kill = given.take("kill-on-bad-exit");
         Self {
@@ -269,12 +271,10 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
                 .map(|value| format!("--{option}={value}")),
         );
     }
-    let (tests, signal) = (
-        given.flag("test-only"),
-        given
-            .get("signal")
-            .and_then(|text| slurm::signal(text).ok()),
-    );
+    let tests = given.flag("test-only");
+    let signal = given
+        .get("signal")
+        .and_then(|text| slurm::signal(text).ok());
     let mut asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
     // Several processes are a step of their own, which needs this program on the worker too.

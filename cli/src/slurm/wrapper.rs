@@ -192,10 +192,8 @@ mod tests {
         fs::set_permissions(path(SCRIPT), fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(path(ENVIRONMENT), "slurm_start() { exec \"$@\"; }\n").unwrap();
         let within = |name: &str| name.replace("DIR", folder.path().to_str().unwrap());
-        let (directory, output) = (
-            within(&surroundings.directory),
-            within(&surroundings.output),
-        );
+        let directory = within(&surroundings.directory);
+        let output = within(&surroundings.output);
         fs::write(
             path("start"),
             ScriptSetup {
@@ -242,10 +240,8 @@ mod tests {
 
     #[test]
     fn without_its_directory_it_runs_all_the_same() {
-        let (directory, output) = (
-            "/no/such place".to_owned(),
-            "/no/such place/%j.out".to_owned(),
-        );
+        let directory = "/no/such place".to_owned();
+        let output = "/no/such place/%j.out".to_owned();
         let (code, log, _) = run(
             &ScriptSetup {
                 directory,

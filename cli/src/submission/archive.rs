@@ -82,7 +82,9 @@ impl Archives {
         jobs: impl IntoIterator<Item = (&'a mut JobSpec, Vec<Source>)>,
         context: &Context,
     ) -> Result<Self, Failure> {
-        let (mut positions, mut listed, mut uses) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut positions = BTreeMap::new();
+        let mut listed = Vec::new();
+        let mut uses = Vec::new();
         for (spec, sources) in jobs {
             let mut used = Vec::new();
             for source in sources {
@@ -156,7 +158,8 @@ impl Archives {
 impl HashedArchive {
     /// A sentence such as "`data` (3 files, 120.00 MiB) would be uploaded".
     fn describe(&self, fate: &str) -> String {
-        let (name, Listing { size, .. }) = (self.source.local.display(), &self.listing);
+        let name = self.source.local.display();
+        let Listing { size, .. } = &self.listing;
         let largest = if *size >= BIG_BYTES {
             self.listing.largest()
         } else {
@@ -179,7 +182,8 @@ fn list(source: &Source, canonical: PathBuf, context: &Context) -> Result<Listin
         .map_err(|failure| failure.of_option(source.option()))?;
     let name = source.local.display();
     if listing.size > ARCHIVE_BYTES {
-        let (size, most) = (HumanBytes(listing.size), ARCHIVE_BYTES >> 30);
+        let size = HumanBytes(listing.size);
+        let most = ARCHIVE_BYTES >> 30;
         let message = format!(
             "`{name}` has {size}, and the limit is {most} GiB{}",
             listing.largest()

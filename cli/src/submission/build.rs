@@ -115,7 +115,8 @@ pub fn assemble(
     command: Vec<String>,
     queue: Option<&str>,
 ) -> Result<PreparedJob, Failure> {
-    let (mut notes, mut placement) = (Vec::new(), None);
+    let mut notes = Vec::new();
+    let mut placement = None;
     if let Some(script) = &mut script {
         options = options.over(std::mem::take(&mut script.options));
         let is_plain = options.image.is_none() && options.chdir.is_none();
@@ -148,7 +149,9 @@ pub fn assemble(
         );
     }
     let (ranges, limit) = ranges(&options)?;
-    let (mut inputs, mut files, mut former) = (Vec::new(), Vec::new(), Former::default());
+    let mut inputs = Vec::new();
+    let mut files = Vec::new();
+    let mut former = Former::default();
     let python_environment = options.environment()?;
     notes.extend(options.environment_notes(python_environment.as_ref())?);
     former.environment = options.requirements.as_ref().and_then(Upload::former);
@@ -199,7 +202,8 @@ pub fn assemble(
             },
         )
     });
-    let (mut after, mut after_last) = (Vec::new(), Vec::new());
+    let mut after = Vec::new();
+    let mut after_last = Vec::new();
     for (job, dependency) in plain.chain(by_code) {
         match job {
             JobRef::Id(job_id) => after.push(Dependency {

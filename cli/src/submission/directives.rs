@@ -40,7 +40,8 @@ pub fn read(name: &str, body: &[u8]) -> Result<Directives, Failure> {
 
 /// The options of all lines that begin with the mark.
 fn parse(name: &str, text: &str) -> Result<Options, Failure> {
-    let (mut words, mut command) = (Vec::new(), command());
+    let mut words = Vec::new();
+    let mut command = command();
     for (position, line) in text.lines().enumerate() {
         let Some(rest) = line
             .strip_prefix(PREFIX)

@@ -35,7 +35,8 @@ pub fn of(options: &Options) -> Result<Option<v1::Image>, Failure> {
                 Err(Failure::usage(option, "the job has no image").hint("name one with `--image`"))
             });
     };
-    let (secret, user) = (secret.unwrap_or_default(), user.unwrap_or_default());
+    let secret = secret.unwrap_or_default();
+    let user = user.unwrap_or_default();
     Ok(Some(v1::Image {
         reference,
         secret,

@@ -143,7 +143,8 @@ fn of_text(
         .enumerate()
         .for_each(|(position, job)| positions[*job] = position);
     let mut jobs: Vec<Option<PreparedJob>> = Vec::with_capacity(read.len());
-    let (mut chunks, mut bytes) = (Chunks::default(), 0);
+    let mut chunks = Chunks::default();
+    let mut bytes = 0;
     let scheduled = above.scheduled || top.schedule.is_some();
     for job in read {
         let above = Options {
@@ -232,10 +233,8 @@ fn split_resources(value: &mut DeValue<'_>) {
     let Some([first, rest @ ..]) = resources.get_ref().as_array().map(|list| &list[..]) else {
         return;
     };
-    let (span, rest) = (
-        resources.span(),
-        DeValue::Array(rest.iter().cloned().collect()),
-    );
+    let span = resources.span();
+    let rest = DeValue::Array(rest.iter().cloned().collect());
     *resources = first.clone();
     while let Some(inner) = resources.get_ref().as_array().and_then(|list| list.first()) {
         *resources = inner.clone();

@@ -16,7 +16,8 @@ pub async fn plans(
     grid: &client::Grid,
     context: &Context,
 ) -> Result<Vec<JobPlan>, Failure> {
-    let (mut plans, mut at_once) = (Vec::new(), specs.len());
+    let mut plans = Vec::new();
+    let mut at_once = specs.len();
     while plans.len() < specs.len() {
         let request = part(
             specs,
@@ -51,7 +52,8 @@ pub async fn plans(
 
 /// The request for some of the jobs, without their references to the others.
 fn part(specs: &[&JobSpec], edges: &[Edge], positions: Range<usize>) -> PlanJobsRequest {
-    let (start, end) = (positions.start as u32, positions.end as u32);
+    let start = positions.start as u32;
+    let end = positions.end as u32;
     let within = edges
         .iter()
         .filter(|edge| edge.from >= start && edge.to < end);

@@ -118,7 +118,9 @@ impl<'a> Writer<'a> {
             .filter(has_column)
             .collect();
         let chunk = Vec::with_capacity(CHUNK_BYTES);
-        let (blob, rows_in_chunk, first) = (Blob::default(), Vec::new(), Vec::new());
+        let blob = Blob::default();
+        let rows_in_chunk = Vec::new();
+        let first = Vec::new();
         Self {
             option,
             sources,

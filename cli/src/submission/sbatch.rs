@@ -142,10 +142,8 @@ module load x
         let mut options = command_line.over(options);
         complete(&mut options, shape, placement);
         let constraints: String = options.constraint.iter().map(Constraint::text).collect();
-        let (cpus, gpus) = (
-            options.resources.cpus.unwrap_or(1000) / 1000,
-            options.resources.gpus.unwrap_or(0),
-        );
+        let cpus = options.resources.cpus.unwrap_or(1000) / 1000;
+        let gpus = options.resources.gpus.unwrap_or(0);
         format!(
             "{cpus} {} {gpus} {constraints}",
             options.resources.mem.unwrap_or(0)

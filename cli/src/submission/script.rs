@@ -78,7 +78,8 @@ impl Script {
 
     /// The script's path in the project; `None` unless it is shipped.
     pub fn path_in(&self, project: Option<&Path>) -> Option<String> {
-        let (project, file) = (project?, self.file.as_ref()?.canonicalize().ok()?);
+        let project = project?;
+        let file = self.file.as_ref()?.canonicalize().ok()?;
         let path = file.strip_prefix(project.canonicalize().ok()?).ok()?;
         archive::lines_to_ship(project, path)?
             .is_empty()

@@ -161,7 +161,8 @@ async fn complete(
     if jobs.iter().any(|built| built.spec.max_cost_nanos > 0) {
         costs::warn_without_prices("`--max-cost`", grid, context).await;
     }
-    let (mut last, mut specs) = (None, BTreeMap::new());
+    let mut last = None;
+    let mut specs = BTreeMap::new();
     for built in jobs.iter_mut() {
         for dependency in std::mem::take(&mut built.after_last) {
             let job_id = match last {

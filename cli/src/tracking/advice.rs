@@ -39,7 +39,8 @@ pub async fn gather(job: &Job, grid: &client::Grid) -> Vec<Advice> {
 }
 
 async fn of_group(job: &Job, group: &FailureGroup, grid: &client::Grid) -> Option<Advice> {
-    let (job_id, index) = (job.id, *group.indexes.first()?);
+    let job_id = job.id;
+    let index = *group.indexes.first()?;
     let ranges = vec![IndexRange {
         first: index,
         last: index,
@@ -55,7 +56,8 @@ async fn of_group(job: &Job, group: &FailureGroup, grid: &client::Grid) -> Optio
         Cause::OutOfMemory => Advice::more_memory(job, group, &task.await?),
         Cause::TimeLimit => Advice::more_time(job, group, &task.await?),
         Cause::StageOut => {
-            let (task, mut paths) = (task.await?, Vec::new());
+            let task = task.await?;
+            let mut paths = Vec::new();
             let mut request = ListResultsRequest {
                 job_id,
                 ranges,

@@ -66,7 +66,9 @@ pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failur
 
 /// Measures the first tasks that succeeded, and compares their rows with those of the first that failed.
 pub async fn compare(grid: &client::Grid, job: &Job) -> Result<(Usage, Failures), Failure> {
-    let (mut usage, mut failures, mut pages) = (Usage::default(), Failures::default(), 0);
+    let mut usage = Usage::default();
+    let mut failures = Failures::default();
+    let mut pages = 0;
     if has_failed_rows(job) {
         let request = ListTasksRequest {
             job_id: job.id,
@@ -85,7 +87,8 @@ pub async fn compare(grid: &client::Grid, job: &Job) -> Result<(Usage, Failures)
         (failures, pages) = (Failures::new(failed), 0);
     }
     if job.tasks.unwrap_or_default().succeeded > 0 {
-        let (states, rows) = (vec![TaskState::Succeeded.into()], failures.has_candidates());
+        let states = vec![TaskState::Succeeded.into()];
+        let rows = failures.has_candidates();
         let request = ListTasksRequest {
             job_id: job.id,
             states,
@@ -128,7 +131,8 @@ async fn sample(grid: &client::Grid, job_id: u64, index: u64) -> Option<Vec<Stri
             stderr_offset: offset,
             ..Default::default()
         };
-        let (mut logs, mut bytes) = (grid.jobs().logs(request), Vec::new());
+        let mut logs = grid.jobs().logs(request);
+        let mut bytes = Vec::new();
         while bytes.len() < SAMPLE_BYTES
             && let Some(piece) = logs.next().await.ok()?
         {

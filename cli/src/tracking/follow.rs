@@ -190,7 +190,8 @@ fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8
 
 /// A request for what one task writes.
 pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> ReadLogsRequest {
-    let (attempt, stream) = (selection.attempt, selection.stream.into());
+    let attempt = selection.attempt;
+    let stream = selection.stream.into();
     let since_ms = selection
         .since
         .map_or(0, |since| since.as_millisecond().max(0) as u64);
@@ -372,7 +373,9 @@ impl Followers {
         }
         let request = request(self.job, index, &self.selection, true);
         let mut printer = Printer::new(self.job, index, self.several, &self.selection);
-        let (grid, places, moved) = (self.grid.clone(), self.places.clone(), self.moved.clone());
+        let grid = self.grid.clone();
+        let places = self.places.clone();
+        let moved = self.moved.clone();
         self.copies.spawn(async move {
             let _place = places.acquire_owned().await;
             copy(&grid, request, &mut printer, &moved).await
@@ -447,7 +450,8 @@ mod tests {
         let data = [&b"a\n\nb"[..], b"c\n", &long, b"end"].concat();
         let expected = [&b"7 | a\n7 | \n7 | bc\n7 | "[..], &long].concat();
         for piece in [1_000, 64 << 10, data.len()] {
-            let (mut line, mut text) = (Vec::new(), Vec::new());
+            let mut line = Vec::new();
+            let mut text = Vec::new();
             for data in data.chunks(piece) {
                 text.extend(prefixed("7 | ", None, &mut line, data));
             }

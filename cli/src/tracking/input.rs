@@ -124,7 +124,9 @@ async fn copy(
     let mut random = [0; 8];
     getrandom::fill(&mut random).expect("the operating system has randomness once it has booted");
     let writer = u64::from_ne_bytes(random);
-    let (mut offset, mut number, mut unread) = (0, 0, false);
+    let mut offset = 0;
+    let mut number = 0;
+    let mut unread = false;
     loop {
         number += 1;
         let write = |Piece { data, end }, wait_until_read| async move {

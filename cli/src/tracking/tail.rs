@@ -55,7 +55,9 @@ pub async fn read(
         request.follow = false;
         (request.stdout_offset, request.stderr_offset) = (-window, -window);
         let mut logs = grid.jobs().logs(request);
-        let (mut start, mut content, mut lost) = (None, Vec::new(), 0);
+        let mut start = None;
+        let mut content = Vec::new();
+        let mut lost = 0;
         while let Some(piece) = logs.next().await? {
             start.get_or_insert(piece.offset);
             content.extend_from_slice(&piece.data);

@@ -82,7 +82,8 @@ impl Targets {
                 by_filter: false,
             });
         }
-        let (mut request, mut listed) = (self.request(states)?, Vec::new());
+        let mut request = self.request(states)?;
+        let mut listed = Vec::new();
         loop {
             let page = grid.jobs().list(request.clone()).await?;
             jobs.extend(page.jobs.iter().map(|job| (job.id, Vec::new())));
@@ -172,7 +173,9 @@ impl SelectedJobs {
         context: &Context,
         mut change: impl AsyncFnMut(u64, Vec<IndexRange>) -> Result<Job, Failure>,
     ) -> Result<u8, Failure> {
-        let (format, mut rows, mut code) = (context.output.asked(), Vec::new(), 0);
+        let format = context.output.asked();
+        let mut rows = Vec::new();
+        let mut code = 0;
         for (id, tasks) in self.jobs {
             match change(id, tasks).await {
                 Ok(job) => rows.extend(format.map(|_| view::job::Job::from(&job))),

@@ -38,14 +38,12 @@ impl Advice {
         } else {
             memory(more.next_multiple_of(64))
         };
-        let (asked, used) = (
-            if asked == 0 {
-                "no".to_owned()
-            } else {
-                memory(asked)
-            },
-            memory(task.max_memory_mib),
-        );
+        let asked = if asked == 0 {
+            "no".to_owned()
+        } else {
+            memory(asked)
+        };
+        let used = memory(task.max_memory_mib);
         let finding = format!(
             "task {}.{} asked for {asked} memory and was killed at {used}",
             job.id, task.index
@@ -101,8 +99,8 @@ impl Advice {
             .map(|path| format!("`{}`", terminal::cut(path, NAME_WIDTH)));
         let more =
             (paths.len() > SHOWN_FILES).then(|| format!("and {} more", paths.len() - SHOWN_FILES));
-        let (names, Task { job_id, index, .. }) =
-            (Vec::from_iter(names.chain(more)).join(", "), task);
+        let names = Vec::from_iter(names.chain(more)).join(", ");
+        let Task { job_id, index, .. } = task;
         (!paths.is_empty()).then(|| Self {
             finding: format!("task {job_id}.{index} wrote {names}; the files are kept for a day:"),
             command: format!("millgrid job fetch {job_id} --failed --to failed-{job_id}"),

@@ -30,7 +30,8 @@ pub struct Budget {
 
 impl From<&v1::Budget> for Budget {
     fn from(budget: &v1::Budget) -> Self {
-        let (owner, queue) = (text(&budget.owner), text(&budget.queue));
+        let owner = text(&budget.owner);
+        let queue = text(&budget.queue);
         Self {
             name: budget.name.clone(),
             scope: match (&owner, &queue) {
@@ -90,12 +91,12 @@ pub fn describe(budget: &v1::Budget) -> String {
         100.. => format!("no new task starts until it is raised, or resets in {reset}"),
         _ => format!("it resets in {reset}"),
     };
-    let (spent, limit, per) = (
-        money(view.spent, ""),
-        view.money(view.limit),
-        or_dash(view.per.as_ref()),
-    );
-    let (name, subject, percent) = (&view.name, view.subject(), view.percent);
+    let spent = money(view.spent, "");
+    let limit = view.money(view.limit);
+    let per = or_dash(view.per.as_ref());
+    let name = &view.name;
+    let subject = view.subject();
+    let percent = view.percent;
     format!(
         "budget `{name}` ({subject}) is {percent}% spent, {spent} of {limit} per {per}; {consequence}"
     )

@@ -98,10 +98,8 @@ impl FrameDecoder {
                 ))
             }
             ["end", count, seconds] if is_number(count) => {
-                let (calls, seconds) = (
-                    if count == "1" { "call" } else { "calls" },
-                    seconds.parse::<f64>().ok()?,
-                );
+                let calls = if count == "1" { "call" } else { "calls" };
+                let seconds = seconds.parse::<f64>().ok()?;
                 Some(format!(
                     "{count} {calls} of `{function}` ended after {seconds:.3} s\n"
                 ))

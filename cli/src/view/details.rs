@@ -128,10 +128,8 @@ impl JobDetails {
 
 /// `job 42  name  failed`; the name is cut to fit.
 pub fn title(job: &Job, columns: Option<usize>) -> String {
-    let (before, after) = (
-        format!("job {}  ", job.id),
-        format!("  {}", or_dash(job.state().word())),
-    );
+    let before = format!("job {}  ", job.id);
+    let after = format!("  {}", or_dash(job.state().word()));
     let room = columns
         .unwrap_or(usize::MAX)
         .saturating_sub(before.len() + after.len());
@@ -181,10 +179,8 @@ pub fn failure(group: &FailureGroup) -> String {
     } else {
         ""
     };
-    let (cause, plural) = (
-        cause(group.cause(), group.exit_code, group.signal),
-        if group.count == 1 { "" } else { "s" },
-    );
+    let cause = cause(group.cause(), group.exit_code, group.signal);
+    let plural = if group.count == 1 { "" } else { "s" };
     format!(
         "{} x {cause}: task{plural} {}{more}  {}",
         group.count,

@@ -101,7 +101,8 @@ impl Event {
                 .last()
                 .is_none_or(|last| last.state != task.state)
         {
-            let (event, cause) = (or_dash(task.state().word()), task.cause().word());
+            let event = or_dash(task.state().word());
+            let cause = task.cause().word();
             events.push(Self {
                 time: moment(task.end_time),
                 event,

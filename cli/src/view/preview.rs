@@ -47,7 +47,8 @@ pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
         .as_ref()
         .map_or(&alone[..], |array| &array.ranges);
     let indexes = ranges.iter().flat_map(|range| {
-        let (first, stride) = (range.first, range.stride());
+        let first = range.first;
+        let stride = range.stride();
         (0..range.count().min(SHOWN_TASKS as u64)).map(move |position| first + position * stride)
     });
     let rows = rows

@@ -155,7 +155,8 @@ impl Queue {
 
     /// Sentences about the queue's preemption and patience; none for the defaults.
     pub fn preemption_lines(&self) -> Vec<String> {
-        let (name, mut lines) = (&self.name, Vec::new());
+        let name = &self.name;
+        let mut lines = Vec::new();
         if self.tier != 0 || self.preempt_after.is_some() {
             let after = self.preempt_after.map_or("auto".to_owned(), time);
             lines.push(format!("{name}: tier {}, preempt after {after}", self.tier));

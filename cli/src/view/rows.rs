@@ -108,7 +108,8 @@ impl Failures {
 
     /// Sentences about the values that set the failures apart, the most telling first.
     pub fn findings(&self, job: &Job) -> Vec<String> {
-        let (counts, failed) = (job.tasks.unwrap_or_default(), self.rows.len() as u64);
+        let counts = job.tasks.unwrap_or_default();
+        let failed = self.rows.len() as u64;
         let which = if failed < counts.failed {
             "the first"
         } else {

@@ -94,7 +94,8 @@ impl From<&v1::Schedule> for Schedule {
 
 impl From<&v1::ScheduleRun> for Run {
     fn from(run: &v1::ScheduleRun) -> Self {
-        let (state, reason) = (run.state(), run.reason());
+        let state = run.state();
+        let reason = run.reason();
         Self {
             slot: moment(run.slot),
             trigger: word(run.trigger().as_str_name(), "RUN_TRIGGER_"),

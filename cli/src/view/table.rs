@@ -173,10 +173,8 @@ mod tests {
     fn names_are_cut_and_other_cells_wrapped_to_any_width() {
         let long = "名前".repeat(30);
         for columns in 24..100 {
-            let (cut, wrapped) = (
-                table("NAME", &long).text(Some(columns), false),
-                table("URL", &long).text(Some(columns), false),
-            );
+            let cut = table("NAME", &long).text(Some(columns), false);
+            let wrapped = table("URL", &long).text(Some(columns), false);
             assert!(
                 cut.lines()
                     .chain(wrapped.lines())

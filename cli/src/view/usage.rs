@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn less_memory_is_advised_only_where_much_is_spare_and_no_task_ran_out() {
         let check = |max_memory_mib, cause: Cause, expected: &str| {
-            let (mut job, mut usage) = (examples::failed_array(), Usage::default());
+            let mut job = examples::failed_array();
+            let mut usage = Usage::default();
             job.failures[0].set_cause(cause);
             usage.add(&Task {
                 max_memory_mib,

@@ -111,8 +111,12 @@ fn time(date: &str) -> Option<SystemTime> {
     if date.len() != 16 || !date.bytes().enumerate().all(right) {
         return None;
     }
-    let (year, month, day) = (&date[..4], &date[4..6], &date[6..8]);
-    let (hour, minute, second) = (&date[9..11], &date[11..13], &date[13..15]);
+    let year = &date[..4];
+    let month = &date[4..6];
+    let day = &date[6..8];
+    let hour = &date[9..11];
+    let minute = &date[11..13];
+    let second = &date[13..15];
     humantime::parse_rfc3339(&format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z")).ok()
 }
 

@@ -108,7 +108,8 @@ fn check(expression: &Expression, at_ms: i64) -> Result<Vec<Slot>, Refusal> {
 }
 
 fn between(expression: &Expression, from_ms: i64, to_ms: i64) -> Result<Vec<Slot>, Refusal> {
-    let (calendar, most) = (Calendar::of(expression)?, limits::BACKFILL_SLOTS);
+    let calendar = Calendar::of(expression)?;
+    let most = limits::BACKFILL_SLOTS;
     let slots = calendar
         .after(from_ms.saturating_sub(1))
         .take_while(|slot| slot.time_ms <= to_ms);
@@ -226,7 +227,9 @@ impl Calendar {
         let has_day = days.any(|day| {
             let weekday =
                 Weekday::from_days_from_sunday(day.weekday().to_sunday_zero_offset() as u32);
-            let (year, month, day) = (day.year().into(), day.month() as u32, day.day() as u32);
+            let year = day.year().into();
+            let month = day.month() as u32;
+            let day = day.day() as u32;
             pattern.month_match(month).unwrap_or(false)
                 && pattern
                     .day_match(year, month, day, weekday)

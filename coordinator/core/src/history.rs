@@ -304,7 +304,8 @@ impl History {
 
     /// The memory of the smallest voter, if the state should record it. The value rises only when every voter has reported.
     fn changed_memory(&self, context: &Context) -> Option<u64> {
-        let (settings, recorded) = (context.settings(), context.state().voter_memory_bytes());
+        let settings = context.settings();
+        let recorded = context.state().voter_memory_bytes();
         let voters = self
             .others(context, &settings.members)
             .chain(self.others(context, &settings.leaving));
@@ -563,10 +564,8 @@ impl History {
 /// The history's status, as an API response.
 pub(crate) fn view(state: &State) -> Response {
     let (keep_ms, keep_jobs) = state.kept_jobs();
-    let (seconds, nanos) = (
-        (keep_ms / 1_000) as i64,
-        (keep_ms % 1_000) as i32 * 1_000_000,
-    );
+    let seconds = (keep_ms / 1_000) as i64;
+    let nanos = (keep_ms % 1_000) as i32 * 1_000_000;
     Response::History(v1::History {
         keep: Some(proto::Duration { seconds, nanos }),
         keep_jobs,
@@ -582,7 +581,8 @@ pub(crate) fn inspectable<'a>(
     state: &State,
     targets: &'a [Target],
 ) -> impl Iterator<Item = &'a Target> {
-    let (mut segments, mut most) = (BTreeSet::new(), None);
+    let mut segments = BTreeSet::new();
+    let mut most = None;
     targets
         .iter()
         .take(proto::limits::INSPECTED_JOBS)

@@ -35,10 +35,8 @@ pub(crate) fn shortened(mut refused: Refusal) -> Refusal {
     const END_BYTES: usize = (MAX_REFUSAL_BYTES - GAP.len()) / 2;
     for text in [&mut refused.message, &mut refused.hint] {
         if text.len() > MAX_REFUSAL_BYTES {
-            let (head, tail) = (
-                text.floor_char_boundary(END_BYTES),
-                text.ceil_char_boundary(text.len() - END_BYTES),
-            );
+            let head = text.floor_char_boundary(END_BYTES);
+            let tail = text.ceil_char_boundary(text.len() - END_BYTES);
             *text = format!("{}{GAP}{}", &text[..head], &text[tail..]);
         }
     }

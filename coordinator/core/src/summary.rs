@@ -117,7 +117,8 @@ impl Summary {
 
     /// Computes the answer, which may take some hundred milliseconds.
     pub fn compute(&self, samples: &Samples) -> Result<Response, Refusal> {
-        let (home, now_ms) = (self.archived.as_ref().unwrap_or(&self.state), self.wall_ms);
+        let home = self.archived.as_ref().unwrap_or(&self.state);
+        let now_ms = self.wall_ms;
         let (job, answer) = match &self.question {
             Question::Counts { filter, grouping } => {
                 return Ok(Response::JobCounts(self.state.count_jobs(

@@ -76,7 +76,8 @@ fn wanted(
     caller: &str,
     rights: &Rights,
 ) -> Result<WatchScope, Refusal> {
-    let (jobs, labels) = (request.job_ids.len(), request.labels.len());
+    let jobs = request.job_ids.len();
+    let labels = request.labels.len();
     if labels == 0 && request.owners() == Owners::Unspecified {
         if !(1..=limits::WATCHED_JOBS).contains(&jobs) {
             let message = format!("{jobs} jobs in one watch, 1 to {}", limits::WATCHED_JOBS);
@@ -395,7 +396,8 @@ impl Watches {
         history: &mut History,
         held: &AnswerCache,
     ) {
-        let (index, now_ms) = (self.noted, context.now_ms());
+        let index = self.noted;
+        let now_ms = context.now_ms();
         self.bound_notes(now_ms);
         let due = |one: &Watcher| one.is_due(now_ms) || one.is_forgotten(now_ms);
         for (call, watcher) in self.watchers.iter_mut().filter(|(_, one)| due(one)) {

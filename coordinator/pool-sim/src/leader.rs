@@ -98,7 +98,8 @@ impl Leader {
             session,
             reason: "its machine is gone".to_owned(),
         });
-        let (time_ms, wall_ms) = (self.now_ms - self.log_lag_ms, self.now_ms as i64);
+        let time_ms = self.now_ms - self.log_lag_ms;
+        let wall_ms = self.now_ms as i64;
         let commands = vec![Command {
             command: Some(expire),
         }];

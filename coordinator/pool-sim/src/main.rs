@@ -102,7 +102,8 @@ fn compare(path: &Path) -> bool {
         .into_iter()
         .zip(&outcomes)
     {
-        let (mean, most) = (one.mean_wait_seconds(), one.wait_seconds(950));
+        let mean = one.mean_wait_seconds();
+        let most = one.wait_seconds(950);
         println!(
             "{name:<14}{who:<18}{mean:>8.1} s{most:>8.0} s{:>10.1}",
             one.machine_hours()
@@ -120,7 +121,11 @@ fn compare(path: &Path) -> bool {
 }
 
 fn weather(first: u64, days: u64) -> bool {
-    let (mut tasks, mut machines, mut leaders, mut lost, mut broken) = (0, 0, 0, 0, 0);
+    let mut tasks = 0;
+    let mut machines = 0;
+    let mut leaders = 0;
+    let mut lost = 0;
+    let mut broken = 0;
     for seed in first..first.saturating_add(days) {
         let day = storm(seed);
         tasks += day.tasks;

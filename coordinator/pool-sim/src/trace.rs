@@ -135,10 +135,8 @@ impl Trace {
                 .sum::<u128>();
             sum.checked_div(u128::from(of)).unwrap_or_default()
         };
-        let (cpus, memory) = (
-            work(|job| job.cpu_milli, machine.cpu_milli),
-            work(|job| job.memory_mib, machine.memory_mib),
-        );
+        let cpus = work(|job| job.cpu_milli, machine.cpu_milli);
+        let memory = work(|job| job.memory_mib, machine.memory_mib);
         u64::try_from(cpus.max(memory)).unwrap_or(u64::MAX)
     }
 }

@@ -34,7 +34,10 @@ impl Tracking {
     /// Uses the target that AWS advises, acceptable wait by mean run time, for each task that a machine runs at once. The wait is
     /// that for a new machine: for tasks that take longer, one may wait behind each that runs.
     pub fn new(trace: &Trace, terms: &PoolTerms) -> Self {
-        let (mut tasks, mut run, mut cpus, mut memory) = (0.0, 0.0, 0.0, 0.0);
+        let mut tasks = 0.0;
+        let mut run = 0.0;
+        let mut cpus = 0.0;
+        let mut memory = 0.0;
         for job in trace.jobs().iter().filter(|job| job.fits(&terms.machine)) {
             let count = f64::from(job.tasks);
             tasks += count;

@@ -200,7 +200,8 @@ impl<'t> World<'t> {
         let preemptible = &self.terms.preemptible;
         let settings_of = |name: &str| {
             let yields = preemptible.iter().any(|queue| queue == name);
-            let (tier, preemptible) = (yields.then_some(-1), yields.then_some(true));
+            let tier = yields.then_some(-1);
+            let preemptible = yields.then_some(true);
             Some(QueueSettings {
                 placement: Some(Placement::Pack.into()),
                 tier,
@@ -212,7 +213,8 @@ impl<'t> World<'t> {
             .into_iter()
             .filter(|name| !name.is_empty() && *name != DEFAULT_QUEUE)
         {
-            let (name, settings) = (name.to_owned(), settings_of(name));
+            let settings = settings_of(name);
+            let name = name.to_owned();
             self.ask(
                 Request::CreateQueue(CreateQueueRequest {
                     name,
@@ -222,7 +224,8 @@ impl<'t> World<'t> {
                 None,
             );
         }
-        let (name, settings) = (DEFAULT_QUEUE.to_owned(), settings_of(DEFAULT_QUEUE));
+        let name = DEFAULT_QUEUE.to_owned();
+        let settings = settings_of(DEFAULT_QUEUE);
         self.ask(
             Request::SetQueue(SetQueueRequest {
                 name,
@@ -242,10 +245,8 @@ impl<'t> World<'t> {
 
     fn make_pools(&mut self) {
         for pool in &self.terms.pools {
-            let (name, settings) = (
-                pool.name.clone(),
-                Some(pool.settings(self.faults.group(&pool.name).into_iter().collect())),
-            );
+            let name = pool.name.clone();
+            let settings = Some(pool.settings(self.faults.group(&pool.name).into_iter().collect()));
             self.ask(
                 Request::SetPool(SetPoolRequest {
                     name,

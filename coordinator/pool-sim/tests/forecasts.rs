@@ -295,7 +295,8 @@ fn a_task_of_a_month_takes_no_more_steps_than_one_of_an_hour() {
             assert_eq!(started.last(), Some(&1));
             started.len()
         };
-        let (hour, month) = (steps(3_600), steps(30 * 86_400));
+        let hour = steps(3_600);
+        let month = steps(30 * 86_400);
         assert!(
             month <= hour + 1 && hour < 50,
             "{policy:?}: {hour} and {month} steps"

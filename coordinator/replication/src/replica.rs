@@ -572,7 +572,8 @@ fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), Rep
         .snapshot
         .as_ref()
         .map_or(recovered.base_index, |snapshot| snapshot.index);
-    let (commit, last) = (recovered.hard_state.commit, recovered.last_index());
+    let commit = recovered.hard_state.commit;
+    let last = recovered.last_index();
     if recovered.hard_state.term == 0 {
         return contradiction("a member's term is never 0", 0, 0);
     }

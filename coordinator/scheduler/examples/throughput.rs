@@ -32,7 +32,8 @@ struct Grid {
 impl Grid {
     fn apply(&mut self, command: C) -> (Applied, Duration) {
         self.index += 1;
-        let (time_ms, wall_ms) = (self.index, self.index as i64);
+        let time_ms = self.index;
+        let wall_ms = self.index as i64;
         let commands = vec![Command {
             command: Some(command),
         }];
@@ -105,7 +106,9 @@ fn main() {
 
     let heard: BTreeSet<u64> = [1, 2].into();
     let mut held: [Vec<AttemptKey>; 2] = Default::default();
-    let (mut sequences, mut done, mut plans) = ([0u64; 2], 0u64, 0u64);
+    let mut sequences = [0u64; 2];
+    let mut done = 0u64;
+    let mut plans = 0u64;
     let [mut planning, mut granting, mut ending] = [Duration::ZERO; 3];
     while done < tasks {
         let start = Instant::now();

@@ -225,7 +225,8 @@ impl State {
 
     /// The jobs that wait for this one, and those that wait for them.
     pub fn waiting_for(&self, job: u64) -> Vec<u64> {
-        let (mut reached, mut next) = (BTreeSet::new(), vec![job]);
+        let mut reached = BTreeSet::new();
+        let mut next = vec![job];
         while let Some(of) = next.pop() {
             let waiting = self
                 .indexes

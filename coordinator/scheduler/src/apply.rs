@@ -409,7 +409,8 @@ impl<'s> Step<'s> {
                 let queue = queues
                     .get_mut(&job.terms.queue)
                     .expect("a job's queue exists");
-                let (now, before) = (u64::from(now.queued), u64::from(before.queued));
+                let now = u64::from(now.queued);
+                let before = u64::from(before.queued);
                 queue.count(&job.terms.owner, |load| {
                     load.queued = load.queued + now - before
                 });

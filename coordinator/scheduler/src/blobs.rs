@@ -45,7 +45,8 @@ impl Blobs {
             None => {
                 self.bytes += data.len() as u64;
                 // The data is copied: a slice would keep the whole entry in memory.
-                let (data, owner) = (Bytes::copy_from_slice(data), owner.clone());
+                let data = Bytes::copy_from_slice(data);
+                let owner = owner.clone();
                 self.stored.insert(
                     hash,
                     Blob {

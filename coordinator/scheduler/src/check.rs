@@ -159,7 +159,10 @@ impl State {
             failures.groups.values().map(|group| group.count).sum()
         });
         equal("every failed task is in a group", &failed, &counts.failed)?;
-        let (mut backoff, mut leased, mut running, mut publishing) = (0, 0, 0, 0);
+        let mut backoff = 0;
+        let mut leased = 0;
+        let mut running = 0;
+        let mut publishing = 0;
         let load = census
             .loads
             .entry((job.terms.queue.clone(), job.terms.owner.clone()))
@@ -616,7 +619,8 @@ impl State {
                 &!queue.quotas.is_empty(),
             )?;
         }
-        let (mut bytes, mut unused) = (0, BTreeSet::new());
+        let mut bytes = 0;
+        let mut unused = BTreeSet::new();
         let mut owners = census.owners.clone();
         for (hash, blob) in &self.blobs.stored {
             equal(

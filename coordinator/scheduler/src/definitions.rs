@@ -160,8 +160,9 @@ impl State {
     }
 
     pub(crate) fn insert_definition(&mut self, key: DefinitionKey, definition: Definition) {
-        let (table, held, (owner, position)) =
-            (&mut self.definitions, holdings_of(&definition.body), &key);
+        let table = &mut self.definitions;
+        let held = holdings_of(&definition.body);
+        let (owner, position) = &key;
         if let Some(index) = definition.deregistered_index {
             table.inactive.insert((index, key.clone()));
             table.inactive_bytes += held.definition_bytes;
@@ -180,8 +181,9 @@ impl State {
             .stored
             .remove(key)
             .expect("it was looked up");
-        let (table, held, (owner, position)) =
-            (&mut self.definitions, holdings_of(&definition.body), key);
+        let table = &mut self.definitions;
+        let held = holdings_of(&definition.body);
+        let (owner, position) = key;
         if let Some(index) = definition.deregistered_index {
             table.inactive.remove(&(index, key.clone()));
             table.inactive_bytes -= held.definition_bytes;

@@ -87,12 +87,10 @@ impl State {
         summary += &preemption::remark_on_evictions(job, ordinal);
         let waits_for_room = |one: &Reason| {
             use WaitReason as R;
-            let (cpu, memory, gpu, scratch) = (
-                R::ResourcesCpu,
-                R::ResourcesMemory,
-                R::ResourcesGpu,
-                R::ResourcesScratch,
-            );
+            let cpu = R::ResourcesCpu;
+            let memory = R::ResourcesMemory;
+            let gpu = R::ResourcesGpu;
+            let scratch = R::ResourcesScratch;
             [
                 cpu,
                 memory,
@@ -197,7 +195,8 @@ impl State {
             reasons.push(reason(WaitReason::RetryBackoff, 0, detail, ""));
         }
         if job.room() == 0 {
-            let (active, most) = (job.counts.active(), job.terms.max_running);
+            let active = job.counts.active();
+            let most = job.terms.max_running;
             let detail = format!("{active} of its tasks are running, and its limit is {most}");
             let advice = format!("raise the limit with `millgrid job set {id} --max-running N`");
             reasons.push(reason(WaitReason::MaxRunning, 0, detail, advice));
@@ -278,7 +277,8 @@ impl State {
 
     /// The reason to wait, if the owner's quota in the queue is used up.
     fn reason_of_quota(&self, job: &Job, ask: &Requirements) -> Option<Reason> {
-        let (name, owner) = (&job.terms.queue, &job.terms.owner);
+        let name = &job.terms.queue;
+        let owner = &job.terms.owner;
         let queue = self
             .queues
             .get(name)

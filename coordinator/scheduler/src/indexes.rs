@@ -196,7 +196,8 @@ impl Indexes {
     /// Puts a task that is queued with more memory into its line, or takes it out.
     pub fn set_grown(&mut self, id: u64, job: &Job, ordinal: u32, memory_mib: u64, queued: bool) {
         let ask = self.intern_ask(job.terms.ask.grown(memory_mib));
-        let (bucket, turn) = (self.bucket_for(&job.terms, ask), turn_of(&job.terms, id));
+        let bucket = self.bucket_for(&job.terms, ask);
+        let turn = turn_of(&job.terms, id);
         if queued {
             self.grown
                 .entry(bucket)
@@ -247,7 +248,8 @@ impl Indexes {
         } else {
             Readiness::Unready
         };
-        let (bucket, turn) = (self.bucket(&job.terms), turn_of(&job.terms, id));
+        let bucket = self.bucket(&job.terms);
+        let turn = turn_of(&job.terms, id);
         if ready {
             self.ready.entry(bucket).or_default().insert(turn);
         } else {

@@ -201,10 +201,8 @@ impl State {
 
     /// The number of unpublished tasks that keeps an owner's tasks with outputs from being granted, if it does.
     pub(crate) fn too_many_unpublished(&self, owner: &str) -> Option<u64> {
-        let (all, most) = (
-            self.indexes.owners.all.unpublished,
-            limits::UNPUBLISHED as u64,
-        );
+        let all = self.indexes.owners.all.unpublished;
+        let most = limits::UNPUBLISHED as u64;
         if !self.has(Feature::UnpublishedShares) {
             return (all >= most).then_some(all);
         }
@@ -228,7 +226,8 @@ impl State {
 
     /// Refuses a request that would leave an owner with more than is free.
     pub(crate) fn admit_share(&self, owner: &str, more: Holdings) -> Result<(), Rejection> {
-        let (mine, all) = (self.indexes.owners.of(owner), self.indexes.owners.all);
+        let mine = self.indexes.owners.of(owner);
+        let all = self.indexes.owners.all;
         for Kind {
             name,
             field,
@@ -237,7 +236,9 @@ impl State {
             hint,
         } in KINDS
         {
-            let (mine, all, more) = (count(&mine), count(&all), count(&more));
+            let mine = count(&mine);
+            let all = count(&all);
+            let more = count(&more);
             let share = share(most, all - mine);
             if more > 0 && mine + more > share {
                 let message = format!(
@@ -308,7 +309,8 @@ mod tests {
 
     #[test]
     fn who_has_nothing_any_more_is_forgotten() {
-        let (mut owners, ann): (Owners, Arc<str>) = (Owners::default(), "ann".into());
+        let mut owners: Owners = Owners::default();
+        let ann: Arc<str> = "ann".into();
         let tasks = |tasks| Holdings {
             tasks,
             ..Holdings::default()

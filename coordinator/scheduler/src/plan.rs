@@ -559,7 +559,8 @@ impl<'s> Planner<'s> {
         alternative: usize,
         ahead: bool,
     ) -> u64 {
-        let (id, job) = (head.turn.1, self.job(head.turn.1));
+        let id = head.turn.1;
+        let job = self.job(head.turn.1);
         let mut at = self.next_ordinal(head);
         let mut total = 0u32;
         for (worker, count) in shares {

@@ -212,10 +212,8 @@ impl State {
                 .values()
                 .filter(|queue| queue.policy.preemptible)
         };
-        let (count, lowest) = (
-            preemptible().count(),
-            preemptible().map(|queue| queue.policy.tier).min(),
-        );
+        let count = preemptible().count();
+        let lowest = preemptible().map(|queue| queue.policy.tier).min();
         let may_evict = |queue: &Queue| {
             let others = count - usize::from(queue.policy.preemptible);
             lowest.is_some_and(|lowest| queue.policy.tier > lowest)

@@ -83,7 +83,8 @@ impl Shape {
 
     /// The resources for which [`Self::fits`] says no.
     pub fn lacking(&self, free: &Self) -> impl Iterator<Item = Resource> {
-        let (asked, free) = (*self, *free);
+        let asked = *self;
+        let free = *free;
         Resource::ALL
             .into_iter()
             .filter(move |resource| asked.amount(*resource) > free.amount(*resource))

@@ -55,7 +55,8 @@ impl Run {
 
     /// The part of the run within `from..end`, if any.
     fn within(&self, from: u64, end: u64) -> Option<StreamDecision> {
-        let (first, end) = (self.first.max(from), self.end().min(end));
+        let first = self.first.max(from);
+        let end = self.end().min(end);
         let count = u32::try_from(end.checked_sub(first)?)
             .ok()
             .filter(|count| *count > 0)?;

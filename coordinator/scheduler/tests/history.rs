@@ -130,7 +130,8 @@ fn a_job_that_is_larger_than_a_segment_is_read_back_whole() {
             .tasks(1, &[], &[], true, 0, TASKS as usize)
             .map(|(tasks, _)| tasks)
     };
-    let (before, job) = (grid.state.clone(), grid.state.job(1));
+    let before = grid.state.clone();
+    let job = grid.state.job(1);
     let all = tasks(&before);
     while grid.state.is_history_due(0, 0) {
         grid.cut();

@@ -142,7 +142,9 @@ fn held_jobs_and_paused_queues_have_no_oldest_waiting_task() {
 fn a_plan_that_ran_out_goes_on_from_its_cursor() {
     let mut grid = Grid::new(5, 100);
     grid.submit(400, 1, |_| 1);
-    let (mut cursor, mut plans, mut granted) = (Cursor::default(), 0, 0);
+    let mut cursor = Cursor::default();
+    let mut plans = 0;
+    let mut granted = 0;
     loop {
         let planned = grid.plan(&cursor, 20);
         granted += grid.grant(planned.grants).len();

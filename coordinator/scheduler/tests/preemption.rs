@@ -173,8 +173,9 @@ proptest! {
             reasons.into_iter().find(|one| one.reason() == WaitReason::Preempting).unwrap_or_default().detail
         };
         // A later time is the end of a reservation's patience.
-let wakes = plan.wake_ms.is_some_and(|wake_ms| wake_ms < proto::limits::PATIENCE_MS);
-let (detail, preempts) = (said(&grid.state), !plan.preempt.claims.is_empty());
+        let wakes = plan.wake_ms.is_some_and(|wake_ms| wake_ms < proto::limits::PATIENCE_MS);
+        let detail = said(&grid.state);
+        let preempts = !plan.preempt.claims.is_empty();
         prop_assert_eq!(detail.contains("about to preempt"), preempts, "{}", detail);
         prop_assert_eq!(detail.contains("protected"), !preempts && wakes, "{}", detail);
         grid.plan();

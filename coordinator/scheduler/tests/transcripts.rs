@@ -248,7 +248,8 @@ fn restarts_of_agents_count_as_requeues_of_a_multi_node_job() {
 
 #[test]
 fn the_image_of_a_lease_survives_snapshots_and_the_loss_of_its_worker() {
-    let (mut world, digest) = (World::new(true), format!("sha256:{}", "ab".repeat(32)));
+    let mut world = World::new(true);
+    let digest = format!("sha256:{}", "ab".repeat(32));
     for command in [
         "join worker=w1",
         "submit tasks=1",

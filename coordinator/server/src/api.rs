@@ -140,7 +140,8 @@ impl Frontend {
         anywhere: bool,
         deadline: Instant,
     ) -> Result<Call, Status> {
-        let (identity, account) = (identity(extensions)?, account(extensions));
+        let identity = identity(extensions)?;
+        let account = account(extensions);
         let request = match extensions.get::<AttemptKey>() {
             Some(attempt) => of_task(*attempt, request),
             None => request,
@@ -204,7 +205,8 @@ impl Frontend {
         let reason = refused
             .map(|why| status::reason(why).unwrap_or_else(|| ErrorReason::Failed.to_string()))
             .unwrap_or_default();
-        let (call, target) = (call.to_owned(), format!("{target:.128}"));
+        let call = call.to_owned();
+        let target = format!("{target:.128}");
         tracing::info!(
             caller = caller.name,
             from = caller.address,
@@ -219,10 +221,8 @@ impl Frontend {
             target,
             reason,
         });
-        let (own, deadline) = (
-            Identity::of_coordinator(running.name_of(running.id())),
-            Instant::now() + STREAM_WAIT,
-        );
+        let own = Identity::of_coordinator(running.name_of(running.id()));
+        let deadline = Instant::now() + STREAM_WAIT;
         tokio::spawn(timeout_at(deadline, async move {
             route(&running, &own, &Arc::default(), request, false, deadline)
                 .await
@@ -303,7 +303,8 @@ pub async fn route(
     anywhere: bool,
     deadline: Instant,
 ) -> Result<Call, Status> {
-    let (mut leadership, mut links) = (running.leadership(), running.links());
+    let mut leadership = running.leadership();
+    let mut links = running.links();
     let mut caller = identity.caller();
     loop {
         let leads = *leadership.borrow_and_update();

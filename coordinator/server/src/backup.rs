@@ -237,7 +237,8 @@ async fn copy_state(
     cluster_id: &str,
     mut content: SnapshotContent,
 ) -> Result<Vec<String>, BackupError> {
-    let (folder, mut hashes) = (pieces_of(cluster_id), Vec::new());
+    let folder = pieces_of(cluster_id);
+    let mut hashes = Vec::new();
     loop {
         let read = spawn_blocking(move || content.next(PIECE).map(|bytes| (content, bytes)));
         let (rest, bytes) = read.await.map_err(|_| BackupError::TooLate)??;
@@ -268,7 +269,8 @@ async fn copy_audit(
     loop {
         let files = running.audit();
         let read = spawn_blocking(move || {
-            let (mut text, mut last) = (String::new(), behind);
+            let mut text = String::new();
+            let mut last = behind;
             files.read(behind, &mut |line, read| {
                 // Lines of one entry stay together.
                 let wanted =

@@ -31,7 +31,8 @@ pub async fn collect(member: Arc<Member>) {
     else {
         return;
     };
-    let (mut swept, mut since) = (0, Instant::now());
+    let mut swept = 0;
+    let mut since = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
         if !running.leadership().borrow().leading {
@@ -55,7 +56,8 @@ pub async fn collect(member: Arc<Member>) {
 }
 
 async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
-    let (folder, mut token) = (format!("checkpoints/{}/", running.cluster_id()), None);
+    let folder = format!("checkpoints/{}/", running.cluster_id());
+    let mut token = None;
     loop {
         let (mut objects, next) = bucket.page_below(&folder, token).await?;
         let Ok(state) = running.core.inbox().ask_state().await else {

@@ -211,7 +211,8 @@ impl DeclaredPools {
 
     async fn store(&self, texts: &Texts) {
         let json = serde_json::to_vec(&(&self.path, texts)).expect("strings can be encoded");
-        let (new, cache) = (self.cache.with_extension("new"), self.cache.clone());
+        let new = self.cache.with_extension("new");
+        let cache = self.cache.clone();
         let write = move || fs::write(&new, json).and_then(|()| fs::rename(&new, cache));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
             warn!(%error, "can't write {}", self.cache.display());
@@ -223,10 +224,8 @@ impl Reader {
     /// Takes in a complete reading, and returns its declarations.
     fn accept(&mut self, texts: Texts, region: &str) -> BTreeMap<String, Option<PoolDeclaration>> {
         // Parameter Store is eventually consistent, so a pool is withdrawn only when a second reading lacks it too.
-        let (known, missed_before) = (
-            std::mem::take(&mut self.valid),
-            std::mem::take(&mut self.missing),
-        );
+        let known = std::mem::take(&mut self.valid);
+        let missed_before = std::mem::take(&mut self.missing);
         self.missing = known
             .keys()
             .filter(|name| !texts.contains_key(*name) && !missed_before.contains(*name))
@@ -237,7 +236,8 @@ impl Reader {
             .iter()
             .map(|name| (name.clone(), None))
             .collect();
-        let (mut problems, mut roles) = (BTreeSet::new(), Vec::new());
+        let mut problems = BTreeSet::new();
+        let mut roles = Vec::new();
         for (name, text) in texts {
             let declaration = format::parse(&name, &text, region, &mut roles);
             match &declaration {

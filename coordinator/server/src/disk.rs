@@ -130,7 +130,8 @@ impl Watcher {
     fn try_look(&self) -> io::Result<()> {
         let free = self.reserve.free_bytes()?;
         self.disk.free_bytes.store(free, Ordering::Relaxed);
-        let (bytes, was_low) = (self.reserve.bytes(), self.disk.is_low());
+        let bytes = self.reserve.bytes();
+        let was_low = self.disk.is_low();
         let low = is_low(was_low, self.reserve.is_held(), free, bytes);
         if low != was_low {
             self.disk.low.store(low, Ordering::Relaxed);

@@ -93,8 +93,9 @@ pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<Vec<FleetOrder>>
     tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(MAX_CONCURRENT_COMMANDS));
         while let Some(orders) = calls.recv().await {
-            let (fleet, core, places) =
-                (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
+            let fleet = Arc::clone(&fleet);
+            let core = Arc::clone(&core);
+            let places = Arc::clone(&places);
             tokio::spawn(async move {
                 core.push(Input::Fleet(carry_out(&fleet, &places, orders).await))
             });
@@ -353,9 +354,11 @@ fn spawn_guarded(command: &mut Command) -> std::io::Result<(Child, Child)> {
 
 /// Waits for the exit and collects the output. Children that keep the pipes open are not waited for.
 async fn collect_output(process: &mut Child) -> std::io::Result<(ExitStatus, String, String)> {
-    let (mut said, mut complained) = (Vec::new(), Vec::new());
+    let mut said = Vec::new();
+    let mut complained = Vec::new();
     let status = {
-        let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
+        let stdout = process.stdout.take();
+        let stderr = process.stderr.take();
         let mut reading =
             pin!(async { tokio::join!(read(stdout, &mut said), read(stderr, &mut complained)) });
         tokio::select! {

@@ -121,7 +121,8 @@ pub fn start(core: Arc<Inbox>, series: Series) -> std::io::Result<(Insights, Joi
 }
 
 fn run(inbox: &Receiver<Message>, core: &Inbox, series: &Series) {
-    let (mut turns, mut cache) = (Turns::default(), Cache::default());
+    let mut turns = Turns::default();
+    let mut cache = Cache::default();
     loop {
         let first = if turns.is_empty() {
             let Ok(message) = inbox.recv() else { return };

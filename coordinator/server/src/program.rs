@@ -52,10 +52,8 @@ pub fn main() -> ! {
         let directory = config.data_dir.display();
         warn!(%error, %directory, "can't restrict access to the data directory; it should belong to this user, with mode 0700");
     }
-    let (network, peers) = (
-        runtime("network", network_threads()),
-        runtime("peers", network_threads().div_ceil(4)),
-    );
+    let network = runtime("network", network_threads());
+    let peers = runtime("peers", network_threads().div_ceil(4));
     let exit = network.block_on(async {
         match task {
             Task::Serve => run(config, peers.handle().clone()).await,
@@ -159,7 +157,8 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     services::serve(listeners, &member, &ending)
         .map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
     info!(address = member.config.address, "serving");
-    let (tls, config) = (Arc::clone(&member.tls), member.config.clone());
+    let tls = Arc::clone(&member.tls);
+    let config = member.config.clone();
     let renewing = std::thread::Builder::new()
         .name("certificates".to_owned())
         .spawn(move || tls.keep_fresh(config));

@@ -164,10 +164,8 @@ fn the_memory_is_the_least_of_the_machine_and_its_cgroups() {
             1_000,
         ),
     ] {
-        let (root, file) = (
-            tempfile::tempdir().unwrap(),
-            format!("sys/fs/cgroup/{file}"),
-        );
+        let root = tempfile::tempdir().unwrap();
+        let file = format!("sys/fs/cgroup/{file}");
         for (path, text) in [
             ("proc/meminfo", "MemTotal:  4000 kB"),
             ("proc/self/cgroup", cgroup),

@@ -61,7 +61,8 @@ impl Buckets {
 
     /// The same routes for a client with other credentials.
     pub fn with_client(&self, home: Client) -> Self {
-        let (routes, requester_pays) = (Arc::clone(&self.routes), Arc::clone(&self.requester_pays));
+        let routes = Arc::clone(&self.routes);
+        let requester_pays = Arc::clone(&self.requester_pays);
         Self {
             home,
             routes,

@@ -38,7 +38,8 @@ pub struct Access {
 /// Builds an S3 client. Region and credentials come from the first of these that has them: `access`, the environment,
 /// the profile (`~/.aws/config`), the instance's metadata.
 pub async fn connect(access: Access) -> Client {
-    let (endpoint, on_try) = (access.endpoint.clone(), access.on_try);
+    let endpoint = access.endpoint.clone();
+    let on_try = access.on_try;
     let shared = load(access).await;
     let is_foreign = endpoint.is_some() || configured_endpoint(&shared, "S3").is_some();
     let mut config = aws_sdk_s3::config::Builder::from(&shared).force_path_style(is_foreign);

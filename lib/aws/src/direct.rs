@@ -138,7 +138,8 @@ impl Direct {
         if bucket.contains(':') || bucket.ends_with("-s3") {
             return None;
         }
-        let (mut buckets, now) = (self.buckets.lock().await, Instant::now());
+        let mut buckets = self.buckets.lock().await;
+        let now = Instant::now();
         if let Some(known) = buckets.get(bucket).filter(|known| now < known.until) {
             return known.route.clone();
         }

@@ -31,13 +31,12 @@ const KEYS: [(&str, &str); 2] = [
 /// A server's URL, and the heads of its requests. `answer` makes the status with any headers, and the body.
 fn serve(answer: fn(&str) -> (&'static str, &'static str)) -> (String, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (url, (sender, heads)) = (
-        format!("http://{}", listener.local_addr().unwrap()),
-        mpsc::channel(),
-    );
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (sender, heads) = mpsc::channel();
     thread::spawn(move || {
         for stream in listener.incoming().map(Result::unwrap) {
-            let (mut reader, mut head) = (BufReader::new(&stream), String::new());
+            let mut reader = BufReader::new(&stream);
+            let mut head = String::new();
             while reader.read_line(&mut head).unwrap() > 2 {}
             let length = head
                 .lines()
@@ -58,7 +57,8 @@ fn serve(answer: fn(&str) -> (&'static str, &'static str)) -> (String, mpsc::Rec
 }
 
 fn access(endpoint: &str) -> Access {
-    let (endpoint, region) = (Some(endpoint.to_owned()), Some("eu-west-1".to_owned()));
+    let endpoint = Some(endpoint.to_owned());
+    let region = Some("eu-west-1".to_owned());
     Access {
         endpoint,
         region,
@@ -230,7 +230,8 @@ fn endpoints_follow_the_environment_and_the_profile() {
 
 #[test]
 fn the_proxy_gets_requests_to_s3_but_none_to_loopback_or_the_metadata_service() {
-    let ((proxy, proxied), home) = (serve(|_| ("200 OK", "")), home_with(&[]));
+    let (proxy, proxied) = serve(|_| ("200 OK", ""));
+    let home = home_with(&[]);
     let (local, _) = serve(|head| match head.split(' ').nth(1).unwrap() {
         "/latest/api/token" => (
             "200 OK\r\nx-aws-ec2-metadata-token-ttl-seconds: 600",

@@ -217,7 +217,8 @@ impl Slot {
     }
 
     fn with(url: &str, endpoint: Endpoint, token: Token, folder: Option<File>) -> Self {
-        let (channel, generation) = (Mutex::new(None), AtomicU64::new(0));
+        let channel = Mutex::new(None);
+        let generation = AtomicU64::new(0);
         Self {
             url: url.to_owned(),
             endpoint,

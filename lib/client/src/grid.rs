@@ -210,7 +210,8 @@ impl Grid {
         let mut pauses = self.pauses();
         // Endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
         let mut strangers = BTreeSet::new();
-        let (mut told, mut left_out) = (false, false);
+        let mut told = false;
+        let mut left_out = false;
         let mut best = BestFailure::Nobody(format!(
             "{}: not tried yet",
             self.connections.url(self.connections.good())

@@ -59,7 +59,8 @@ struct Position {
 impl Logs {
     pub(crate) fn new(grid: Grid, request: ReadLogsRequest) -> Self {
         let pauses = grid.pauses();
-        let (stdout, stderr) = (Position::default(), Position::default());
+        let stdout = Position::default();
+        let stderr = Position::default();
         let times = BTreeMap::new();
         Self {
             grid,
@@ -210,7 +211,9 @@ impl Logs {
         if data.is_empty() && message.lost_bytes == 0 && !message.end {
             return MessageOutcome::Nothing;
         }
-        let (attempt, lost_bytes, end) = (message.attempt, message.lost_bytes, message.end);
+        let attempt = message.attempt;
+        let lost_bytes = message.lost_bytes;
+        let end = message.end;
         self.times = message.times;
         MessageOutcome::Piece(Piece {
             stream,

@@ -50,7 +50,8 @@ impl Jobs<'_> {
         self,
         mut request: v1::ListOutputsRequest,
     ) -> Result<(Vec<v1::OutputObject>, Vec<v1::StoredManifest>), Error> {
-        let (mut objects, mut stored) = (Vec::new(), Vec::new());
+        let mut objects = Vec::new();
+        let mut stored = Vec::new();
         loop {
             let page = self.list_outputs(request.clone()).await?;
             objects.extend(page.objects);

@@ -9,7 +9,8 @@ pub fn request_id() -> String {
 mod tests {
     #[test]
     fn request_ids_are_hexadecimal_and_differ() {
-        let (one, other) = (super::request_id(), super::request_id());
+        let one = super::request_id();
+        let other = super::request_id();
         assert_eq!(one.len(), 32);
         assert!(one.bytes().all(|byte| byte.is_ascii_hexdigit()));
         assert_ne!(one, other);

@@ -84,7 +84,8 @@ fn text(value: &RawValue) -> Result<String, serde_json::Error> {
 
 /// Removes the white space between the tokens of valid JSON.
 pub fn compact(json: &str) -> String {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let is_kept = |letter: &char| {
         is_quoted ^= *letter == '"' && !is_escaped;
         is_escaped = *letter == '\\' && !is_escaped;

@@ -32,10 +32,8 @@ fn submit() -> SubmitJobRequest {
 #[tokio::test]
 async fn a_write_is_repeated_under_one_request_id_until_it_is_answered() {
     let authority = Authority::new();
-    let (one, two) = (
-        Coordinator::start(&authority).await,
-        Coordinator::start(&authority).await,
-    );
+    let one = Coordinator::start(&authority).await;
+    let two = Coordinator::start(&authority).await;
     one.say([
         NextAnswer::Unavailable,
         NextAnswer::Unavailable,
@@ -76,10 +74,8 @@ async fn a_refusal_is_final_and_keeps_its_details() {
 async fn another_release_is_told_once_however_many_coordinators_have_it() {
     static TOLD: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
     let authority = Authority::new();
-    let (one, two) = (
-        Coordinator::start(&authority).await,
-        Coordinator::start(&authority).await,
-    );
+    let one = Coordinator::start(&authority).await;
+    let two = Coordinator::start(&authority).await;
     one.say([NextAnswer::Unavailable]);
     two.say([NextAnswer::Unavailable]);
     let mut settings = settings(&authority, &[&one, &two]);
@@ -96,10 +92,8 @@ async fn another_release_is_told_once_however_many_coordinators_have_it() {
 #[tokio::test]
 async fn a_dead_coordinator_costs_no_time() {
     let authority = Authority::new();
-    let (mut one, two) = (
-        Coordinator::start(&authority).await,
-        Coordinator::start(&authority).await,
-    );
+    let mut one = Coordinator::start(&authority).await;
+    let two = Coordinator::start(&authority).await;
     let grid = Grid::connect(settings(&authority, &[&one, &two])).unwrap();
     // The refusals make the client connect to both coordinators, whichever it tries first.
     one.say([NextAnswer::Unavailable]);
@@ -153,7 +147,8 @@ async fn a_coordinator_that_says_nothing_is_told_from_one_that_is_not_there() {
 
 #[tokio::test]
 async fn a_strangers_certificate_ends_at_once() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let one = Coordinator::start(&authority).await;
     let (cert, key) = other.issue("me");
     let mine = Settings::new(vec![one.url()], authority.ca(), cert, key);
@@ -199,10 +194,8 @@ async fn an_expired_certificate_is_named_as_such() {
 #[tokio::test]
 async fn a_watch_goes_on_behind_the_last_message() {
     let authority = Authority::new();
-    let (one, two) = (
-        Coordinator::start(&authority).await,
-        Coordinator::start(&authority).await,
-    );
+    let one = Coordinator::start(&authority).await;
+    let two = Coordinator::start(&authority).await;
     let grid = Grid::connect(settings(&authority, &[&one, &two])).unwrap();
     let request = WatchJobsRequest {
         job_ids: vec![1],
@@ -243,7 +236,8 @@ async fn each_byte_of_a_log_comes_once_through_broken_streams_and_retries() {
         follow: true,
         ..ReadLogsRequest::default()
     });
-    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let mut stdout = Vec::new();
+    let mut stderr = Vec::new();
     while let Some(piece) = logs.next().await.unwrap() {
         match piece.stream {
             LogStream::Stderr => stderr.extend_from_slice(&piece.data),
@@ -264,10 +258,8 @@ async fn each_byte_of_a_log_comes_once_through_broken_streams_and_retries() {
 #[tokio::test]
 async fn a_coordinator_of_another_cluster_gets_nothing() {
     let authority = Authority::new();
-    let (mine, other) = (
-        Coordinator::start(&authority).await,
-        Coordinator::start_of(&authority, "new").await,
-    );
+    let mine = Coordinator::start(&authority).await;
+    let other = Coordinator::start_of(&authority, "new").await;
     let folder = tempfile::tempdir().unwrap();
     let known = Some(folder.path().join("clusters"));
     let with = |coordinators: &[&Coordinator]| Settings {

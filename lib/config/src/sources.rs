@@ -170,7 +170,8 @@ fn table_of(path: &Path, text: &str) -> Result<toml::Table, ConfigError> {
 /// The offset in `text` of the innermost part of `path` that is written there.
 fn offset_of(text: &str, path: &[String]) -> Option<usize> {
     let root = DeValue::Table(DeTable::parse(text).ok()?.into_inner());
-    let (mut value, mut offset) = (&root, None);
+    let mut value = &root;
+    let mut offset = None;
     for step in path {
         let found = match value {
             DeValue::Table(table) => table

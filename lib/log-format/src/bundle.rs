@@ -71,7 +71,8 @@ impl Bundle {
         body: &[u8],
         times: Vec<Mark>,
     ) {
-        let (offset, length) = (self.bytes.len() as u64, body.len() as u64);
+        let offset = self.bytes.len() as u64;
+        let length = body.len() as u64;
         let AttemptKey {
             job_id: job,
             ordinal,
@@ -184,10 +185,8 @@ mod tests {
     /// Later releases must be able to read the bundles that are on S3.
     #[test]
     fn the_format_stays_as_it_is() {
-        let (first, second) = (
-            blake3::hash(b"hello world\n").to_hex(),
-            blake3::hash(b"oh\n").to_hex(),
-        );
+        let first = blake3::hash(b"hello world\n").to_hex();
+        let second = blake3::hash(b"oh\n").to_hex();
         let logs = [
             format!(
                 r#"{{"job":1,"ordinal":0,"attempt":1,"stream":"stdout","offset":0,"length":12,"hash":"{first}"}}"#

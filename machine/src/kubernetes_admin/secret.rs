@@ -23,10 +23,8 @@ pub struct GridSecret {
 impl GridSecret {
     /// Reads the Secret `NAME-suffix`. One that doesn't exist is empty.
     pub async fn load(client: &Client, config: &Config, suffix: &str) -> anyhow::Result<Self> {
-        let (api, name) = (
-            Api::<Secret>::default_namespaced(client.clone()),
-            format!("{}-{suffix}", config.name),
-        );
+        let api = Api::<Secret>::default_namespaced(client.clone());
+        let name = format!("{}-{suffix}", config.name);
         let mut secret = api
             .get_opt(&name)
             .await
@@ -74,7 +72,8 @@ impl GridSecret {
                     self.secret.name_any()
                 )
             };
-            let (text, new) = (self.get(key).with_context(lacks)?, directory.join(".new"));
+            let text = self.get(key).with_context(lacks)?;
+            let new = directory.join(".new");
             File::options()
                 .write(true)
                 .create(true)

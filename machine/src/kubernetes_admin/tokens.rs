@@ -21,7 +21,8 @@ pub async fn update(client: &Client, config: &Config, ca: &str) -> anyhow::Resul
     let known = millgrid(config, &["token", "ls", "--output=id"]).await?;
     let mut result = Ok(());
     for (pool, labels) in &config.pools {
-        let (id_key, inputs_key) = (format!("{pool}.id"), format!("{pool}.inputs"));
+        let id_key = format!("{pool}.id");
+        let inputs_key = format!("{pool}.inputs");
         let inputs = fingerprint(&json!([ca, config.endpoint, labels, renewal_period()]));
         let is_known = known.lines().any(|id| secret.get(&id_key) == Some(id));
         if is_known && secret.get(&inputs_key) == Some(inputs.as_str()) {

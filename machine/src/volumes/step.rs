@@ -141,7 +141,8 @@ mod tests {
                 "ends" => volume.attachment.as_mut().unwrap().ends_with_it = true,
                 "moving" => volume.attachment.as_mut().unwrap().settled = false,
                 instance => {
-                    let (instance, device) = (instance.to_owned(), "/dev/sdf".to_owned());
+                    let instance = instance.to_owned();
+                    let device = "/dev/sdf".to_owned();
                     volume.state = VolumeState::InUse;
                     volume.attachment = Some(Attachment {
                         instance,

@@ -247,7 +247,8 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     }
     let shared = machine.folder.path().join("shared");
     fs::create_dir(&shared).unwrap();
-    let (log, shared) = (machine.folder.path().join("mounts"), shared.display());
+    let log = machine.folder.path().join("mounts");
+    let shared = shared.display();
     // This system may have no NFS: a folder stands in for what is elsewhere.
     let script = format!(
         "echo \"$@\" >> {}\nif [ \"$2\" = nfs4 ]; then exec /bin/mount --bind {shared} \"$6\"; fi\nexec /bin/mount \"$@\"",

@@ -71,7 +71,8 @@ impl Progression {
         if self.step != other.step {
             return self.common_of_two_steps(other);
         }
-        let (low, high) = (self.first.max(other.first), self.last.min(other.last));
+        let low = self.first.max(other.first);
+        let high = self.last.min(other.last);
         (self.rest == other.rest && low <= high).then(|| Self::new(low, high, self.step))
     }
 
@@ -82,7 +83,8 @@ impl Progression {
         if other.is_single() {
             return self.has(other.first).then_some(*other);
         }
-        let (low, high) = (self.first.max(other.first), self.last.min(other.last));
+        let low = self.first.max(other.first);
+        let high = self.last.min(other.last);
         if low > high {
             return None;
         }
@@ -108,9 +110,11 @@ impl Progression {
 /// The greatest common divisor `d` of `a` and `b`, and the inverse of `a / d` modulo `b / d` (extended Euclidean
 /// algorithm). Requires `a < b`.
 fn divisor_and_inverse(a: u64, b: u64) -> (u64, u64) {
-    let (mut rest, mut next) = (b, a);
+    let mut rest = b;
+    let mut next = a;
     // The factors can't overflow: their magnitude is at most `b`, which is below 2^53.
-    let (mut factor, mut next_factor) = (0i64, 1i64);
+    let mut factor = 0i64;
+    let mut next_factor = 1i64;
     while next != 0 {
         let quotient = rest / next;
         (rest, next) = (next, rest % next);
@@ -157,7 +161,8 @@ mod tests {
 
     #[test]
     fn the_highest_numbers_and_steps_are_no_different() {
-        let (odd, prime) = ((1 << 52) - 1, 4_503_599_627_370_449);
+        let odd = (1 << 52) - 1;
+        let prime = 4_503_599_627_370_449;
         assert_eq!(
             row(0, MAX_INDEX, odd).common(&row(0, MAX_INDEX, prime)),
             Some(row(0, 0, 1))

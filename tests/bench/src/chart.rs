@@ -22,7 +22,8 @@ struct Row {
 
 /// An SVG document with a panel for each comparison that has figures.
 pub fn draw(figures: &[Figure]) -> String {
-    let (mut body, mut y) = (String::new(), 0.0);
+    let mut body = String::new();
+    let mut y = 0.0;
     for (prefix, title) in PANELS {
         let rows = rows(figures, prefix);
         let Some(highest) = rows.iter().map(|row| row.spread.high).reduce(f64::max) else {
@@ -44,14 +45,12 @@ pub fn draw(figures: &[Figure]) -> String {
         {
             let [length, low, high] =
                 [value, spread.low, spread.high].map(|value| value / highest * MAX_BAR_WIDTH);
-            let (colour, value) = (
-                if position == 0 {
-                    MILLGRID_COLOUR
-                } else {
-                    THEIRS
-                },
-                number(value),
-            );
+            let colour = if position == 0 {
+                MILLGRID_COLOUR
+            } else {
+                THEIRS
+            };
+            let value = number(value);
             body += &format!(
                 "<g transform='translate({LEFT} {y})'><text x='-8' y='13' text-anchor='end'>{system}</text>\
                  <rect width='{length:.1}' height='17' fill='{colour}'/><path d='M{low:.1} 8.5H{high:.1}' stroke='#000'/>\

@@ -17,7 +17,8 @@ pub fn compare(measurement: &Measurement, other: &Path, rounds: u32) -> Vec<Figu
     {
         return Vec::new();
     }
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for round in 0..rounds {
         let mut turns = [(None, &mut ours), (Some(other), &mut theirs)];
         // Going first in every other round cancels a steady change of the machine's speed.
@@ -35,7 +36,8 @@ pub fn compare(measurement: &Measurement, other: &Path, rounds: u32) -> Vec<Figu
                 .filter_map(|figure| figure.value)
                 .collect()
         };
-        let (ours, theirs) = (values(&ours), values(&theirs));
+        let ours = values(&ours);
+        let theirs = values(&theirs);
         if theirs.is_empty() {
             eprintln!(
                 "note: `{}` is not compared, because the other build gave no value",

@@ -64,7 +64,8 @@ impl Spread {
     fn of(samples: &[f64]) -> Option<Self> {
         let mut sorted = samples.to_vec();
         sorted.sort_by(f64::total_cmp);
-        let (low, high) = (*sorted.first()?, *sorted.last()?);
+        let low = *sorted.first()?;
+        let high = *sorted.last()?;
         let p99 = sorted[(sorted.len() * 99).div_ceil(100) - 1];
         Some(Self {
             low,
@@ -170,7 +171,8 @@ impl Bar {
             aim,
             ..
         } = self;
-        let (spread, reference_spread) = (Spread::of(samples), None);
+        let spread = Spread::of(samples);
+        let reference_spread = None;
         Figure {
             name,
             value,

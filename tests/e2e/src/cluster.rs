@@ -413,7 +413,8 @@ impl Cluster {
     }
 
     fn configure_coordinator(&self, name: &str) {
-        let (address, [grpc, peer, http, health]) = (self.addresses[name], self.ports(name));
+        let address = self.addresses[name];
+        let [grpc, peer, http, health] = self.ports(name);
         let text = format!(
             r#"
 data_dir     = "{name}"

@@ -122,10 +122,8 @@ impl Grid {
             options,
             environment: Mutex::default(),
         };
-        let (workers, cpus) = (
-            grid.options.workers.to_string(),
-            grid.options.cpus.to_string(),
-        );
+        let workers = grid.options.workers.to_string();
+        let cpus = grid.options.cpus.to_string();
         let port = grid
             .options
             .port_base
@@ -184,7 +182,8 @@ impl Grid {
 
     /// Runs a script in bash, with the environment of [`Grid::command`], and `millgrid` and `~/bin` on its PATH.
     pub fn shell(&self, script: &str) -> Finished {
-        let (millgrid, mut shell) = (self.command::<&str>([]), Command::new("bash"));
+        let millgrid = self.command::<&str>([]);
+        let mut shell = Command::new("bash");
         for (name, value) in millgrid.get_envs() {
             match value {
                 Some(value) => shell.env(name, value),

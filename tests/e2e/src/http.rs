@@ -76,7 +76,8 @@ pub fn serve_bytes(answer: impl Fn(&str, &[u8]) -> Reply + Clone + Send + 'stati
 
 /// Head and body; `None` without a whole request, since a caller may be killed in the middle of it.
 fn read(stream: &TcpStream) -> Option<(String, Vec<u8>)> {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
     while reader.read_line(&mut head).ok()? > 2 {}
     let length = head
         .to_lowercase()

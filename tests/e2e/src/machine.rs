@@ -172,7 +172,8 @@ impl Machine {
         }
         let endpoint = grid.variable("MILLGRID_ENDPOINT");
         let endpoints: Vec<&str> = endpoint.split(',').collect();
-        let (at, state) = (authority.display(), folder.join("state"));
+        let at = authority.display();
+        let state = folder.join("state");
         let config = format!(
             "endpoints = {endpoints:?}\nca = '{at}/ca.pem'\ncert = '{at}/{name}.pem'\nkey = '{at}/{name}.key'\n\
              state_dir = {state:?}\ncpus = 2\nmemory = '1G'\n{extra}\n"
@@ -208,10 +209,8 @@ impl Machine {
                 .unwrap_or("millgrid-worker"),
         );
         if !self.prelude.is_empty() {
-            let (worker, script) = (
-                command.get_program().to_owned(),
-                format!("{}\nexec \"$@\"", self.prelude),
-            );
+            let worker = command.get_program().to_owned();
+            let script = format!("{}\nexec \"$@\"", self.prelude);
             command = bare("/usr/bin/env");
             command
                 .args(["unshare", "--mount", "sh", "-ec", &script, "sh"])

@@ -64,9 +64,10 @@ impl S3Relay {
                 let Ok(server) = TcpStream::connect(&s3) else {
                     continue;
                 };
-                let (answers, to_client) =
-                    (server.try_clone().unwrap(), client.try_clone().unwrap());
-                let (up, down) = (shared.clone(), shared.clone());
+                let answers = server.try_clone().unwrap();
+                let to_client = client.try_clone().unwrap();
+                let up = shared.clone();
+                let down = shared.clone();
                 thread::spawn(move || carry(client, server, &up, true));
                 thread::spawn(move || carry(answers, to_client, &down, false));
             }
@@ -103,7 +104,8 @@ fn carry(
     carries_requests: bool,
 ) {
     let _ = to.set_nodelay(true);
-    let (mut buffer, mut hangs) = (vec![0; 64 << 10], false);
+    let mut buffer = vec![0; 64 << 10];
+    let mut hangs = false;
     loop {
         let length = match from.read(&mut buffer) {
             Ok(length @ 1..) => length,

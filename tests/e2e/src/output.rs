@@ -167,8 +167,10 @@ impl Running {
     /// Waits for its end.
     #[track_caller]
     pub fn output(mut self) -> Finished {
-        let (child, command) = (&mut self.child, &self.command);
-        let (start, waiting) = (self.start, Instant::now());
+        let child = &mut self.child;
+        let command = &self.command;
+        let start = self.start;
+        let waiting = Instant::now();
         let mut status: Option<ExitStatus> = None;
         while status.is_none() && waiting.elapsed() < COMMAND_TIMEOUT {
             status = child.try_wait().unwrap();
@@ -184,7 +186,8 @@ impl Running {
         let text = |thread: Option<JoinHandle<String>>| {
             thread.map_or_else(String::new, |thread| thread.join().unwrap())
         };
-        let (stdout, stderr) = (text(self.stdout.take()), text(self.stderr.take()));
+        let stdout = text(self.stdout.take());
+        let stderr = text(self.stderr.take());
         let Some(status) = status else {
             panic!("it runs longer than {COMMAND_TIMEOUT:?}: {command}\n{stdout}\n{stderr}")
         };

@@ -53,7 +53,8 @@ fn find(folder: &Path) -> Vec<(u32, String)> {
         }
         // The files of a process that has exited meanwhile read as empty.
         let read = |name: &str| fs::read(entry.path().join(name)).unwrap_or_default();
-        let (command, environment) = (read("cmdline"), read("environ"));
+        let command = read("cmdline");
+        let environment = read("environ");
         let names = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(&folder_text);
         let works_there =
             fs::read_link(entry.path().join("cwd")).is_ok_and(|place| place.starts_with(folder));

@@ -40,10 +40,8 @@ impl Uplink {
         for (urls, is_held) in [(coordinators, &grid_is_held), (s3, &s3_is_held)] {
             for url in urls.split_terminator(',') {
                 let address: SocketAddr = url.split('/').nth(2).unwrap().parse().unwrap();
-                let (listener, is_held) = (
-                    network.on(host, || TcpListener::bind(address).unwrap()),
-                    Arc::downgrade(is_held),
-                );
+                let listener = network.on(host, || TcpListener::bind(address).unwrap());
+                let is_held = Arc::downgrade(is_held);
                 thread::spawn(move || accept(&listener, address, &is_held));
             }
         }

@@ -72,7 +72,8 @@ fn chain(data: &[u8]) -> Option<()> {
         shown.push(der);
         rest = more;
     }
-    let (by_root, signer) = (*signer == 0, *shown.get(usize::from(*signer))?);
+    let by_root = *signer == 0;
+    let signer = *shown.get(usize::from(*signer))?;
     let identity = identify_chain(shown.as_slice(), |authorities| {
         by_root || authorities.contains(&signer)
     })
@@ -188,7 +189,8 @@ fn new_key() -> KeyPair {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let (key, now_s) = (new_key(), jsonwebtoken::get_current_timestamp());
+    let key = new_key();
+    let now_s = jsonwebtoken::get_current_timestamp();
     let claims = |more: &str| {
         format!(r#"{{"iss":"https://sso","sub":"ada","iat":{now_s},"exp":9999999999,{more}}}"#)
             .into_bytes()

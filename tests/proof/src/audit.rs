@@ -46,7 +46,8 @@ pub async fn run(
     submitted: &[Submitted],
     first_budget: &Budget,
 ) -> anyhow::Result<Audit> {
-    let (jobs, mut audit) = (ended_jobs(grid).await?, Audit::default());
+    let jobs = ended_jobs(grid).await?;
+    let mut audit = Audit::default();
     audit.check_names(&jobs, submitted.iter().chain(&jobs::children(site)?));
     let started = audit.read_journal(&fs::read_to_string(site.work.join("journal"))?)?;
     for job in &jobs {
@@ -135,7 +136,8 @@ impl Audit {
                 .to_lowercase();
             *self.attempts.entry(cause).or_default() += 1;
         }
-        let (kind, name) = (&job.labels[LABEL], name(job, task));
+        let kind = &job.labels[LABEL];
+        let name = name(job, task);
         let starts = started
             .range((job.id, task.index, 0)..(job.id, task.index + 1, 0))
             .count();
@@ -175,10 +177,8 @@ impl Audit {
     }
 
     fn check_output(&mut self, site: &Site, job: &Job, task: &Task) {
-        let (key, is_fetched) = (
-            jobs::output(job.id, task.index),
-            job.labels[LABEL] == STORED,
-        );
+        let key = jobs::output(job.id, task.index);
+        let is_fetched = job.labels[LABEL] == STORED;
         let output = if is_fetched {
             fs::read_to_string(site.work.join(key)).ok()
         } else {

@@ -194,10 +194,8 @@ mod tests {
 
     /// The numbers of lost and doubled things that a check finds for job 7.
     fn findings(check: impl FnOnce(&Job, &mut Audit)) -> (usize, usize) {
-        let (labels, mut audit) = (
-            [(LABEL.to_owned(), REVISED.to_owned())].into(),
-            Audit::default(),
-        );
+        let labels = [(LABEL.to_owned(), REVISED.to_owned())].into();
+        let mut audit = Audit::default();
         let state = JobState::Succeeded.into();
         check(
             &Job {

@@ -98,7 +98,8 @@ pub fn run(
             .map(|group| random.pick(GROUPS[group]))
             .collect();
         // The leader is hit most often, since the loss of a follower tests little.
-        let (any, prefers_leader) = (random.pick(&COORDINATORS), random.below(2) == 0);
+        let any = random.pick(&COORDINATORS);
+        let prefers_leader = random.below(2) == 0;
         let leader = COORDINATORS
             .into_iter()
             .find(|name| prefers_leader && status["leader"] == *name);

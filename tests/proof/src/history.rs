@@ -67,14 +67,13 @@ struct Client {
 
 /// Runs the clients throughout the period.
 pub async fn record(site: &Site<'_>, seed: u64, period: &Arc<Period>) -> anyhow::Result<History> {
-    let (history, mut clients) = (Arc::<Mutex<History>>::default(), JoinSet::new());
+    let history = Arc::<Mutex<History>>::default();
+    let mut clients = JoinSet::new();
     for (number, coordinator) in (0..CLIENTS).zip(COORDINATORS.into_iter().cycle()) {
         let mut settings = site.client_settings(&[coordinator])?;
         settings.timeout = CALL_TIMEOUT;
-        let (grid, random) = (
-            client::Grid::connect(settings)?,
-            Random::new(seed ^ u64::from(number + 1) << 32),
-        );
+        let grid = client::Grid::connect(settings)?;
+        let random = Random::new(seed ^ u64::from(number + 1) << 32);
         clients.spawn(
             Client {
                 number,
@@ -96,7 +95,8 @@ impl Client {
     async fn run(mut self) {
         while self.period.lasts() {
             let elapsed = self.period.elapsed().div_duration_f64(TIME_PER_JOB);
-            let (turn, may_cancel) = (elapsed as u64, elapsed.fract() > 0.8);
+            let turn = elapsed as u64;
+            let may_cancel = elapsed.fract() > 0.8;
             let id = self.with_turn(turn, |turn| turn.id);
             let call_time = micros(&self.period);
             let (call, is_answered) = match (self.random.below(100), id) {
@@ -193,13 +193,11 @@ impl Turn {
 impl History {
     /// Adds a last read of every job, so that a write that was lost later breaks the history too.
     pub async fn read_all(&mut self, grid: &client::Grid, period: &Period) -> anyhow::Result<()> {
-        let (call_time, request) = (
-            micros(period),
-            ListJobsRequest {
-                all: true,
-                ..ListJobsRequest::default()
-            },
-        );
+        let call_time = micros(period);
+        let request = ListJobsRequest {
+            all: true,
+            ..ListJobsRequest::default()
+        };
         let all = grid.jobs().list_up_to(request, None).await?;
         for (number, turn) in &mut self.0 {
             let labels = labels(*number);
@@ -235,10 +233,8 @@ impl History {
                     bail!("the checker found no verdict on turn {number} within {CHECK_TIMEOUT:?}")
                 }
                 CheckResult::Illegal => {
-                    let (diagram, (_, info)) = (
-                        evidence.join("history.html"),
-                        porcupine_rs::check_operations_info(operations),
-                    );
+                    let diagram = evidence.join("history.html");
+                    let (_, info) = porcupine_rs::check_operations_info(operations);
                     porcupine_rs::visualize_path::<HeldJob>(&info, &diagram)?;
                     bail!(
                         "the calls of turn {number} are not linearizable; see {}",

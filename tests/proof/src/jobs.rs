@@ -83,7 +83,8 @@ pub fn prepare(site: &Site) -> anyhow::Result<()> {
 /// Submits the kinds in turn throughout the period, and each at least once.
 pub fn submit(site: &Site, mut random: Random, period: &Period) -> anyhow::Result<Vec<Submitted>> {
     thread::scope(|scope| {
-        let (mut submitted, mut repairs) = (Vec::new(), Vec::new());
+        let mut submitted = Vec::new();
+        let mut repairs = Vec::new();
         while period.lasts() || submitted.len() < KINDS.len() {
             let kind = &KINDS[submitted.len() % KINDS.len()];
             let next @ Submitted { id, .. } = period.watch(submit_next(site, kind, &submitted))?;
@@ -144,7 +145,8 @@ fn submit_next(site: &Site, kind: &Kind, earlier: &[Submitted]) -> anyhow::Resul
 ///
 /// An acknowledged command is never repeated, so the job can't succeed if the grid loses it.
 fn repair(site: &Site, kind: &str, id: u64) -> anyhow::Result<()> {
-    let (id, start) = (id.to_string(), Instant::now());
+    let id = id.to_string();
+    let start = Instant::now();
     loop {
         thread::sleep(Duration::from_secs(1));
         let job: serde_json::Value =
@@ -223,10 +225,8 @@ pub fn output(job: u64, index: u64) -> String {
 
 /// The arguments that all jobs have.
 fn job(site: &Site, kind: &str, script: &str) -> Vec<String> {
-    let (label, env) = (
-        format!("--label={LABEL}={kind}"),
-        format!("--env=PROOF={}", site.work.display()),
-    );
+    let label = format!("--label={LABEL}={kind}");
+    let env = format!("--env=PROOF={}", site.work.display());
     let script = format!("{}{script}", include_str!("task.sh"));
     let out = if kind == kinds::STORED {
         "--out=out"

@@ -74,10 +74,8 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
     jobs::prepare(site)?;
     let connect = || anyhow::Ok(client::Grid::connect(site.client_settings(&COORDINATORS)?)?);
     let budget = site.as_client(async || audit::budget(&connect()?).await)?;
-    let (period, seed) = (
-        &Arc::new(Period::start(Duration::from_secs(options.seconds))),
-        options.seed,
-    );
+    let period = &Arc::new(Period::start(Duration::from_secs(options.seconds)));
+    let seed = options.seed;
     let (history, faults, submitted, calls) = thread::scope(|scope| {
         let faults = scope.spawn(|| period.watch(faults::run(site, Random::new(seed), period)));
         let submitted =
@@ -94,7 +92,9 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
             calls.map(joined),
         )
     });
-    let (mut history, faults, submitted) = (history?, faults?, submitted?);
+    let mut history = history?;
+    let faults = faults?;
+    let submitted = submitted?;
     let mut audit = site.as_client(async || {
         let grid = connect()?;
         history.read_all(&grid, period).await?;

@@ -152,10 +152,8 @@ pub fn joined<T>(thread: ScopedJoinHandle<T>) -> T {
 }
 
 fn prepare_clocks(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (source, library) = (
-        cluster.folder().join("clock.c"),
-        cluster.folder().join("clock.so"),
-    );
+    let source = cluster.folder().join("clock.c");
+    let library = cluster.folder().join("clock.so");
     fs::write(&source, include_str!("clock.c"))?;
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])

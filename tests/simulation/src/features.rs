@@ -145,7 +145,8 @@ fn guarded_queue(request_id: String) -> Request {
 
 /// The settings of a queue whose tasks may be evicted at any time.
 pub(crate) fn preemptible(tier: i32) -> QueueSettings {
-    let (min_run, max_grace) = (Some(prost_duration(0)), Some(prost_duration(1_000)));
+    let min_run = Some(prost_duration(0));
+    let max_grace = Some(prost_duration(1_000));
     QueueSettings {
         tier: Some(tier),
         preemptible: Some(true),
@@ -263,7 +264,8 @@ pub(crate) fn winding_down(client: &str) -> Vec<Request> {
             ..SetQueueRequest::default()
         }));
         requests.extend([client, ""].map(|owner| {
-            let (queue, owner) = (queue.clone(), owner.to_owned());
+            let queue = queue.clone();
+            let owner = owner.to_owned();
             Request::SetQuota(SetQuotaRequest {
                 queue,
                 owner,

@@ -69,7 +69,8 @@ fn main() -> ExitCode {
         Some(scenario) => simulation::play(scenario, seed, arguments.slots, plant),
         None => simulation::run(seed, plant),
     };
-    let (mut figures, mut code) = (Figures::default(), ExitCode::SUCCESS);
+    let mut figures = Figures::default();
+    let mut code = ExitCode::SUCCESS;
     for seed in arguments.seed.unwrap_or(0).. {
         let run = run_seed(seed);
         let broken = run.violation.clone().or_else(|| {

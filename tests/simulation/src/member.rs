@@ -246,7 +246,8 @@ impl Member {
 
     /// Runs the process until it has no more output, and returns its effects.
     pub(crate) fn drive(&mut self, plant: Option<Plant>, now_us: u64) -> Vec<ProcessEffect> {
-        let (now_ms, wall_ms) = (self.now_ms(now_us), self.wall_ms(now_us));
+        let now_ms = self.now_ms(now_us);
+        let wall_ms = self.wall_ms(now_us);
         let Some(process) = &mut self.process else {
             return Vec::new();
         };
@@ -364,7 +365,8 @@ impl Member {
     /// Replaces the state by its round trip through the snapshot encoding.
     pub(crate) fn swap_state(&mut self, plant: Option<Plant>, now_us: u64) {
         let Some(process) = &self.process else { return };
-        let (index, mut content) = (process.core.applied_index(), encode(process.core.state()));
+        let index = process.core.applied_index();
+        let mut content = encode(process.core.state());
         if plant == Some(Plant::DifferingRecord) && self.name == DIFFERS {
             content = with_another_record(&content);
         }
@@ -427,7 +429,9 @@ impl Process {
             }
         }
         for entry in outputs.committed {
-            let (index, term, data) = (entry.index, entry.term, entry.data);
+            let index = entry.index;
+            let term = entry.term;
+            let data = entry.data;
             wishes.push(ProcessEffect::Committed {
                 index,
                 term,
@@ -459,7 +463,8 @@ impl Process {
         members: Configuration,
         wishes: &mut Vec<ProcessEffect>,
     ) {
-        let (voters, leaving) = (members.voters.clone(), members.voters_outgoing.clone());
+        let voters = members.voters.clone();
+        let leaving = members.voters_outgoing.clone();
         self.tell_core(Input::Members { voters, leaving });
         wishes.push(ProcessEffect::Members(Box::new(members.clone())));
         self.configurations.insert(index, members);

@@ -484,7 +484,8 @@ impl Oracle {
             ended: true,
             ..scheduler::JobFilter::default()
         };
-        let (mut before, mut more) = (None, true);
+        let mut before = None;
+        let mut more = true;
         while more {
             let page = everything.jobs(&filter, before, 1_000);
             for job in page

@@ -121,7 +121,8 @@ fn fixed_demand(world: &mut World) -> Result<(), Stopped> {
         ..task("filler", "lowest", 500, ENDLESS_SECONDS)
     })?;
     for queue in ["a", "b", "c", "d"] {
-        let (tier, guarantee) = (world.random.below(3) as i32, world.random.below(4));
+        let tier = world.random.below(3) as i32;
+        let guarantee = world.random.below(4);
         let settings = match world.random.chance(500) {
             true => QueueSettings {
                 guaranteed_running: Some(guarantee),
@@ -182,10 +183,8 @@ fn killed_leaders(world: &mut World, slots: u64) -> Result<(), Stopped> {
         };
         world.until(&format!("slot {slot} has run"), 2 * MINUTE_US, has_run)?;
         // Nothing fires early, so as many runs as minutes are one for each.
-        let (minutes, kills) = (
-            minute(world) - first,
-            world.ambush.as_ref().map(|ambush| ambush.kills()),
-        );
+        let minutes = minute(world) - first;
+        let kills = world.ambush.as_ref().map(|ambush| ambush.kills());
         let detail = format!(
             "{slot} runs in {minutes} minutes, with leaders killed before and after {kills:?} commits"
         );
@@ -231,7 +230,8 @@ fn wrong_clock(world: &mut World) -> Result<(), Stopped> {
         .iter_mut()
         .for_each(|member| member.clock_off_ms = 0);
     world.pass(MINUTE_US + 30 * SECOND_US)?;
-    let (runs, minutes) = (world.oracle.slots.len() as u64, minute(world) - first);
+    let runs = world.oracle.slots.len() as u64;
+    let minutes = minute(world) - first;
     let starts = world.oracle.starts(delayed, 0);
     world.expect(
         runs == minutes && starts == 0,

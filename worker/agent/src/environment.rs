@@ -157,10 +157,8 @@ impl Environments {
             .labels
             .insert(proto::archives::LABEL.to_owned(), "on".to_owned());
         let (steps, received) = mpsc::unbounded_channel();
-        let (store, state_dir) = (
-            Store::open(config.state_dir.join(FOLDER))?,
-            config.state_dir.clone(),
-        );
+        let store = Store::open(config.state_dir.join(FOLDER))?;
+        let state_dir = config.state_dir.clone();
         let (requests, building) = Default::default();
         Ok((
             Self {
@@ -193,7 +191,8 @@ impl Environments {
         launch: &mut Launch,
     ) -> Result<Arc<Environment>, AttemptError> {
         progress::doing("waits for the build of its Python environment");
-        let (key, settings) = (request.task.key, definition::of_settings(&request, launch));
+        let key = request.task.key;
+        let settings = definition::of_settings(&request, launch);
         let last = self.last_result(definition::of_request(&request, settings));
         let mut last = last.lock().await;
         let environment = match &*last {
@@ -264,7 +263,8 @@ impl Environments {
         let fits = |one: &Contents| {
             [&shared, &own].contains(&&one.definition) && request.has_variables_of(one, launch)
         };
-        let (project, earlier) = (build.project(), self.store.matching(fits));
+        let project = build.project();
+        let earlier = self.store.matching(fits);
         let found = blocking(move || {
             Ok(earlier
                 .into_iter()
@@ -295,7 +295,8 @@ impl Environments {
             .to_string_lossy()
             .into_owned();
         let kept = self.store.keep(draft, name, contents);
-        let (owner, seconds) = (&request.task.job.owner, started.elapsed().as_secs());
+        let owner = &request.task.job.owner;
+        let seconds = started.elapsed().as_secs();
         tracing::info!(attempt = %request.task.key, owner, seconds, "built a Python environment");
         Ok(kept.map_err(|error| prepare::system("keep the Python environment", &error))?)
     }

@@ -214,7 +214,8 @@ mod tests {
 
     #[tokio::test]
     async fn timeouts_of_one_piece_of_work_do_not_add_up() {
-        let (limit, began) = (Duration::from_millis(300), Instant::now());
+        let limit = Duration::from_millis(300);
+        let began = Instant::now();
         let both = async { (run(u32::MAX, "away").await, run(u32::MAX, "away").await) };
         let (first, second) = Limit::new(limit).apply(both).await;
         assert!(
@@ -226,7 +227,8 @@ mod tests {
 
     #[tokio::test]
     async fn giving_up_ends_a_try_that_hangs() {
-        let (limit, tries) = (Limit::new(LONG_TIMEOUT), AtomicU32::new(0));
+        let limit = Limit::new(LONG_TIMEOUT);
+        let tries = AtomicU32::new(0);
         let request = || async {
             if tries.fetch_add(1, Relaxed) > 0 {
                 limit.give_up();

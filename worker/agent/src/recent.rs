@@ -41,7 +41,8 @@ where
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let slot = {
-            let (mut slots, now) = (lock(&self.slots), SystemTime::now());
+            let mut slots = lock(&self.slots);
+            let now = SystemTime::now();
             slots.retain(|_, slot| {
                 slot.get()
                     .map_or(Arc::strong_count(slot) > 1, |(_, expiry)| now < *expiry)
@@ -55,7 +56,8 @@ where
             } else {
                 FAILURE_LIFE
             };
-            let (slots, filled) = (Arc::clone(&self.slots), Arc::clone(&slot));
+            let slots = Arc::clone(&self.slots);
+            let filled = Arc::clone(&slot);
             tokio::spawn(async move {
                 sleep(life).await;
                 lock(&slots).retain(|_, slot| !Arc::ptr_eq(slot, &filled));
@@ -85,7 +87,8 @@ mod tests {
 
     #[tokio::test]
     async fn tasks_share_one_request_for_each_name() {
-        let (recent, calls) = (Recent::new(Duration::from_secs(3_600)), AtomicU32::new(0));
+        let recent = Recent::new(Duration::from_secs(3_600));
+        let calls = AtomicU32::new(0);
         assert_eq!(
             recent.get("a", std::future::pending()).now_or_never(),
             None,
@@ -106,7 +109,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_expired_answer_is_renewed_and_leaves_memory() {
-        let (recent, calls) = (Recent::new(Duration::ZERO), AtomicU32::new(0));
+        let recent = Recent::new(Duration::ZERO);
+        let calls = AtomicU32::new(0);
         assert_eq!(
             (
                 recent.get("a", count(&calls)).await,

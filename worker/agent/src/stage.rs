@@ -238,10 +238,8 @@ impl Stage {
         input_servers: Downloader,
     ) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?.within(disk_bytes.unwrap_or(u64::MAX));
-        let (transfers, requests) = (
-            Semaphore::new(TRANSFER_MIB as usize),
-            Semaphore::new(WORKER_REQUESTS),
-        );
+        let transfers = Semaphore::new(TRANSFER_MIB as usize);
+        let requests = Semaphore::new(WORKER_REQUESTS);
         let (direct, placer) = Default::default();
         Ok(Stage {
             inner: Arc::new(Inner {
@@ -299,7 +297,9 @@ impl Stage {
         // The SDK reopens the path for retries; going through the descriptor ensures that it gets the same file.
         let file = files::open(path).map_err(|error| StageFailure::permanent(url, error))?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let (bucket, key, path) = (&bucket, &key, &path);
+        let bucket = &bucket;
+        let key = &key;
+        let path = &path;
         let request = |client: Client| async move {
             let body = ByteStream::read_from()
                 .path(path)

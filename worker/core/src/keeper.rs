@@ -210,7 +210,10 @@ impl<T> Table<T> {
             Some(after) => self.next.entry(after).or_default().push(key),
             None => self.waiting.push_back(key),
         }
-        let (phase, reason, signal, timer) = (Phase::Waiting, None, None, None);
+        let phase = Phase::Waiting;
+        let reason = None;
+        let signal = None;
+        let timer = None;
         let process = Process {
             order,
             phase,
@@ -233,7 +236,8 @@ impl<T> Table<T> {
             Phase::Waiting if at_once => self.wait_no_more(key),
             Phase::Waiting | Phase::Starting | Phase::Leaving => {}
             Phase::Running(number) => {
-                let (process, start_time_ms) = (*number, process.start_time_ms);
+                let start_time_ms = process.start_time_ms;
+                let process = *number;
                 self.deeds.push_back(Effect::Started {
                     key,
                     process,
@@ -396,7 +400,8 @@ impl<T> Table<T> {
         }
         // A stop may have been requested while the process was being created.
         let asked = process.reason.take().zip(process.signal.take());
-        let (due, start_time_ms) = (process.limit_due_ms(), process.start_time_ms);
+        let due = process.limit_due_ms();
+        let start_time_ms = process.start_time_ms;
         self.set_timer(key, due);
         self.deeds.push_back(Effect::Started {
             key,

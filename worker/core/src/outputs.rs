@@ -138,7 +138,8 @@ fn literal_folder(glob: &str) -> String {
 
 /// The one name that a part of a glob stands for; `None` if there may be others.
 fn literal(part: &str) -> Option<String> {
-    let (mut name, mut letters) = (String::with_capacity(part.len()), part.chars());
+    let mut name = String::with_capacity(part.len());
+    let mut letters = part.chars();
     while let Some(letter) = letters.next() {
         match letter {
             '*' | '?' | '[' | '{' => return None,

@@ -31,7 +31,8 @@ struct Spec {
 
 impl Specs {
     pub(crate) fn insert(&mut self, job: GrantedJob) {
-        let (id, length) = (job.job_id, job.encoded_len());
+        let id = job.job_id;
+        let length = job.encoded_len();
         self.remove(id);
         self.arrivals += 1;
         let arrival = self.arrivals;
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn memories_are_bounded_and_forget_the_oldest() {
-        let (mut specs, mut ended) = (Specs::default(), Ended::default());
+        let mut specs = Specs::default();
+        let mut ended = Ended::default();
         for job in 1..=(SPECS as u64 + 1) {
             specs.insert(GrantedJob {
                 job_id: job,

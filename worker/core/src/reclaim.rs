@@ -98,7 +98,8 @@ impl Core {
 
     /// Does what the notice asks for by now.
     pub(crate) fn tick_reclaim(&mut self) {
-        let (open, now_ms) = (self.link.open(), self.now_ms);
+        let open = self.link.open();
+        let now_ms = self.now_ms;
         let Some(reclaim) = &mut self.reclaim else {
             return;
         };
@@ -112,7 +113,8 @@ impl Core {
                 reclaim.stage = stage;
             }
         }
-        let (after, untold) = (reclaim.stage, open.is_some() && reclaim.told != open);
+        let after = reclaim.stage;
+        let untold = open.is_some() && reclaim.told != open;
         if untold {
             self.send_reclaim_notice();
         }

@@ -150,7 +150,8 @@ fn a_chain_closes_the_gaps_of_processes_that_are_stopped_or_withdrawn() {
     let mut table = running();
     let key = |ordinal| Key { ordinal, ..KEY };
     for ordinal in 1..=4 {
-        let (key, after) = (key(ordinal), Some(key(ordinal - 1)));
+        let after = Some(key(ordinal - 1));
+        let key = key(ordinal);
         table.order(
             Order {
                 key,
@@ -184,7 +185,8 @@ fn nothing_starts_behind_a_refused_link_of_a_chain() {
     let mut table = running();
     let key = |ordinal| Key { ordinal, ..KEY };
     for (ordinal, after, weight) in [(1, 0, 1_000), (2, 1, 1), (3, 2, 1), (4, 0, 1)] {
-        let (key, after) = (key(ordinal), Some(key(after)));
+        let after = Some(key(after));
+        let key = key(ordinal);
         table.order(
             Order {
                 key,

@@ -585,11 +585,13 @@ fn resources(job: u64) -> Resources {
 /// another node.
 fn adopted(key: Key, state: Option<&str>) -> Adopted {
     let after = state.and_then(|state| self::key(state.strip_prefix("after:")?));
-    let (is_node, lost_command) = (key.job >= 300, state == Some("entered"));
+    let is_node = key.job >= 300;
+    let lost_command = state == Some("entered");
     let exit = state.filter(|_| after.is_none() && !lost_command).map(exit);
     let start_time_ms = if after.is_none() { 7 } else { 0 };
     let checkpoint = job(key.job).spec.as_ref().and_then(Checkpointing::of);
-    let (resources, outputs) = (resources(key.job), key.job >= 100);
+    let resources = resources(key.job);
+    let outputs = key.job >= 100;
     Adopted {
         key,
         resources,
@@ -608,7 +610,8 @@ fn adopted(key: Key, state: Option<&str>) -> Adopted {
 fn exit(word: &str) -> Exit {
     let (word, lost) = word.split_once('/').unwrap_or((word, "0"));
     let (kind, value) = word.split_once(':').unwrap_or((word, "0"));
-    let (signal, lost_bytes) = (value.parse().unwrap(), lost.parse().unwrap());
+    let signal = value.parse().unwrap();
+    let lost_bytes = lost.parse().unwrap();
     let end = match kind {
         "signal" => End::Signal,
         "stopped" => End::Stopped,

@@ -66,7 +66,8 @@ impl Input {
             epoll::EventData::new_u64(0),
             epoll::EventFlags::ONESHOT,
         )?;
-        let (writer, reader) = (Some(writer), Some(reader));
+        let writer = Some(writer);
+        let reader = Some(reader);
         Ok(Input {
             writer,
             reader,

@@ -115,10 +115,8 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
     start("memory", move || memory::run(&watched))?;
     let watched = shared.clone();
     start("disk", move || disk::run(&watched))?;
-    let (visited, accepting) = (
-        shared.clone(),
-        guests.try_clone().map_err(file(directory, socket::EXEC))?,
-    );
+    let visited = shared.clone();
+    let accepting = guests.try_clone().map_err(file(directory, socket::EXEC))?;
     start("guests", move || exec::run(&visited, &accepting))?;
 
     // This comes last, as the sign that the keeper is there.
@@ -251,11 +249,9 @@ impl Keeper<'_> {
 
     /// Waits for any event and handles it.
     fn wait(&mut self) -> io::Result<()> {
-        let (wake, soon, lent) = (
-            self.shared.wake_fd(),
-            self.shared.soon_fd(),
-            self.shared.lent_fd(),
-        );
+        let wake = self.shared.wake_fd();
+        let soon = self.shared.soon_fd();
+        let lent = self.shared.lent_fd();
         let rooms = &*self.shared.rooms;
         let mut files = vec![
             PollFd::new(&wake, PollFlags::IN),
@@ -282,8 +278,12 @@ impl Keeper<'_> {
                 .get(number)
                 .is_some_and(|file| !file.revents().is_empty())
         };
-        let (woken, connecting, woken_soon, saying) = (came(0), came(2), came(3), came(4));
-        let (has_room, talking) = (came(5), came(6));
+        let woken = came(0);
+        let connecting = came(2);
+        let woken_soon = came(3);
+        let saying = came(4);
+        let has_room = came(5);
+        let talking = came(6);
         drop(files);
         if woken {
             self.shared.woken();

@@ -122,7 +122,8 @@ fn share_kib(pid: i32, parent: i32) -> u64 {
 
 /// The processes of each of these tasks.
 pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
-    let (all, keeper) = (process_tree::all(), std::process::id() as i32);
+    let all = process_tree::all();
+    let keeper = std::process::id() as i32;
     let mut members = vec![Vec::new(); watched.len()];
     let mut owners: HashMap<i32, Option<usize>> = watched
         .iter()

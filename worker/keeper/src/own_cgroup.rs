@@ -53,7 +53,8 @@ fn cpu_quota_of(level: &Path) -> Option<f64> {
         .map(|file| read(level, file))
         .join(" ");
     let mut numbers = text.split_whitespace().map(|word| word.parse::<u64>().ok());
-    let (quota, period) = (numbers.next()??, numbers.next()??);
+    let quota = numbers.next()??;
+    let period = numbers.next()??;
     Some(quota as f64 / period as f64)
 }
 
@@ -104,10 +105,8 @@ mod tests {
             limits(&[("cpu.max", "max 100000"), ("memory.max", "max")]),
             (None, None)
         );
-        let (period, stat) = (
-            ("cpu.cfs_period_us", "100000"),
-            "rss 1\nhierarchical_memory_limit 536870912",
-        );
+        let period = ("cpu.cfs_period_us", "100000");
+        let stat = "rss 1\nhierarchical_memory_limit 536870912";
         assert_eq!(
             limits(&[("cpu.cfs_quota_us", "25000"), period, ("memory.stat", stat)]),
             (Some(0.25), Some(512))

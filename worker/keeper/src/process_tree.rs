@@ -263,7 +263,8 @@ mod tests {
             .arg("60")
             .spawn()
             .unwrap();
-        let (own, pid) = (std::process::id() as i32, child.id() as i32);
+        let own = std::process::id() as i32;
+        let pid = child.id() as i32;
         assert!(children(own).contains(&pid) && scanned(own).contains(&pid));
         assert!(with_descendants(vec![own]).contains(&pid));
         child.kill().unwrap();

@@ -309,7 +309,8 @@ mod tests {
     /// A child that has the mark of a task of which nobody knows.
     fn marked(shared: &Shared) -> (Child, i32, Option<TaskTag>) {
         let child = Command::new("sleep").arg("60").spawn().unwrap();
-        let (pid, mark) = (child.id() as i32, shared.next_mark());
+        let pid = child.id() as i32;
+        let mark = shared.next_mark();
         assert!(mark.unwrap().put_on(pid));
         (child, pid, mark)
     }

@@ -50,7 +50,8 @@ struct Removal<'t> {
 impl Removal<'_> {
     fn empty(&mut self, mut folder: Dir, depth: usize) -> rustix::io::Result<()> {
         while let Some(entry) = folder.read().transpose()? {
-            let (parent, name) = (folder.fd()?, entry.file_name());
+            let parent = folder.fd()?;
+            let name = entry.file_name();
             if name == c"." || name == c".." {
                 continue;
             }
@@ -91,7 +92,8 @@ mod tests {
     #[test]
     fn a_tree_of_any_depth_goes_with_a_small_stack_and_links_lead_nowhere() {
         let root = tempfile::tempdir().unwrap();
-        let (tree, other) = (root.path().join("tree"), root.path().join("other"));
+        let tree = root.path().join("tree");
+        let other = root.path().join("other");
         fs::create_dir_all(other.join("kept")).unwrap();
         fs::create_dir(&tree).unwrap();
         std::os::unix::fs::symlink(&other, tree.join("deep-2")).unwrap();
@@ -101,10 +103,8 @@ mod tests {
             folder = openat(&folder, "deep-1", FOLDER, Mode::empty()).unwrap();
         }
         drop(folder);
-        let (thread, path) = (
-            std::thread::Builder::new().stack_size(256 << 10),
-            tree.clone(),
-        );
+        let thread = std::thread::Builder::new().stack_size(256 << 10);
+        let path = tree.clone();
         thread
             .spawn(move || remove_tree(&path))
             .unwrap()

@@ -384,7 +384,8 @@ impl Servers {
             } => process.pid == pid || spares.iter().any(|spare| spare.pid == pid),
             State::Down { .. } | State::Starting => false,
         };
-        let (all, pids) = (&self.all, &self.pids);
+        let all = &self.all;
+        let pids = &self.pids;
         self.leaving.retain(|pid, _| pids.contains_key(pid));
         for (pid, _) in pids
             .iter()

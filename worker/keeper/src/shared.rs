@@ -77,7 +77,8 @@ impl Shared {
             eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
                 .map_err(KeeperError::system("make an eventfd"))
         };
-        let (wake, servers) = (event()?, event()?);
+        let wake = event()?;
+        let servers = event()?;
         let soon = timerfd_create(
             TimerfdClockId::Monotonic,
             TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
@@ -226,10 +227,8 @@ impl Shared {
 
     /// Has [`Shared::heard`] tell, once, when there is something to read on this stream.
     pub fn listen_to(&self, lent: &AssignedSpare) -> rustix::io::Result<()> {
-        let (pid, once) = (
-            epoll::EventData::new_u64(lent.pid() as u64),
-            epoll::EventFlags::IN | epoll::EventFlags::ONESHOT,
-        );
+        let pid = epoll::EventData::new_u64(lent.pid() as u64);
+        let once = epoll::EventFlags::IN | epoll::EventFlags::ONESHOT;
         match epoll::modify(&self.lent, lent.stream(), pid, once) {
             // The stream is not registered yet: this is the process's first task.
             Err(rustix::io::Errno::NOENT) => epoll::add(&self.lent, lent.stream(), pid, once),

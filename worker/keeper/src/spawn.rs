@@ -89,7 +89,8 @@ pub(crate) fn spawn(
     control: Option<c_int>,
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
-    let (parent, files) = (prepared.room.keeper(), descriptors::limit());
+    let parent = prepared.room.keeper();
+    let files = descriptors::limit();
     let mut birth = ChildSetup {
         prepared,
         inlet,
@@ -268,10 +269,8 @@ unsafe fn hand_down(file: c_int, number: c_int) -> bool {
 
 /// Executes the first candidate that loads, as execvp does. Returns the error number if none does.
 unsafe fn execute(prepared: &Prepared) -> c_int {
-    let (arguments, environment) = (
-        prepared.arguments.pointers(),
-        prepared.environment.pointers(),
-    );
+    let arguments = prepared.arguments.pointers();
+    let environment = prepared.environment.pointers();
     let is_path = prepared.command().contains(&b'/');
     let mut forbidden = false;
     for program in &prepared.programs {

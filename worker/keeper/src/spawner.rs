@@ -164,7 +164,8 @@ fn prepare(
     };
     match quarters {
         Ok(quarters) => {
-            let (disk, memory_mib) = (spawn.disk.take().map(Arc::new), spawn.memory_mib);
+            let disk = spawn.disk.take().map(Arc::new);
+            let memory_mib = spawn.memory_mib;
             let made = RunningProcess {
                 quarters,
                 disk,

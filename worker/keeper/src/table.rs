@@ -323,7 +323,8 @@ impl ProcessTable {
     /// The process was made; it may have ended already.
     pub fn made(&mut self, key: Key, spawned: Spawned, made: RunningProcess, now: Now) {
         let Spawned { pid, failure } = spawned;
-        let (runs, reads) = (failure.is_none(), made.input.is_some());
+        let runs = failure.is_none();
+        let reads = made.input.is_some();
         self.marks.extend(made.mark);
         self.pids.insert(pid, Main { key, failure, made });
         self.suspects.remove(&pid);

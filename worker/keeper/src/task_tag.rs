@@ -99,7 +99,8 @@ mod tests {
             .spawn()
             .unwrap();
         let pid = child.id() as i32;
-        let (first, second) = (marks.next(), marks.next());
+        let first = marks.next();
+        let second = marks.next();
         assert!(first.put_on(pid) && second.put_on(pid) && first != second);
         drop(child.stdin.take());
         let mut told = String::new();

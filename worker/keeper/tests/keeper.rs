@@ -492,7 +492,8 @@ fn sigterm_and_shutdown_leave_no_process_and_no_socket() {
 #[test]
 fn a_keeper_without_its_guardian_ends_its_tasks() {
     let mut keeper = Keeper::start();
-    let (pid, task) = (keeper.pid(), keeper.spawn_sleeping(1));
+    let pid = keeper.pid();
+    let task = keeper.spawn_sleeping(1);
     signal(keeper.guardian(), libc::SIGKILL);
     keeper.wait();
     until("both are gone", || !exists(task) && !exists(pid));

@@ -132,7 +132,8 @@ impl<'a> Grid<'a> {
 
     /// Tasks and attempts of some jobs.
     pub fn attempts(&self, jobs: &[&str]) -> anyhow::Result<(u64, u64)> {
-        let (mut tasks, mut attempts) = (0, 0);
+        let mut tasks = 0;
+        let mut attempts = 0;
         for job in jobs {
             let shown = self
                 .millgrid(&["show", job, "--tasks", "-o", "json"])?

@@ -70,7 +70,8 @@ impl Layout<'_> {
     }
 
     fn tar(&self, tree: &Path) -> anyhow::Result<PathBuf> {
-        let (archive, mut tar) = (self.directory.with_extension("tar"), Command::new("tar"));
+        let archive = self.directory.with_extension("tar");
+        let mut tar = Command::new("tar");
         tar.args([
             "--sort=name",
             "--mtime=@0",

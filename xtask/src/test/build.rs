@@ -41,11 +41,9 @@ impl Build {
     /// Compiles everything, and prints the errors.
     pub fn run(surroundings: &StepContext) -> anyhow::Result<Self> {
         surroundings.say("started");
-        let (start, log, mut build) = (
-            Instant::now(),
-            surroundings.logs.join("build.json"),
-            Self::default(),
-        );
+        let start = Instant::now();
+        let log = surroundings.logs.join("build.json");
+        let mut build = Self::default();
         // `--tests` leaves out a test program with `test = false`, even if the same command names it.
         for tests in ["--tests", "--test=soak"] {
             // With the features of single packages, half of all crates would be compiled again.

@@ -112,7 +112,8 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 
 /// Makes the machine's files.
 fn fill(surroundings: &StepContext, root: &Path, busybox: &Path) -> anyhow::Result<()> {
-    let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
+    let workspace = surroundings.workspace;
+    let interrupt = surroundings.interrupt;
     let place = |path: &str| crate::package::place(root, path.trim_start_matches('/'));
     let copy = |from: &Path, to: &str| {
         fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()))

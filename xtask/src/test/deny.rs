@@ -59,7 +59,8 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
         Ok(program) => program,
         Err(error) => return Ok(surroundings.skip(error)),
     };
-    let (workspace, folder) = (surroundings.workspace, tempfile::tempdir()?);
+    let workspace = surroundings.workspace;
+    let folder = tempfile::tempdir()?;
     let deny = Deny {
         surroundings,
         program,
@@ -75,10 +76,8 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     ])?;
     fs::write(&deny.metadata, metadata)?;
 
-    let (config, mut checks) = (
-        workspace.root.join("deny.toml"),
-        vec!["licenses", "sources"],
-    );
+    let config = workspace.root.join("deny.toml");
+    let mut checks = vec!["licenses", "sources"];
     if on_path("git").is_none() {
         let skipped = surroundings.skip("advisories, because git is not installed");
         return Ok(skipped + surroundings.check("deny", &mut deny.check(&config, &checks))?);
@@ -188,10 +187,8 @@ impl Deny<'_> {
             )
             .replace("\"ISC\",", "")
             .replace("[sources]\n", "[sources]\nallow-registry = []\n");
-        let (config, key) = (
-            folder.join("deny.toml"),
-            format!("url.{}.insteadOf", database.display()),
-        );
+        let config = folder.join("deny.toml");
+        let key = format!("url.{}.insteadOf", database.display());
         fs::write(&config, stricter)?;
         let redirect = [
             ("GIT_CONFIG_COUNT", "1"),

@@ -84,7 +84,8 @@ fn command(surroundings: &StepContext, program: &str, threads: usize) -> anyhow:
         .build()?
         .test(DIRECTORY, program)?
         .command(surroundings.filter);
-    let (path, uv) = (env::var_os("PATH").unwrap_or_default(), uv(surroundings)?);
+    let path = env::var_os("PATH").unwrap_or_default();
+    let uv = uv(surroundings)?;
     let pixi = surroundings.optional(tools::conda(
         surroundings.workspace,
         "pixi",

@@ -55,10 +55,8 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 
 /// Runs the tests that are marked `soak`.
 pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let (mut python, client) = (
-        emulator(surroundings)?,
-        tempfile::tempdir_in(surroundings.logs)?,
-    );
+    let mut python = emulator(surroundings)?;
+    let client = tempfile::tempdir_in(surroundings.logs)?;
     if let Ok(builder) = builder(surroundings) {
         let package = surroundings.workspace.root.join("python");
         tools::script(
@@ -108,7 +106,8 @@ fn emulator(surroundings: &StepContext) -> anyhow::Result<Command> {
             )
         },
     );
-    let (environment, terraform) = (environment?, surroundings.optional(terraform));
+    let environment = environment?;
+    let terraform = surroundings.optional(terraform);
     let programs = [&environment]
         .into_iter()
         .chain(&terraform)
@@ -147,10 +146,8 @@ fn builder(
         ..
     }: &StepContext,
 ) -> anyhow::Result<PathBuf> {
-    let (debian, script) = (
-        tools::debian_root(workspace, interrupt)?,
-        workspace.root.join(SOURCES).join("emulator/builder.sh"),
-    );
+    let debian = tools::debian_root(workspace, interrupt)?;
+    let script = workspace.root.join(SOURCES).join("emulator/builder.sh");
     tools::cached(
         workspace.cache("builder"),
         &(fs::read_to_string(&script)? + tools::DEBOOTSTRAP),

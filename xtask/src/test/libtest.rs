@@ -14,8 +14,10 @@ enum Section {
 
 /// Adds up the results of all test programs in `output`.
 pub fn read(output: &str, has_succeeded: bool) -> Report {
-    let (mut skipped, mut rest) = (Vec::new(), String::new());
-    let (mut section, mut test) = (Section::Other, None);
+    let mut skipped = Vec::new();
+    let mut rest = String::new();
+    let mut section = Section::Other;
+    let mut test = None;
     for line in output.lines() {
         match (&section, line) {
             (Section::Other, "successes:") => section = Section::Outputs,

@@ -38,7 +38,8 @@ fn read(output: &str, has_succeeded: bool) -> Report {
         .rfind(is_summary)
         .unwrap_or_default()
         .trim_start_matches(['=', ' ']);
-    let (mut tally, mut has_deselected) = (Tally::EMPTY, summary.starts_with("no tests ran"));
+    let mut tally = Tally::EMPTY;
+    let mut has_deselected = summary.starts_with("no tests ran");
     for (number, words) in summary.split(", ").filter_map(|part| part.split_once(' ')) {
         let Ok(number) = number.parse::<u64>() else {
             continue;

@@ -26,10 +26,8 @@ const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-re
 /// Runs mypy and pyright.
 pub fn types(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, _) = install(surroundings)?;
-    let (mut mypy, mut pyright) = (
-        python(surroundings, &environment),
-        python(surroundings, &environment),
-    );
+    let mut mypy = python(surroundings, &environment);
+    let mut pyright = python(surroundings, &environment);
     mypy.args(["-m", "mypy", "--cache-dir"])
         .arg(surroundings.workspace.cache("python/mypy"));
     pyright
@@ -110,10 +108,8 @@ fn install(surroundings: &StepContext) -> anyhow::Result<(Environment, PathBuf)>
         ..
     } = surroundings;
     let directory = environment_directory(surroundings, "python")?;
-    let (environment, wheels) = (
-        Environment::open(&directory, interrupt)?,
-        directory.join("wheel"),
-    );
+    let environment = Environment::open(&directory, interrupt)?;
+    let wheels = directory.join("wheel");
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
     process::output(
         build.arg(&wheels).arg(workspace.root.join("python")),

@@ -23,7 +23,8 @@ pub fn run(
     steps: &[&Step],
     filter: Option<&str>,
 ) -> anyhow::Result<ExitCode> {
-    let (start, logs) = (Instant::now(), workspace.cache("logs").join(command));
+    let start = Instant::now();
+    let logs = workspace.cache("logs").join(command);
     fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
     let surroundings = StepContext {
         workspace,

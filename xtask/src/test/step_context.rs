@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_run_fails_if_it_dies_finds_no_test_leaks_a_process_or_skips_in_ci() -> anyhow::Result<()> {
-        let (logs, interrupt) = (tempfile::tempdir()?, Interrupt::default());
+        let logs = tempfile::tempdir()?;
+        let interrupt = Interrupt::default();
         let mut workspace = Workspace::open(Profile::Dev)?;
         for (script, filter, is_ci, expected) in [
             (PASSES.to_owned(), None, true, Tally::PASSED),
@@ -222,7 +223,9 @@ mod tests {
             (format!("{SKIPS}; {PASSES}"), None, true, Tally::FAILED),
         ] {
             workspace.is_ci = is_ci;
-            let (workspace, interrupt, logs) = (&workspace, &interrupt, logs.path());
+            let workspace = &workspace;
+            let interrupt = &interrupt;
+            let logs = logs.path();
             let surroundings = StepContext {
                 workspace,
                 interrupt,

@@ -21,7 +21,8 @@ pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Violation>> {
                 .collect::<std::collections::BTreeSet<String>>(),
         )
     };
-    let (programs, tests) = (of("normal,build")?, of("normal,build,dev")?);
+    let programs = of("normal,build")?;
+    let tests = of("normal,build,dev")?;
     let name = |line: &str| line.split(" v").next().unwrap_or_default().to_owned();
     // A crate that only tests need is compiled once.
     let gone = programs.difference(&tests);

@@ -234,10 +234,12 @@ fn tokens(text: &str) -> Vec<&str> {
 /// Every path in a file, alone or in a list, from the root of the crate. A path that begins with another crate or with an
 /// imported name seems to lie in the file itself.
 fn paths<'a>(file: &[&'a str], tokens: &[&'a str]) -> Vec<Name<'a>> {
-    let (mut paths, mut path) = (Vec::new(), file.to_vec());
+    let mut paths = Vec::new();
+    let mut path = file.to_vec();
     let mut lists: Vec<Name> = Vec::new();
     for three in tokens.windows(3) {
-        let (continues, goes_on) = (three[0] == "::", three[2] == "::");
+        let continues = three[0] == "::";
+        let goes_on = three[2] == "::";
         match three[1] {
             "{" if continues => lists.push(path.clone()),
             "}" => _ = lists.pop(),
@@ -264,7 +266,8 @@ fn paths<'a>(file: &[&'a str], tokens: &[&'a str]) -> Vec<Name<'a>> {
 
 /// A module, and all that it imports directly or through others.
 fn reach<'a>(modules: &BTreeMap<Name<'a>, Module<'a>>, from: &[&'a str]) -> BTreeSet<Name<'a>> {
-    let (mut reached, mut next) = (BTreeSet::new(), vec![from.to_vec()]);
+    let mut reached = BTreeSet::new();
+    let mut next = vec![from.to_vec()];
     while let Some(name) = next.pop() {
         if reached.insert(name.clone()) {
             next.extend(modules[&name].imports.iter().cloned());

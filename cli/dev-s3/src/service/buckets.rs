@@ -129,7 +129,8 @@ fn page(listing: Listing, encoding: Option<&EncodingType>) -> (Vec<Object>, Vec<
         Some(EncodingType::URL) => url_encode(&text),
         _ => text,
     };
-    let (mut contents, mut prefixes) = (Vec::new(), Vec::new());
+    let mut contents = Vec::new();
+    let mut prefixes = Vec::new();
     for entry in listing.entries {
         match entry {
             Entry::Prefix(prefix) => prefixes.push(CommonPrefix {

@@ -207,7 +207,8 @@ impl Endpoint {
         input: DeleteObjectsInput,
     ) -> S3Result<DeleteObjectsOutput> {
         let quiet = input.delete.quiet.unwrap_or(false);
-        let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+        let mut deleted = Vec::new();
+        let mut errors = Vec::new();
         for object in input.delete.objects {
             let one = DeleteObjectInput {
                 bucket: input.bucket.clone(),

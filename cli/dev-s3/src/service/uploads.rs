@@ -69,11 +69,9 @@ impl Endpoint {
         }
         let body = request.input.body.take();
         let input = &request.input;
-        let (bucket, key, id) = (
-            input.bucket.clone(),
-            input.key.clone(),
-            input.upload_id.clone(),
-        );
+        let bucket = input.bucket.clone();
+        let key = input.key.clone();
+        let id = input.upload_id.clone();
         let upload = self
             .run(move |store| store.upload(&bucket, &key, &id))
             .await?;
@@ -191,7 +189,8 @@ impl Endpoint {
                 .and_then(|size| u64::try_from(size).ok()),
             condition: condition(input.if_match, input.if_none_match)?,
         };
-        let (bucket, id) = (input.bucket.clone(), input.upload_id);
+        let bucket = input.bucket.clone();
+        let id = input.upload_id;
         let completed = self
             .run(move |store| store.complete(&bucket, &key, &id, &completion))
             .await?;
@@ -214,11 +213,9 @@ impl Endpoint {
     pub(super) async fn list_parts(&self, input: ListPartsInput) -> S3Result<ListPartsOutput> {
         let limit = input.max_parts.unwrap_or(MAX_PAGE).clamp(0, MAX_PAGE);
         let after = input.part_number_marker.unwrap_or(0);
-        let (bucket, key, id) = (
-            input.bucket.clone(),
-            input.key.clone(),
-            input.upload_id.clone(),
-        );
+        let bucket = input.bucket.clone();
+        let key = input.key.clone();
+        let id = input.upload_id.clone();
         let (upload, parts) = self
             .run(move |store| {
                 let upload = store.upload(&bucket, &key, &id)?;

@@ -144,7 +144,8 @@ impl Store {
                 .iter()
                 .any(|(name, sum)| *name == wanted && sum.is_some())
         };
-        let (mut digester, mut buffer) = (Digester::new(is_recorded), vec![0; 256 << 10]);
+        let mut digester = Digester::new(is_recorded);
+        let mut buffer = vec![0; 256 << 10];
         while let length @ 1.. = file.read(&mut buffer).ok()? {
             digester.update(&buffer[..length]);
         }

@@ -82,11 +82,14 @@ async fn a_kill_in_the_middle_of_writes_leaves_whole_objects_and_every_acknowled
         let client = victim.client.clone();
         let (sender, mut enough) = tokio::sync::mpsc::channel::<()>(100);
         let writers = (0..4u8).map(|writer| {
-            let (client, sender, acknowledged) = (client.clone(), sender.clone(), &acknowledged);
+            let client = client.clone();
+            let sender = sender.clone();
+            let acknowledged = &acknowledged;
             async move {
                 let mut last = None;
                 for n in 0u8.. {
-                    let (key, byte) = (format!("w{writer}/{}", n % 3), n.wrapping_add(round * 50));
+                    let key = format!("w{writer}/{}", n % 3);
+                    let byte = n.wrapping_add(round * 50);
                     if !write(&client, &key, byte, n % 2 == 0).await {
                         break;
                     }

@@ -27,7 +27,8 @@ async fn fifteen_hundred_keys_come_in_pages_in_order() {
         .bucket(BUCKET)
         .into_paginator()
         .send();
-    let (mut keys, mut sizes) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut sizes = Vec::new();
     while let Some(page) = pages.next().await {
         let page = page.unwrap();
         sizes.push(page.contents().len());
@@ -49,7 +50,8 @@ async fn pages(
     after: &str,
     size: i32,
 ) -> Vec<String> {
-    let (mut lines, mut token) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut token = None;
     loop {
         let list = endpoint
             .client
@@ -122,7 +124,8 @@ async fn prefixes_and_delimiters_select_and_fold() {
 async fn the_first_version_of_the_listing_pages_by_markers() {
     let endpoint = Endpoint::start().await;
     place(&endpoint, &["a/1", "a/2", "b", "c/1", "d"]);
-    let (mut lines, mut marker) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut marker = None;
     loop {
         let list = endpoint
             .client

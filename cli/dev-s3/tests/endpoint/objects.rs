@@ -503,7 +503,8 @@ async fn new_content_of_the_same_size_and_time_has_another_etag() {
     let path = endpoint.file("key");
     // The first two replace an uploaded object, and the last a file that was put there by hand.
     for (content, is_same) in [("one", true), ("two", false), ("six", false)] {
-        let (before, old) = (etag().await, fs::metadata(&path).unwrap());
+        let before = etag().await;
+        let old = fs::metadata(&path).unwrap();
         while fs::metadata(&path).unwrap().ctime_nsec() == old.ctime_nsec() {
             fs::write(&path, content).unwrap();
             fs::File::open(&path)

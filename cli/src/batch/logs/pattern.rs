@@ -17,7 +17,8 @@ pub struct Pattern {
 
 impl Pattern {
     pub fn parse(text: &str) -> ApiResult<Self> {
-        let (mut pattern, mut rest) = (Self::default(), text.trim());
+        let mut pattern = Self::default();
+        let mut rest = text.trim();
         ensure(
             text.chars().count() <= 1_024,
             FIELD,
@@ -72,7 +73,8 @@ fn split_term(text: &str) -> Option<(String, &str)> {
         let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         return Some((word.to_owned(), rest));
     };
-    let (mut phrase, mut characters) = (String::new(), quoted.chars());
+    let mut phrase = String::new();
+    let mut characters = quoted.chars();
     loop {
         match characters.next()? {
             '"' => return Some((phrase, characters.as_str())),

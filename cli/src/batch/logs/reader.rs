@@ -118,7 +118,8 @@ impl<'a> Reader<'a> {
 
     /// Moves past the line that [`Self::peek`] returned.
     pub fn advance(&mut self) {
-        let (is_forward, output) = (self.is_forward, self.next_output());
+        let is_forward = self.is_forward;
+        let output = self.next_output();
         if let Some(line) = output.lines.pop_front() {
             output.offset = if is_forward {
                 line.bytes.end

@@ -68,7 +68,8 @@ impl Window {
 
     /// Reads until the window is full or has reached the offset `end`.
     async fn read(call: &Call, request: ReadLogsRequest, end: u64) -> ApiResult<Self> {
-        let (mut window, mut logs) = (Self::default(), call.grid.jobs().logs(request));
+        let mut window = Self::default();
+        let mut logs = call.grid.jobs().logs(request);
         while !window.is_full() && window.end() < end {
             let Some(piece) = logs.next().await? else {
                 break;

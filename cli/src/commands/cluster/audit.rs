@@ -34,7 +34,8 @@ pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> R
         context.output.format(),
         Format::Jsonl | Format::Csv | Format::Id
     );
-    let (mut part, mut all) = (in_parts.then(|| PagedList::new(context.output)), Vec::new());
+    let mut part = in_parts.then(|| PagedList::new(context.output));
+    let mut all = Vec::new();
     loop {
         let refused = |status| client::Error::Refused(Box::new(Answer::from_status(&status, "")));
         let message = answers.message().await.map_err(refused)?;

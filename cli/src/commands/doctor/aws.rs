@@ -158,7 +158,8 @@ async fn identity(applies: bool) -> Finding {
 }
 
 async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
-    let (name, store) = ("S3", context.s3().await);
+    let name = "S3";
+    let store = context.s3().await;
     let Some(prefix) = prefix else {
         return match store.greet().await {
             Ok(()) => Finding::good(

@@ -24,7 +24,8 @@ pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Fin
         .await
         .ok()
         .filter(|member| host_of(&member.address) != host_of(endpoint))?;
-    let (name, mut reached) = ("load balancer", BTreeSet::from([first.name]));
+    let name = "load balancer";
+    let mut reached = BTreeSet::from([first.name]);
     for _ in 0..PROBES {
         if reached.len() >= first.members.len() {
             break;
@@ -46,7 +47,8 @@ pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Fin
             "check its targets; its health check must be /readyz",
         ));
     }
-    let (all, reached) = (first.members.len(), Vec::from_iter(reached));
+    let all = first.members.len();
+    let reached = Vec::from_iter(reached);
     let detail = format!(
         "{endpoint} leads to {} of {all} coordinators: {}",
         reached.len(),
@@ -69,10 +71,8 @@ pub async fn idle(context: &Context) -> Option<Finding> {
         .filter(|endpoint| !endpoint.starts_with(crate::connection::tunnel::SCHEME));
     let tries = urls.map(|endpoint| async move { Some((lasts(endpoint).await?, endpoint)) });
     let (lasted, endpoint) = join_all(tries).await.into_iter().flatten().min()?;
-    let (name, silence) = (
-        "keep-alive",
-        format!("the {} s between two keep-alives", HEARTBEAT_GAP.as_secs()),
-    );
+    let name = "keep-alive";
+    let silence = format!("the {} s between two keep-alives", HEARTBEAT_GAP.as_secs());
     if lasted {
         return Some(Finding::good(
             name,

@@ -52,10 +52,8 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
                 .content,
         )
     };
-    let (mut stdout, stderr) = (
-        read(LogStream::Stdout).await?,
-        read(LogStream::Stderr).await?,
-    );
+    let mut stdout = read(LogStream::Stdout).await?;
+    let stderr = read(LogStream::Stderr).await?;
     if let Some(function) =
         call_frames::function(&context::job(&grid, explanation.job_id).await.ok()?)
     {
@@ -66,12 +64,10 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
 }
 
 fn joined(stdout: &[u8], stderr: &[u8]) -> String {
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(stdout),
-        String::from_utf8_lossy(stderr),
-    );
-    let (stdout, stderr): (Vec<&str>, Vec<&str>) =
-        (stdout.lines().collect(), stderr.lines().collect());
+    let stdout = String::from_utf8_lossy(stdout);
+    let stderr = String::from_utf8_lossy(stderr);
+    let stdout: Vec<&str> = stdout.lines().collect();
+    let stderr: Vec<&str> = stderr.lines().collect();
     let of_stdout = stdout
         .len()
         .min(LINES.saturating_sub(stderr.len()).max(MIN_STDOUT_LINES));
@@ -99,7 +95,8 @@ mod tests {
             let tail = joined(lines("o", stdout).as_bytes(), lines("e", stderr).as_bytes());
             let count = |letter| tail.lines().filter(|line| line.starts_with(letter)).count();
             assert_eq!((count('o'), count('e')), expected, "{stdout} and {stderr}");
-            let (last_o, last_e) = (stdout.wrapping_sub(1), stderr.wrapping_sub(1));
+            let last_o = stdout.wrapping_sub(1);
+            let last_e = stderr.wrapping_sub(1);
             assert!(stderr == 0 || tail.ends_with(&format!("e{last_e}")));
             assert!(stdout == 0 || tail.lines().any(|line| line == format!("o{last_o}")));
         };

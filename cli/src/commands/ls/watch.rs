@@ -41,7 +41,8 @@ pub async fn run(
     if output.format() != Format::Table || terminal::size().is_none() {
         return lines(grid, &filter, limit, part).await;
     }
-    let (board, heard) = (RefCell::default(), Cell::new(Instant::now()));
+    let board = RefCell::default();
+    let heard = Cell::new(Instant::now());
     let probing = async {
         loop {
             sleep(PROBE_INTERVAL).await;

@@ -24,7 +24,8 @@ pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
         .max()
         .unwrap_or_default()
         .max(1);
-    let (width, height) = (LEFT + WIDTH as f64 + 20.0, TOP + 2.0 * (HEIGHT + GAP));
+    let width = LEFT + WIDTH as f64 + 20.0;
+    let height = TOP + 2.0 * (HEIGHT + GAP);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
@@ -74,7 +75,8 @@ pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
 /// The maximum in each pixel column; a column without samples repeats the last value.
 fn columns(moments: &[Moment], end_ms: u64, value: Value) -> Vec<u64> {
     let mut columns = Vec::with_capacity(WIDTH);
-    let (mut moments, mut last) = (moments.iter().peekable(), 0);
+    let mut moments = moments.iter().peekable();
+    let mut last = 0;
     for column in 1..=WIDTH as u64 {
         let until_ms = u128::from(end_ms) * u128::from(column) / WIDTH as u128;
         let mut most = None;
@@ -88,7 +90,8 @@ fn columns(moments: &[Moment], end_ms: u64, value: Value) -> Vec<u64> {
 }
 
 fn axes(svg: &mut String, top: f64, title: &str, most: u64, end_ms: u64) {
-    let (right, bottom) = (LEFT + WIDTH as f64, top + HEIGHT);
+    let right = LEFT + WIDTH as f64;
+    let bottom = top + HEIGHT;
     let _ = writeln!(svg, "<text x=\"{LEFT}\" y=\"{}\">{title}</text>", top - 6.0);
     let _ = writeln!(
         svg,

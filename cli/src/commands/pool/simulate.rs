@@ -97,10 +97,12 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         }
     };
     let terms = setup::terms(&args, &named, &trace)?;
-    let (trace, pool) = (Arc::new(trace), &terms.pools[0]);
+    let trace = Arc::new(trace);
+    let pool = &terms.pools[0];
     let is_single = !args.all_pools && !args.default_pools;
     if is_single && (args.max.is_none() || args.cpus.is_none()) {
-        let (max, cpus) = (pool.max, cpus(pool.machine.cpu_milli));
+        let max = pool.max;
+        let cpus = cpus(pool.machine.cpu_milli);
         context.note(&format!(
             "simulated up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"
         ));
@@ -178,14 +180,14 @@ async fn play(
     runs: &[Run],
     context: &Context,
 ) -> Result<Vec<Outcome>, Failure> {
-    let (length, template) = (
-        trace.tasks() * runs.len() as u64,
-        "{bar:30} {percent}% simulated  {elapsed}",
-    );
+    let length = trace.tasks() * runs.len() as u64;
+    let template = "{bar:30} {percent}% simulated  {elapsed}";
     let bar = progress::bar(!context.globals.quiet, length, template)
         .with_finish(ProgressFinish::AndClear);
     let playing = runs.iter().cloned().map(|Run { terms, policy, .. }| {
-        let (trace, bar, mut shown) = (Arc::clone(trace), bar.clone(), 0);
+        let trace = Arc::clone(trace);
+        let bar = bar.clone();
+        let mut shown = 0;
         let observe = move |tasks| bar.inc(tasks - std::mem::replace(&mut shown, tasks));
         tokio::task::spawn_blocking(move || {
             pool_sim::play_observed(&trace, &terms, policy, observe)

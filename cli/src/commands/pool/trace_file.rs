@@ -83,7 +83,8 @@ fn parse(origin: &Origin, bytes: Vec<u8>) -> Result<(Trace, Vec<String>), Failur
         )
         .hint(HINT));
     }
-    let (mut jobs, mut record) = (Vec::new(), StringRecord::new());
+    let mut jobs = Vec::new();
+    let mut record = StringRecord::new();
     while let Some(line) = sheet.next(&mut record)? {
         let field = |name: &str| position(name).and_then(|at| record.get(at));
         let fields = match is_sacct {

@@ -26,7 +26,8 @@ pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<
     let several = jobs.len() > 1;
     let mut plans = Vec::with_capacity(jobs.len());
     for position in &positions {
-        let (built, plan) = (&jobs[*position], &answers[*position]);
+        let built = &jobs[*position];
+        let plan = &answers[*position];
         let spec = &built.spec;
         if !plan.infeasible.is_empty() {
             let name = if several {

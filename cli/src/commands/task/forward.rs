@@ -72,7 +72,8 @@ impl FromStr for Ports {
 
 /// Forwards a port until the task ends or the user interrupts.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    let (index, grid) = (one_task(&args.task)?, context.grid()?);
+    let index = one_task(&args.task)?;
+    let grid = context.grid()?;
     let job_id = context::job_id(&grid, args.task.job).await?;
     let listeners = Listener::bind_all(&[args.ports], &grid).await?;
     // A session that is closed at once connects to nothing, but is refused as a connection would be.

@@ -67,7 +67,9 @@ struct Call {
 
 impl Call {
     fn parse(words: &[OsString]) -> Result<Self, Failure> {
-        let (mut words, mut host, mut takes_input) = (words.iter().peekable(), None, true);
+        let mut words = words.iter().peekable();
+        let mut host = None;
+        let mut takes_input = true;
         // Options may also follow the host, as with `rsh`.
         while let Some(word) =
             words.next_if(|word| host.is_none() || word.as_encoded_bytes().starts_with(b"-"))

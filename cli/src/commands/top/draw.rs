@@ -160,7 +160,8 @@ impl Panes<'_, '_> {
                 if log.back > 0 { ", scrolled back" } else { "" }
             ),
         );
-        let (lines, room) = (log.lines(), usize::from(area.height));
+        let lines = log.lines();
+        let room = usize::from(area.height);
         self.model.page.set(room);
         let visible = lines
             .iter()
@@ -181,7 +182,8 @@ impl Panes<'_, '_> {
 
     /// Draws the page of a table that has the selected row. Columns without room are left out from the right.
     fn table(&mut self, area: Rect, title: &str, mut table: Table, selected: Option<usize>) {
-        let (room, count) = (rows_in(area), table.rows.len());
+        let room = rows_in(area);
+        let count = table.rows.len();
         let first = selected.unwrap_or_default() / room * room;
         table.rows = table.rows.into_iter().skip(first).take(room).collect();
         let part = if count > room {

@@ -124,7 +124,8 @@ async fn follow_log(
     index: u64,
     model: &RefCell<Model>,
 ) -> Result<(), Error> {
-    let (stdout_offset, stderr_offset) = (-LOG_BYTES, -LOG_BYTES);
+    let stdout_offset = -LOG_BYTES;
+    let stderr_offset = -LOG_BYTES;
     let mut logs = grid.jobs().logs(ReadLogsRequest {
         job_id,
         index,

@@ -25,8 +25,9 @@ fn see(board: &mut LiveJobList, job: Job) {
 
 /// The screens on the way from the jobs to the log of a failed task, back to its retry, and to the workers.
 fn tour(columns: u16, lines: u16) -> Vec<String> {
-    let (mut model, mut board, mut screens) =
-        (Model::default(), LiveJobList::default(), Vec::new());
+    let mut model = Model::default();
+    let mut board = LiveJobList::default();
+    let mut screens = Vec::new();
     let mut look = |model: &mut Model, board: &LiveJobList, then: &[KeyCode]| {
         let mut terminal = Terminal::new(TestBackend::new(columns, lines)).unwrap();
         terminal
@@ -118,7 +119,8 @@ fn no_terminal_is_too_small() {
 
 #[test]
 fn the_selection_stays_with_its_job_when_newer_ones_come() {
-    let (mut model, mut board) = (Model::default(), LiveJobList::default());
+    let mut model = Model::default();
+    let mut board = LiveJobList::default();
     (1..=3).for_each(|id| {
         see(
             &mut board,

@@ -59,7 +59,8 @@ impl ProjectSettings {
     /// The claims of a parsed file.
     pub(super) fn of(file: &File) -> Self {
         let grids = file.context.iter().map(|(name, context)| {
-            let (endpoints, ca) = (context.endpoints.clone(), context.ca.clone());
+            let endpoints = context.endpoints.clone();
+            let ca = context.ca.clone();
             (
                 name.clone(),
                 Grid {

@@ -30,7 +30,8 @@ pub async fn start(config: &Config, quiet: bool) {
         return;
     };
     let pause = window.end.duration_since(window.start).unwrap_or_default() / CHECKS_PER_WINDOW;
-    let (config, mut failed) = (config.clone(), false);
+    let config = config.clone();
+    let mut failed = false;
     let mut tell = move |renewed: Result<(), Failure>| {
         if let (Err(failure), false) = (&renewed, failed) {
             terminal::note(

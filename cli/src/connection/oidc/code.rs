@@ -60,10 +60,8 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
         .client
         .clone()
         .set_redirect_uri(RedirectUrl::new(redirect).expect("an address and a path are a URL"));
-    let ((challenge, verifier), nonce) = (
-        PkceCodeChallenge::new_random_sha256(),
-        Nonce::new(login.nonce.to_owned()),
-    );
+    let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+    let nonce = Nonce::new(login.nonce.to_owned());
     let request = client.authorize_url(
         CoreAuthenticationFlow::AuthorizationCode,
         CsrfToken::new_random,

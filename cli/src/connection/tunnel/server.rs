@@ -89,8 +89,9 @@ async fn forward_all(
     session: &mut Session,
     directory: &Path,
 ) -> Option<String> {
-    let (mut connections, mut checks, port) =
-        (JoinSet::new(), interval(CHECK_INTERVAL), session.port);
+    let mut connections = JoinSet::new();
+    let mut checks = interval(CHECK_INTERVAL);
+    let port = session.port;
     loop {
         tokio::select! {
             Ok((client, _)) = listener.accept() => drop(connections.spawn(forward(client, port))),

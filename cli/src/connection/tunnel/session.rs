@@ -126,10 +126,8 @@ impl Opener {
             ..millgrid_aws::Access::default()
         };
         let config = millgrid_aws::load(access).await;
-        let (ssm, scaling) = (
-            aws_sdk_ssm::Client::new(&config),
-            aws_sdk_autoscaling::Client::new(&config),
-        );
+        let ssm = aws_sdk_ssm::Client::new(&config);
+        let scaling = aws_sdk_autoscaling::Client::new(&config);
         let ssm_url = ssm_url(&config).await.unwrap_or_default();
         Ok(Self {
             target: target.clone(),
@@ -292,7 +290,8 @@ async fn ssm_url(config: &aws_config::SdkConfig) -> Option<String> {
         .set_use_fips(config.use_fips())
         .set_use_dual_stack(config.use_dual_stack())
         .set_endpoint(config.endpoint_url().map(str::to_owned));
-    let (resolver, parameters) = (DefaultResolver::new(), parameters.build().ok()?);
+    let resolver = DefaultResolver::new();
+    let parameters = parameters.build().ok()?;
     let endpoint = resolver.resolve_endpoint(&parameters).await.ok()?;
     Some(endpoint.url().to_owned())
 }

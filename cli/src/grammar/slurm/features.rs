@@ -59,7 +59,8 @@ fn expression(letters: &mut Peekable<Chars<'_>>, depth: usize) -> Result<Clauses
                 .iter()
                 .any(|clause| clause.len() > limits::CONSTRAINT_VALUES)
         {
-            let (clauses, features) = (limits::CONSTRAINTS, limits::CONSTRAINT_VALUES);
+            let clauses = limits::CONSTRAINTS;
+            let features = limits::CONSTRAINT_VALUES;
             return Err(Malformed::new(format!(
                 "it needs more than {clauses} constraints of {features} features"
             )));

@@ -21,7 +21,8 @@ pub fn hosts(list: &str) -> Option<Vec<String>> {
                 let (ranges, behind) = behind.split_once(']')?;
                 for range in ranges.split(',') {
                     let (first, last) = range.split_once('-').unwrap_or((range, range));
-                    let (low, high) = (first.parse::<usize>().ok()?, last.parse::<usize>().ok()?);
+                    let low = first.parse::<usize>().ok()?;
+                    let high = last.parse::<usize>().ok()?;
                     if low > high
                         || high - low >= MAX_HOSTS - hosts.len()
                         || prefix.len() + first.len() > MAX_NAME_BYTES

@@ -137,24 +137,20 @@ impl Events {
 
 impl Database {
     fn instructions(&self, state: &StateDirectory, region: &str) -> Vec<String> {
-        let (
-            Self {
-                host,
-                url,
-                password_parameter,
-                ..
-            },
-            name,
-        ) = (self, &state.name);
+        let Self {
+            host,
+            url,
+            password_parameter,
+            ..
+        } = self;
+        let name = &state.name;
         let ca = state
             .terraform()
             .join(rds_ca::file_name(region))
             .display()
             .to_string();
-        let (ca, aws) = (
-            shlex::try_quote(&ca).unwrap_or_default(),
-            format!("aws --region {region} --output text"),
-        );
+        let ca = shlex::try_quote(&ca).unwrap_or_default();
+        let aws = format!("aws --region {region} --output text");
         vec![
             format!("Accounting: {url}"),
             "  To run SQL, forward a port through a coordinator:".to_owned(),

@@ -13,7 +13,8 @@ pub fn file_name(region: &str) -> String {
 
 /// Downloads the region's bundle unless `root` has it. An empty file is enough for a plan that is only shown.
 pub async fn ensure(root: &Path, region: &str, is_only_plan: bool) -> Result<(), Failure> {
-    let (path, url) = (root.join(file_name(region)), url(region));
+    let path = root.join(file_name(region));
+    let url = url(region);
     if fs::read(&path).is_ok_and(|pem| client::certificate_validity(&pem).is_some()) {
         return Ok(());
     }

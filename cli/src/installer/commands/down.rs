@@ -95,7 +95,8 @@ struct RestoredCopy<'a> {
 
 impl<'a> RestoredCopy<'a> {
     async fn download(state: &'a StateDirectory, region: &str) -> Result<Self, Failure> {
-        let (name, account) = (&state.name, Account::identify(region).await?);
+        let name = &state.name;
+        let account = Account::identify(region).await?;
         let copy = state_copy::download(&account, name, region).await?.ok_or_else(|| {
             Failure::not_found(format!("the AWS account {} has no state of a grid `{name}` in {region}", account.id))
                 .hint("`millgrid aws ls` lists the grids; one without details can be deleted only where it was created")
@@ -380,7 +381,8 @@ async fn apply_once(
 }
 
 async fn unfinished_jobs(connection: &Connection) -> Result<Vec<String>, Failure> {
-    let (grid, mut jobs) = (connection.grid().await?, Vec::new());
+    let grid = connection.grid().await?;
+    let mut jobs = Vec::new();
     for state in [JobState::Running, JobState::Queued, JobState::Waiting] {
         let request = ListJobsRequest {
             all: true,
@@ -454,7 +456,9 @@ async fn measure(account: &Account, bucket: &str, prefix: &str) -> Result<String
         .prefix(prefix)
         .into_paginator()
         .send();
-    let (mut objects, mut bytes, mut is_complete) = (0, 0, false);
+    let mut objects = 0;
+    let mut bytes = 0;
+    let mut is_complete = false;
     for _ in 0..COUNTED_PAGES {
         let Some(page) = pages
             .try_next()

@@ -37,7 +37,9 @@ struct ExportReport {
 /// Writes the root module. Files are chosen by name, so that no private key can come along.
 pub fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     let Invocation { state, output, .. } = invocation;
-    let (name, to, from) = (&args.name, &args.directory, state.terraform());
+    let name = &args.name;
+    let to = &args.directory;
+    let from = state.terraform();
     let record = state.require()?;
     if let Some(next) = record
         .phase

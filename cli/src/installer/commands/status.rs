@@ -72,7 +72,8 @@ pub async fn run(invocation: &Invocation) -> Result<u8, Failure> {
     let record = state.require()?;
     let account = Account::of(&record).await?;
     let outputs = StateFile::of(&state.terraform()).outputs()?;
-    let (groups, mut rows) = (Groups::new(&account, &state.name), Vec::new());
+    let groups = Groups::new(&account, &state.name);
+    let mut rows = Vec::new();
     for (name, group) in groups.describe(&outputs.pool_groups).await? {
         rows.push(GroupStatus {
             desired: group.desired,

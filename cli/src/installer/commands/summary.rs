@@ -51,8 +51,8 @@ impl Summary {
         old_pools: &[String],
     ) -> Result<Self, Failure> {
         let facts = plan.facts()?;
-        let ([create, change, delete], idle_costs) =
-            (plan.counts(), cost::planned(facts, &record.prices));
+        let [create, change, delete] = plan.counts();
+        let idle_costs = cost::planned(facts, &record.prices);
         let mut details = details(&record.settings, facts);
         details.extend(
             facts
@@ -166,7 +166,8 @@ fn details(settings: &Settings, facts: &Facts) -> Vec<String> {
         format!("Size: {}, with {size}", facts.size()),
         format!("Machines: {}", settings.software),
     ];
-    let (own, other) = (settings.architecture, settings.architecture.other());
+    let own = settings.architecture;
+    let other = settings.architecture.other();
     details.push(match settings.pool_release() {
         Some(_) => {
             format!("Architecture: {own}, with {other} pools; a job runs on any pool unless it has a constraint")
@@ -216,10 +217,8 @@ fn describe_pool(name: &str, pool: &PoolFacts) -> String {
     } else {
         String::new()
     };
-    let (types, gib) = (
-        pool.instance_types.join(", "),
-        pool.memory_mib as f64 / 1024.0,
-    );
+    let types = pool.instance_types.join(", ");
+    let gib = pool.memory_mib as f64 / 1024.0;
     let network = if pool.multi_node {
         ", which reach each other for multi-node jobs"
     } else {

@@ -312,11 +312,9 @@ async fn deploy(
         timeout,
         ..
     } = invocation;
-    let (phase, began, groups) = (
-        record.phase,
-        SystemTime::now(),
-        Groups::new(account, &state.name),
-    );
+    let phase = record.phase;
+    let began = SystemTime::now();
+    let groups = Groups::new(account, &state.name);
     let has_accelerator = record.settings.with.contains(&Addon::Accelerator);
     if has_accelerator {
         Parameters::new(account, state).cover_accelerator().await?;

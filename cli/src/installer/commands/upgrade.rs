@@ -90,7 +90,8 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         .hint("remove `size` from your `*.auto.tfvars` files"));
     }
     record.prices = Prices::fetch(&account, &plan.facts()?.coordinators.instance_type).await;
-    let (groups, outputs) = (Groups::new(&account, name), terraform.state().outputs()?);
+    let groups = Groups::new(&account, name);
+    let outputs = terraform.state().outputs()?;
     let connection = match size {
         // An upgrade must be able to replace the only coordinator when a bad release has broken it.
         Size::Small => Connection::new(state, &record, &outputs)?,

@@ -114,7 +114,8 @@ async fn read(package: &Location, sha256: Option<&str>) -> Result<Option<Program
 }
 
 fn unzip(wheel: &[u8]) -> io::Result<Contents> {
-    let (mut archive, mut contents) = (ZipArchive::new(Cursor::new(wheel))?, Contents::new());
+    let mut archive = ZipArchive::new(Cursor::new(wheel))?;
+    let mut contents = Contents::new();
     for index in 0..archive.len() {
         let entry = archive.by_index(index)?;
         let path = entry.enclosed_name().unwrap_or_default();
@@ -124,10 +125,8 @@ fn unzip(wheel: &[u8]) -> io::Result<Contents> {
 }
 
 fn untar(tarball: &[u8]) -> io::Result<Contents> {
-    let (mut archive, mut contents) = (
-        tar::Archive::new(MultiGzDecoder::new(tarball)),
-        Contents::new(),
-    );
+    let mut archive = tar::Archive::new(MultiGzDecoder::new(tarball));
+    let mut contents = Contents::new();
     for entry in archive.entries()? {
         let entry = entry?;
         let path = entry.path()?.into_owned();

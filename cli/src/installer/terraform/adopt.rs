@@ -134,10 +134,8 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
     let step = terraform.console.step(&format!(
         "Recovering {count} that an interrupted Terraform was creating"
     ));
-    let (log, imports) = (
-        terraform.root.join(APPLY_LOG),
-        terraform.root.join(IMPORTS_FILE),
-    );
+    let log = terraform.root.join(APPLY_LOG);
+    let imports = terraform.root.join(IMPORTS_FILE);
     let recovered = async {
         // A resource may be found only by the ID of another, which the plan shows once that one is imported.
         while suspects.iter().any(|suspect| suspect.ids.is_none()) {
@@ -171,10 +169,8 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
 fn begun(events: &[Event]) -> Vec<PossibleOrphan> {
     let mut suspects: Vec<PossibleOrphan> = Vec::new();
     for Event { kind, hook, .. } in events.iter().filter(|event| event.hook.action == "create") {
-        let (address, resource_type) = (
-            hook.resource.addr.clone(),
-            hook.resource.resource_type.clone(),
-        );
+        let address = hook.resource.addr.clone();
+        let resource_type = hook.resource.resource_type.clone();
         let ids = match (kind.as_str(), method(&resource_type)) {
             ("apply_progress", _) => continue,
             (_, RecoveryMethod::Repeat) => Some(Vec::new()),
@@ -269,7 +265,9 @@ async fn look_up(
             "can't tell whether {name} was created ({why}); if so, delete it: its tag {GRID_TAG} is {grid}"
         ));
     };
-    let (mut asked, mut queries, mut has_found) = (Vec::new(), Vec::new(), false);
+    let mut asked = Vec::new();
+    let mut queries = Vec::new();
+    let mut has_found = false;
     for suspect in suspects.iter_mut().filter(|suspect| suspect.ids.is_none()) {
         let Some(attributes) = plan.attributes(&suspect.address) else {
             continue;

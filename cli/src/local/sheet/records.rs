@@ -71,7 +71,8 @@ impl Records {
     pub fn new(origin: Origin, content: Box<dyn Read>, delimiter: u8, lines_before: u64) -> Self {
         let row_bytes = Rc::new(Cell::new(0));
         let content = Box::new(content.chain(END.as_bytes()));
-        let (ready, blanks) = (VecDeque::new(), Vec::new());
+        let ready = VecDeque::new();
+        let blanks = Vec::new();
         let fields = FieldTrimmer {
             content,
             delimiter,

@@ -16,17 +16,15 @@ fn read(
     let mut sheet =
         Sheet::open(origin, content, form, wanted).map_err(|failure| failure.to_string())?;
     let columns = sheet.columns.clone();
-    let (mut rows, mut record) = (
-        vec![
-            columns
-                .iter()
-                .flatten()
-                .cloned()
-                .collect::<Vec<_>>()
-                .join("|"),
-        ],
-        StringRecord::new(),
-    );
+    let mut rows = vec![
+        columns
+            .iter()
+            .flatten()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join("|"),
+    ];
+    let mut record = StringRecord::new();
     while sheet
         .next(&mut record)
         .map_err(|failure| failure.to_string())?

@@ -47,7 +47,8 @@ pub fn read(
             FILE_BYTES >> 20
         )));
     }
-    let (mut best, mut count) = (None::<(usize, String, Cells)>, 0);
+    let mut best = None::<(usize, String, Cells)>;
+    let mut count = 0;
     let mut choose = |name: &str, cells: Cells| {
         let named = wanted.iter().filter(|wanted| cells.names(wanted)).count();
         count += usize::from(!cells.blocks.is_empty());

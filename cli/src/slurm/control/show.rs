@@ -20,10 +20,8 @@ use crate::{
 /// Runs `scontrol show`.
 pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<u8, Failure> {
     let mut words = words.iter().map(String::as_str);
-    let (what, name) = (
-        words.next().unwrap_or_default().to_ascii_lowercase(),
-        words.next(),
-    );
+    let what = words.next().unwrap_or_default().to_ascii_lowercase();
+    let name = words.next();
     if words.next().is_some() {
         return Err(Failure::usage("", "too many arguments for keyword:show")
             .hint("separate jobs and hosts by commas"));
@@ -247,10 +245,8 @@ async fn all_nodes(name: Option<&str>, one_line: bool, context: &Context) -> Res
         .filter(|worker| name.is_none_or(|name| name == worker.name))
     {
         found = true;
-        let (all, free) = (
-            worker.capacity.unwrap_or_default(),
-            worker.free.unwrap_or_default(),
-        );
+        let all = worker.capacity.unwrap_or_default();
+        let free = worker.free.unwrap_or_default();
         record(
             &format!(
                 "NodeName={}\n   CPUAlloc={} CPUTot={}\n   RealMemory={} AllocMem={}\n   State={}\n",

@@ -182,7 +182,8 @@ impl Allocation {
             (None, Some((tasks, per_node))) => tasks.div_ceil(per_node).max(named),
             (None, None) => available,
         };
-        let (width, all) = (most.min(available), self.nodes.len() as u64);
+        let width = most.min(available);
+        let all = self.nodes.len() as u64;
         let count = match (tasks, per_node, self.processes) {
             (Some(tasks), ..) => tasks,
             // As in Slurm, the job's count wins on a single node.
@@ -202,7 +203,8 @@ impl Allocation {
 
     /// The `wanted` nodes that run the fewest other steps, so that `srun -n1 ... &` in a loop uses the whole job.
     fn least_busy(&self, mut free: Vec<Node>, wanted: usize) -> (Vec<Node>, Vec<File>) {
-        let (mut chosen, mut locks) = (Vec::new(), Vec::new());
+        let mut chosen = Vec::new();
+        let mut locks = Vec::new();
         if free.len() == wanted {
             return (free, locks);
         }
@@ -235,7 +237,8 @@ impl Layout {
     /// The ranks on the node at a position, in ascending order.
     pub fn ranks(&self, position: u32) -> impl Iterator<Item = u32> + use<> {
         let width = self.nodes.len() as u32;
-        let (each, rest) = (self.count / width, self.count % width);
+        let each = self.count / width;
+        let rest = self.count % width;
         let (first, step) = if self.cyclic {
             (position, width)
         } else {
@@ -247,7 +250,8 @@ impl Layout {
     /// The position of a rank's node, and the rank's number on that node.
     pub fn locate(&self, rank: u32) -> (u32, u32) {
         let width = self.nodes.len() as u32;
-        let (each, rest) = (self.count / width, self.count % width);
+        let each = self.count / width;
+        let rest = self.count % width;
         match rank.checked_sub(rest * (each + 1)) {
             _ if self.cyclic => (rank % width, rank / width),
             None => (rank / (each + 1), rank % (each + 1)),

@@ -193,7 +193,8 @@ async fn wait(
         .then(|| streams::input(step, 0))
         .transpose()?;
     let mut children = tokio::task::JoinSet::new();
-    let (mut running, mut copies) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut copies = Vec::new();
     for (at, member) in members.into_iter().enumerate() {
         let rank = if let Member::Rank(rank) = member {
             Some(rank)
@@ -227,11 +228,11 @@ async fn wait(
         (Some(signal), after)
     });
     let mut due = std::pin::pin!(tokio::time::sleep(after));
-    let (mut warned, mut stopped, mut code) = (early.is_none(), false, 0);
-    let (mut term_at, mut kill_at) = (
-        step.settings.time_limit.map(|limit| Instant::now() + limit),
-        None,
-    );
+    let mut warned = early.is_none();
+    let mut stopped = false;
+    let mut code = 0;
+    let mut term_at = step.settings.time_limit.map(|limit| Instant::now() + limit);
+    let mut kill_at = None;
     loop {
         tokio::select! {
             ended = children.join_next() => {

@@ -50,7 +50,9 @@ impl RemoteStep {
                 name.clone()
             }
         };
-        let (output, error, input) = (own(&step.output), own(&step.error), own(&step.input));
+        let output = own(&step.output);
+        let error = own(&step.error);
+        let input = own(&step.input);
         let step = Step {
             output,
             error,

@@ -59,7 +59,9 @@ impl Settings {
                 .ok()
                 .inspect(|_| given.pass(name))
         };
-        let (output, error, input) = (rank("output"), rank("error"), rank("input"));
+        let output = rank("output");
+        let error = rank("error");
+        let input = rank("input");
         let seconds = |text: &str| {
             text.parse::<u32>()
                 .map_err(|_| Malformed::new("expected a number of seconds"))

@@ -56,7 +56,9 @@ pub fn of_rank(step: &Step, rank: u32) -> Environment {
 }
 
 fn slurm(step: &Step, rank: u32) -> Vec<(&'static str, String)> {
-    let (layout, nodes, count) = (&step.layout, step.layout.nodes.len(), step.layout.count);
+    let layout = &step.layout;
+    let nodes = step.layout.nodes.len();
+    let count = step.layout.count;
     let (position, local) = layout.locate(rank);
     let ranks: Vec<String> = layout
         .ranks(position)
@@ -90,10 +92,8 @@ fn describe_to_pytorch(step: &Step, rank: u32, all: &mut Environment) {
     let [Ok(nodes), Ok(node), Ok(procs), Ok(addresses)] = job else {
         return;
     };
-    let (layout, first) = (
-        &step.layout,
-        addresses.split(',').next().unwrap_or_default(),
-    );
+    let layout = &step.layout;
+    let first = addresses.split(',').next().unwrap_or_default();
     let (position, local) = layout.locate(rank);
     // Each process that runs `torchrun` is one of its "nodes". With `--standalone` it would wait for the others for ever.
     let words: Vec<&str> = step

@@ -100,7 +100,8 @@ pub(super) fn tar_size(entries: &[Entry]) -> io::Result<u64> {
 
 /// The blocks before an entry's content: its header, and those of a long name or target.
 fn header(entry: &Entry) -> io::Result<Vec<u8>> {
-    let (mut header, mut tar) = (Header::new_gnu(), tar::Builder::new(Vec::new()));
+    let mut header = Header::new_gnu();
+    let mut tar = tar::Builder::new(Vec::new());
     let (kind, size) = match entry.kind {
         Kind::Directory => (EntryType::Directory, 0),
         Kind::File { size } => (EntryType::Regular, size),
@@ -142,14 +143,16 @@ mod tests {
     #[test]
     fn a_directory_is_a_tar_that_does_not_depend_on_times() {
         let directory = tempfile::tempdir().unwrap();
-        let (root, long) = (directory.path().canonicalize().unwrap(), "x".repeat(200));
+        let root = directory.path().canonicalize().unwrap();
+        let long = "x".repeat(200);
         let file = root.join(&long).join("run");
         fs::create_dir(root.join(&long)).unwrap();
         fs::write(&file, "text").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o750)).unwrap();
         symlink(format!("{long}/run"), root.join("link")).unwrap();
         let bytes = || {
-            let (listing, mut bytes) = (Listing::of(root.clone(), false).unwrap(), Vec::new());
+            let listing = Listing::of(root.clone(), false).unwrap();
+            let mut bytes = Vec::new();
             assert_eq!(
                 Content::of(&listing).read_to_end(&mut bytes).unwrap() as u64,
                 listing.size

@@ -128,10 +128,8 @@ impl Rules {
 
     /// Decides on an entry of the directory that was entered last.
     pub fn verdict(&self, path: &Path, kind: FileType) -> Verdict {
-        let (name, is_directory) = (
-            path.file_name().unwrap_or_default().to_string_lossy(),
-            kind.is_dir(),
-        );
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_directory = kind.is_dir();
         if name == ".git" {
             return Verdict::Ignored;
         }
@@ -211,7 +209,8 @@ impl Rules {
 
     /// The patterns of one ignore file; none if it doesn't exist.
     fn read(&mut self, directory: &Path, name: &str) -> Result<Vec<Pattern>, Failure> {
-        let (path, mut patterns) = (directory.join(name), Vec::new());
+        let path = directory.join(name);
+        let mut patterns = Vec::new();
         if !path.is_file() {
             return Ok(patterns);
         }
@@ -274,9 +273,12 @@ impl Rules {
 /// line is not enough if a directory above it is left out. `None` if no line can.
 pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf)>> {
     let root = project.canonicalize().ok()?;
-    let (mut rules, mut path, mut lines) = (Rules::above(&root).ok()?, root.clone(), Vec::new());
+    let mut rules = Rules::above(&root).ok()?;
+    let mut path = root.clone();
+    let mut lines = Vec::new();
     // The nearest `.millgridignore` overrides the others.
-    let (mut level, mut directory) = (rules.levels.len(), root.clone());
+    let mut level = rules.levels.len();
+    let mut directory = root.clone();
     for name in file.iter().filter(|name| *name != ".") {
         if name == ".." || name == ".git" || path.is_symlink() {
             return None;

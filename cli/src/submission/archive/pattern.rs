@@ -88,7 +88,8 @@ impl Pattern {
 
 /// One line for each alternative of `{a,b}`, which only `.millgridignore` has; `None` if they exceed `room` bytes.
 pub(super) fn expand_braces(line: &[u8], room: &mut usize) -> Option<Vec<Vec<u8>>> {
-    let (mut pending, mut lines) = (vec![line.to_vec()], Vec::new());
+    let mut pending = vec![line.to_vec()];
+    let mut lines = Vec::new();
     while let Some(line) = pending.pop() {
         let braces: Vec<usize> = (0..line.len())
             .filter(|at| b"{}".contains(&line[*at]))
@@ -112,7 +113,8 @@ pub(super) fn expand_braces(line: &[u8], room: &mut usize) -> Option<Vec<Vec<u8>
 }
 
 fn names(mut rest: &[u8]) -> Option<Vec<Part<Vec<Part<Byte>>>>> {
-    let (mut names, mut name) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut name = Vec::new();
     loop {
         let part;
         (part, rest) = match rest {
@@ -147,7 +149,8 @@ fn literal(text: &[u8]) -> Option<(u8, &[u8])> {
 /// Parses the text after a `[`, and returns what follows its `]`.
 fn class(text: &[u8]) -> Option<(Byte, &[u8])> {
     let is_negated = matches!(text, [b'!' | b'^', ..]);
-    let (mut rest, mut members) = (&text[usize::from(is_negated)..], [false; 256]);
+    let mut rest = &text[usize::from(is_negated)..];
+    let mut members = [false; 256];
     loop {
         let bracketed = rest
             .strip_prefix(b"[:")
@@ -201,7 +204,9 @@ fn named_class(name: &[u8]) -> Option<fn(&u8) -> bool> {
 
 /// After a mismatch only the latest run takes another element, so the time is never exponential.
 fn matches<T, E>(parts: &[Part<T>], elements: &[E], fits: impl Fn(&T, &E) -> bool) -> bool {
-    let (mut part, mut element, mut retry) = (0, 0, None);
+    let mut part = 0;
+    let mut element = 0;
+    let mut retry = None;
     loop {
         (part, element) = match (parts.get(part), elements.get(element), retry) {
             (None, None, _) => return true,

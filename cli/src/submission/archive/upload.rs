@@ -49,7 +49,9 @@ pub(super) async fn store(
     };
     while !answer.stored {
         let sends = answer.parts.iter().map(|part| {
-            let (body, uploader, bar) = (parts.take(part), &uploader, &bar);
+            let body = parts.take(part);
+            let uploader = &uploader;
+            let bar = &bar;
             async move {
                 let (body, is_repeat) = body?;
                 match put(uploader, &part.url, &body).await {

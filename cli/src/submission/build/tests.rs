@@ -263,7 +263,8 @@ fn what_cannot_be_meant_is_refused_here() {
 #[test]
 fn a_large_local_file_becomes_an_archive() {
     let folder = tempfile::tempdir().unwrap();
-    let (small, large) = (folder.path().join("small"), folder.path().join("large"));
+    let small = folder.path().join("small");
+    let large = folder.path().join("large");
     fs::write(&small, "hello").unwrap();
     fs::write(&large, vec![0; (1 << 20) + 1]).unwrap();
     let built = try_build(&["--in", small.to_str().unwrap(), "--", "x"]).unwrap();

@@ -49,7 +49,8 @@ impl<'t> Document<'t> {
     }
 
     fn check_size(self) -> Result<(), Failure> {
-        let (mut tables, mut dots) = (0, 0);
+        let mut tables = 0;
+        let mut dots = 0;
         for (tokens, token) in toml_parser::Source::new(self.text).lex().enumerate() {
             match token.kind() {
                 TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => tables += 1,
@@ -225,7 +226,8 @@ impl<'d> Field<'d> {
         let dot = if self.name.is_empty() { "" } else { "." };
         let mut own = Vec::new();
         for (key, value) in table {
-            let (key_span, key) = (key.span(), key.get_ref().as_ref());
+            let key_span = key.span();
+            let key = key.get_ref().as_ref();
             // Every value below repeats the name, so a long one is cut short.
             let name = format!("{:.100}{dot}{key:.100}", self.name);
             let mut field = Self {

@@ -186,7 +186,8 @@ fn cycle(jobs: &[Job<'_>], waits: &[Vec<(usize, After)>], left: &[usize]) -> Fai
     for _ in 0..waits.len() {
         at = next(at).map_or(at, |(other, _)| *other);
     }
-    let (begin, mut names) = (at, Vec::new());
+    let begin = at;
+    let mut names = Vec::new();
     loop {
         let Some((other, after)) = next(at) else {
             return Failure::usage("", "jobs wait for one another");

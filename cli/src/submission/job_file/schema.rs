@@ -50,7 +50,8 @@ pub fn json_schema() -> Value {
 
 /// The dotted key of each flag within a job.
 pub fn keys_of_flags() -> BTreeMap<String, String> {
-    let (root, mut keys) = (json_schema(), BTreeMap::<String, String>::new());
+    let root = json_schema();
+    let mut keys = BTreeMap::<String, String>::new();
     let mut next = vec![(Vec::new(), &root["$defs"]["job"])];
     while let Some((path, schema)) = next.pop() {
         if let Some(flag) = schema["x-flag"].as_str() {

@@ -428,13 +428,11 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             any::<bool>(),
         ),
     );
-    let (word_list, rest) = (
-        vec(word(), 0..3),
-        (
-            btree_map(word(), word(), 0..4),
-            vec((1u64..9, 1i32..6), 0..4),
-            0usize..4,
-        ),
+    let word_list = vec(word(), 0..3);
+    let rest = (
+        btree_map(word(), word(), 0..4),
+        vec((1u64..9, 1i32..6), 0..4),
+        0usize..4,
     );
     (what, word_list, rest).prop_map(|(what, words, (places, after, array))| {
         let (
@@ -451,7 +449,8 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             ..RetryRule::default()
         }];
         if resources.memory_mib > 0 {
-            let (cause, max_memory_mib) = (Cause::OutOfMemory.into(), resources.memory_mib * 2);
+            let cause = Cause::OutOfMemory.into();
+            let max_memory_mib = resources.memory_mib * 2;
             rules.push(RetryRule {
                 cause,
                 exit_codes: vec![],

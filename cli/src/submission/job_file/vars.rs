@@ -111,7 +111,8 @@ impl Vars {
 
     /// Replaces the variables that are filled already. It stops copying as soon as the text is too long.
     fn substitute(&self, text: &str) -> Result<String, String> {
-        let (values, mut inserted) = (self.filled.borrow(), 0_usize);
+        let values = self.filled.borrow();
+        let mut inserted = 0_usize;
         let filled = template::fill(text, |name| {
             let value = values.get(name)?;
             inserted = inserted.saturating_add(value.len());

@@ -47,10 +47,8 @@ impl Options {
             .iter()
             .cloned()
             .partition(|one| one.preferred);
-        let (image, retry) = (
-            spec.image.clone().unwrap_or_default(),
-            spec.retry.clone().unwrap_or_default(),
-        );
+        let image = spec.image.clone().unwrap_or_default();
+        let retry = spec.retry.clone().unwrap_or_default();
         let [min, max] =
             [retry.min_backoff, retry.max_backoff].map(|time| Option::<Duration>::from_spec(&time));
         let archives = spec

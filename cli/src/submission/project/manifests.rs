@@ -42,7 +42,8 @@ pub fn uv(project: &Path) -> Result<Vec<String>, Failure> {
     let Some(manifest) = read(&project.join("pyproject.toml")) else {
         return Ok(Vec::new());
     };
-    let (has, mut notes) = (|key| get(&manifest, key).is_some(), Vec::new());
+    let has = |key| get(&manifest, key).is_some();
+    let mut notes = Vec::new();
     let is_standard = has("project.dependencies")
         || strings(&manifest, "project.dynamic").any(|key| key == "dependencies");
     let poetry = get(&manifest, "tool.poetry.dependencies").and_then(Value::as_table);
@@ -137,7 +138,8 @@ pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String
     } else {
         PathBuf::new()
     };
-    let (mut seen, mut pending) = (BTreeSet::new(), vec![(file.to_owned(), place)]);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![(file.to_owned(), place)];
     while let Some((file, place)) = pending.pop() {
         for line in text(&file).unwrap_or_default().lines() {
             let line = if is_yaml(&place) {
@@ -148,7 +150,8 @@ pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String
             let Some((path, is_include)) = path_of(line) else {
                 continue;
             };
-            let (beside, from_start) = (place.with_file_name("").join(path), start.join(path));
+            let beside = place.with_file_name("").join(path);
+            let from_start = start.join(path);
             // uv looks for a directory of `--find-links` in both places.
             let is_links = ["-f", "--find-links"]
                 .iter()
@@ -209,10 +212,8 @@ fn workspace_of(project: &Path) -> Option<&Path> {
         .ancestors()
         .skip(1)
         .find(|folder| folder.join("pyproject.toml").is_file())?;
-    let (manifest, member) = (
-        read(&root.join("pyproject.toml"))?,
-        project.strip_prefix(root).ok()?,
-    );
+    let manifest = read(&root.join("pyproject.toml"))?;
+    let member = project.strip_prefix(root).ok()?;
     let lists = |key| {
         let patterns = strings(&manifest, key).filter_map(|pattern| below(Path::new(pattern)));
         let mut globs = patterns.flat_map(|pattern| {

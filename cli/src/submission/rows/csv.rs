@@ -28,7 +28,8 @@ pub(super) fn read(
     let mut sheet = Sheet::open(origin.clone(), content, form, &wanted)?;
     let columns: Vec<String> = sheet.columns.iter().flatten().cloned().collect();
     placeholders::check(spec, &super::names_of(&columns))?;
-    let (mut record, mut row) = (StringRecord::new(), Vec::new());
+    let mut record = StringRecord::new();
+    let mut row = Vec::new();
     while let Some(line) = sheet.next(&mut record)? {
         writer.add(object(&sheet.columns, &record, &mut row), || {
             format!("{}:{line}", origin.name)

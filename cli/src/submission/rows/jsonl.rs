@@ -21,9 +21,12 @@ pub(super) fn read(
 ) -> Result<ReadSummary, Failure> {
     let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
     needed.retain(|name| !placeholders::built_in(spec).contains(name));
-    let (mut buffer, mut first, mut blank_bytes) = (Vec::new(), None, 0);
+    let mut buffer = Vec::new();
+    let mut first = None;
+    let mut blank_bytes = 0;
     while let Some(line) = input.next_line(&mut buffer)? {
-        let (length, line) = (line.len() + 1, line.trim_ascii());
+        let length = line.len() + 1;
+        let line = line.trim_ascii();
         blank_bytes = if line.is_empty() {
             blank_bytes + length
         } else {
@@ -47,7 +50,8 @@ pub(super) fn read(
                 .excerpt(marked(0..line.len()))
         };
         let row: Value = line.parse().map_err(|error: serde_json::Error| {
-            let (text, column) = (error.to_string(), error.column());
+            let text = error.to_string();
+            let column = error.column();
             let problem = text
                 .split(" at line ")
                 .next()

@@ -13,7 +13,8 @@ pub(super) fn read(
 ) -> Result<ReadSummary, Failure> {
     let columns = vec!["line".to_owned()];
     placeholders::check(spec, &columns)?;
-    let (mut buffer, mut note) = (Vec::new(), None);
+    let mut buffer = Vec::new();
+    let mut note = None;
     while let Some(line) = input.next_line(&mut buffer)? {
         let doubt = match line {
             "" => Some("is empty, and gets a task like any other"),

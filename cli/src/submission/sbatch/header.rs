@@ -89,7 +89,9 @@ fn failure(name: &str, (number, line): (usize, &str), problem: &str) -> Failure 
 
 /// Splits a line as Slurm does: unlike in a shell, `#` begins a comment within a word too. `None` if a quote isn't closed.
 pub(super) fn words(line: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     let mut letters = line.chars();
     while let Some(letter) = letters.next() {
         match (letter, quote) {

@@ -19,7 +19,8 @@ const MAX_COMMAND_LINES: usize = 100;
 
 /// The options of the lines, and a warning about those that are ignored, which include all `#BSUB` lines.
 pub fn read(script: &str) -> (ParsedArgs, Option<String>) {
-    let (mut given, mut ignored) = (ParsedArgs::default(), Vec::new());
+    let mut given = ParsedArgs::default();
+    let mut ignored = Vec::new();
     let mut commands = 0;
     let head = script.lines().take_while(|line| {
         commands += usize::from(!line.starts_with('#'));
@@ -58,7 +59,8 @@ pub fn unread(name: &str, script: &str) -> Option<String> {
 }
 
 fn translate(words: &[String]) -> Option<Vec<String>> {
-    let (mut words, mut options) = (words.iter(), Vec::new());
+    let mut words = words.iter();
+    let mut options = Vec::new();
     while let Some(word) = words.next() {
         let (letter, attached) = word.split_at_checked(2)?;
         let mut value = || {

@@ -102,7 +102,8 @@ impl Placement {
         grid: &client::Grid,
         notes: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let (mut queues, mut unknown) = (Vec::new(), Vec::new());
+        let mut queues = Vec::new();
+        let mut unknown = Vec::new();
         for name in &self.partitions {
             match grid
                 .queues()

@@ -48,10 +48,8 @@ impl Shape {
         options: &mut Options,
         placement: &mut Placement,
     ) -> Result<Self, OptionError> {
-        let (tasks, per_node) = (
-            read(given, "ntasks", count)?,
-            read(given, "ntasks-per-node", count)?,
-        );
+        let tasks = read(given, "ntasks", count)?;
+        let per_node = read(given, "ntasks-per-node", count)?;
         let nodes = node_count(given, tasks, per_node, placement.nodes.len() as u64)?;
         let mut processes = tasks.or(per_node.map(|count| count * nodes));
         let mut gpus = gpus(given, processes.unwrap_or(1).div_ceil(nodes), nodes)?;
@@ -119,11 +117,9 @@ impl Shape {
             placement.all_memory |= mib == Some(None);
             Ok::<_, OptionError>(mib.flatten())
         };
-        let (mib, mib_per_cpu, mib_per_gpu) = (
-            memory("mem")?,
-            memory("mem-per-cpu")?,
-            memory("mem-per-gpu")?,
-        );
+        let mib = memory("mem")?;
+        let mib_per_cpu = memory("mem-per-cpu")?;
+        let mib_per_gpu = memory("mem-per-gpu")?;
         // No shell fits into 1 MiB. Snakemake asks for it for arrays whose rules name no memory.
         options.resources.mem = mib.filter(|mib| *mib > 1);
         if mib == Some(1) {

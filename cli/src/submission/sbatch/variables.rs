@@ -69,7 +69,8 @@ fn of_nodes(shape: &Shape) -> impl Iterator<Item = Variable> + use<> {
 
 /// An even division of `total` among nodes, in Slurm's notation: `3,2(x2)`.
 pub fn per_node(total: u64, nodes: u64) -> String {
-    let (each, rest) = (total / nodes, total % nodes);
+    let each = total / nodes;
+    let rest = total % nodes;
     let run = |(count, times): (u64, u64)| match times {
         0 => None,
         1 => Some(count.to_string()),
@@ -175,10 +176,8 @@ pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Va
 /// Updates the variables that name a job's queue and size, after the grid has settled these.
 pub(super) fn refresh(spec: &mut JobSpec) {
     let resources = spec.resources.unwrap_or_default();
-    let (cpus, nodes) = (
-        resources.cpu_milli.div_ceil(1000),
-        u64::from(spec.nodes.max(1)),
-    );
+    let cpus = resources.cpu_milli.div_ceil(1000);
+    let nodes = u64::from(spec.nodes.max(1));
     let queue = if spec.queue.is_empty() {
         "default"
     } else {

@@ -56,7 +56,8 @@ impl Stream {
             .then(io::pipe)
             .transpose()
             .map_err(unreadable)?;
-        let (input, peeks) = (Arc::new(input), copies.is_some());
+        let input = Arc::new(input);
+        let peeks = copies.is_some();
         let (sender, pieces) = mpsc::channel(1);
         let (fetch, wanted) = threads::channel();
         let shared = Arc::clone(&input);

@@ -64,7 +64,8 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
     };
     let seconds = between(first, last).as_secs_f64().max(0.4);
     let x = |time| LEFT + PLOT * between(first, time).as_secs_f64() / seconds;
-    let (mut shapes, mut y) = (Vec::new(), TOP);
+    let mut shapes = Vec::new();
+    let mut y = TOP;
     for (worker, bars) in workers.iter_mut().take(MAX_WORKERS) {
         bars.sort_by_key(|bar| bar.start);
         let lanes = lanes(bars);
@@ -76,16 +77,12 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
             escaped(&terminal::cut(worker, 24))
         ));
         for (bar, lane) in bars.iter().zip(lanes) {
-            let (left, top, width) = (
-                x(bar.start),
-                y + lane as f64 * height,
-                (x(bar.end) - x(bar.start) - 1.0).max(1.0),
-            );
-            let (state, height, label) = (
-                or_dash(bar.attempt.state().word()),
-                height * 0.85,
-                bar.label(job.id),
-            );
+            let left = x(bar.start);
+            let top = y + lane as f64 * height;
+            let width = (x(bar.end) - x(bar.start) - 1.0).max(1.0);
+            let state = or_dash(bar.attempt.state().word());
+            let height = height * 0.85;
+            let label = bar.label(job.id);
             shapes.push(format!(
                 r#"<rect class="{state}" x="{left:.1}" y="{top:.1}" width="{width:.1}" height="{height:.2}">"#
             ));
@@ -93,11 +90,9 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
         }
         y += count * height + LANE / 2.0;
     }
-    let (first, axis, shapes) = (
-        local(Some(first)),
-        legend_and_axis(seconds, y),
-        shapes.join("\n"),
-    );
+    let first = local(Some(first));
+    let axis = legend_and_axis(seconds, y);
+    let shapes = shapes.join("\n");
     format!(
         r#"<p>Each bar is an attempt; hover over it for details. Times are relative to {first}. {notes}</p>
 <svg viewBox="0 0 1000 {y:.0}" role="img" aria-label="attempts by worker over time">
@@ -109,7 +104,9 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
 
 /// The attempts that started, of as many whole tasks as may be drawn; and the number of these tasks.
 fn by_worker(tasks: &[Task], now: Timestamp) -> (BTreeMap<&str, Vec<Bar<'_>>>, u64) {
-    let (mut workers, mut bars, mut drawn) = (BTreeMap::<_, Vec<_>>::new(), 0, 0);
+    let mut workers = BTreeMap::<_, Vec<_>>::new();
+    let mut bars = 0;
+    let mut drawn = 0;
     for task in tasks {
         bars += task.attempts.len();
         if bars > MAX_BARS {
@@ -163,7 +160,8 @@ fn legend_and_axis(seconds: f64, bottom: f64) -> String {
         shapes.push(format!(r#"<text x="{}" y="12">{state}</text>"#, x + 18.0));
     }
     for part in [0.0, 0.25, 0.5, 0.75, 1.0] {
-        let (x, y) = (LEFT + PLOT * part, TOP - 6.0);
+        let x = LEFT + PLOT * part;
+        let y = TOP - 6.0;
         shapes.push(format!(
             r#"<line x1="{x}" x2="{x}" y1="{y}" y2="{bottom:.0}"/>"#
         ));

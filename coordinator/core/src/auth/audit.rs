@@ -27,7 +27,8 @@ pub(crate) fn read(
             let command = command.command.as_ref()?;
             if let Kind::NoteRefusal(refused) = command {
                 let request = refused.request.as_ref()?;
-                let (action, target) = (refused.call.clone(), refused.target.clone());
+                let action = refused.call.clone();
+                let target = refused.target.clone();
                 return Some((request, action, target, refused.reason.clone()));
             }
             let request = match command {

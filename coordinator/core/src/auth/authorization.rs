@@ -130,7 +130,9 @@ impl Permission {
 
     /// The rights needed to submit these specs.
     pub fn submit<'s>(specs: impl IntoIterator<Item = &'s JobSpec>) -> Self {
-        let (mut queues, mut awaited, mut read) = (Vec::new(), Vec::new(), Vec::new());
+        let mut queues = Vec::new();
+        let mut awaited = Vec::new();
+        let mut read = Vec::new();
         for spec in specs {
             let queue = queue_of(spec);
             if !queues.iter().any(|known| known == queue) {
@@ -435,7 +437,8 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
             "call again once all are upgraded",
         ));
     }
-    let (owner, queue) = (&caller.name, queue_of(spec));
+    let owner = &caller.name;
+    let queue = queue_of(spec);
     let mut sources = spec.secrets.values().chain(of_image).chain(webhook);
     let refused = sources.find(|source| !state.may_have(source, owner, queue));
     // Admins are exempt, since they could grant themselves the secret.

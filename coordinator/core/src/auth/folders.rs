@@ -108,7 +108,8 @@ impl Patterns {
                 })
                 .collect()
         };
-        let (read, write) = (fill(&self.read), fill(&self.write));
+        let read = fill(&self.read);
+        let write = fill(&self.write);
         Folders {
             limited: true,
             owner: owner.to_owned(),

@@ -94,7 +94,8 @@ impl Loss<'_> {
             .iter()
             .filter(|token| token.pool.is_empty())
             .any(|token| {
-                let (name, source) = (token_identity(token), format!("{TOKEN}{}", token.id));
+                let name = token_identity(token);
+                let source = format!("{TOKEN}{}", token.id);
                 source != own_source
                     && is_admitted(&name, &source)
                     && (token.role() == UserRole::Admin || is_bound(&name))

@@ -17,7 +17,8 @@ fn time_ms(text: &str) -> i64 {
 #[track_caller]
 fn check_slots(cron: &str, tz: &str, expected: &[&str]) {
     let expression = expression(cron, tz);
-    let (from_ms, to_ms) = (time_ms(expected[0]), time_ms(expected[expected.len() - 1]));
+    let from_ms = time_ms(expected[0]);
+    let to_ms = time_ms(expected[expected.len() - 1]);
     let slots = between(&expression, from_ms, to_ms).unwrap();
     assert_eq!(
         slots.iter().map(|slot| &*slot.text).collect::<Vec<_>>(),
@@ -47,7 +48,8 @@ fn new_expressions_have_the_slots_of_debians_cron() {
         let [cron, tz, start, expected] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{line}")
         };
-        let (stored, start_ms) = (expression(cron, tz), time_ms(start));
+        let stored = expression(cron, tz);
+        let start_ms = time_ms(start);
         let calendar = Calendar::of(&stored).unwrap();
         let minutes = calendar
             .after(start_ms)

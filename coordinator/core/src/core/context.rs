@@ -375,7 +375,8 @@ impl Context {
 
     /// Halts this member, and returns false, if the grid's rules version is newer than it supports.
     pub(super) fn check_rules(&mut self) -> bool {
-        let (rules, newest) = (self.state.rules_version(), self.settings.newest_rules);
+        let rules = self.state.rules_version();
+        let newest = self.settings.newest_rules;
         if rules > newest {
             let reason = format!(
                 "the grid follows rules {rules}, this coordinator no more than {newest}: run a newer release"
@@ -434,7 +435,9 @@ impl Context {
 
     /// Makes entries of the commands that wait, as far as there is room.
     pub(super) fn propose_entries(&mut self) {
-        let (proposer, time_ms, wall_ms) = (self.settings.proposer, self.log_ms(), self.wall_ms());
+        let proposer = self.settings.proposer;
+        let time_ms = self.log_ms();
+        let wall_ms = self.wall_ms();
         while let Some((sequence, entry)) = self.proposals.next_entry(proposer, time_ms, wall_ms) {
             self.figures.proposed_entries += 1;
             self.emit(Effect::Propose {

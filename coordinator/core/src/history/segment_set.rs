@@ -12,7 +12,8 @@ impl SegmentSet {
         if first > last {
             return;
         }
-        let (mut first, mut last) = (first, last);
+        let mut first = first;
+        let mut last = last;
         let touching = self.overlapping(first.saturating_sub(1), last.saturating_add(1));
         for (start, end) in touching {
             self.0.remove(&start);

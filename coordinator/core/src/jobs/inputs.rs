@@ -317,12 +317,11 @@ impl Inputs {
         let Some(worker) = sessions.stream_of(wanted.session) else {
             return;
         };
-        let (offset, wait_until_read, attempt) =
-            (writer.offset, writer.wait_until_read, Some(wanted.attempt));
-        let (data, end) = (
-            std::mem::take(&mut writer.data),
-            std::mem::take(&mut writer.end),
-        );
+        let offset = writer.offset;
+        let wait_until_read = writer.wait_until_read;
+        let attempt = Some(wanted.attempt);
+        let data = std::mem::take(&mut writer.data);
+        let end = std::mem::take(&mut writer.end);
         let behind = offset.saturating_add(data.len() as u64);
         writer.offset = behind;
         self.bytes -= data.len();

@@ -169,10 +169,8 @@ pub(crate) fn series(
     asker: &CallOrigin,
     request: &v1::GetSeriesRequest,
 ) -> Result<(), Refusal> {
-    let (state, name) = (
-        context.state(),
-        queries::filter_text("name", &request.name)?.unwrap_or_default(),
-    );
+    let state = context.state();
+    let name = queries::filter_text("name", &request.name)?.unwrap_or_default();
     let missing = |kind: &str| {
         let hint = format!("see the {kind}s with `millgrid {kind} ls`");
         Err(refusal::not_found(
@@ -249,7 +247,8 @@ fn summarize(
     question: Question,
     archived: Option<&scheduler::State>,
 ) {
-    let (caller, state) = (asker.caller.name.clone(), context.state().clone());
+    let caller = asker.caller.name.clone();
+    let state = context.state().clone();
     let summary = Box::new(Summary::new(
         caller,
         question,

@@ -33,7 +33,9 @@ pub(crate) fn inspect(
         let message = format!("{} targets, {INSPECTED_JOBS} at most", targets.len());
         return Err(invalid("targets", message, "split them into several calls"));
     }
-    let (mut inspections, mut bytes, mut steps) = (Vec::new(), 0, 0);
+    let mut inspections = Vec::new();
+    let mut bytes = 0;
+    let mut steps = 0;
     for target in history::inspectable(context.state(), targets) {
         let inspection = inspect_one(context, history, leader, asker, target).unwrap_or_default();
         bytes += inspection.encoded_len();

@@ -382,7 +382,9 @@ impl Logs {
         }
         self.stirred.insert(call);
         if data.gone {
-            let (job, ordinal, attempt) = (read.job, read.ordinal, read.attempt);
+            let job = read.job;
+            let ordinal = read.ordinal;
+            let attempt = read.attempt;
             let state = history.state_for(context, call, job);
             match state
                 .logs(job, ordinal, attempt)
@@ -444,7 +446,8 @@ impl Logs {
             .map(|stream| stream.since_ms)
             .max()
             .unwrap_or_default();
-        let (mut stdout_offset, mut stderr_offset) = (0, 0);
+        let mut stdout_offset = 0;
+        let mut stderr_offset = 0;
         for stream in open {
             match stream.stream {
                 LogStream::Stderr => stderr_offset = stream.offset,

@@ -97,10 +97,8 @@ pub(crate) fn set_pool(
         auto_idle,
         ..
     } = settings;
-    let (idle_ms, boot_ms) = (
-        duration_ms(idle.as_ref(), "idle")?,
-        duration_ms(boot.as_ref(), "boot")?,
-    );
+    let idle_ms = duration_ms(idle.as_ref(), "idle")?;
+    let boot_ms = duration_ms(boot.as_ref(), "boot")?;
     Ok(Command::SetPool(SetPool {
         request,
         name,
@@ -138,10 +136,8 @@ pub(crate) fn set_history(
 
 /// The half-life as the API has it.
 pub(crate) fn fair_share(half_life_ms: u64) -> Response {
-    let (seconds, nanos) = (
-        (half_life_ms / 1_000) as i64,
-        (half_life_ms % 1_000) as i32 * 1_000_000,
-    );
+    let seconds = (half_life_ms / 1_000) as i64;
+    let nanos = (half_life_ms % 1_000) as i32 * 1_000_000;
     Response::FairShare(v1::FairShare {
         half_life: Some(prost_types::Duration { seconds, nanos }),
     })

@@ -75,10 +75,8 @@ impl Outboxes {
             } else {
                 Feature::Destinations
             };
-            let (outbox, scope) = (
-                context.state().outbox(destination),
-                self.wanted_scope(context, destination),
-            );
+            let outbox = context.state().outbox(destination);
+            let scope = self.wanted_scope(context, destination);
             let progress = &mut self.progress[destination as usize];
             progress.sent.retain(|position| outbox.holds(*position));
             progress

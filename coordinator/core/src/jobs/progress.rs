@@ -62,10 +62,8 @@ impl Progress {
         request: &ReportProgressRequest,
     ) -> Result<Response, Refusal> {
         let Some(task) = asker.parent else {
-            let (message, hint) = (
-                "only a task has progress to report",
-                "call this from inside a task",
-            );
+            let message = "only a task has progress to report";
+            let hint = "call this from inside a task";
             return Err(refusal::refusal(
                 refusal::Code::FailedPrecondition,
                 ErrorReason::NotATask,

@@ -159,10 +159,8 @@ pub(crate) fn job_with_spec(
     asker: &CallOrigin,
     id: u64,
 ) -> Option<v1::Job> {
-    let (state, rights) = (
-        history.state_for(context, asker.call, id),
-        Rights::of(context.state(), &asker.caller),
-    );
+    let state = history.state_for(context, asker.call, id);
+    let rights = Rights::of(context.state(), &asker.caller);
     let mut job = state.job(id)?;
     if job.end_time.is_none() {
         job.budget_warnings = spending::warnings(context.state(), &job.owner, &job.queue);
@@ -517,7 +515,8 @@ pub(crate) fn list_outputs(
     let (ordinals, next) = state
         .ordinals(request.job_id, &selection, &succeeded, from, limit)
         .ok_or_else(missing)?;
-    let (mut objects, mut stored) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut stored = Vec::new();
     for ordinal in ordinals {
         let Some((attempt, manifest, etags)) = state.published(request.job_id, ordinal) else {
             continue;

@@ -179,7 +179,8 @@ pub(crate) fn add_edges(
             ));
         }
         let on = Some(On::Position(edge.from));
-        let (condition, exit_codes) = (edge.condition, edge.exit_codes);
+        let condition = edge.condition;
+        let exit_codes = edge.exit_codes;
         jobs[edge.to as usize]
             .after
             .push(proto::internal::Dependency {

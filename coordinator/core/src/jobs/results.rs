@@ -27,10 +27,8 @@ pub(crate) fn find(
     asker: &CallOrigin,
     asked: &FindResultsRequest,
 ) -> Result<Response, Refusal> {
-    let (job, state) = (
-        asked.job_id,
-        history.state_for(context, asker.call, asked.job_id),
-    );
+    let job = asked.job_id;
+    let state = history.state_for(context, asker.call, asked.job_id);
     select(
         job,
         state

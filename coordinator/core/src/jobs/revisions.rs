@@ -93,7 +93,8 @@ pub(crate) fn check_rights(
     asker: &CallOrigin,
     asked: &RetryJobRequest,
 ) -> Result<(), Refusal> {
-    let (state, job) = (context.state(), asked.job_id);
+    let state = context.state();
+    let job = asked.job_id;
     let Some((change, (owner, _))) = asked.change.as_ref().zip(state.whose(job)) else {
         return Ok(());
     };

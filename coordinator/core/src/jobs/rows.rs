@@ -20,7 +20,8 @@ pub(crate) fn fill(
 ) -> Option<u32> {
     let rows = spec.array.as_ref()?.rows.as_ref()?;
     let has_calls = spec.env.contains_key(CALLS_VARIABLE);
-    let (mut reader, mut row_bytes) = (RowReader::default(), 0);
+    let mut reader = RowReader::default();
+    let mut row_bytes = 0;
     for (position, task) in tasks.iter_mut().enumerate() {
         let ordinal = proto::ranges::ordinal_of(ranges, task.index)?;
         if row_bytes > limits::MAX_PAGE_ROW_BYTES

@@ -51,7 +51,8 @@ pub(crate) fn delete(
 }
 
 pub(crate) fn list(state: &State, caller: &Caller) -> Response {
-    let (mut budgets, rights) = (state.budgets(), Rights::of(state, caller));
+    let mut budgets = state.budgets();
+    let rights = Rights::of(state, caller);
     budgets.retain(|budget| rights.may_see_budget(budget));
     Response::ListBudgets(v1::ListBudgetsResponse { budgets })
 }

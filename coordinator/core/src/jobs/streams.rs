@@ -78,7 +78,8 @@ impl Streams {
         };
         if connection.id.is_empty() {
             // The rules would refuse the id too, but only after it has reached the log and the audit trail.
-            let (bytes, most) = (message.stream_id.len(), proto::limits::REQUEST_ID_BYTES);
+            let bytes = message.stream_id.len();
+            let most = proto::limits::REQUEST_ID_BYTES;
             if bytes > most {
                 let text = format!("the stream's id has {bytes} bytes, {most} at most");
                 return context.finish(
@@ -148,7 +149,8 @@ impl Streams {
             answered_sequence: message.answered_sequence,
             close: message.last,
         };
-        let (mut bytes, mut effort) = (0, Effort::of_a_request());
+        let mut bytes = 0;
+        let mut effort = Effort::of_a_request();
         // A message counts once in each of its queues, as a call of `SubmitJobs` does.
         let mut counted = BTreeMap::new();
         for spec in message.specs {

@@ -51,7 +51,8 @@ impl Declared {
         all.retain(|declare| context.state().is_declaration_new(declare));
         let reported = std::mem::take(&mut self.refusals);
         for declare in all {
-            let (pool, command) = (declare.name.clone(), Command::DeclarePool(declare));
+            let pool = declare.name.clone();
+            let command = Command::DeclarePool(declare);
             if context.state().admit_kind(&command).is_err() {
                 // The rules of a new or upgraded grid are raised a moment later.
                 self.outdated_rules = rules;

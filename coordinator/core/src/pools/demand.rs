@@ -355,7 +355,9 @@ impl Needs {
         (look, group): (&PoolEvaluation, &str),
     ) -> Option<GroupShortfall> {
         let PoolEvaluation { name, terms, .. } = look;
-        let (state, now_ms, count) = (context.state(), context.now_ms(), look.count());
+        let state = context.state();
+        let now_ms = context.now_ms();
+        let count = look.count();
         let known = self.by_name.entry(name.clone()).or_default();
         let room = state.room_of_group(name, group, &self.gangs.held);
         let demand = match room == 0 || state.backlog().queued_tasks == 0 {
@@ -379,7 +381,8 @@ impl Needs {
         let waited_ms = known
             .short_since_ms
             .map_or(u64::MAX, |since_ms| since_ms.saturating_add(2 * boot_ms));
-        let (waited, share_ms) = (now_ms >= waited_ms, boot_ms.max(terms.backlog_ms));
+        let waited = now_ms >= waited_ms;
+        let share_ms = boot_ms.max(terms.backlog_ms);
         // Machines of other groups may be unable to run the queued tasks.
         let serving = look
             .kept()
@@ -441,7 +444,9 @@ impl Needs {
             purposes,
         }: GroupShortfall,
     ) {
-        let (name, terms, count) = (&look.name, &look.terms, look.count());
+        let name = &look.name;
+        let terms = &look.terms;
+        let count = look.count();
         let known = self.by_name.entry(name.clone()).or_default();
         let first = context.state().next_machine();
         // A lost proposal is repeated, but counts only once.
@@ -471,7 +476,9 @@ impl Needs {
         look: &PoolEvaluation,
         is_first_look: bool,
     ) {
-        let (terms, now_ms, mut count) = (&look.terms, context.log_ms(), look.count());
+        let terms = &look.terms;
+        let now_ms = context.log_ms();
+        let mut count = look.count();
         let (least, idle_ms) = if count > terms.max {
             (terms.max, 0)
         } else if terms.auto_idle && count > 1 {

@@ -24,7 +24,8 @@ impl Oversized {
         looks: &[PoolEvaluation],
         supplies: &[Supply],
     ) {
-        let (before, now_ms) = (std::mem::take(&mut self.0), context.log_ms());
+        let before = std::mem::take(&mut self.0);
+        let now_ms = context.log_ms();
         if supplies.is_empty() {
             return;
         }

@@ -13,12 +13,10 @@ const NAMED_POOLS: usize = 2;
 /// Adds the pools' actions to the explanation of a job that waits for capacity.
 pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explanation) {
     use WaitReason as R;
-    let (cpu, memory, gpu, scratch) = (
-        R::ResourcesCpu,
-        R::ResourcesMemory,
-        R::ResourcesGpu,
-        R::ResourcesScratch,
-    );
+    let cpu = R::ResourcesCpu;
+    let memory = R::ResourcesMemory;
+    let gpu = R::ResourcesGpu;
+    let scratch = R::ResourcesScratch;
     let for_room = [
         R::NoWorkers,
         R::NoCapacity,
@@ -69,7 +67,8 @@ pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explan
             };
             (R::ScalingUp, detail, String::new())
         } else if let Some(last) = resting.max_by_key(|one| one.until_ms - one.rest_ms) {
-            let (count, zone) = (last.count, in_zone(&last.zone));
+            let count = last.count;
+            let zone = in_zone(&last.zone);
             let detail = format!(
                 "pool `{name}` couldn't start {count} machines together{zone}: {}",
                 last.reason
@@ -155,11 +154,9 @@ fn beyond_shared_limit(pool: &Pool, suited: &[Pool], nodes: u32) -> Option<(Stri
         .flat_map(|other| &other.groups)
         .map(|group| group.machine.map_or(1_000, |machine| machine.cpu_milli));
     let needed = (sizes.min()? * u64::from(nodes.max(1))).div_ceil(1_000);
-    let (name, most, used) = (
-        &limit.name,
-        u64::from(limit.max_cpus()),
-        pool.shared_cpu_milli.div_ceil(1_000),
-    );
+    let name = &limit.name;
+    let most = u64::from(limit.max_cpus());
+    let used = pool.shared_cpu_milli.div_ceil(1_000);
     let detail = if needed > most {
         format!(
             "it can never start under the shared limit `{name}` of {most} cpus: it needs machines with {needed}"

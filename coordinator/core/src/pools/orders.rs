@@ -168,8 +168,11 @@ impl Orders {
         machine: &MachineView,
         confirms: bool,
     ) -> bool {
-        let (name, starts, count) = (&machine.name, !machine.retired, look.machines.len() as u32);
-        let (pool, boot_ms) = (look.name.as_str(), look.terms.boot_ms);
+        let name = &machine.name;
+        let starts = !machine.retired;
+        let count = look.machines.len() as u32;
+        let pool = look.name.as_str();
+        let boot_ms = look.terms.boot_ms;
         if starts && machine.session.is_some() {
             self.by_machine.remove(name);
             self.lost_since_ms.remove(name);
@@ -451,7 +454,9 @@ fn name_machine(
     machine: &str,
     worker: String,
 ) {
-    let (pool, group, machine) = (look.name.clone(), group.to_owned(), machine.to_owned());
+    let pool = look.name.clone();
+    let group = group.to_owned();
+    let machine = machine.to_owned();
     context.propose_urgent(
         Command::NameMachine(NameMachine {
             pool,

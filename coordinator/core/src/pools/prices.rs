@@ -37,7 +37,8 @@ struct Fetch {
 
 impl Prices {
     pub fn tick(&mut self, context: &mut Context, looks: &[PoolEvaluation]) {
-        let (mut before, now_ms) = (std::mem::take(&mut self.0), context.now_ms());
+        let mut before = std::mem::take(&mut self.0);
+        let now_ms = context.now_ms();
         let mut asked = before
             .values()
             .filter(|fetch| fetch.is_asked && now_ms < fetch.due_ms)

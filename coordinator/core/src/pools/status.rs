@@ -24,10 +24,8 @@ pub(super) struct PoolEvaluation {
 
 impl PoolEvaluation {
     pub fn at(context: &Context, name: String) -> Option<Self> {
-        let (terms, machines) = (
-            context.state().pool_terms(&name)?,
-            context.state().machines(&name),
-        );
+        let terms = context.state().pool_terms(&name)?;
+        let machines = context.state().machines(&name);
         let stopped = context
             .state()
             .stopped_before(&name, context.log_ms().saturating_sub(CONFIRM_MS));

@@ -43,12 +43,10 @@ impl Wake {
                 .1
                 > limit_ms
         };
-        let (mut low_ms, mut high_ms) = (
-            0,
-            self.0.map_or(HORIZON_MS, |ms| {
-                ms.saturating_sub(context.now_ms()).min(HORIZON_MS)
-            }),
-        );
+        let mut low_ms = 0;
+        let mut high_ms = self.0.map_or(HORIZON_MS, |ms| {
+            ms.saturating_sub(context.now_ms()).min(HORIZON_MS)
+        });
         if exceeds(high_ms) {
             while high_ms - low_ms > PRECISION_MS {
                 let middle_ms = low_ms.midpoint(high_ms);

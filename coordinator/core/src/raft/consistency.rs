@@ -266,7 +266,8 @@ impl ConsistencyChecker {
         {
             return;
         }
-        let (applied, split) = (context.state().applied_index(), self.is_split());
+        let applied = context.state().applied_index();
+        let split = self.is_split();
         let idle = context.state().last_mark().map_or(0, |(index, _)| index) >= applied;
         let seldom_ms =
             limits::STATE_DIGEST_INTERVAL_MS.max(limits::DIGEST_PAUSE_FACTOR * self.took_ms);

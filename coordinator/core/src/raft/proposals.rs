@@ -164,7 +164,9 @@ impl Proposals {
         if self.in_flight.len() >= room || (self.urgent.is_empty() && self.ordinary.is_empty()) {
             return None;
         }
-        let (mut commands, mut waiters, mut size) = (Vec::new(), Vec::new(), 0_usize);
+        let mut commands = Vec::new();
+        let mut waiters = Vec::new();
+        let mut size = 0_usize;
         loop {
             let queue = if self.urgent.is_empty() {
                 &mut self.ordinary

@@ -42,12 +42,14 @@ impl Snapshots {
 
     /// Requests a snapshot when one is due. Its segments must be on the disk first, as compaction drops their entries.
     pub(crate) fn take(&mut self, context: &mut Context, history: &History) {
-        let (state, settings) = (context.state(), context.settings());
+        let state = context.state();
+        let settings = context.settings();
         let due = self.bytes >= settings.snapshot_bytes
             || self.commands >= settings.snapshot_commands
             || self.wanted;
         if due && !self.running && self.term > 0 {
-            let (index, term) = (context.applied_index(), self.term);
+            let index = context.applied_index();
+            let term = self.term;
             let snapshot = Effect::Snapshot {
                 index,
                 term,

@@ -53,7 +53,8 @@ impl WallClocks {
             .chain([self.own_ms])
             .collect();
         clocks.sort_unstable();
-        let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
+        let low = clocks[(clocks.len() - 1) / 2];
+        let high = clocks[clocks.len() / 2];
         // With two middle values, the one closer to the previous choice wins.
         let before = self.believed_ms.unwrap_or(self.own_ms);
         let middle = if low.abs_diff(before) <= high.abs_diff(before) {

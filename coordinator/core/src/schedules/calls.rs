@@ -188,7 +188,8 @@ impl<'s> Handlers<'s> {
             .admit_kind(&Command::SetSchedule(SetSchedule::default()))?;
         marks.check_new_work(context)?;
         let request = stamp("set", &asker, &mut asked, |asked| &mut asked.request_id);
-        let (name, dry_run) = (std::mem::take(&mut asked.name), asked.dry_run);
+        let name = std::mem::take(&mut asked.name);
+        let dry_run = asked.dry_run;
         let (mut definition, jobs) = definition_of(asked)?;
         // An expression that an earlier release stored keeps its slots when it is set again.
         let stored = context
@@ -243,10 +244,8 @@ impl<'s> Handlers<'s> {
     /// `set` and `resume` reset a last slot that lies far ahead of their entry's time. One wrong clock can decide that
     /// time, and past slots would then fire again. So the trusted time must confirm it.
     fn check_reset(&self, context: &Context, owner: &str, name: &str) -> Result<(), Refusal> {
-        let (schedule, wall_ms) = (
-            context.state().find_schedule(owner, name),
-            context.wall_ms(),
-        );
+        let schedule = context.state().find_schedule(owner, name);
+        let wall_ms = context.wall_ms();
         let is_confirmed = self
             .trusted_ms
             .is_some_and(|trusted_ms| trusted_clock::is_near(trusted_ms, wall_ms));
@@ -334,10 +333,8 @@ impl<'s> Handlers<'s> {
                 field,
             )
         };
-        let (from_ms, to_ms) = (
-            required(asked.start_time, "start_time")?,
-            required(asked.end_time, "end_time")?,
-        );
+        let from_ms = required(asked.start_time, "start_time")?;
+        let to_ms = required(asked.end_time, "end_time")?;
         if from_ms > to_ms {
             return Err(invalid(
                 "end_time",
@@ -346,7 +343,8 @@ impl<'s> Handlers<'s> {
             ));
         }
         // The caller's "now" may be ahead of the grid's, and future slots fire by themselves.
-        let (expression, to_ms) = (expression_of(schedule), to_ms.min(context.wall_ms()));
+        let expression = expression_of(schedule);
+        let to_ms = to_ms.min(context.wall_ms());
         if from_ms > to_ms {
             return Err(invalid(
                 "start_time",
@@ -409,7 +407,8 @@ impl<'s> Handlers<'s> {
                 {
                     return Err(rejection.into());
                 }
-                let (definition, owner) = (Some(definition), caller.name.clone());
+                let definition = Some(definition);
+                let owner = caller.name.clone();
                 if dry_run {
                     let schedule = Schedule {
                         name,
@@ -437,7 +436,9 @@ impl<'s> Handlers<'s> {
             Kind::Run { version } => {
                 let schedule = context.state().find_schedule(&caller.name, &name)?;
                 let jobs = jobs::of_schedule(context, caller.clone(), schedule, &slot)?;
-                let (slot, trigger, caller) = (Some(slot), RunTrigger::Manual.into(), Some(caller));
+                let slot = Some(slot);
+                let trigger = RunTrigger::Manual.into();
+                let caller = Some(caller);
                 let fire = FireSchedule {
                     request,
                     name,
@@ -497,7 +498,8 @@ impl<'s> Handlers<'s> {
         asker: &CallOrigin,
         asked: &v1::ListSchedulesRequest,
     ) {
-        let (state, caller) = (context.state(), &*asker.caller.name);
+        let state = context.state();
+        let caller = &*asker.caller.name;
         let rights = Rights::of(state, &asker.caller);
         let size = if asked.page_size == 0 {
             limits::MAX_PAGE_SIZE
@@ -508,7 +510,8 @@ impl<'s> Handlers<'s> {
         let (name, owner) = asked.page_token.split_once('/').unwrap_or_default();
         let from = state.schedules_from(if asked.all { owner } else { caller }, name);
         let listed = from.take_while(|schedule| asked.all || schedule.owner == caller);
-        let (mut page, mut cost) = (v1::ListSchedulesResponse::default(), 0);
+        let mut page = v1::ListSchedulesResponse::default();
+        let mut cost = 0;
         for schedule in listed.filter(|schedule| may(&rights, Action::See, schedule)) {
             if page.schedules.len() >= size || cost >= LIST_SCAN {
                 page.next_page_token = format!("{}/{}", schedule.name, schedule.owner);

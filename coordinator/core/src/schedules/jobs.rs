@@ -66,15 +66,14 @@ pub(super) fn for_slot(
     steps::check(&specs)?;
     access::check_believed(state, &caller)?;
     Rights::of(state, &caller).check(&Permission::submit(&specs), |job| state.whose(job))?;
-    let (asker, mut effort) = (
-        CallOrigin {
-            call: CallId(0),
-            caller,
-            parent: None,
-        },
-        Effort::of_a_request(),
-    );
-    let (mut jobs, mut bytes) = (Vec::with_capacity(specs.len()), 0);
+    let asker = CallOrigin {
+        call: CallId(0),
+        caller,
+        parent: None,
+    };
+    let mut effort = Effort::of_a_request();
+    let mut jobs = Vec::with_capacity(specs.len());
+    let mut bytes = 0;
     for spec in specs {
         access::check_job(context, &asker.caller, &spec)?;
         jobs.push(submission::admit(spec, context, Some(&asker), &mut effort)?);
@@ -183,7 +182,8 @@ pub(super) fn warning(state: &State, schedule: &Schedule, time_ms: i64) -> Optio
         (None, expiry_ms) => ("groups are", expiry_ms?),
     };
     (expiry_ms <= time_ms.saturating_add(WARNING_MS)).then(|| {
-        let (until, name) = (timestamp(expiry_ms), &schedule.name);
+        let until = timestamp(expiry_ms);
+        let name = &schedule.name;
         format!("its owner's {what} valid until {until}; log in again, and run `millgrid schedule resume {name}`")
     })
 }

@@ -126,7 +126,8 @@ impl Timetable {
         self.windows
             .retain(|id, _| state.schedule_by_id(*id).is_some());
         self.postponed.prune(&state);
-        let (mut next_ms, mut cost) = (time_ms.saturating_add(IDLE_MS), 0);
+        let mut next_ms = time_ms.saturating_add(IDLE_MS);
+        let mut cost = 0;
         self.stalled = 0;
         for schedule in state.schedules() {
             let mut firing = state

@@ -235,7 +235,8 @@ impl Watcher {
                 .iter()
                 .chain(self.changed_tasks.keys())
                 .copied();
-            let (changed, detail): (Vec<u64>, _) = (changed.collect(), detail_of(self.tasks));
+            let changed: Vec<u64> = changed.collect();
+            let detail = detail_of(self.tasks);
             if !history.has_or_fetches(context, call, changed, detail) {
                 return;
             }
@@ -264,7 +265,8 @@ impl Watcher {
             .filter_map(|task| task.answer.as_ref())
             .map(Bytes::len)
             .sum::<usize>();
-        let (mut jobs, mut job_bytes) = (Vec::new(), 0);
+        let mut jobs = Vec::new();
+        let mut job_bytes = 0;
         // A job's end is sent last, so that a reader who sees it has seen all of its tasks.
         while self.changed_tasks.is_empty()
             && job_bytes < limits::MAX_WATCH_JOBS_BYTES
@@ -355,7 +357,8 @@ pub(super) fn resume_index(context: &Context, token: &str) -> Result<Option<u64>
 
 /// Adds a range to a sorted list of non-adjacent ranges.
 fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
-    let (mut first, mut end) = (range.first, range.first + range.count);
+    let mut first = range.first;
+    let mut end = range.first + range.count;
     let from = ranges.partition_point(|known| known.first + known.count < first);
     let to = ranges.partition_point(|known| known.first <= end);
     if let Some(touching) = ranges.get(from..to).filter(|touching| !touching.is_empty()) {
@@ -367,11 +370,9 @@ fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
 
 /// The first `room` ordinals, and the rest.
 fn split_ranges(ranges: Vec<OrdinalRange>, room: usize) -> (Vec<OrdinalRange>, Vec<OrdinalRange>) {
-    let (mut now, mut later, mut left) = (
-        Vec::new(),
-        Vec::new(),
-        u32::try_from(room).unwrap_or(u32::MAX),
-    );
+    let mut now = Vec::new();
+    let mut later = Vec::new();
+    let mut left = u32::try_from(room).unwrap_or(u32::MAX);
     for range in ranges {
         let count = range.count.min(left);
         left -= count;

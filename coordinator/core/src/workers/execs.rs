@@ -106,11 +106,9 @@ impl Execs {
         }
         if is_start {
             context.check_disk()?;
-            let (owner, from, id) = (
-                caller.name.clone(),
-                caller.address.clone(),
-                request.exec_id.clone(),
-            );
+            let owner = caller.name.clone();
+            let from = caller.address.clone();
+            let id = request.exec_id.clone();
             let request = Some(Request {
                 owner,
                 from,
@@ -130,7 +128,8 @@ impl Execs {
             };
             context.propose(Command::NoteRefusal(note), Waiter::Exec(*call))?;
         }
-        let (caller, until_ms) = (caller.name.clone(), context.now_ms() + STEP_TIMEOUT_MS);
+        let caller = caller.name.clone();
+        let until_ms = context.now_ms() + STEP_TIMEOUT_MS;
         let order = ExecOrder {
             call: call.0,
             attempt: Some(key),

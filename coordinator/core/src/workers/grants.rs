@@ -301,7 +301,9 @@ impl Specs {
             index,
             ..Instructions::default()
         };
-        let (mut full, mut bytes, mut revisions) = (Vec::new(), 0, BTreeMap::new());
+        let mut full = Vec::new();
+        let mut bytes = 0;
+        let mut revisions = BTreeMap::new();
         for (key, ahead, resources) in &sheet.grants {
             let Some((revision, time_limit_ms)) = context.state().revision_of(key) else {
                 continue;
@@ -348,7 +350,9 @@ impl Specs {
             };
             let row = row.unwrap_or_default();
             bytes += row.len();
-            let (attempt, ahead, resources) = (Some(*key), *ahead, *resources);
+            let attempt = Some(*key);
+            let ahead = *ahead;
+            let resources = *resources;
             instructions.grants.push(Grant {
                 attempt,
                 task_index,

@@ -171,10 +171,8 @@ enum Stream {
 impl Sessions {
     /// Every session of the state gets the time a new leader grants, from now.
     pub(crate) fn of_new_leader(state: &State, now_ms: u64, settings: &Settings) -> Self {
-        let (expires_ms, silent_ms) = (
-            now_ms + settings.failover_expiry_ms,
-            now_ms + settings.silent_after_ms,
-        );
+        let expires_ms = now_ms + settings.failover_expiry_ms;
+        let silent_ms = now_ms + settings.silent_after_ms;
         let standing = |session: &SessionView| {
             Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms))
         };
@@ -345,7 +343,8 @@ impl Sessions {
         };
         match (stream, message) {
             (Stream::New { worker, grant }, Some(Said::Open(mut open))) => {
-                let (worker, grant) = (worker.clone(), grant.clone());
+                let worker = worker.clone();
+                let grant = grant.clone();
                 if context.settings().folders.limit() && !open.knows_folders {
                     let message = "this grid limits the folders of jobs, which this worker's release would ignore";
                     return context
@@ -427,8 +426,9 @@ impl Sessions {
         grant: Option<Box<Grant>>,
         open: v1::OpenSession,
     ) {
-        let (resume, machine, build) =
-            (open.resume.clone(), open.machine.clone(), Build::of(&open));
+        let resume = open.resume.clone();
+        let machine = open.machine.clone();
+        let build = Build::of(&open);
         match &resume {
             None => {
                 let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
@@ -703,7 +703,8 @@ impl Sessions {
 
     /// Proposes the due notes of silence and ends of sessions, and adds renewals to the next read round.
     pub(crate) fn tick(&mut self, context: &mut Context) {
-        let (now_ms, log_ms) = (context.now_ms(), context.log_ms());
+        let now_ms = context.now_ms();
+        let log_ms = context.log_ms();
         self.begin_renewal_round(context);
         let checks = (CHECKED_SESSIONS / self.standings.len().max(1) as u64)
             .clamp(*CHECKS.start(), *CHECKS.end());

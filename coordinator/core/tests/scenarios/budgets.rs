@@ -67,7 +67,8 @@ fn users_see_the_budgets_that_can_apply_to_them() {
 
 #[test]
 fn submits_plans_and_jobs_warn_of_their_budgets() {
-    let (mut harness, bob) = (frozen(), user("bob", UserRole::Submitter));
+    let mut harness = frozen();
+    let bob = user("bob", UserRole::Submitter);
     let specs = vec![
         sample::job(),
         sample::job(),

@@ -255,7 +255,8 @@ impl Cloud {
 
     /// One step of a worker.
     fn work(&mut self, number: usize) {
-        let (harness, instance) = (&mut self.harness, &mut self.instances[number]);
+        let harness = &mut self.harness;
+        let instance = &mut self.instances[number];
         let call = *instance.call.get_or_insert_with(|| {
             self.calls += 1;
             let labels = [
@@ -279,7 +280,8 @@ impl Cloud {
             self.calls
         });
         harness.say(call, Up::Renew(Default::default()));
-        let (now_ms, mut items) = (harness.now_ms, Vec::new());
+        let now_ms = harness.now_ms;
+        let mut items = Vec::new();
         let mut report = |key: AttemptKey, item| {
             items.push(ReportItem {
                 attempt: Some(key),

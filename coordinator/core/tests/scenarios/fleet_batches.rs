@@ -16,7 +16,8 @@ fn harness(machines: u32) -> Harness {
         ..settings()
     })
     .leading();
-    let (groups, machine) = (strings(&["asg"]), Some(MACHINE));
+    let groups = strings(&["asg"]);
+    let machine = Some(MACHINE);
     set(
         &mut harness,
         "cpu",

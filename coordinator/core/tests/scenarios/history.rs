@@ -49,7 +49,8 @@ fn jobs_leave_when_most_members_have_them_and_no_sooner() {
 #[test]
 fn what_has_moved_is_read_as_before() {
     let mut grid = Grid::new(NEWEST);
-    let (job, other) = (grid.ended_job("a"), grid.ended_job("b"));
+    let job = grid.ended_job("a");
+    let other = grid.ended_job("b");
     let tasks = Request::ListTasks(ListTasksRequest {
         job_id: job,
         attempts: true,
@@ -263,10 +264,8 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     assert!(grid.halted.is_empty());
 
     // The older release is replaced, and goes on from what it had.
-    let (applied, state) = (
-        grid.cores[1].applied_index(),
-        State::decode(grid.cores[1].state().encode()).unwrap(),
-    );
+    let applied = grid.cores[1].applied_index();
+    let state = State::decode(grid.cores[1].state().encode()).unwrap();
     let mut old = std::mem::replace(
         &mut grid.cores[1],
         Core::new(settings(2, scheduler::NEWEST_RULES), applied, state),

@@ -143,7 +143,8 @@ fn at(seconds: i64) -> Option<Timestamp> {
 
 #[test]
 fn counts_and_lists_agree_for_every_filter_and_caller() {
-    let (mut harness, bob) = (with_cpus(1), submitter("bob"));
+    let mut harness = with_cpus(1);
+    let bob = submitter("bob");
     let named = |name: &str, spec| v1::JobSpec {
         name: name.to_owned(),
         ..spec
@@ -231,7 +232,8 @@ fn counts_and_lists_agree_for_every_filter_and_caller() {
             let total = answer!(&mut harness, &caller, CountJobs(count) -> JobCounts)
                 .total
                 .unwrap();
-            let (jobs, tasks) = (total.jobs.unwrap(), total.tasks.unwrap());
+            let jobs = total.jobs.unwrap();
+            let tasks = total.tasks.unwrap();
             assert_eq!(
                 jobs.running + jobs.queued + jobs.cancelled,
                 expected.len() as u64,
@@ -430,7 +432,8 @@ fn a_timeline_lists_few_attempts_and_sums_up_many() {
         ..whole
     };
     let timeline = answer!(&mut harness, &admin(), GetTimeline(summed) -> Timeline);
-    let (running, failed) = (vec![1.5, 1.0, 1.0, 0.0], vec![0, 1, 0, 0]);
+    let running = vec![1.5, 1.0, 1.0, 0.0];
+    let failed = vec![0, 1, 0, 0];
     let expected = v1::WorkerOccupancy {
         worker: "w1".to_owned(),
         attempt_count: 3,
@@ -465,7 +468,8 @@ fn workers_beyond_the_limit_share_one_row() {
 
 #[test]
 fn a_workers_timeline_has_only_the_jobs_in_sight() {
-    let (mut harness, bob) = (with_cpus(2), submitter("bob"));
+    let mut harness = with_cpus(2);
+    let bob = submitter("bob");
     submit(&mut harness, &admin(), sample::job());
     submit(&mut harness, &bob, sample::job());
     end_tasks(&mut harness, &[(1, 2, 0)]);
@@ -530,7 +534,8 @@ fn usage_is_summed_over_the_finished_tasks() {
 
 #[test]
 fn a_flow_reaches_both_ways_but_not_through_jobs_out_of_sight() {
-    let (mut harness, bob) = (Harness::leader(), submitter("bob"));
+    let mut harness = Harness::leader();
+    let bob = submitter("bob");
     for spec in [
         after(&[]),
         after(&[1]),
@@ -746,7 +751,8 @@ fn a_wrong_request_is_refused_by_its_field() {
         })
     };
     let series = |scope: SeriesScope, name: &str, seconds| {
-        let (name, window) = (name.to_owned(), Some(Duration { seconds, nanos: 0 }));
+        let name = name.to_owned();
+        let window = Some(Duration { seconds, nanos: 0 });
         Request::GetSeries(v1::GetSeriesRequest {
             scope: scope.into(),
             name,

@@ -114,7 +114,8 @@ fn others_see_a_job_without_its_private_parts_or_not_at_all() {
 
 #[test]
 fn requests_and_answers_are_bounded() {
-    let (mut harness, ann) = (Harness::leader(), user("ann", UserRole::Submitter));
+    let mut harness = Harness::leader();
+    let ann = user("ann", UserRole::Submitter);
     harness.submit(
         1,
         JobSpec {

@@ -138,7 +138,8 @@ fn a_webhook_needs_a_grant_and_a_pasted_url_is_never_quoted() {
         ("https://example.org/hunter2", "INVALID_ARGUMENT"),
     ] {
         let specs = vec![sample::job(), hooked(webhook)];
-        let (name, cron) = ("nightly".to_owned(), "0 0 * * *".to_owned());
+        let name = "nightly".to_owned();
+        let cron = "0 0 * * *".to_owned();
         for request in [
             sample::submit("", hooked(webhook)),
             Request::SubmitJobs(v1::SubmitJobsRequest {

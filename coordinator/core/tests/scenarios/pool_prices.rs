@@ -86,10 +86,8 @@ fn prices_are_refreshed_outlast_failures_and_are_replicated_only_when_they_chang
     let order = fetch_after(&mut harness, 10_000);
     report(&mut harness, order, "dollars");
     assert!(shown(&mut harness).1.contains("ISO 4217"));
-    let (order, logged_ms) = (
-        fetch_after(&mut harness, 20_000),
-        harness.core.state().time_ms(),
-    );
+    let order = fetch_after(&mut harness, 20_000);
+    let logged_ms = harness.core.state().time_ms();
     report(&mut harness, order, "USD");
     assert_eq!(
         (harness.core.state().time_ms(), shown(&mut harness)),

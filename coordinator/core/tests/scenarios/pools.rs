@@ -368,7 +368,9 @@ fn the_cheapest_pool_that_fits_grows_first_and_the_next_when_it_is_at_its_maximu
 
 #[test]
 fn in_metrics_mode_the_need_is_published_and_the_grid_only_stops_machines() {
-    let (groups, machine, metrics) = (strings(&["asg"]), Some(MACHINE), Some(true));
+    let groups = strings(&["asg"]);
+    let machine = Some(MACHINE);
+    let metrics = Some(true);
     let mut harness = office_with(PoolSettings {
         groups,
         machine,
@@ -559,13 +561,11 @@ fn a_dearer_pool_does_not_grow_for_the_backlog_of_a_cheaper_one() {
         instance_type: "small".to_owned(),
         micros_an_hour: 1,
     }];
-    let (machine, backlog) = (
-        Some(MACHINE),
-        Some(prost_types::Duration {
-            seconds: 3_600,
-            nanos: 0,
-        }),
-    );
+    let machine = Some(MACHINE);
+    let backlog = Some(prost_types::Duration {
+        seconds: 3_600,
+        nanos: 0,
+    });
     set(
         &mut harness,
         "cheap",

@@ -59,7 +59,8 @@ fn job(harness: &mut Harness, caller: Caller) -> v1::Job {
 
 #[test]
 fn each_grant_comes_with_its_own_revision_also_from_a_new_leader() {
-    let (mut harness, worker) = (Harness::leader(), sample::caller("w", Role::Worker));
+    let mut harness = Harness::leader();
+    let worker = sample::caller("w", Role::Worker);
     harness.connect(1, worker.clone(), sample::current_opening());
     let array = Some(v1::TaskArray {
         ranges: vec![v1::IndexRange {
@@ -218,7 +219,8 @@ fn a_change_is_the_owners_and_is_checked_like_a_submit() {
 
 #[test]
 fn a_registrys_password_is_not_sent_to_another() {
-    let (mut harness, admin) = (Harness::leader(), sample::user("ann", UserRole::Admin));
+    let mut harness = Harness::leader();
+    let admin = sample::user("ann", UserRole::Admin);
     let image = Some(v1::Image {
         reference: "a.example/x:1".into(),
         secret: "file:a".into(),

@@ -87,7 +87,8 @@ impl Grid {
         for from in [2, 3] {
             let wall_ms =
                 self.lead_ms + self.harness.now_ms as i64 + self.errors_ms[from as usize - 1];
-            let (cluster_id, newest_rules) = ("c".to_owned(), scheduler::NEWEST_RULES);
+            let cluster_id = "c".to_owned();
+            let newest_rules = scheduler::NEWEST_RULES;
             let report = MemberReport {
                 cluster_id,
                 from,
@@ -164,7 +165,9 @@ impl Grid {
 const RAN: SlotReason = SlotReason::Unspecified;
 
 fn every(cron: &str) -> SetScheduleRequest {
-    let (name, cron, overlap) = ("nightly".to_owned(), cron.to_owned(), Overlap::Allow.into());
+    let name = "nightly".to_owned();
+    let cron = cron.to_owned();
+    let overlap = Overlap::Allow.into();
     SetScheduleRequest {
         name,
         cron,
@@ -361,7 +364,8 @@ fn nothing_fires_while_another_cluster_may_have_replaced_this_one() {
 
 #[test]
 fn each_firing_is_checked_against_the_owners_present_rights_and_audited() {
-    let (mut grid, root) = (Grid::new(), sample::caller("root", Role::Client));
+    let mut grid = Grid::new();
+    let root = sample::caller("root", Role::Client);
     grid.call(&root, set_role("ann", false)).unwrap();
     grid.set(&user("ann", Grant::default()), every("* * * * *"));
     grid.pass_seconds(60);
@@ -399,15 +403,13 @@ fn each_firing_is_checked_against_the_owners_present_rights_and_audited() {
 
 #[test]
 fn groups_count_for_thirty_days_after_the_last_resume() {
-    let (mut grid, ann) = (
-        Grid::new(),
-        user(
-            "ann",
-            Grant {
-                groups: vec!["lab".to_owned()],
-                ..Grant::default()
-            },
-        ),
+    let mut grid = Grid::new();
+    let ann = user(
+        "ann",
+        Grant {
+            groups: vec!["lab".to_owned()],
+            ..Grant::default()
+        },
     );
     grid.call(
         &sample::caller("root", Role::Client),
@@ -450,7 +452,8 @@ fn a_schedule_stops_when_its_owners_token_and_login_have_expired() {
 fn operators_pause_and_remove_viewers_look_and_tasks_change_nothing() {
     let mut grid = Grid::new();
     grid.set(&with_role("ann", UserRole::Submitter), every("@daily"));
-    let (name, owner) = ("nightly".to_owned(), "ann".to_owned());
+    let name = "nightly".to_owned();
+    let owner = "ann".to_owned();
     let get = Request::GetSchedule(v1::GetScheduleRequest {
         name: name.clone(),
         owner: owner.clone(),
@@ -472,7 +475,8 @@ fn operators_pause_and_remove_viewers_look_and_tasks_change_nothing() {
     let requests = [get, list, Request::PauseSchedule(pause), resume(), delete];
     let mut task = with_role("ann", UserRole::Submitter);
     task.grant.as_mut().unwrap().task = true;
-    let (unknown, denied) = ("SCHEDULE_NOT_FOUND", "PERMISSION_DENIED");
+    let unknown = "SCHEDULE_NOT_FOUND";
+    let denied = "PERMISSION_DENIED";
     assert_eq!(
         grid.call(&task, Request::SetSchedule(every("@daily")))
             .unwrap_err()
@@ -537,7 +541,8 @@ fn a_run_has_its_slot_in_the_schedules_time_zone() {
     let Response::Job(job) = grid.call(&admin(), get).unwrap() else {
         panic!()
     };
-    let (spec, slot) = (job.spec.unwrap(), "2027-01-03T21:01:00-03:00");
+    let spec = job.spec.unwrap();
+    let slot = "2027-01-03T21:01:00-03:00";
     assert_eq!(
         spec.command,
         ["echo", slot, "2027-01-03", "{{slot}}", "{index}"]
@@ -668,13 +673,11 @@ fn a_thousand_schedules_all_fire_and_are_an_owners_limit() {
             .reason,
         "TOO_MANY_SCHEDULES"
     );
-    let (mut request, mut pages) = (
-        v1::ListSchedulesRequest {
-            page_size: 400,
-            ..Default::default()
-        },
-        Vec::new(),
-    );
+    let mut request = v1::ListSchedulesRequest {
+        page_size: 400,
+        ..Default::default()
+    };
+    let mut pages = Vec::new();
     while pages.is_empty() || !request.page_token.is_empty() {
         let Ok(Response::ListSchedules(page)) =
             grid.call(&admin(), Request::ListSchedules(request.clone()))

@@ -45,7 +45,8 @@ fn binding(subject: &str, role: UserRole, queue: &str) -> RoleBinding {
 
 /// Creates a named token, and returns its id and its holder.
 fn token(harness: &mut Harness, byte: u8, name: &str, role: UserRole) -> (String, Caller) {
-    let (secret_hash, id) = (vec![byte; 32].into(), scheduler::token_id(&[byte; 32]));
+    let secret_hash = vec![byte; 32].into();
+    let id = scheduler::token_id(&[byte; 32]);
     let create = CreateTokenRequest {
         secret_hash,
         name: name.to_owned(),

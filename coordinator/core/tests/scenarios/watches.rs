@@ -139,7 +139,8 @@ fn news_wait_for_company_and_ends_do_not() {
 
 #[test]
 fn a_watch_ends_when_its_job_is_removed_before_the_end_was_told() {
-    let (mut harness, job_id) = (Harness::leader().with_worker(1), 1);
+    let mut harness = Harness::leader().with_worker(1);
+    let job_id = 1;
     submit(&mut harness, 2, &[]);
     harness.ask(
         WATCH,

@@ -37,10 +37,8 @@ impl World<'_> {
         let Some(machine) = self.machines.remove(&number) else {
             return;
         };
-        let (life_ms, price) = (
-            self.now_ms - machine.since_ms,
-            self.terms.pools[machine.pool].price,
-        );
+        let life_ms = self.now_ms - machine.since_ms;
+        let price = self.terms.pools[machine.pool].price;
         self.outcome.machine_ms += life_ms;
         self.outcome.cost = self
             .outcome
@@ -228,10 +226,8 @@ impl World<'_> {
             .values()
             .filter(|machine| machine.call.is_some())
             .count() as u32;
-        let (desired, there) = (
-            self.tracking.decide(waiting, in_service),
-            self.machines.len() as u32,
-        );
+        let desired = self.tracking.decide(waiting, in_service);
+        let there = self.machines.len() as u32;
         for _ in there..desired {
             self.launch(self.terms.pools[0].boot_ms);
         }

@@ -104,7 +104,8 @@ impl DataDirectory {
 
 /// Moves the files of a completely prepared cluster into place, if there is one. Safe to repeat after a crash.
 pub(super) fn finish(root: &Path) -> Result<(), ReplicaError> {
-    let (whole, former) = (root.join(FOUNDED_MARKER), root.join(FORMER));
+    let whole = root.join(FOUNDED_MARKER);
+    let former = root.join(FORMER);
     if !whole.is_dir() {
         return Ok(());
     }
@@ -115,7 +116,8 @@ pub(super) fn finish(root: &Path) -> Result<(), ReplicaError> {
         _ => {}
     }
     for name in [LOG, SNAPSHOTS, IDENTITY, BOOTSTRAP] {
-        let (new, place) = (whole.join(name), root.join(name));
+        let new = whole.join(name);
+        let place = root.join(name);
         if new.exists() {
             if place.exists() {
                 rename(&place, &former.join(name))?;

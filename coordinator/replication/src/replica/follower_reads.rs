@@ -100,7 +100,9 @@ impl Replica {
     }
 
     fn tell(&mut self, to: u64, kind: Kind, context: Vec<u8>, index: u64) {
-        let (from, term, kind) = (self.id, self.node.raft.term, kind.number());
+        let from = self.id;
+        let term = self.node.raft.term;
+        let kind = kind.number();
         let message = PeerMessage {
             kind,
             to,

@@ -139,7 +139,8 @@ impl Replica {
     /// # Errors
     /// The reason why the coordinator can't join, now or ever.
     pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, MembershipError> {
-        let (id, name) = (member.id, member.name.clone());
+        let id = member.id;
+        let name = member.name.clone();
         let Configuration {
             voters,
             learners,

@@ -108,7 +108,8 @@ impl MemoryStorage {
     /// The last entry to compact so that at most `trailing` of the entries covered by a snapshot stay.
     pub(super) fn trailing_base(&self, snapshot: u64, trailing: Trailing) -> u64 {
         let mut base = snapshot.min(self.last());
-        let (mut entries, mut bytes) = (0, 0);
+        let mut entries = 0;
+        let mut bytes = 0;
         while base > self.base_index
             && let Some(entry) = self.entry(base)
         {

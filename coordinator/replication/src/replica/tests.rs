@@ -37,7 +37,8 @@ fn replica(id: u64) -> Replica {
 
 /// Collects all outputs, persisting each write at once.
 fn run(replica: &mut Replica) -> (Vec<PeerMessage>, Outputs) {
-    let (mut messages, mut all) = (Vec::new(), Outputs::default());
+    let mut messages = Vec::new();
+    let mut all = Outputs::default();
     while let Some(outputs) = replica.outputs() {
         messages.extend(outputs.messages);
         if let Some(Write { number, .. }) = outputs.write {
@@ -101,7 +102,8 @@ fn agree(message: &PeerMessage) -> Option<PeerMessage> {
         17 => (18, 0),
         _ => return None,
     };
-    let (term, context) = (message.term, message.context.clone());
+    let term = message.term;
+    let context = message.context.clone();
     Some(PeerMessage {
         kind,
         from: 2,

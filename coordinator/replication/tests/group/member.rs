@@ -108,7 +108,8 @@ impl State {
         let mut numbers = bytes
             .chunks_exact(8)
             .map(|number| u64::from_le_bytes(number.try_into().unwrap()));
-        let (applied, applied_term) = (numbers.next().unwrap(), numbers.next().unwrap());
+        let applied = numbers.next().unwrap();
+        let applied_term = numbers.next().unwrap();
         let numbers: Vec<u64> = numbers.collect();
         let values = numbers
             .chunks_exact(2)
@@ -186,7 +187,8 @@ impl Member {
             ..Configuration::default()
         };
         let mut snapshots = Snapshots::open(MemoryVolume::new()).unwrap();
-        let (index, term) = (state.applied, state.applied_term);
+        let index = state.applied;
+        let term = state.applied_term;
         let snapshot = snapshots
             .store(index, term, &configuration, [state.encode()])
             .unwrap();
@@ -288,7 +290,8 @@ impl Member {
             return;
         };
         self.is_condemned = running.replica.configuration().removed.contains(&self.id);
-        let (mut log, mut snapshots) = (running.log.into_volume(), running.snapshots.into_volume());
+        let mut log = running.log.into_volume();
+        let mut snapshots = running.snapshots.into_volume();
         log.crash(crash);
         snapshots.crash(crash);
         self.disk = Some((log, snapshots));
@@ -344,7 +347,8 @@ impl Running {
 
     pub fn snapshot(&mut self) {
         let chunks = [Bytes::from(self.state.encode())];
-        let (applied, term) = (self.state.applied, self.state.applied_term);
+        let applied = self.state.applied;
+        let term = self.state.applied_term;
         let (_, members) = self.configurations.range(..=applied).next_back().unwrap();
         let metadata = self
             .snapshots
@@ -375,7 +379,8 @@ impl Running {
 
     /// Hands all waiting writes to the log; they complete at time `done`.
     pub fn begin_sync(&mut self, done: u64, plant: Plant) {
-        let (mut number, mut must_sync) = (None, false);
+        let mut number = None;
+        let mut must_sync = false;
         while let Some(Work::Write(write)) = self.queue.front() {
             self.log.append(write).unwrap();
             number = Some(write.number);

@@ -10,11 +10,9 @@ use crate::{
 impl World {
     /// Delivers the extra copy of a message that the planted bug causes.
     pub fn mistake(&mut self, from: u64, to: u64, message: &PeerMessage, lost: bool) {
-        let (name, is_ghost, plant) = (
-            self.member(from).name.clone(),
-            self.member(from).is_ghost,
-            self.plant,
-        );
+        let name = self.member(from).name.clone();
+        let is_ghost = self.member(from).is_ghost;
+        let plant = self.plant;
         match plant {
             // A newcomer speaks for the lost disk whose name it has.
             Plant::LearnerCounts if !lost => {

@@ -223,7 +223,8 @@ impl World {
             self.next_id + 100
         };
         let members = std::mem::take(&mut self.members);
-        let (now, next_value) = (self.now, self.next_value + FORMER_VALUES);
+        let now = self.now;
+        let next_value = self.next_value + FORMER_VALUES;
         let mut former = World {
             members,
             now,
@@ -309,7 +310,8 @@ impl World {
     /// Lets a non-voter ask the leader to join, and starts it from a snapshot once it is a learner.
     fn join(&mut self, id: u64) {
         let member = self.member(id);
-        let (record, has_joined) = (member.record(), member.has_joined());
+        let record = member.record();
+        let has_joined = member.has_joined();
         let votes =
             |running: &crate::member::Running| running.replica.configuration().voters.contains(&id);
         if (has_joined && member.running.is_none()) || member.running.as_ref().is_some_and(votes) {
@@ -320,7 +322,8 @@ impl World {
             let Some(running) = self.member(other).running.as_mut().filter(|_| !lost) else {
                 continue;
             };
-            let (answer, seed) = (running.replica.join(&record, has_joined), self.seed);
+            let answer = running.replica.join(&record, has_joined);
+            let seed = self.seed;
             match answer {
                 Ok(JoinState::Learner) if !has_joined => {
                     let running = self.member(other).running.as_mut().unwrap();
@@ -349,7 +352,9 @@ impl World {
     }
 
     pub fn start(&mut self, id: u64) {
-        let (seed, plant, now) = (self.seed, self.plant, self.now);
+        let seed = self.seed;
+        let plant = self.plant;
+        let now = self.now;
         let member = self.member(id);
         if member.is_condemned {
             return;
@@ -431,7 +436,8 @@ impl World {
     fn ask(&mut self) {
         let id = self.any();
         if self.next_value < u64::MAX && self.dice.one_in(5) {
-            let (count, first) = (1 + self.dice.below(4), self.next_value);
+            let count = 1 + self.dice.below(4);
+            let first = self.next_value;
             self.next_value += count;
             let size = 8 + self.dice.below(100) as usize;
             if let Some(running) = &mut self.member(id).running {
@@ -446,7 +452,8 @@ impl World {
             }
         }
         if self.next_value < u64::MAX && self.dice.one_in(20) {
-            let (context, least) = (self.now, self.highest_acked);
+            let context = self.now;
+            let least = self.highest_acked;
             if let Some(running) = &mut self.member(id).running {
                 running.step(Input::Read { context });
                 self.reads.insert(context, (least, id));
@@ -455,7 +462,8 @@ impl World {
     }
 
     fn pass_time(&mut self, id: u64) {
-        let (now, plant) = (self.now, self.plant);
+        let now = self.now;
+        let plant = self.plant;
         let slow = self.faults && self.dice.one_in(50);
         let sync_time = 1 + self.dice.below(if slow { 400 } else { 8 });
         let snapshot = self.dice.one_in(1_500);

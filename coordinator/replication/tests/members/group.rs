@@ -84,7 +84,8 @@ impl Group {
     /// Starts a learner from a snapshot of the leader's state.
     pub fn begin(&mut self, id: u64) -> String {
         let leader = &self.replicas[&self.leader];
-        let (configuration, status) = (leader.configuration().clone(), leader.status());
+        let configuration = leader.configuration().clone();
+        let status = leader.status();
         if !configuration.learners.contains(&id) {
             return "it gets no log".to_owned();
         }

@@ -415,10 +415,8 @@ impl Step<'_> {
 
     /// Revokes a token until `until_ms`, or any subject for good if that is 0.
     fn revoke(&mut self, subject: &str, until_ms: u64, token_name: String) {
-        let (lasts, has_names) = (
-            self.state.has(Feature::LastingRevocations),
-            self.state.has(Feature::NamedTokens),
-        );
+        let lasts = self.state.has(Feature::LastingRevocations);
+        let has_names = self.state.has(Feature::NamedTokens);
         let State {
             access,
             indexes,
@@ -539,7 +537,8 @@ mod tests {
         );
         apply(&mut state, 1, revoke(&names[1]));
         for hash in hashes {
-            let (secret_hash, role) = (hash.to_vec().into(), UserRole::Submitter.into());
+            let secret_hash = hash.to_vec().into();
+            let role = UserRole::Submitter.into();
             let create = CreateToken {
                 secret_hash,
                 role,
@@ -609,11 +608,9 @@ mod tests {
             }),
         );
         let sources = [("bob", [1_u8; 32]), ("eve", [2; 32])].map(|(name, hash)| {
-            let (secret_hash, role, name) = (
-                hash.to_vec().into(),
-                UserRole::Submitter.into(),
-                name.to_owned(),
-            );
+            let secret_hash = hash.to_vec().into();
+            let role = UserRole::Submitter.into();
+            let name = name.to_owned();
             let create = CreateToken {
                 secret_hash,
                 role,

@@ -89,7 +89,8 @@ impl Step<'_> {
         let ordinals: Vec<u32> = job.records.keys().copied().collect();
         for ordinal in &ordinals {
             let record = job.records.get_mut(ordinal).expect("it was listed");
-            let (attempt, memory_mib) = (record.attempt, record.memory_mib);
+            let attempt = record.attempt;
+            let memory_mib = record.memory_mib;
             match &mut record.phase {
                 Phase::Leased(lease) => {
                     if !lease.is_stopped_for_good() {

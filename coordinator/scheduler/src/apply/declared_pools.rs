@@ -77,7 +77,8 @@ impl State {
 
 /// The settings in which two declarations differ.
 fn difference(pool: &Pool, old: &PoolDeclaration, new: &PoolDeclaration) -> SetPool {
-    let (mut min, mut max) = (changed(old.min, new.min), changed(old.max, new.max));
+    let mut min = changed(old.min, new.min);
+    let mut max = changed(old.max, new.max);
     if min.unwrap_or(pool.min) > max.unwrap_or(pool.max) {
         // The new bound contradicts one that was set by hand.
         (min, max) = (Some(new.min), Some(new.max));

@@ -15,11 +15,9 @@ use crate::{
 
 impl State {
     pub(crate) fn admit_register(&self, register: &RegisterDefinition) -> Result<(), Rejection> {
-        let (owner, name, most) = (
-            owner_of(register),
-            &register.name,
-            limits::DEFINITION_NAME_BYTES,
-        );
+        let owner = owner_of(register);
+        let name = &register.name;
+        let most = limits::DEFINITION_NAME_BYTES;
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
         if !(1..=most).contains(&name.len()) || !name.bytes().all(is_allowed) {
             return Err(Rejection::invalid(
@@ -146,7 +144,8 @@ fn not_found(owner: &str, kind: &str, name: &str, revision: u32) -> Rejection {
 
 impl Step<'_> {
     pub fn register_definition(&mut self, register: &RegisterDefinition) -> Outcome {
-        let (owner, name) = (owner_of(register), &register.name);
+        let owner = owner_of(register);
+        let name = &register.name;
         let highest = self.state.definitions.highest(owner, name) + 1;
         // A slice would keep the whole entry in memory.
         let body = Bytes::copy_from_slice(&register.body);
@@ -164,10 +163,8 @@ impl Step<'_> {
     }
 
     pub fn deregister_definition(&mut self, asked: &DeregisterDefinition) -> Outcome {
-        let (key, index) = (
-            key_of(&asked.owner, &asked.name, asked.revision),
-            self.state.index,
-        );
+        let key = key_of(&asked.owner, &asked.name, asked.revision);
+        let index = self.state.index;
         self.state.change_definition(&key, |definition| {
             definition.deregistered_index.get_or_insert(index);
             definition.shared = false;

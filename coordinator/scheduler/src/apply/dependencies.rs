@@ -35,7 +35,9 @@ impl State {
     /// Evaluates a task's twins (the tasks at the same ordinal in the arrays that it waits for). Returns the result,
     /// the number of consecutive tasks that share it, and the job that makes it impossible, if any.
     fn twins_of(&self, job: &Job, ordinal: u32) -> (DependencyState, u32, u64) {
-        let (mut all, mut length, mut blame) = (DependencyState::Met, u32::MAX, 0);
+        let mut all = DependencyState::Met;
+        let mut length = u32::MAX;
+        let mut blame = 0;
         for edge in job.after().iter().filter(|edge| edge.is_by_task()) {
             let Some(other) = self.jobs.get(edge.job) else {
                 // The other job left the state before this submit, which was accepted only if all its tasks succeeded.
@@ -94,7 +96,8 @@ impl Step<'_> {
             .iter()
             .enumerate()
             .filter(|(_, edge)| !edge.met && !edge.is_by_task());
-        let (mut met, mut others) = (Vec::new(), false);
+        let mut met = Vec::new();
+        let mut others = false;
         for (position, edge) in open {
             if edge.job != ended {
                 others = true;

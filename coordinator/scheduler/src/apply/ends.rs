@@ -202,7 +202,9 @@ impl Step<'_> {
             .records
             .get_mut(&key.ordinal)
             .expect("an attempt has a record");
-        let (ran, cause, exit_code) = (fact.run_ms, fact.cause, fact.exit_code);
+        let ran = fact.run_ms;
+        let cause = fact.cause;
+        let exit_code = fact.exit_code;
         let succeeded = cause == Cause::ExitCode && exit_code == 0;
         let end = if killed == Some(Cause::Cancelled) || cause == Cause::Cancelled {
             End::Cancelled
@@ -402,7 +404,8 @@ impl Step<'_> {
     /// Cancels the rest of an array that has reached its limit of failures.
     fn break_off(&mut self, id: u64) {
         let job = self.state.jobs.get(id).expect("it was found");
-        let (failed, count) = (job.counts.failed, job.tasks.count());
+        let failed = job.counts.failed;
+        let count = job.tasks.count();
         if job.counts.unended() == 0 {
             return;
         }

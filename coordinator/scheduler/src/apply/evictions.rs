@@ -152,7 +152,8 @@ fn leased(job: &Job, tasks: &[OrdinalRange]) -> BTreeSet<u32> {
 
 impl<'s> Review<'s> {
     fn new(state: &'s State) -> Self {
-        let (mut claimed, mut claims) = (BTreeMap::<&str, Load>::new(), BTreeMap::new());
+        let mut claimed = BTreeMap::<&str, Load>::new();
+        let mut claims = BTreeMap::new();
         for claim in state.sessions.values().flat_map(|session| &session.claims) {
             let Some(job) = state.jobs.get(claim.job) else {
                 continue;
@@ -177,7 +178,8 @@ impl<'s> Review<'s> {
     fn approve(&mut self, asked: &preempt::Claim) -> Option<ValidClaim> {
         let state = self.state;
         let job = state.jobs.get(asked.job_id)?;
-        let (name, count) = (&*job.terms.queue, asked.sessions.len() as u32);
+        let name = &*job.terms.queue;
+        let count = asked.sessions.len() as u32;
         let shape = self.shape_of(job, asked)?;
         let queue = state
             .queues
@@ -202,8 +204,9 @@ impl<'s> Review<'s> {
 
         let grounds = EvictionRight::new(name, queue, &load.with(&shape, count), &shape);
         let ancestors = state.ancestors(job.text.spec());
-        let (mut staying, mut taken, mut victims) =
-            (self.staying.clone(), BTreeSet::new(), Vec::new());
+        let mut staying = self.staying.clone();
+        let mut taken = BTreeSet::new();
+        let mut victims = Vec::new();
         let mut rooms = BTreeMap::new();
         for key in &asked.victims {
             // An attempt that has ended or is stopping needs no eviction. The check of the room decides.
@@ -265,7 +268,8 @@ impl<'s> Review<'s> {
             .get(&(asked.job_id, asked.grown))
             .copied()
             .unwrap_or_default();
-        let (count, nodes) = (asked.sessions.len() as u32, job.terms.nodes());
+        let count = asked.sessions.len() as u32;
+        let nodes = job.terms.nodes();
         let waits = job.startable() && count > 0 && claims + count <= waiting.min(job.room());
         let shape = job.terms.ask.shapes.get(asked.alternative as usize)?;
         let shape = Shape {

@@ -24,7 +24,8 @@ impl State {
         let Some(queue) = self.queues.get(&job.terms.queue) else {
             return 0;
         };
-        let (owner, shape) = (&job.terms.owner, job.terms.shape());
+        let owner = &job.terms.owner;
+        let shape = job.terms.shape();
         let by_quota = queue.quotas.room(owner, &queue.load_of(owner), shape);
         queue
             .room(&queue.load, shape)
@@ -40,7 +41,8 @@ impl State {
         let Some(first) = grant.sessions.first().and_then(|id| self.sessions.get(id)) else {
             return false;
         };
-        let (ask, nodes) = (&job.terms.ask, job.terms.nodes() as usize);
+        let ask = &job.terms.ask;
+        let nodes = job.terms.nodes() as usize;
         let has_room = |session: &Session| {
             session.accepts()
                 && (&session.about.pool, session.about.zone())
@@ -132,7 +134,8 @@ impl Step<'_> {
             return Outcome::Count(0);
         }
         state.release_gang_reservation(reserve.job_id);
-        let (zone, sessions) = (reserve.zone.as_str().into(), reserve.sessions.clone());
+        let zone = reserve.zone.as_str().into();
+        let sessions = reserve.sessions.clone();
         let reservation = GangReservation {
             job: reserve.job_id,
             zone,
@@ -146,7 +149,8 @@ impl Step<'_> {
 
     /// Notes that a node has staged its inputs; the last one starts all. Returns false if the session has no such node.
     pub(super) fn node_ready(&mut self, session: u64, key: &AttemptKey, ready: &NodeReady) -> bool {
-        let (id, rank) = (key.job_id, key.ordinal);
+        let id = key.job_id;
+        let rank = key.ordinal;
         let gang = self
             .state
             .jobs

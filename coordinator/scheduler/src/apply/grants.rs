@@ -194,8 +194,10 @@ impl Granting<'_> {
 
     /// Grants one task; returns false if the job, queue, quota, licenses or worker have no room for it.
     fn grant_one(&mut self, ordinal: u32, shape: &Shape) -> bool {
-        let (job, session) = (&mut *self.job, &mut *self.session);
-        let (queue, owner) = (&mut *self.queue, &job.terms.owner);
+        let job = &mut *self.job;
+        let session = &mut *self.session;
+        let queue = &mut *self.queue;
+        let owner = &job.terms.owner;
         if job.room() == 0 || queue.room(&queue.load, shape) == 0 {
             return false;
         }

@@ -55,7 +55,8 @@ impl State {
         set.shared_limit
             .iter()
             .try_for_each(|limit| self.admit_shared_limit(limit))?;
-        let (name, known) = (&*set.name, self.pools.get(&*set.name));
+        let name = &*set.name;
+        let known = self.pools.get(&*set.name);
         let Some(known) = known else {
             if !set.create {
                 let message = format!(
@@ -158,7 +159,8 @@ impl State {
     }
 
     fn admit_groups(&self, set: &SetPool) -> Result<(), Rejection> {
-        let (groups, prices) = (&set.groups, &set.prices);
+        let groups = &set.groups;
+        let prices = &set.prices;
         if groups.len() > limits::GROUPS
             || prices.len().max(set.removed_prices.len()) > limits::PRICES
         {
@@ -232,7 +234,8 @@ pub(super) fn admit_machine(machine: Option<&Capacity>) -> Result<(), Rejection>
 }
 
 fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
-    let (min, max) = (set.min.unwrap_or(before.min), set.max.unwrap_or(before.max));
+    let min = set.min.unwrap_or(before.min);
+    let max = set.max.unwrap_or(before.max);
     if max > limits::MACHINES || min > max {
         let message = format!("{min} to {max} machines isn't possible");
         return Err(Rejection::invalid("max", message).hint(format!(
@@ -362,7 +365,8 @@ impl Step<'_> {
             *next_machine += 1;
             // A worker that no pool started may already have this name.
             if !indexes.workers.contains_key(&name) {
-                let (group, launch) = (start.group.as_str().into(), launch.clone());
+                let group = start.group.as_str().into();
+                let launch = launch.clone();
                 let jobs = start
                     .purposes
                     .get((count - left) as usize)

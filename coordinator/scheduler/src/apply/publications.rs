@@ -88,7 +88,8 @@ impl Step<'_> {
         key: &AttemptKey,
         etags: &[String],
     ) -> bool {
-        let (count, bytes) = (etags.len(), etags.iter().map(String::len).sum::<usize>());
+        let count = etags.len();
+        let bytes = etags.iter().map(String::len).sum::<usize>();
         if self.state.has(Feature::BoundedOutputs)
             && (count > limits::MANIFEST_ENTRIES || bytes > limits::ETAGS_BYTES)
         {
@@ -109,8 +110,8 @@ impl Step<'_> {
             entry.upload_id = String::new();
             entry.part_etags = Vec::new();
         }
-        let (wall_ms, counts_overwrites) =
-            (self.state.wall_ms, self.state.has(Feature::CompleteOutputs));
+        let wall_ms = self.state.wall_ms;
+        let counts_overwrites = self.state.has(Feature::CompleteOutputs);
         let job = self
             .state
             .jobs

@@ -58,10 +58,8 @@ impl Step<'_> {
         fact: &EndedAttempt,
         succeeded: bool,
     ) {
-        let (now_ms, needs_evidence) = (
-            self.state.time_ms,
-            self.state.has(Feature::QuarantineEvidence),
-        );
+        let now_ms = self.state.time_ms;
+        let needs_evidence = self.state.has(Feature::QuarantineEvidence);
         let Some(session) = self.state.sessions.get_mut(&session_id) else {
             return;
         };
@@ -122,7 +120,8 @@ impl State {
     /// The reason for a quarantine, if many different jobs failed on a worker in a row while tasks succeeded elsewhere.
     fn fails_whatever_it_gets(&self, session_id: u64) -> Option<String> {
         let health = &self.sessions.get(&session_id)?.health;
-        let (jobs, since_ms) = (health.failed_jobs.len(), health.failing_since_ms);
+        let jobs = health.failed_jobs.len();
+        let since_ms = health.failing_since_ms;
         let succeeds = |(id, other): (&u64, &Session)| {
             *id != session_id
                 && other.accepts()
@@ -166,7 +165,8 @@ impl State {
         let first = row
             .lowest
             .max(row.highest.saturating_sub(limits::QUARANTINE_SAMPLE));
-        let (mut succeeded, mut failed) = (0, 0);
+        let mut succeeded = 0;
+        let mut failed = 0;
         let elsewhere = |fact: &EndedAttempt| fact.session != session_id;
         for fact in (first..row.highest)
             .filter_map(|ordinal| job.newest_fact(ordinal))
@@ -195,7 +195,8 @@ impl State {
 /// Whether all tasks on this worker would fail by chance at most once in [`limits::QUARANTINE_ODDS`] cases, if failures
 /// were independent of the worker (Fisher's exact test).
 fn is_no_chance(failed_here: u32, failed_elsewhere: u32, succeeded_elsewhere: u32) -> bool {
-    let (here, elsewhere) = (u128::from(failed_here), u128::from(failed_elsewhere));
+    let here = u128::from(failed_here);
+    let elsewhere = u128::from(failed_elsewhere);
     // The odds against chance, in thousandths; each success elsewhere raises them.
     let mut odds = 1_000;
     for success in 1..=u128::from(succeeded_elsewhere) {

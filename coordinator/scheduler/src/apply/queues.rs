@@ -76,7 +76,8 @@ impl State {
 
     pub(crate) fn admit_quota(&self, set: &SetQuota) -> Result<(), Rejection> {
         self.admit_queue(&set.queue)?;
-        let (owner, quotas) = (&*set.owner, &self.queues[&*set.queue].quotas);
+        let owner = &*set.owner;
+        let quotas = &self.queues[&*set.queue].quotas;
         if owner.len() > limits::NAME_BYTES || owner.chars().any(char::is_control) {
             return Err(Rejection::invalid("owner", "invalid owner name")
                 .hint("use the name that `millgrid whoami` prints for that user"));
@@ -297,7 +298,8 @@ impl Step<'_> {
     }
 
     pub fn set_fair_share(&mut self, set: &SetFairShare) -> Outcome {
-        let (now_ms, before) = (self.state.time_ms, self.state.half_life_ms);
+        let now_ms = self.state.time_ms;
+        let before = self.state.half_life_ms;
         let names: Vec<_> = self.state.queues.keys().cloned().collect();
         for name in names {
             if let Some(queue) = self.state.queues.get_mut(&name) {

@@ -42,7 +42,8 @@ impl State {
             _ => false,
         };
         if items.items.iter().any(oversize) {
-            let (bytes, entries) = (limits::MANIFEST_BYTES, limits::MANIFEST_ENTRIES);
+            let bytes = limits::MANIFEST_BYTES;
+            let entries = limits::MANIFEST_ENTRIES;
             let message =
                 format!("an inline manifest has more than {bytes} bytes or {entries} entries");
             return Err(Rejection::invalid("report.items", message)
@@ -292,10 +293,8 @@ impl Step<'_> {
             session: session_id,
             key: *key,
         });
-        let (killed, is_node) = (
-            lease.kill.map(|kill| kill.cause),
-            self.state.nodes_of(key.job_id) > 0,
-        );
+        let killed = lease.kill.map(|kill| kill.cause);
+        let is_node = self.state.nodes_of(key.job_id) > 0;
         // A node can't be queued again without the others, so its return counts as the loss of its worker.
         if let Some(cause) = killed.or(is_node.then_some(Cause::WorkerLost)) {
             let ended = Ended {

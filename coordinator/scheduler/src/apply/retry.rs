@@ -102,7 +102,8 @@ impl State {
         {
             let state = self.state_of_job(edge.job);
             if self.bearing(edge) == DependencyState::Impossible {
-                let (word, other) = (edge.word(), edge.job);
+                let word = edge.word();
+                let other = edge.job;
                 let message = format!(
                     "job {id} waits for {word} of job {other}, which {}",
                     state_word(state)
@@ -169,7 +170,8 @@ pub(crate) fn ordinals_in<'j>(
 
 impl Step<'_> {
     pub fn retry(&mut self, retry: &RetryTasks) -> Outcome {
-        let (id, now_ms) = (retry.job_id, self.state.time_ms);
+        let id = retry.job_id;
+        let now_ms = self.state.time_ms;
         let job = self.state.jobs.get_mut(id).expect("it was looked up");
         let spans = selected(job, &retry.tasks);
         forget_failures(job, &spans);

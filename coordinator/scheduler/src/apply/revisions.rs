@@ -46,7 +46,8 @@ impl State {
                 )),
             );
         }
-        let (most, most_bytes) = (limits::REVISIONS, limits::REPLACED_SPECS_BYTES);
+        let most = limits::REVISIONS;
+        let most_bytes = limits::REPLACED_SPECS_BYTES;
         if job.former_revisions().len() >= most
             || job.replaced_spec_bytes() + job.text.spec().len() > most_bytes
         {
@@ -159,7 +160,8 @@ pub(super) fn limit_running_revisions(job: &mut Job, time_limit_ms: u64) -> bool
     else {
         return false;
     };
-    let (revisions, mut found) = (Arc::make_mut(revisions), false);
+    let revisions = Arc::make_mut(revisions);
+    let mut found = false;
     for lease in job.records.values().filter_map(Record::lease) {
         if let Some(former) = revisions.get_mut(lease.revision as usize) {
             (former.time_limit_ms, found) = (time_limit_ms, true);

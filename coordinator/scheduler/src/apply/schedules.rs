@@ -139,7 +139,8 @@ impl State {
             "the period has {} slots",
         )?;
         if !schedule.backfill.is_empty() {
-            let (name, count) = (&schedule.name, schedule.backfill.len());
+            let name = &schedule.name;
+            let count = schedule.backfill.len();
             let message = format!("schedule `{name}` has a backfill with {count} slots to go");
             return Err(
                 Rejection::conflict(ErrorReason::BackfillRunning, message).hint(format!(
@@ -157,7 +158,8 @@ impl State {
 
 impl Step<'_> {
     pub fn set_schedule(&mut self, set: &SetSchedule) -> Outcome {
-        let (owner, wall_ms) = (owner_of(&set.request), self.state.wall_ms);
+        let owner = owner_of(&set.request);
+        let wall_ms = self.state.wall_ms;
         let version = self.state.schedules.next_version();
         let mut schedule = self
             .state
@@ -194,10 +196,8 @@ impl Step<'_> {
     }
 
     pub fn resume_schedule(&mut self, resume: &ResumeSchedule) -> Outcome {
-        let (id, wall_ms) = (
-            self.schedule_id(owner_of(&resume.request), &resume.name),
-            self.state.wall_ms,
-        );
+        let id = self.schedule_id(owner_of(&resume.request), &resume.name);
+        let wall_ms = self.state.wall_ms;
         let version = self.state.schedules.next_version();
         let schedule = self.state.schedules.get_mut(id);
         let was_paused = schedule.paused.take().is_some();
@@ -208,10 +208,8 @@ impl Step<'_> {
     }
 
     pub fn backfill(&mut self, backfill: &BackfillSchedule) -> Outcome {
-        let (id, wall_ms) = (
-            self.schedule_id(owner_of(&backfill.request), &backfill.name),
-            self.state.wall_ms,
-        );
+        let id = self.schedule_id(owner_of(&backfill.request), &backfill.name);
+        let wall_ms = self.state.wall_ms;
         let schedule = self.state.schedules.get_mut(id);
         schedule.backfill.clone_from(&backfill.slots);
         renew(schedule, &backfill.caller, wall_ms);

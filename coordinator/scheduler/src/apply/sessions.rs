@@ -362,7 +362,8 @@ impl Step<'_> {
             || note.archives.or(note.results).is_some()
         {
             (session.full_disk, session.rival) = now;
-            let (silent, draining) = (session.silent_since_ms.is_some(), !session.accepts());
+            let silent = session.silent_since_ms.is_some();
+            let draining = !session.accepts();
             self.events.push(Event::SessionChanged {
                 session: note.session,
                 silent,
@@ -396,7 +397,8 @@ impl Step<'_> {
                 .remove(&(session.health.evidence.review_ms, id));
             (session.cordoned, session.health) = (None, Health::default());
         }
-        let (silent, draining) = (session.silent_since_ms.is_some(), !session.accepts());
+        let silent = session.silent_since_ms.is_some();
+        let draining = !session.accepts();
         self.events.push(Event::SessionChanged {
             session: id,
             silent,

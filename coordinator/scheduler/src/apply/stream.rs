@@ -66,10 +66,8 @@ impl Step<'_> {
             .cloned()
             .unwrap_or_default();
         let is_new = !self.state.streams.known.contains_key(&key);
-        let (first, end) = (
-            asked.first_sequence,
-            asked.first_sequence + asked.items.len() as u64,
-        );
+        let first = asked.first_sequence;
+        let end = asked.first_sequence + asked.items.len() as u64;
         if first > stream.last + 1 {
             return Outcome::Streamed {
                 last: stream.last,
@@ -125,7 +123,8 @@ impl Step<'_> {
             };
             stream.decide(StreamAnswer::Refused(Arc::new(refusal)));
         }
-        let (last, decided) = (stream.last, stream.answers(first, end));
+        let last = stream.last;
+        let decided = stream.answers(first, end);
         if is_new {
             if self.state.has(Feature::OwnerShares) {
                 stream.owner = owner;

@@ -80,8 +80,11 @@ impl State {
                 message,
             ));
         }
-        let (mut tasks, mut spec_bytes, mut job_bytes) = (0, 0, 0);
-        let (mut output_tasks, mut memory_bytes) = (0, 0);
+        let mut tasks = 0;
+        let mut spec_bytes = 0;
+        let mut job_bytes = 0;
+        let mut output_tasks = 0;
+        let mut memory_bytes = 0;
         let mut by_queue: BTreeMap<&str, u64> = BTreeMap::new();
         let mut sizes = Vec::with_capacity(count);
         for job in jobs {
@@ -132,7 +135,8 @@ impl State {
         more: u64,
     ) -> Result<(), Rejection> {
         let queue = self.queues.get(name).expect("its queue was looked up");
-        let (queued, most) = (queue.load.queued, queue.limits.max_queued);
+        let queued = queue.load.queued;
+        let most = queue.limits.max_queued;
         if most > 0 && queued + more > most {
             let message =
                 format!("queue `{name}` is full: {queued} of {most} tasks, {more} more asked");

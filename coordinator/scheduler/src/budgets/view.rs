@@ -96,7 +96,8 @@ impl State {
             // Other users may read this, and an owner's amounts are private.
             Scope::Owner(owner) => format!("`{owner}` has reached the limit of"),
         };
-        let (name, reset) = (&budget.name, timestamp(budget.reset_ms));
+        let name = &budget.name;
+        let reset = timestamp(budget.reset_ms);
         Reason {
             reason: WaitReason::Budget.into(),
             detail: format!("{spending} budget `{name}`, which resets at {reset}"),
@@ -125,7 +126,8 @@ impl State {
             reset_ms,
             ..
         } = budget.clone();
-        let (reset_time, currency) = (Some(timestamp(reset_ms)), self.currency().to_owned());
+        let reset_time = Some(timestamp(reset_ms));
+        let currency = self.currency().to_owned();
         v1::Budget {
             name,
             owner,

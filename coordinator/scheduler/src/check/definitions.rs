@@ -11,7 +11,8 @@ impl State {
         &self,
         owners: &mut BTreeMap<Arc<str>, Holdings>,
     ) -> Result<(), Violation> {
-        let (table, mut inactive_bytes) = (&self.definitions, 0);
+        let table = &self.definitions;
+        let mut inactive_bytes = 0;
         for ((owner, (name, _)), definition) in &table.stored {
             let bytes = holdings_of(&definition.body).definition_bytes;
             if definition.is_active() {

@@ -10,7 +10,8 @@ use crate::{
 
 impl State {
     pub(super) fn check_gang(&self, id: u64, job: &Job) -> Result<(), Violation> {
-        let (nodes, counts) = (job.terms.nodes(), &job.counts);
+        let nodes = job.terms.nodes();
+        let counts = &job.counts;
         let which = || format!("job {id}: {counts:?}, {:?}", job.gang());
         let waits = |record: &Record| matches!(record.phase, Phase::Ended(_));
         if nodes == 0 {

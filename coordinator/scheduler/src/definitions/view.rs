@@ -29,7 +29,8 @@ impl State {
         caller: &str,
         asked: &ListDefinitionsRequest,
     ) -> Result<ListDefinitionsResponse, Rejection> {
-        let (table, start) = (&self.definitions, start_of(asked)?);
+        let table = &self.definitions;
+        let start = start_of(asked)?;
         let after = |name: &Arc<str>| table.next_name(caller, &(name.clone(), Reverse(0)));
         let matching = std::iter::successors(table.next_name(caller, &start), after)
             .take_while(|name| asked.name.is_empty() || **name == *asked.name)
@@ -45,7 +46,8 @@ impl State {
         } else {
             PAGE_SIZE.min(asked.page_size as usize)
         };
-        let (mut page, mut bytes) = (ListDefinitionsResponse::default(), 0);
+        let mut page = ListDefinitionsResponse::default();
+        let mut bytes = 0;
         for definition in matching.map(view) {
             if page.definitions.len() == size || bytes >= PAGE_BYTES {
                 page.next_page_token = format!("{}:{}", definition.name, definition.revision);
@@ -125,11 +127,9 @@ fn view((key, definition): (&DefinitionKey, &Definition)) -> v1::Definition {
         name,
         revision,
     } = id_of(key);
-    let (body, active, shared) = (
-        definition.body.clone(),
-        definition.is_active(),
-        definition.shared,
-    );
+    let body = definition.body.clone();
+    let active = definition.is_active();
+    let shared = definition.shared;
     v1::Definition {
         owner,
         name,

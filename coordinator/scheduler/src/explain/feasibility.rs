@@ -48,7 +48,8 @@ pub(super) fn feasible(shapes: &[Shape], pools: &[Pool]) -> Result<(), String> {
         let parts: Vec<String> = shape
             .lacking(&largest)
             .map(|resource: Resource| {
-                let (asked, most) = (shape.amount(resource), largest.amount(resource));
+                let asked = shape.amount(resource);
+                let most = largest.amount(resource);
                 format!(
                     "{} {} asked, {} at most",
                     resource.name(),
@@ -95,7 +96,9 @@ impl State {
         } else {
             task_count.min(u64::from(job.max_running))
         };
-        let (mut workers_that_fit, mut workers_free_now, mut startable) = (0, 0, 0u64);
+        let mut workers_that_fit = 0;
+        let mut workers_free_now = 0;
+        let mut startable = 0u64;
         let willing = |session: &&crate::session::Session| {
             session.accepts() && ask.unmet(&session.about).is_none()
         };
@@ -176,7 +179,8 @@ impl State {
 
     /// What the cheapest suitable pool would do for a job that no present worker can run.
     fn growth_for(&self, ask: &Requirements) -> Option<Reason> {
-        let (avoided, nodes) = (avoided_pools(&self.sizes(), ask), ask.nodes.max(1));
+        let avoided = avoided_pools(&self.sizes(), ask);
+        let nodes = ask.nodes.max(1);
         let suited = self.pools.iter().filter(|(name, pool)| {
             let suits = |group| ask.shape_on(&pool.next_worker(name, group)).is_some();
             pool.max >= nodes && !avoided.contains(&&***name) && pool.groups.iter().any(suits)

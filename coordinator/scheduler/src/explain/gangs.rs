@@ -72,11 +72,9 @@ impl State {
 
     /// The reason to wait if limits allow some nodes of a job, but not all.
     pub(super) fn reason_of_node_limits(&self, job: &Job) -> Option<Reason> {
-        let (nodes, room, name) = (
-            job.terms.nodes(),
-            self.room_for_nodes(job),
-            &job.terms.queue,
-        );
+        let nodes = job.terms.nodes();
+        let room = self.room_for_nodes(job);
+        let name = &job.terms.queue;
         (1..u64::from(nodes)).contains(&room).then(|| {
             let detail = format!("the limits of queue `{name}`, quotas and licenses allow {room} of {nodes} nodes now");
             reason(WaitReason::Gang, 0, detail, format!("see `millgrid queue show {name}`"))
@@ -91,7 +89,8 @@ impl State {
     }
 
     fn reason_of_sites(&self, id: u64, ask: &Requirements, barriers: &Barriers) -> Option<Reason> {
-        let (nodes, sites) = (ask.nodes, self.sites(id, ask, barriers));
+        let nodes = ask.nodes;
+        let sites = self.sites(id, ask, barriers);
         if sites.values().any(|count| count.free >= nodes) {
             return None;
         }
@@ -166,7 +165,8 @@ impl State {
                 node.worker
             ));
         }
-        let (gang, nodes) = (job.gang()?, job.terms.nodes());
+        let gang = job.gang()?;
+        let nodes = job.terms.nodes();
         let left = job
             .records
             .values()

@@ -33,7 +33,8 @@ impl State {
             .ready
             .iter()
             .filter(|(bucket, _): &(&Bucket, _)| bucket.queue == job.terms.queue);
-        let (mut before, mut ahead) = (0usize, None);
+        let mut before = 0usize;
+        let mut ahead = None;
         for (_, line) in lines {
             before += line
                 .before(turn)
@@ -66,8 +67,10 @@ impl State {
                 })
         };
         let other = self.indexes.ready.keys().find(served)?;
-        let (ours, theirs) = (&self.queues[name], &self.queues[&other.queue]);
-        let (tier, other_tier) = (ours.policy.tier, theirs.policy.tier);
+        let ours = &self.queues[name];
+        let theirs = &self.queues[&other.queue];
+        let tier = ours.policy.tier;
+        let other_tier = theirs.policy.tier;
         let is_short = theirs.is_short(&theirs.load) && !ours.is_short(&ours.load);
         if tier != other_tier {
             let why = if is_short {
@@ -82,7 +85,8 @@ impl State {
             return Some(reason(WaitReason::FairShare, 0, detail, ""));
         }
         let of = |queue: &str| self.queue(queue).unwrap_or_default();
-        let (this, that) = (of(name), of(&other.queue));
+        let this = of(name);
+        let that = of(&other.queue);
         let detail = format!(
             "queue `{}` (weight {}, {:.0} % of recent usage) comes before queue `{name}` (weight {}, {:.0} %)",
             other.queue,
@@ -117,7 +121,8 @@ impl State {
             .ready
             .iter()
             .filter(|(bucket, _): &(&Bucket, _)| *bucket.queue == *name);
-        let (mut jobs, mut tasks) = (0, 0u64);
+        let mut jobs = 0;
+        let mut tasks = 0u64;
         for (_, line) in lines {
             for (_, before) in line.before(turn) {
                 jobs += 1;

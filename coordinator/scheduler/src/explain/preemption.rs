@@ -18,7 +18,9 @@ impl State {
             .sessions
             .values()
             .filter(|session| session.claims.iter().any(|claim| claim.job == id));
-        let (mut workers, mut victims, mut stopped_ms) = (0, 0, 0);
+        let mut workers = 0;
+        let mut victims = 0;
+        let mut stopped_ms = 0;
         for session in sessions {
             workers += 1;
             let evictions = self

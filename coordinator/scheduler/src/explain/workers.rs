@@ -140,8 +140,13 @@ impl State {
         let mut constraints: BTreeMap<String, u32> = BTreeMap::new();
         let mut kept = Vec::new();
         let mut claimed: (u32, u64) = Default::default();
-        let (mut draining, mut cordoned, mut quarantined, mut silent) = (0, 0, 0, 0);
-        let (mut of_others, mut too_old, mut upgrading) = (0, 0, 0);
+        let mut draining = 0;
+        let mut cordoned = 0;
+        let mut quarantined = 0;
+        let mut silent = 0;
+        let mut of_others = 0;
+        let mut too_old = 0;
+        let mut upgrading = 0;
         let mut full: (u32, String) = Default::default();
         for (number, session) in &self.sessions {
             match self.obstacle(id, session, barriers.by_session.get(number).copied(), ask) {
@@ -177,10 +182,8 @@ impl State {
         };
         let large_enough = self.sessions.values().any(holds);
         for (resource, (workers, most)) in lacking {
-            let (asked, free) = (
-                resource.amount(ask.shape().amount(resource)),
-                resource.amount(most),
-            );
+            let asked = resource.amount(ask.shape().amount(resource));
+            let free = resource.amount(most);
             let detail = format!(
                 "{}: {} {asked} asked, {free} free at most",
                 of(workers),

@@ -262,7 +262,8 @@ impl Jobs {
     pub fn skip(&mut self, count: u64) {
         self.unused.push((self.len + 1, count));
         self.len += count;
-        let (whole, rest) = (self.len as usize / SHARD, self.len as usize % SHARD);
+        let whole = self.len as usize / SHARD;
+        let rest = self.len as usize % SHARD;
         let empty = Arc::<Shard>::default();
         self.shards
             .resize_with(self.shards.len().max(whole), || Arc::clone(&empty));

@@ -45,7 +45,8 @@ impl Span {
 
     /// The number of the span's tasks in `low..high`.
     pub fn count_between(&self, low: u32, high: u32) -> u32 {
-        let (low, high) = (self.next_from(low), self.end.min(high));
+        let low = self.next_from(low);
+        let high = self.end.min(high);
         if low < high {
             (high - 1 - low) / self.step + 1
         } else {
@@ -55,7 +56,8 @@ impl Span {
 
     /// A bit mask of the span's tasks in `base..base + 64`.
     pub fn bits(&self, base: u32) -> u64 {
-        let (low, high) = (self.next_from(base), self.end.min(base + 64));
+        let low = self.next_from(base);
+        let high = self.end.min(base + 64);
         if low >= high {
             return 0;
         }

@@ -92,7 +92,8 @@ impl Chunk {
     }
 
     pub fn place(&self, position: u32) -> TaskPhase {
-        let (word, bit) = (position as usize / 64, position % 64);
+        let word = position as usize / 64;
+        let bit = position % 64;
         let code = (0..3).fold(0, |code, plane| {
             code | ((self.planes[plane][word] >> bit & 1) as u8) << plane
         });
@@ -312,7 +313,8 @@ impl Tasks {
         if span.step == 1 {
             return self.count_in(span.first, span.end, place);
         }
-        let (mut total, mut at) = (0, span.first);
+        let mut total = 0;
+        let mut at = span.first;
         let untouched = |from, to| {
             if self.rest == place {
                 span.count_between(from, to)
@@ -380,7 +382,8 @@ impl Tasks {
         while at < end {
             let number = at / CHUNK;
             let stop = end.min((number + 1) * CHUNK);
-            let (from, to) = (at % CHUNK, stop - number * CHUNK);
+            let from = at % CHUNK;
+            let to = stop - number * CHUNK;
             let chunk = self.chunk_mut(number);
             for (word, mask) in masks(from, to) {
                 chunk.write(word, mask, place);
@@ -443,7 +446,8 @@ impl Tasks {
         let mut at = span.first;
         while at < span.end {
             let number = at / CHUNK;
-            let (start, end) = (number * CHUNK, (number + 1) * CHUNK);
+            let start = number * CHUNK;
+            let end = (number + 1) * CHUNK;
             let known = self.chunks.contains_key(&number);
             if !known && self.rest == from && start >= span.first && end <= span.end {
                 let chunk = alike.entry(at - start).or_insert_with(|| {
@@ -649,10 +653,8 @@ mod tests {
             (9, 10, 5),
         ] {
             let span = Span { first, end, step };
-            let (mut by_span, mut one_by_one) = (
-                Tasks::new(1_500, TaskPhase::Pending),
-                Tasks::new(1_500, TaskPhase::Pending),
-            );
+            let mut by_span = Tasks::new(1_500, TaskPhase::Pending);
+            let mut one_by_one = Tasks::new(1_500, TaskPhase::Pending);
             for tasks in [&mut by_span, &mut one_by_one] {
                 tasks.fill(600, 700, TaskPhase::Failed);
             }

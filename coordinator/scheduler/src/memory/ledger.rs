@@ -81,7 +81,8 @@ impl State {
                 // An emptied map keeps its last node, which is four times as large as the rest of a finished job.
                 job.records = OrdMap::new();
             }
-            let (before, now) = (job.indexed.footprint, footprint::of_job(job));
+            let before = job.indexed.footprint;
+            let now = footprint::of_job(job);
             job.indexed.footprint = now;
             self.indexes.count_footprint(job, before, now);
             if self.history.is_written(id) {

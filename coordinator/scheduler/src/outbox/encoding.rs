@@ -45,7 +45,8 @@ impl Outbox {
     }
 
     fn piece_from(&self, first: u64) -> StateOutbox {
-        let (mut piece, mut numbers) = (self.header(), BTreeMap::new());
+        let mut piece = self.header();
+        let mut numbers = BTreeMap::new();
         let following = self
             .since(first + 1)
             .map(|(position, _)| position)
@@ -97,7 +98,8 @@ impl Outbox {
         }
         (self.open, self.all_tasks, self.dropped) = (piece.open, piece.all_tasks, piece.dropped);
         let owners: Vec<Arc<str>> = piece.owners.into_iter().map(Arc::from).collect();
-        let (mut numbers, mut gaps) = (piece.owner_numbers.into_iter(), piece.gaps.into_iter());
+        let mut numbers = piece.owner_numbers.into_iter();
+        let mut gaps = piece.gaps.into_iter();
         let mut slots = piece.slots.into_iter().peekable();
         for ((job, task), position) in piece.jobs.into_iter().zip(piece.tasks).zip(0..) {
             let owner = numbers

@@ -173,7 +173,8 @@ impl State {
             return;
         };
         let job = self.jobs.get(id).expect("the job was there before");
-        let (count, capacity) = (unended - job.counts.unended(), self.outbox_capacity());
+        let count = unended - job.counts.unended();
+        let capacity = self.outbox_capacity();
         for outbox in self
             .outboxes
             .iter_mut()

@@ -71,7 +71,8 @@ impl<'s> Planner<'s> {
     }
 
     fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
-        let (id, ask) = (head.turn.1, &head.bucket.ask);
+        let id = head.turn.1;
+        let ask = &head.bucket.ask;
         let room = u64::from(self.pending(head))
             .min(self.allowance(head, ask.shape()))
             .min(self.tasks as u64);

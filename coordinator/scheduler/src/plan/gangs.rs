@@ -185,7 +185,8 @@ impl<'s> Planner<'s> {
 
     /// A worker for each node, if the site has enough with room now. Preferred workers come first, then the least busy.
     fn free_workers(&self, head: &Head<'s>, site: &Site<'s>) -> Option<Vec<usize>> {
-        let (id, ask) = (head.turn.1, &*head.bucket.ask);
+        let id = head.turn.1;
+        let ask = &*head.bucket.ask;
         let nodes = ask.nodes as usize;
         if site.workers.len() < nodes {
             return None;

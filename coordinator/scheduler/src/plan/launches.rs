@@ -146,7 +146,8 @@ impl State {
             .flat_map(|session| &session.claims)
             .map(|claim| claim.job)
             .collect();
-        let (sizes, room) = (self.sizes(), self.pool_room());
+        let sizes = self.sizes();
+        let room = self.pool_room();
         let (clearing, demand) = Default::default();
         let mut survey = Survey {
             planner,
@@ -293,7 +294,8 @@ fn within(zones: &Zones, pool: &str, zone: Option<&str>) -> Candidates {
 impl<'s> Survey<'s> {
     fn serve(&mut self, id: u64, job: &'s Job) {
         let state = self.planner.state;
-        let (ask, bucket) = (&*job.terms.ask, state.indexes.bucket(&job.terms));
+        let ask = &*job.terms.ask;
+        let bucket = state.indexes.bucket(&job.terms);
         let nodes = ask.nodes;
         let contender = self.planner.contender(id, ask);
         // The nodes of an attempt that is being stopped still count against the limits.
@@ -357,8 +359,8 @@ impl<'s> Survey<'s> {
             if missing <= room && count <= self.largest_launch(source) {
                 let yields = self.is_overtaken(&contender, source);
                 self.hold(source, missing, !yields);
-                let (Offer { pool, group, .. }, zone) =
-                    (source.offer.clone(), source.zone.to_owned());
+                let Offer { pool, group, .. } = source.offer.clone();
+                let zone = source.zone.to_owned();
                 self.demand.launches.push(WantedLaunch {
                     job: id,
                     pool,
@@ -392,7 +394,8 @@ impl<'s> Survey<'s> {
 
     /// The hosts that suit a job. The `survivors` of its last attempt count as free.
     fn candidates(&self, job: &Contender, survivors: &[u64]) -> Zones<'s> {
-        let (mut zones, ask) = (Zones::new(), job.ask);
+        let mut zones = Zones::new();
+        let ask = job.ask;
         for (position, host) in self
             .hosts
             .iter()
@@ -540,7 +543,8 @@ impl<'s> Survey<'s> {
         own: &[u64],
     ) {
         let state = self.planner.state;
-        let (mut coming, mut others) = (self.places(source), Vec::new());
+        let mut coming = self.places(source);
+        let mut others = Vec::new();
         for (name, machine) in &source.pool.machines {
             match state
                 .session_on(name, machine)

@@ -23,7 +23,8 @@ pub struct Holders {
 impl<'s> Planner<'s> {
     /// Grants up to `most` tasks of a head, in their order, for as long as their inputs matter; how many it granted.
     pub(super) fn place_near(&mut self, head: &Head<'s>, alternative: usize, most: u64) -> u64 {
-        let (ask, shape) = (&*head.bucket.ask, &head.bucket.ask.shapes[alternative]);
+        let ask = &*head.bucket.ask;
+        let shape = &head.bucket.ask.shapes[alternative];
         let key = (&*head.bucket.queue, ask, alternative);
         let mut granted = 0;
         while granted < most
@@ -70,7 +71,8 @@ impl<'s> Planner<'s> {
 
     /// The first queued task at or above `from`, and the holders of its inputs.
     fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
-        let (ordinal, job) = (self.queued_from(head, from)?, self.job(head.turn.1));
+        let ordinal = self.queued_from(head, from)?;
+        let job = self.job(head.turn.1);
         Some((
             ordinal,
             self.locality

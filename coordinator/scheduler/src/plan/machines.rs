@@ -67,7 +67,8 @@ impl State {
         } else {
             most
         } as usize;
-        let (booting, next) = (self.booting(), pool.next_worker(name, group));
+        let booting = self.booting();
+        let next = pool.next_worker(name, group);
         let deferred = deferred.iter().filter_map(|some| {
             let pool = self.pools.get(&*some.pool)?;
             Some((
@@ -121,8 +122,10 @@ impl State {
 
     /// A pool that is growing or could grow for a job, with its boot time.
     pub(crate) fn pool_that_grows_for(&self, job: &Job) -> Option<(&str, u64)> {
-        let (ask, needed) = (&*job.terms.ask, job.terms.ask.nodes.max(1) as usize);
-        let (room, avoided) = (self.pool_room(), avoided_pools(&self.sizes(), ask));
+        let ask = &*job.terms.ask;
+        let needed = job.terms.ask.nodes.max(1) as usize;
+        let room = self.pool_room();
+        let avoided = avoided_pools(&self.sizes(), ask);
         let grows = |(name, pool): &(&Arc<str>, &Pool)| {
             let suits = |group: &&Group| ask.shape_on(&pool.next_worker(name, group)).is_some();
             let groups: Vec<&Group> = pool.groups.iter().filter(suits).collect();
@@ -166,7 +169,10 @@ impl State {
                     (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket))
                         .then_some((line, at_once))
                 });
-        let (mut tasks, mut work_ms, mut weighed, mut jobs) = (0, 0u64, 0, 0);
+        let mut tasks = 0;
+        let mut work_ms = 0u64;
+        let mut weighed = 0;
+        let mut jobs = 0;
         for (line, at_once) in lines {
             jobs += line.len() as u64;
             for job in line
@@ -224,9 +230,11 @@ impl<'s> Planner<'s> {
     /// Grants each task that is being evicted on the first worker with room, since it will soon be queued again.
     /// Returns the job of each task that finds none.
     pub(super) fn place_victims(&mut self) -> Vec<u64> {
-        let (state, mut unplaced) = (self.state, Vec::new());
+        let state = self.state;
+        let mut unplaced = Vec::new();
         // Tasks of one job are alike, so the search for the next one continues where the last one ended.
-        let (mut last_job, mut from) = (0, 0);
+        let mut last_job = 0;
+        let mut from = 0;
         for (job_id, ordinal) in state.victims() {
             let ask = &*self.job(job_id).terms.ask;
             if std::mem::replace(&mut last_job, job_id) != job_id {

@@ -26,7 +26,8 @@ pub(super) struct FreeCapacity {
 
 impl FreeCapacity {
     pub fn new(position: usize, worker: &Worker, shape: &Shape, preference_score: usize) -> Self {
-        let (is_empty, tasks) = (worker.leases == 0, shape.times(&worker.free));
+        let is_empty = worker.leases == 0;
+        let tasks = shape.times(&worker.free);
         Self {
             preference_score,
             is_empty,

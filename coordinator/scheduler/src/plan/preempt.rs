@@ -147,7 +147,8 @@ impl<'s> Planner<'s> {
         let Some(search_from_ms) = search_from_ms else {
             return false;
         };
-        let (id, job) = (head.turn.1, self.job(head.turn.1));
+        let id = head.turn.1;
+        let job = self.job(head.turn.1);
         let from_ms = search_from_ms.max(self.state.evicts_from(job).0);
         if from_ms > self.state.time_ms {
             self.wake_at(Some(from_ms));
@@ -212,7 +213,8 @@ impl<'s> Planner<'s> {
             .copied()
             .unwrap_or_default();
         let mut left = most.min(limits::CLAIMS_OF_A_QUEUE.saturating_sub(claims) as u64) as u32;
-        let (mut load, mut all) = (self.loads[claimant.queue].0, Vec::new());
+        let mut load = self.loads[claimant.queue].0;
+        let mut all = Vec::new();
         while left >= claimant.nodes.max(1) && !self.fills_an_entry() {
             let guaranteed = (1..=left)
                 .take_while(|count| queue.is_guaranteed(&load.with(shape, *count), shape))
@@ -304,10 +306,8 @@ impl<'s> Planner<'s> {
 
     /// Keeps other tasks out of a claim's room.
     fn withhold(&mut self, at: usize, shape: &Shape) {
-        let (worker, (claimed, free)) = (
-            &mut self.workers[at],
-            self.preempting.held.entry(at).or_default(),
-        );
+        let worker = &mut self.workers[at];
+        let (claimed, free) = self.preempting.held.entry(at).or_default();
         claimed.add(shape);
         free.add(&worker.free);
         worker.free = free.less(claimed);

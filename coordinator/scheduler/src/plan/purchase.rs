@@ -59,7 +59,8 @@ impl State {
         held: &BTreeMap<String, u32>,
         now_ms: u64,
     ) -> Purchase {
-        let (sizes, booting) = (self.sizes(), self.booting());
+        let sizes = self.sizes();
+        let booting = self.booting();
         let most = sizes
             .iter()
             .map(|size| supply_of(supplies, size).map_or(0, |at| supplies[at].most))
@@ -74,7 +75,8 @@ impl State {
         } = Waiting::find(planner, &sizes, &empty.rooms(), now_ms);
 
         // Large tasks first give the best packing, but scarce room must go to the tasks in their turn.
-        let (mut basket, mut clearings) = (empty.clone(), Vec::new());
+        let mut basket = empty.clone();
+        let mut clearings = Vec::new();
         if !basket.add_largest_first(&kinds, due.clone()) {
             basket = empty;
             let trusted: Vec<bool> = sizes

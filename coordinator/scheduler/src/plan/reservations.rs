@@ -81,7 +81,8 @@ pub(super) struct Reserving<'s> {
 impl<'s> Planner<'s> {
     /// Loads the claims and the reservations whose jobs still wait.
     pub(super) fn take_up_reservations(&mut self) {
-        let (state, steps) = (self.state, self.steps);
+        let state = self.state;
+        let steps = self.steps;
         self.take_up_claims();
         let mut stored = state.reservations().into_owned();
         stored.sort_by_cached_key(|one| state.by_standing(one.job_id));
@@ -96,7 +97,8 @@ impl<'s> Planner<'s> {
     }
 
     fn renew(&mut self, stored: &Reservation) -> Option<PlannedReservation<'s>> {
-        let (id, job) = (stored.job_id, self.state.jobs.get(stored.job_id)?);
+        let id = stored.job_id;
+        let job = self.state.jobs.get(stored.job_id)?;
         let restarts = job.gang().is_some() && job.awaits_nodes();
         let head = self
             .head_of(id, stored.grown)
@@ -228,10 +230,8 @@ impl<'s> Planner<'s> {
         {
             return None;
         }
-        let (stage, clock) = (
-            self.stage(&holder)?,
-            self.clock(&holder, self.state.time_ms),
-        );
+        let stage = self.stage(&holder)?;
+        let clock = self.clock(&holder, self.state.time_ms);
         let is_needed = if stage == Stage::Workers {
             self.is_passable(holder.ask)
         } else {
@@ -393,7 +393,8 @@ impl<'s> Planner<'s> {
 
     /// The commands that bring the stored reservations up to date.
     pub(super) fn reservation_changes(&self) -> Vec<Command> {
-        let (mut kept, mut added) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut added = Vec::new();
         for held in self
             .reserving
             .held
@@ -410,7 +411,8 @@ impl<'s> Planner<'s> {
                 earlier.for_each(|kept| kept.held.contest());
             }
             let (pool, zone) = held.choice.site.clone().unwrap_or_default();
-            let (job_id, sessions) = (held.holder.job, held.choice.sessions.clone());
+            let job_id = held.holder.job;
+            let sessions = held.choice.sessions.clone();
             let one = Reservation {
                 job_id,
                 grown: held.grown,

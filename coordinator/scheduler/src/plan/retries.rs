@@ -11,8 +11,10 @@ impl<'s> Planner<'s> {
         if !self.expected().is_empty() {
             return 0;
         }
-        let (ask, shape) = (&*head.bucket.ask, &head.bucket.ask.shapes[alternative]);
-        let (job, mut granted) = (self.job(head.turn.1), 0);
+        let ask = &*head.bucket.ask;
+        let shape = &head.bucket.ask.shapes[alternative];
+        let job = self.job(head.turn.1);
+        let mut granted = 0;
         while granted < most
             && let Some(ordinal) = self.queued_from(head, self.next_ordinal(head))
             && job

@@ -74,7 +74,8 @@ impl Spread {
             // The cheapest question first: most workers are full most of the time.
             shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape)
         });
-        let (mut entries, mut rooms) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut rooms = Vec::new();
         for (position, worker) in fitting {
             let preference_score = ask.preference_score(worker.about);
             if worker.tenure == WorkerLifetime::Pooled {
@@ -160,7 +161,8 @@ impl Spread {
     ) -> Vec<(usize, usize)> {
         let mut shares: Vec<(usize, usize)> = Vec::new();
         let mut left = wanted;
-        let (mut skipped_machines, mut skipped_workers) = (Vec::new(), Vec::new());
+        let mut skipped_machines = Vec::new();
+        let mut skipped_workers = Vec::new();
         while left > 0 {
             if let Some(room) = self.next_machine(workers, left) {
                 if avoided.contains(&room.worker) {

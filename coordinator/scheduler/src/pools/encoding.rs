@@ -92,7 +92,9 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
     };
     let machine = |one: state_header::Machine| {
         let worker = (!one.worker.is_empty()).then(|| one.worker.into());
-        let (joined, retired, group) = (one.joined, one.retired, one.group.into());
+        let joined = one.joined;
+        let retired = one.retired;
+        let group = one.group.into();
         (
             Arc::from(one.name),
             Machine {

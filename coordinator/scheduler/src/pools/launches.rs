@@ -65,7 +65,8 @@ impl State {
             .filter(suits)
             .map(|group| &*group.name)
             .collect();
-        let (mut booting, mut present) = (0, 0);
+        let mut booting = 0;
+        let mut present = 0;
         for (name, machine) in &pool.machines {
             let is_asked = if machine.launch.is_some() {
                 [zone, ""].contains(&machine.zone())

@@ -13,15 +13,13 @@ const NOMINAL_MICROS: (u64, u64, u64) = (35_000, 3_500, 500_000);
 impl Group {
     /// A price that follows from the machine's size alone.
     pub fn nominal_price(&self) -> Option<u64> {
-        let (
-            Shape {
-                cpu_milli,
-                memory_mib,
-                gpus,
-                ..
-            },
-            (cpu, gib, gpu),
-        ) = (self.machine?, NOMINAL_MICROS);
+        let Shape {
+            cpu_milli,
+            memory_mib,
+            gpus,
+            ..
+        } = self.machine?;
+        let (cpu, gib, gpu) = NOMINAL_MICROS;
         // A declaration may leave the memory open.
         let memory_mib = if memory_mib == limits::MEMORY_MIB {
             4 * cpu_milli
@@ -94,10 +92,8 @@ impl Pool {
 impl State {
     /// The price of a worker's machine.
     pub(crate) fn price_of(&self, about: &WorkerDescriptor) -> Option<u64> {
-        let (pool, instance_type) = (
-            self.pools.get(&*about.pool)?,
-            about.labels.get(TYPE_LABEL)?.as_str(),
-        );
+        let pool = self.pools.get(&*about.pool)?;
+        let instance_type = about.labels.get(TYPE_LABEL)?.as_str();
         let fetched = || {
             // A Spot group and an on-demand group may have the same types.
             let differs = |group: &&Group| {

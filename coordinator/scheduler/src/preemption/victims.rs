@@ -95,7 +95,8 @@ impl<'s> RemainingLoad<'s> {
         else {
             return true;
         };
-        let (mut left, shape) = (*load, victim.shape());
+        let mut left = *load;
+        let shape = victim.shape();
         victim.leases().for_each(|_| left.end(&shape, false));
         let allowed = victim.queue.keeps_guarantee(&left, &shape);
         if allowed {
@@ -183,7 +184,8 @@ impl State {
 
     /// The room on a worker that attempts being evicted will free in time, and the log time at which the last is overdue.
     pub(crate) fn leaving(&self, session: &Session) -> (Shape, u64) {
-        let (mut room, mut overdue_ms) = (Shape::default(), 0);
+        let mut room = Shape::default();
+        let mut overdue_ms = 0;
         for (job, record, lease) in self.leases_on(session) {
             let eviction = record
                 .eviction

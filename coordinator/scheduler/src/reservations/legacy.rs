@@ -59,9 +59,11 @@ impl State {
     }
 
     pub(super) fn former_commands_for(&self, wanted: &[Reservation]) -> Vec<Command> {
-        let (mut tasks, mut gangs) = (BTreeMap::new(), BTreeMap::new());
+        let mut tasks = BTreeMap::new();
+        let mut gangs = BTreeMap::new();
         for one in wanted {
-            let (job, mut sessions) = (one.job_id, one.sessions.clone());
+            let job = one.job_id;
+            let mut sessions = one.sessions.clone();
             let terms = &self.jobs.get(job).expect("a plan reserves for jobs").terms;
             if terms.nodes() > 0 && !(one.pool.is_empty() && sessions.is_empty()) {
                 sessions.retain(|id| self.sessions[id].about.zone() == one.zone);

@@ -355,7 +355,8 @@ impl Reader {
             let short = |bytes: &Bytes| {
                 <[u8; 16]>::try_from(&bytes[..]).map_err(|_| SnapshotError("a key isn't 16 bytes"))
             };
-            let (key, payload) = (short(&stored.key)?, short(&stored.payload)?);
+            let key = short(&stored.key)?;
+            let payload = short(&stored.payload)?;
             self.state
                 .requests
                 .put(&owner, stored.minute, key, Stored { payload, answer });
@@ -504,7 +505,8 @@ impl Reader {
             } else if !job.ended() {
                 return Err(SnapshotError("a job without a queue"));
             }
-            let (ready, open) = (job.ready(), !job.ended());
+            let ready = job.ready();
+            let open = !job.ended();
             indexes.set_ready(id, &mut job, ready);
             indexes.set_open(id, &mut job, open);
             delays.extend(

@@ -67,7 +67,8 @@ impl NodeEnd {
 
 impl GangReservation {
     pub(super) fn encode((pool, kept): (&Arc<str>, &Self)) -> state_header::GangReservation {
-        let (pool, zone) = (pool.to_string(), kept.zone.to_string());
+        let pool = pool.to_string();
+        let zone = kept.zone.to_string();
         state_header::GangReservation {
             pool,
             job_id: kept.job,

@@ -112,10 +112,8 @@ impl State {
 
     /// The runs of jobs that have left the state, merged in order with the runs of skipped ids.
     pub(super) fn gone_pieces(&self) -> impl Iterator<Item = Piece> + '_ {
-        let (mut gone, mut unused) = (
-            self.jobs.gone_runs().peekable(),
-            self.jobs.unused().iter().peekable(),
-        );
+        let mut gone = self.jobs.gone_runs().peekable();
+        let mut unused = self.jobs.unused().iter().peekable();
         let mut runs = std::iter::from_fn(move || match (gone.peek(), unused.peek()) {
             (Some((left, ..)), Some((first, _))) if left < first => gone.next(),
             (_, Some(_)) => unused

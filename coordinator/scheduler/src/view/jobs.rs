@@ -112,8 +112,9 @@ impl State {
     pub fn skipped_dependents(&self, id: u64) -> Vec<u64> {
         let owner = self.jobs.get(id).map(|job| &job.terms.owner);
         let is_skipped = |job: &Job| job.counts.skipped > 0 && Some(&job.terms.owner) == owner;
-        let (mut found, mut next, mut looks) =
-            (BTreeSet::new(), vec![id], limits::DEPENDENTS_LOOKED_AT);
+        let mut found = BTreeSet::new();
+        let mut next = vec![id];
+        let mut looks = limits::DEPENDENTS_LOOKED_AT;
         while let Some(of) = next.pop() {
             for (_, other) in self
                 .indexes
@@ -191,7 +192,8 @@ impl State {
 
     fn page(&self, ids: impl Iterator<Item = u64>, filter: &JobFilter, limit: usize) -> Page {
         let mut page = Page::default();
-        let (mut last, mut older) = (None, 0);
+        let mut last = None;
+        let mut older = 0;
         for (looked_at, id) in ids.enumerate() {
             if page.jobs.len() >= limit || looked_at >= limits::LIST_SCAN {
                 return Page { next: last, ..page };
@@ -274,7 +276,8 @@ pub(super) fn matches(filter: &JobFilter, job: &Job) -> bool {
 }
 
 fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
-    let (terms, counts) = (&job.terms, &job.counts);
+    let terms = &job.terms;
+    let counts = &job.counts;
     let (cause, exit_code, signal) = job.verdict();
     let overwriting = job.extra.as_deref().and_then(|extra| extra.overwriting);
     v1::Job {

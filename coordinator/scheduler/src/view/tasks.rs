@@ -139,8 +139,12 @@ impl State {
             .map(|held| &held.phase)
         {
             Some(Phase::Leased(lease)) => {
-                let (session, worker) = (lease.session, self.worker_of(lease.session));
-                let (bundle, stdout_bytes, stderr_bytes, log_proof) = (0, 0, 0, Bytes::new());
+                let session = lease.session;
+                let worker = self.worker_of(lease.session);
+                let bundle = 0;
+                let stdout_bytes = 0;
+                let stderr_bytes = 0;
+                let log_proof = Bytes::new();
                 Some(LogLocation {
                     key,
                     session,

@@ -136,10 +136,8 @@ fn measure(name: &str, jobs: u64, job: fn(u64) -> JobSubmission, work: fn(&mut G
     let before = allocated_bytes();
     grid.apply(submit((0..jobs).map(job).collect()));
     work(&mut grid);
-    let (real, counted) = (
-        (allocated_bytes() - before) as u64,
-        grid.state.memory().used_bytes,
-    );
+    let real = (allocated_bytes() - before) as u64;
+    let counted = grid.state.memory().used_bytes;
     assert!(
         (95..=150).contains(&(100 * counted / real)),
         "{name}: {real} bytes, {counted} counted"
@@ -156,7 +154,8 @@ fn the_counted_memory_is_close_to_the_allocated() {
         ..plain()
     };
     let dependent = |number: u64| {
-        let (on, condition) = (Some(On::Position(0)), DependencyCondition::Success as i32);
+        let on = Some(On::Position(0));
+        let condition = DependencyCondition::Success as i32;
         let after = (number > 0).then(|| Dependency {
             on,
             condition,

@@ -242,7 +242,8 @@ impl Grid {
             if !open || !(fits || may_wait) {
                 break;
             }
-            let (index, cpu) = (self.index, job.cpu);
+            let index = self.index;
+            let cpu = job.cpu;
             let task = &mut self.jobs[id].tasks[ordinal];
             task.attempt += 1;
             task.tried = true;

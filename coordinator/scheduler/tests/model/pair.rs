@@ -173,7 +173,8 @@ impl Pair {
 
     fn apply(&mut self, command: C) -> Applied {
         self.grid.index += 1;
-        let (index, time_ms) = (self.grid.index, self.grid.time_ms);
+        let index = self.grid.index;
+        let time_ms = self.grid.time_ms;
         let command = Command {
             command: Some(command),
         };
@@ -526,7 +527,8 @@ impl Pair {
         let mut granted = 0;
         for run in runs {
             let tasks = run.tasks.unwrap();
-            let (first, count) = (tasks.first as usize, tasks.count as usize);
+            let first = tasks.first as usize;
+            let count = tasks.count as usize;
             granted += self.grid.grant(
                 run.session as usize,
                 run.job_id as usize - 1,
@@ -595,7 +597,8 @@ impl Pair {
                 .filter(|(_, job)| accepts && job.released && !job.held)
             {
                 let reserves_its_limit = |other: &usize| {
-                    let (own, theirs) = (&job.asked, &self.grid.jobs[*other].asked);
+                    let own = &job.asked;
+                    let theirs = &self.grid.jobs[*other].asked;
                     *other != id
                         && (own.license.min(theirs.license) > 0
                             || (own.aside && theirs.aside && self.grid.max_running > 0))
@@ -637,7 +640,8 @@ impl Pair {
             ..Manifest::default()
         });
         let ended = |cause: Cause, exit_code: i32, retryable: bool| {
-            let (cause, manifest) = (cause as i32, manifest.clone());
+            let cause = cause as i32;
+            let manifest = manifest.clone();
             Item::Ended(Ended {
                 cause,
                 exit_code,

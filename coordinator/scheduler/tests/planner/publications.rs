@@ -63,7 +63,8 @@ fn success(outputs: usize) -> Item {
 #[test]
 fn outputs_that_are_never_published_hold_up_their_owner_alone() {
     for (rules, of_another) in [(6, 0), (7, 1)] {
-        let (mut grid, all) = (roomy(rules), limits::UNPUBLISHED as u64);
+        let mut grid = roomy(rules);
+        let all = limits::UNPUBLISHED as u64;
         let stuck = grid.start("eve", all);
         grid.apply(report(1, 1, &stuck, &success(1)));
         assert!(grid.start("eve", 1).is_empty());

@@ -80,7 +80,8 @@ pub fn read(text: &str, state: &State) -> Option<C> {
         payload_hash,
         ..caller.clone()
     });
-    let (session, secret_hash) = (number("session"), hash(&word("secret")));
+    let session = number("session");
+    let secret_hash = hash(&word("secret"));
     Some(match line.verb() {
         "submit" => {
             let jobs = text
@@ -117,11 +118,9 @@ pub fn read(text: &str, state: &State) -> Option<C> {
             },
         }),
         "grant" => {
-            let (job_id, ahead, alternative) = (
-                number("job"),
-                line.flag("ahead"),
-                number("alternative") as u32,
-            );
+            let job_id = number("job");
+            let ahead = line.flag("ahead");
+            let alternative = number("alternative") as u32;
             let run = |tasks| GrantRun {
                 session,
                 job_id,
@@ -287,11 +286,9 @@ pub fn submission(text: &str) -> JobSubmission {
 fn child(parent: &str) -> Bytes {
     let (task, attempt) = parent.split_once('#').unwrap();
     let (job, index) = task.split_once('.').unwrap();
-    let (job_id, index, attempt) = (
-        job.parse().unwrap(),
-        index.parse().unwrap(),
-        attempt.parse().unwrap(),
-    );
+    let job_id = job.parse().unwrap();
+    let index = index.parse().unwrap();
+    let attempt = attempt.parse().unwrap();
     let spec = JobSpec {
         parent: Some(ParentTask {
             job_id,

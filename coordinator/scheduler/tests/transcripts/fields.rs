@@ -128,7 +128,8 @@ fn field_of(kind: &MessageDescriptor, key: &str) -> Option<FieldDescriptor> {
 fn value(field: &FieldDescriptor, text: &str) -> Value {
     match field.kind() {
         Kind::Message(entry) if field.is_map() => {
-            let (keys, values) = (entry.map_entry_key_field(), entry.map_entry_value_field());
+            let keys = entry.map_entry_key_field();
+            let values = entry.map_entry_value_field();
             let pairs = text.split(',').map(|pair| pair.split_once(':').unwrap());
             Value::Map(
                 pairs

@@ -74,10 +74,8 @@ impl Storm {
 
     fn step(&mut self) {
         self.time_ms += 500;
-        let (worker, job) = (
-            self.below(WORKERS),
-            1 + self.below(self.jobs.max(1) as usize),
-        );
+        let worker = self.below(WORKERS);
+        let job = 1 + self.below(self.jobs.max(1) as usize);
         match self.below(20) {
             0 | 1 => {
                 let size = self.pick(&[

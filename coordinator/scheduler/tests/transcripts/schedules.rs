@@ -42,7 +42,8 @@ pub fn command(text: &str, state: &State) -> Option<C> {
     let version = state
         .find_schedule(owner, name)
         .map_or(0, |schedule| schedule.version);
-    let (owner, name) = (owner.to_owned(), name.to_owned());
+    let owner = owner.to_owned();
+    let name = name.to_owned();
     let word = |key: &str| line.get(key).unwrap_or_default().to_owned();
     let asker = line.get("owner").unwrap_or("ann").to_owned();
     let request = Some(Request {

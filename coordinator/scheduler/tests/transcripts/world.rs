@@ -267,11 +267,9 @@ impl World {
         match line.verb() {
             "history" => {
                 let (keep_ms, keep_jobs) = state.kept_jobs();
-                let (moved, cut, settled) = (
-                    state.moved_jobs(),
-                    state.segments().len(),
-                    state.settled_segments(),
-                );
+                let moved = state.moved_jobs();
+                let cut = state.segments().len();
+                let settled = state.settled_segments();
                 format!(
                     "keep={keep_ms} ms jobs={keep_jobs} moved={moved} cut={cut} settled={settled}"
                 )
@@ -362,10 +360,8 @@ impl World {
             }
             "useful" => {
                 let heard = state.sessions().map(|session| session.id).collect();
-                let (pool, group) = (
-                    line.get("pool").unwrap_or_default(),
-                    line.get("group").unwrap_or_default(),
-                );
+                let pool = line.get("pool").unwrap_or_default();
+                let group = line.get("group").unwrap_or_default();
                 let useful = state
                     .demand(
                         &heard,
@@ -476,10 +472,8 @@ impl World {
                 )
             }
             "losses" => {
-                let (queue, job) = (
-                    state.queue(line.get("name").unwrap()).unwrap(),
-                    state.job(job).unwrap(),
-                );
+                let queue = state.queue(line.get("name").unwrap()).unwrap();
+                let job = state.job(job).unwrap();
                 let words =
                     |evictions: u64, seconds: f64| format!("{evictions} evictions, {seconds} s");
                 let queue = words(queue.evictions, queue.lost_cpu_seconds);

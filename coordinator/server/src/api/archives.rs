@@ -67,7 +67,8 @@ impl Frontend {
         asked: &UploadArchiveRequest,
         FindArchiveResponse { key, pinned }: &FindArchiveResponse,
     ) -> Result<UploadArchiveResponse, Status> {
-        let (bucket, quota_gib) = (&self.member.bucket, self.member.config.archive_quota_gib);
+        let bucket = &self.member.bucket;
+        let quota_gib = self.member.config.archive_quota_gib;
         // An object without a pin is uploaded again, because the leader may be about to delete it.
         if *pinned {
             if !asked.dry_run {
@@ -95,7 +96,8 @@ impl Frontend {
         asked: &UploadArchiveRequest,
         key: &str,
     ) -> Result<UploadArchiveResponse, Status> {
-        let (bucket, upload_id) = (&self.member.bucket, &asked.upload_id);
+        let bucket = &self.member.bucket;
+        let upload_id = &asked.upload_id;
         let completed = match bucket.parts(key, upload_id).await {
             Ok(mut parts) => {
                 let has = |number, size| {

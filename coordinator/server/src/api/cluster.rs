@@ -129,7 +129,8 @@ impl ClusterService for Cluster {
         self.front
             .check_admin(request.extensions(), "CreateBackup")
             .await?;
-        let (running, member) = (self.member.running()?, Arc::clone(&self.member));
+        let running = self.member.running()?;
+        let member = Arc::clone(&self.member);
         if let Err(refused) = reach(&member.bucket).await {
             if member.bucket.is_set() {
                 running.backup_health.failed();
@@ -438,10 +439,8 @@ async fn led(
 /// A member's state: voter, joining or removed. `members` are those from before a mark was committed: that entry has
 /// put them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
 fn state(members: &Configuration, id: u64) -> &'static str {
-    let (votes, voted) = (
-        members.voters.contains(&id),
-        members.voters_outgoing.contains(&id),
-    );
+    let votes = members.voters.contains(&id);
+    let voted = members.voters_outgoing.contains(&id);
     if votes && (voted || members.voters_outgoing.is_empty()) {
         "voter"
     } else if voted || members.removed.contains(&id) {

@@ -61,14 +61,16 @@ pub struct Identities {
 
 impl Identities {
     pub fn service(front: Frontend) -> Boxed {
-        let (member, of_core) = (Arc::clone(front.member()), front.methods(REQUEST_BYTES));
+        let member = Arc::clone(front.member());
+        let of_core = front.methods(REQUEST_BYTES);
         let identities = Self {
             front,
             member,
             knocks: Permits::new(MAX_CERTIFICATE_CALLS),
         };
         Boxed::new(service_fn(move |request: http::Request<Body>| {
-            let (identities, of_core) = (identities.clone(), of_core.clone());
+            let identities = identities.clone();
+            let of_core = of_core.clone();
             async move {
                 macro_rules! own {
                     ($function:ident) => {{
@@ -308,7 +310,8 @@ impl Identities {
         proof: &TokenProof,
         public_key: &Bytes,
     ) -> Result<Caller, Status> {
-        let (key_hash, wished) = (blake3::hash(public_key), requested_name(&proof.name)?);
+        let key_hash = blake3::hash(public_key);
+        let wished = requested_name(&proof.name)?;
         let admitted = self
             .admit(
                 address,

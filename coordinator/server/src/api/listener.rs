@@ -122,7 +122,8 @@ async fn accept_loop(
     terms: Terms,
     sender: mpsc::Sender<Connection>,
 ) {
-    let (handshakes, places) = (Permits::new(terms.most), Permits::new(terms.most));
+    let handshakes = Permits::new(terms.most);
+    let places = Permits::new(terms.most);
     let strangers = Permits::new(terms.most.div_ceil(ANONYMOUS_POOL_DIVISOR));
     loop {
         let (mut stream, address) = tokio::select! {
@@ -132,9 +133,12 @@ async fn accept_loop(
         let Some(arriving) = begin_handshake(&handshakes, address) else {
             continue;
         };
-        let (tls, terms, sender) = (tls.clone(), terms.clone(), sender.clone());
-        let (handshakes, places, strangers) =
-            (handshakes.clone(), places.clone(), strangers.clone());
+        let tls = tls.clone();
+        let terms = terms.clone();
+        let sender = sender.clone();
+        let handshakes = handshakes.clone();
+        let places = places.clone();
+        let strangers = strangers.clone();
         tokio::spawn(async move {
             let address = match balancer::caller(&mut stream, address, &terms.balancers).await {
                 Ok(caller) => caller,

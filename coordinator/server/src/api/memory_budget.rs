@@ -89,10 +89,8 @@ impl Accounts {
 impl Account {
     /// Counts bytes that are kept from now on; false when there is no room for them.
     pub fn take(&self, bytes: usize) -> bool {
-        let (mine, all) = (
-            self.bytes.load(Ordering::Relaxed),
-            self.all.load(Ordering::Relaxed),
-        );
+        let mine = self.bytes.load(Ordering::Relaxed);
+        let all = self.all.load(Ordering::Relaxed);
         if mine + bytes > share(self.most_bytes, all.saturating_sub(mine)) {
             return false;
         }
@@ -297,7 +295,9 @@ mod tests {
     #[test]
     fn one_caller_leaves_room_for_the_next_and_has_one_account() {
         let accounts = Accounts::within(u64::MAX);
-        let (eve, same, ann) = (accounts.of("eve"), accounts.of("eve"), accounts.of("ann"));
+        let eve = accounts.of("eve");
+        let same = accounts.of("eve");
+        let ann = accounts.of("ann");
         assert!(eve.take(ALL_BYTES / 2) && !same.take(1) && ann.take(ALL_BYTES / 4));
         eve.give(ALL_BYTES / 2);
         let held = BudgetGuard::new(&same, 1_000);

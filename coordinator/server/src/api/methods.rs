@@ -135,7 +135,8 @@ impl UnaryService<call_request::Request> for ToCore {
     type Future = BoxFuture<Response<call_response::Response>, Status>;
 
     fn call(&mut self, request: Request<call_request::Request>) -> Self::Future {
-        let (front, method) = (self.0.clone(), self.1);
+        let front = self.0.clone();
+        let method = self.1;
         Box::pin(async move {
             let (_, extensions, request) = request.into_parts();
             large_submits::check_relay(&front, &extensions, &request).await?;

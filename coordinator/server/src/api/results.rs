@@ -140,7 +140,8 @@ fn only(url: String) -> Folders {
 
 /// Adds a download URL to each file that is inside the folder.
 async fn sign(bucket: &Bucket, folder: &str, files: &mut [ResultFile]) -> Result<(), Status> {
-    let (place, root) = (only(bucket.url(folder)), bucket.url(""));
+    let place = only(bucket.url(folder));
+    let root = bucket.url("");
     for file in files {
         if let Some(key) = file
             .url

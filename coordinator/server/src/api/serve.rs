@@ -84,11 +84,9 @@ impl Listeners {
             .as_ref()
             .map(TcpListener::local_addr)
             .transpose()?;
-        let (grpc, peer, http) = (
-            self.grpc.local_addr()?,
-            self.peer.local_addr()?,
-            self.http.local_addr()?,
-        );
+        let grpc = self.grpc.local_addr()?;
+        let peer = self.peer.local_addr()?;
+        let http = self.http.local_addr()?;
         Ok(Addresses {
             grpc,
             peer,
@@ -105,10 +103,8 @@ impl Listeners {
         ending: &Ending,
     ) -> io::Result<HttpPorts> {
         let tls = &member.tls;
-        let (most, accounts) = (
-            member.config.max_connections,
-            Accounts::within(member.config.memory_bytes),
-        );
+        let most = member.config.max_connections;
+        let accounts = Accounts::within(member.config.memory_bytes);
         let terms = |port, first_bytes| Terms {
             most,
             first_bytes,

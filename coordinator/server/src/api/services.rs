@@ -67,7 +67,8 @@ async fn report_health(member: Arc<Member>, reporter: HealthReporter) {
     let Some(running) = member.wait_until_running().await else {
         return;
     };
-    let (mut leadership, mut leaves) = (running.leadership(), member.leaves());
+    let mut leadership = running.leadership();
+    let mut leaves = member.leaves();
     loop {
         let serves =
             leadership.borrow_and_update().leader.is_some() && !*leaves.borrow_and_update();

@@ -62,10 +62,8 @@ pub fn reason(status: &Status) -> Option<String> {
 
 /// The request is larger than this server reads.
 pub fn too_large() -> Status {
-    let (any, submit) = (
-        MESSAGE_BYTES >> 20,
-        coordinator_core::limits::MAX_SUBMIT_BYTES >> 20,
-    );
+    let any = MESSAGE_BYTES >> 20;
+    let submit = coordinator_core::limits::MAX_SUBMIT_BYTES >> 20;
     let message = format!(
         "the request is too large: the limit is {any} MiB, or {submit} MiB for the jobs of one submit"
     );

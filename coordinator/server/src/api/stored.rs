@@ -343,7 +343,8 @@ fn proven(
     hashes: Bytes,
     key: &str,
 ) -> Result<Bytes, StoredLogError> {
-    let (stdout, stderr) = (log.stdout_bytes, log.stderr_bytes);
+    let stdout = log.stdout_bytes;
+    let stderr = log.stderr_bytes;
     let whole = hashes_len(stdout) + hashes_len(stderr) == hashes.len() as u64;
     if !whole || proof(&log.attempt.unwrap_or_default(), stdout, stderr, &hashes) != *log.log_proof
     {

@@ -64,10 +64,8 @@ impl Broker {
 
     /// Credentials that reach these folders and no others.
     pub async fn credentials(self: Arc<Self>, folders: &Folders) -> Result<Credentials, Status> {
-        let (owner, policy) = (
-            folders.owner.clone(),
-            policy(self.arn.split(':').nth(1).unwrap_or("aws"), folders),
-        );
+        let owner = folders.owner.clone();
+        let policy = policy(self.arn.split(':').nth(1).unwrap_or("aws"), folders);
         if policy.len() > POLICY_BYTES {
             let message = format!(
                 "the prefixes make a policy of {} bytes, but AWS allows {POLICY_BYTES}",

@@ -204,7 +204,8 @@ impl Pems {
 
 impl Loaded {
     fn new(config: &Config, pems: Pems, edition: u64) -> Result<Self, InvalidConfigError> {
-        let (mut roots, mut root_expires_s) = (RootCertStore::empty(), i64::MAX);
+        let mut roots = RootCertStore::empty();
+        let mut root_expires_s = i64::MAX;
         for authority in certificates("ca", &config.ca, &pems.ca)? {
             let (_, parsed) = parse_x509_certificate(&authority)
                 .map_err(|error| unusable("ca", &config.ca, &error))?;
@@ -213,10 +214,8 @@ impl Loaded {
                 .add(authority.clone())
                 .map_err(|error| unusable("ca", &config.ca, &error))?;
         }
-        let (roots, provider) = (
-            Arc::new(roots),
-            Arc::new(rustls::crypto::ring::default_provider()),
-        );
+        let roots = Arc::new(roots);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = |with: fn(ClientCertVerifierBuilder) -> ClientCertVerifierBuilder| {
             let builder = WebPkiClientVerifier::builder_with_provider(
                 Arc::clone(&roots),
@@ -267,10 +266,8 @@ impl Loaded {
 /// Warns of a near expiry: a certificate that the root signed is replaced by hand, which is easily forgotten.
 fn warn_of_end(cert: &Path, expires_s: i64) {
     let left_s = expires_s.saturating_sub(clock::wall_ms() / 1000);
-    let (cert, hint) = (
-        cert.display(),
-        "issue one with `millgrid cluster issue-cert`, and put it in its place",
-    );
+    let cert = cert.display();
+    let hint = "issue one with `millgrid cluster issue-cert`, and put it in its place";
     if left_s <= 0 {
         error!("the certificate {cert} has expired: nobody accepts it any more; {hint}");
     } else if left_s < EXPIRY_WARNING_S {

@@ -76,7 +76,8 @@ pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, Rest
     let tls = tls::load(config)?.client();
     let directory = DataDirectory::open(&config.data_dir, &config.name, draw_id())?;
     if let Some(record) = directory.bootstrap_record() {
-        let (path, cluster) = (config.data_dir.display(), &record.cluster_id);
+        let path = config.data_dir.display();
+        let cluster = &record.cluster_id;
         return Err(RestoreError::Refused(format!(
             "{path} holds a member of cluster {cluster}: move it away, or set `data_dir` to an empty directory"
         )));
@@ -89,7 +90,8 @@ pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, Rest
     let place = format!("backups/{name}");
     let manifest = match backup::read(&bucket, &name).await {
         Err(BucketError::Absent) => {
-            let (url, folder) = (bucket.url(&place), bucket.url("backups/"));
+            let url = bucket.url(&place);
+            let folder = bucket.url("backups/");
             let hint = "use `latest`, or a name from `millgrid cluster backup ls`";
             return Err(RestoreError::Refused(format!(
                 "--from: {url} doesn't exist; {hint} or from a listing of {folder}"

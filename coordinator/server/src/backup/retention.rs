@@ -139,7 +139,8 @@ fn outdated(backups: &[(String, SystemTime)], now: SystemTime) -> Vec<&str> {
             .unwrap_or_default()
             .as_secs()
     };
-    let (now, mut days) = (seconds(&now), BTreeSet::new());
+    let now = seconds(&now);
+    let mut days = BTreeSet::new();
     let mut outdated = Vec::new();
     for (position, (name, written)) in backups.iter().rev().enumerate() {
         let written = seconds(written);

@@ -76,7 +76,8 @@ impl Bucket {
                 .await
                 .map(|_| client)
         };
-        let (access, errors) = (self.access.clone(), Arc::default());
+        let access = self.access.clone();
+        let errors = Arc::default();
         let other = Self {
             name: name.to_owned(),
             prefix: prefix.to_owned(),

@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn members_that_probe_each_other_never_prolong_a_lease() {
-        let (one, other) = (lease(), lease());
+        let one = lease();
+        let other = lease();
         one.confirm(1_000);
         for now_ms in (2_000..60_000).step_by(1_000) {
             other.learn(

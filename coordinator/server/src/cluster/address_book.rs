@@ -97,12 +97,11 @@ impl Roster {
                 .said
                 .iter()
                 .filter(|(id, _)| members.iter().all(|member| member.id != **id));
-            let (oldest, count) = (
-                said.clone()
-                    .min_by_key(|(_, (epoch, _))| *epoch)
-                    .map(|(id, _)| *id),
-                said.by_ref().count(),
-            );
+            let oldest = said
+                .clone()
+                .min_by_key(|(_, (epoch, _))| *epoch)
+                .map(|(id, _)| *id);
+            let count = said.by_ref().count();
             oldest.filter(|_| count > MAX_NON_MEMBERS)
         };
         if let Some(oldest) = strangers(&known) {

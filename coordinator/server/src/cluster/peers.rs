@@ -101,7 +101,8 @@ impl Peers {
         }
         let (sender, messages) = mpsc::channel(WAITING_MESSAGES);
         let bytes = Arc::new(AtomicUsize::new(0));
-        let (counted, ending) = (Arc::clone(&bytes), self.ending.clone());
+        let counted = Arc::clone(&bytes);
+        let ending = self.ending.clone();
         let stream = push::Stream {
             membership,
             peer,

@@ -62,10 +62,8 @@ pub fn check(keys: &Keys) -> Result<Option<Accounting>, InvalidConfigError> {
             hint: "write 1 to 255 ASCII characters, without spaces",
         });
     }
-    let (ca, tasks) = (
-        keys.accounting_ca.clone().or(url_ca),
-        keys.accounting_tasks.unwrap_or(false),
-    );
+    let ca = keys.accounting_ca.clone().or(url_ca);
+    let tasks = keys.accounting_tasks.unwrap_or(false);
     Ok(Some(Accounting {
         server,
         ca,
@@ -101,7 +99,9 @@ fn parse_url(url: &str) -> Result<(tokio_postgres::Config, Option<PathBuf>), Inv
         return Err(has_password());
     }
     let (address, query) = url.split_once('?').unwrap_or((url, ""));
-    let (mut mode, mut ca, mut others) = (SslMode::Require, None, Vec::new());
+    let mut mode = SslMode::Require;
+    let mut ca = None;
+    let mut others = Vec::new();
     for parameter in query.split('&') {
         let Some((key, value)) = form_urlencoded::parse(parameter.as_bytes()).next() else {
             continue;

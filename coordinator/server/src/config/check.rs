@@ -58,10 +58,8 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         other => return Err(word("election", other, "write `default` or `fast`")),
     };
     let oidc = super::providers::check(&keys)?;
-    let (accounting, webhook_client) = (
-        super::accounting::check(&keys)?,
-        super::webhooks::check(&keys)?,
-    );
+    let accounting = super::accounting::check(&keys)?;
+    let webhook_client = super::webhooks::check(&keys)?;
     let name = name("name", given("name", keys.name)?)?;
     let grid_prefix = grid_prefix(keys.grid_prefix.unwrap_or_default())?;
     let folders = Patterns {

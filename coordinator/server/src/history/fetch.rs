@@ -65,7 +65,8 @@ impl Fetcher {
     }
 
     async fn one(&self, number: u32, expected: &Expected) -> Option<Bytes> {
-        let (first, mut peers) = (self.first.load(Ordering::Relaxed), self.channels.others());
+        let first = self.first.load(Ordering::Relaxed);
+        let mut peers = self.channels.others();
         peers.sort_by_key(|peer| *peer != first);
         let turns = peers.into_iter().zip(0..).map(|(peer, turn)| async move {
             sleep(NEXT * turn).await;

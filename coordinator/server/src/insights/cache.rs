@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn an_answer_about_a_finished_job_is_kept_while_it_is_polled() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         let finished = || Key {
             question: Question::Usage { job: 1 },
             version: Some(JobVersion::default()),
@@ -123,11 +124,9 @@ mod tests {
 
     #[test]
     fn an_answer_is_reused_in_proportion_to_its_cost_and_only_for_the_same_sight() {
-        let (mut cache, now, answer) = (
-            Cache::default(),
-            Instant::now(),
-            Response::Flow(Flow::default()),
-        );
+        let mut cache = Cache::default();
+        let now = Instant::now();
+        let answer = Response::Flow(Flow::default());
         for (job, took_ms) in [(1, 1), (2, 10), (3, 1_000)] {
             cache.keep(
                 flow(job, None),

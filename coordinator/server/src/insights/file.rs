@@ -27,7 +27,8 @@ pub struct SampleFile {
 impl SampleFile {
     /// Reads the samples up to the first damaged record.
     pub fn open(data_dir: &Path) -> (Self, Samples) {
-        let (path, mut samples) = (data_dir.join(NAME), Samples::default());
+        let path = data_dir.join(NAME);
+        let mut samples = Samples::default();
         let mut rest = fs::read(&path).map(Bytes::from).unwrap_or_default();
         while let Some(sample) = read_record(&mut rest) {
             samples.insert(&sample);
@@ -93,10 +94,8 @@ fn write_record(records: &mut Vec<u8>, encoded: &[u8]) {
 }
 
 fn read_record(rest: &mut Bytes) -> Option<Sample> {
-    let (length, checksum) = (
-        rest.try_get_u32_le().ok()? as usize,
-        rest.try_get_u32_le().ok()?,
-    );
+    let length = rest.try_get_u32_le().ok()? as usize;
+    let checksum = rest.try_get_u32_le().ok()?;
     let encoded = (length <= rest.len()).then(|| rest.split_to(length))?;
     (crc32c::crc32c(&encoded) == checksum).then(|| Sample::decode(encoded).ok())?
 }

@@ -37,7 +37,9 @@ pub async fn page(
     }
     let series = running.series.clone();
     let read = move || {
-        let (mut samples, mut bytes, stored) = (Vec::new(), 0, series.read());
+        let mut samples = Vec::new();
+        let mut bytes = 0;
+        let stored = series.read();
         // A sample from a time when the clock was ahead would move the caller's position past those still to come.
         let latest_s = clock::wall_ms() / 1_000 + i64::from(COARSE_STEP_S);
         for (time_s, encoded) in stored.0.after(request.step_s, request.after_s) {

@@ -35,7 +35,8 @@ pub async fn send(member: Arc<Member>) {
     let open = || Database::new(&member.config, settings);
     // This creates the tables, and shows a mistake in the settings before any job has finished.
     let check = async {
-        let (mut database, health) = (open(), member.metrics.outbox(Destination::Accounting));
+        let mut database = open();
+        let health = member.metrics.outbox(Destination::Accounting);
         while let Err(error) = database.write("", &[]).await {
             health.failed(error.to_string());
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -110,8 +111,9 @@ impl Database {
             ends.map(|end| rows::row(&self.settings.grid, cluster_id, end))
                 .collect()
         };
-        let (mut jobs, mut tasks, mut written) =
-            (rows_of(false), rows_of(true), Written::default());
+        let mut jobs = rows_of(false);
+        let mut tasks = rows_of(true);
+        let mut written = Written::default();
         // Tasks come first, so that a reader who finds a job also finds its tasks.
         if self.settings.tasks || !tasks.is_empty() {
             written.tasks =
@@ -130,7 +132,8 @@ async fn write_rows(
     rows: &mut [Value],
     refusals: &mut Vec<String>,
 ) -> Result<u64, DatabaseError> {
-    let (mut batches, mut accepted) = (vec![rows], 0);
+    let mut batches = vec![rows];
+    let mut accepted = 0;
     while let Some(batch) = batches.pop() {
         let Err(error) = connection.upsert(table, batch).await else {
             accepted += batch.len() as u64;

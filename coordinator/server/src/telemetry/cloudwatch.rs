@@ -45,13 +45,12 @@ pub async fn publish(member: Arc<Member>) {
         ..Access::default()
     };
     let client = Client::new(&millgrid_aws::load(access).await);
-    let (mut leadership, mut troubled) = (running.leadership(), false);
+    let mut leadership = running.leadership();
+    let mut troubled = false;
     let mut sent_failures = 0;
     loop {
-        let (leading, failures) = (
-            leadership.borrow().leading,
-            running.backup_health.failures(),
-        );
+        let leading = leadership.borrow().leading;
+        let failures = running.backup_health.failures();
         let mut data = measure(&member, &running, leading).await;
         data.push((
             "BackupFailures",

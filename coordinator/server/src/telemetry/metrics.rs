@@ -356,7 +356,8 @@ impl Default for Metrics {
         let failed_attempts = Family::default();
         let help = "Failed attempts by `cause`; every coordinator counts the same attempts";
         registry.register("attempts_failed", help, failed_attempts.clone());
-        let (evictions, lost_cpu_seconds) = (Total::default(), Total::default());
+        let evictions = Total::default();
+        let lost_cpu_seconds = Total::default();
         let help = "Attempts that were evicted for other queues; every coordinator counts the same attempts";
         registry.register("evictions", help, evictions.counter.clone());
         let help = "CPU time of evicted attempts, not counting jobs that save checkpoints";

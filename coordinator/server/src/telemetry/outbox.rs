@@ -62,7 +62,8 @@ async fn send_rounds<S: Sink>(reporter: &Reporter, mut sink: S) {
         health: &reporter.health,
         pause: POLL_INTERVAL,
     };
-    let (mut reader, mut position) = (Reader::new(S::DESTINATION), 0);
+    let mut reader = Reader::new(S::DESTINATION);
+    let mut position = 0;
     while let Ok(state) = reporter.inbox().ask_state().await {
         match Round::read(reporter, &mut reader, state, position).await {
             Ok(Some(round)) => {

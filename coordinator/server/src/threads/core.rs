@@ -147,7 +147,8 @@ impl Thread {
                 listened = Instant::now();
                 self.load -= self.load.div_ceil(LOAD_DECAY_DIVISOR);
             }
-            let (now, wall) = (clock::boot_ms(), clock::wall_ms());
+            let now = clock::boot_ms();
+            let wall = clock::wall_ms();
             self.parts
                 .core
                 .allow_writes_until(self.parts.lease.until_ms());
@@ -324,7 +325,8 @@ impl Thread {
 
     fn publish(&mut self) {
         let core = &self.parts.core;
-        let (index, state) = (core.applied_index(), core.state());
+        let index = core.applied_index();
+        let state = core.state();
         self.parts.published.revoked.send_if_modified(|known| {
             let revoked = state.revocations();
             !known.is_same(&revoked) && {

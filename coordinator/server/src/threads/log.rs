@@ -74,7 +74,8 @@ impl Thread {
             if next.is_none() {
                 return self.log.sync();
             }
-            let (mut number, mut must_sync) = (None, false);
+            let mut number = None;
+            let mut must_sync = false;
             let mut compaction = None;
             // A compaction ends the batch, so that it runs after all earlier writes and before all later ones.
             while compaction.is_none()

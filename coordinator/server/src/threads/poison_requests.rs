@@ -183,7 +183,9 @@ impl PoisonRequests {
         if !self.any.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let (now, hash, method) = (Instant::now(), asked.hash(), asked.method());
+        let now = Instant::now();
+        let hash = asked.hash();
+        let method = asked.method();
         let known = self.lock();
         let of_caller = || {
             known
@@ -240,7 +242,8 @@ mod tests {
 
     #[test]
     fn what_held_one_member_up_is_refused_by_the_others() {
-        let (here, there) = (PoisonRequests::default(), PoisonRequests::default());
+        let here = PoisonRequests::default();
+        let there = PoisonRequests::default();
         let news = there.news();
         here.add(&list("eve", 1));
         there.learn(here.told());
@@ -283,16 +286,14 @@ mod tests {
                 job_id: asked,
                 ..Default::default()
             });
-            let (attempt, asked) = (
-                AttemptKey {
-                    job_id,
-                    ordinal: 0,
-                    attempt,
-                },
-                CallRequest {
-                    request: Some(asked),
-                },
-            );
+            let attempt = AttemptKey {
+                job_id,
+                ordinal: 0,
+                attempt,
+            };
+            let asked = CallRequest {
+                request: Some(asked),
+            };
             let call = TaskCall {
                 attempt: Some(attempt),
                 request: Some(Box::new(asked)),

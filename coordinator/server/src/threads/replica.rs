@@ -278,7 +278,8 @@ impl Thread {
             error!("this disk was removed from the grid");
             self.parts.ending.end(Exit::Removed);
         }
-        let (voters, leaving) = (members.voters.clone(), members.voters_outgoing.clone());
+        let voters = members.voters.clone();
+        let leaving = members.voters_outgoing.clone();
         self.parts.roster.change(index, members);
         self.parts.peers.forget_former();
         self.parts.core.push(CoreInput::Members { voters, leaving });

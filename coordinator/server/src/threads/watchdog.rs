@@ -152,7 +152,8 @@ struct Case {
 impl Parts {
     fn check_core(&self, case: &mut Case) {
         let board = &self.duty.board;
-        let (round, work) = (board.round.load(Ordering::Relaxed), board.work());
+        let round = board.round.load(Ordering::Relaxed);
+        let work = board.work();
         if round.is_multiple_of(2) || round != case.round {
             if case.looks >= CHECKS_UNTIL_STALL {
                 board.held_up.store(false, Ordering::Relaxed);

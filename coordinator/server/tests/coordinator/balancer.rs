@@ -62,7 +62,8 @@ async fn audit_and_bounds_get_the_address_that_the_balancer_names() {
     let mut stalled = TcpStream::connect(grpc).await.unwrap();
     stalled.write_all(b"\r\n\r").await.unwrap();
 
-    let (seventh, eighth) = (balancer(grpc, 7).await, balancer(grpc, 8).await);
+    let seventh = balancer(grpc, 7).await;
+    let eighth = balancer(grpc, 8).await;
     let alice = authority.issue("millgrid", "client", "alice");
     let mut missing = BTreeSet::from(["192.0.2.7", "127.0.0.1"]);
     // Addresses are noted once a new grid has raised its rules.
@@ -106,10 +107,8 @@ async fn audit_and_bounds_get_the_address_that_the_balancer_names() {
         [true, false, true]
     );
 
-    let (mut health, mut answer) = (
-        announced(node.addresses.health.unwrap(), 7).await,
-        String::new(),
-    );
+    let mut health = announced(node.addresses.health.unwrap(), 7).await;
+    let mut answer = String::new();
     health
         .write_all(b"GET /livez HTTP/1.0\r\n\r\n")
         .await

@@ -412,10 +412,8 @@ async fn an_old_copy_of_a_disk_does_not_come_back() {
     submitted(&authority, &nodes[0], "before").await;
     let follower = (leader(&nodes).await + 1) % 3;
     let config = nodes.remove(follower).stop();
-    let (data, copy) = (
-        config.data_dir.clone(),
-        authority.folder.path().join("copy"),
-    );
+    let data = config.data_dir.clone();
+    let copy = authority.folder.path().join("copy");
     copied(&data, &copy);
     let node = Node::start(config);
     nodes.push(node);

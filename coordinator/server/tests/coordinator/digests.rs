@@ -22,7 +22,9 @@ fn change_a_record(data_dir: &Path) {
         Snapshots::open(FileVolume::open(&data_dir.join("snapshots")).unwrap()).unwrap();
     let metadata = snapshots.list().last().unwrap().clone();
     let content = snapshots.load(&metadata).unwrap();
-    let (mut rest, mut changed, mut done) = (&content[..], Vec::new(), false);
+    let mut rest = &content[..];
+    let mut changed = Vec::new();
+    let mut done = false;
     while let Some((length, behind)) = rest.split_first_chunk::<4>() {
         let (compressed, behind) = behind.split_at(u32::from_le_bytes(*length) as usize);
         let mut piece =

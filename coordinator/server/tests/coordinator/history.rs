@@ -51,7 +51,8 @@ async fn moved(authority: &Authority, node: &Node, count: u64) -> History {
 async fn all_held(node: &Node) {
     eventually("it has all segments", || async {
         let running = node.member.running().unwrap();
-        let (segments, held) = (running.history.segments(), running.history.held());
+        let segments = running.history.segments();
+        let held = running.history.held();
         (segments > 0 && segments == held).then_some(())
     })
     .await

@@ -137,7 +137,8 @@ async fn whoever_has_no_certificate_of_the_grid_reaches_no_method() {
     let authority = Authority::new();
     let node = Node::new(&authority, "c1");
     let stranger = Authority::new().issue("millgrid", "client", "alice");
-    let (public, peers) = (node.addresses.grpc.port(), node.addresses.peer.port());
+    let public = node.addresses.grpc.port();
+    let peers = node.addresses.peer.port();
     // Without a certificate, only `IssueCertificate` gets past authentication.
     let nobody = authority.connect(public, None).await.unwrap();
     for path in &methods() {
@@ -195,7 +196,8 @@ async fn refuses_the_unidentified(authority: &Authority, port: u16, issued: &Iss
 async fn a_renewer_makes_its_own_coordinator_alone_and_an_issuer_makes_none() {
     let root = Authority::new();
     let node = Node::new(&root, "c1");
-    let (renewer, issuer) = (root.below("renewer", "c2"), root.below("issuer", "c2"));
+    let renewer = root.below("renewer", "c2");
+    let issuer = root.below("issuer", "c2");
     let forged = issuer.below("renewer", "c2");
     // The first authority of each chain signs.
     for (case, chain, unit, name, expected) in [

@@ -45,7 +45,8 @@ impl Client {
         assert!(answer.refused.is_empty(), "{answer:?}");
         for run in answer.accepted {
             for more in 0..u64::from(run.count) {
-                let (number, job) = (run.first_sequence + more, run.first_job_id + more);
+                let number = run.first_sequence + more;
+                let job = run.first_job_id + more;
                 assert_eq!(number, self.answered() + 1, "answers come in order");
                 self.jobs.insert(number, job);
             }

@@ -161,7 +161,8 @@ impl Node {
 
     /// Starts a coordinator on the data directory and ports of `config`.
     pub fn start(mut config: Config) -> Node {
-        let (runtime, peers) = (Runtime::new().unwrap(), Runtime::new().unwrap());
+        let runtime = Runtime::new().unwrap();
+        let peers = Runtime::new().unwrap();
         let ending = Ending::default();
         let started = std::thread::scope(|scope| {
             let running = scope.spawn(|| {

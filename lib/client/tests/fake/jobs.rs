@@ -94,7 +94,9 @@ impl JobService for Fake {
             while at < text.len() {
                 let end = text.len().min(at + 3);
                 let data = text.as_bytes()[at..end].to_vec().into();
-                let (stream, offset, end_of_log) = (stream.into(), at as u64, end == text.len());
+                let stream = stream.into();
+                let offset = at as u64;
+                let end_of_log = end == text.len();
                 items.push(ReadLogsResponse {
                     stream,
                     attempt,

@@ -172,7 +172,8 @@ struct PublicResolver(fn(IpAddr) -> bool);
 
 impl Resolve for PublicResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let (is_public, host) = (self.0, name.as_str().to_owned());
+        let is_public = self.0;
+        let host = name.as_str().to_owned();
         Box::pin(async move {
             let public: Vec<SocketAddr> = lookup_host((host.as_str(), 0))
                 .await?

@@ -202,10 +202,8 @@ async fn a_post_follows_no_redirect_and_its_errors_hide_the_url() {
 
 #[tokio::test]
 async fn a_proxy_is_asked_for_public_servers_only() {
-    let (port, listener) = (
-        start_server().await,
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let port = start_server().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = Proxy::parse(&format!("http://{}", listener.local_addr().unwrap()));
     let (sender, mut tunnels) = mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -217,10 +215,8 @@ async fn a_proxy_is_asked_for_public_servers_only() {
             tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
         }
     });
-    let (by_address, by_name) = (
-        format!("https://127.0.0.1:{port}"),
-        format!("https://localhost:{port}"),
-    );
+    let by_address = format!("https://127.0.0.1:{port}");
+    let by_name = format!("https://localhost:{port}");
     let routes = |private| Routes::new(private, proxy.clone());
 
     let redirected = fetch(

@@ -146,7 +146,8 @@ impl Definition {
         } else {
             "on-demand"
         };
-        let (instance_type, own) = (self.instance_type(), &self.own_labels);
+        let instance_type = self.instance_type();
+        let own = &self.own_labels;
         let comma = if own.is_empty() { "" } else { "," };
         format!(
             "{{zone={zone:?},instance_type={instance_type:?},lifecycle={lifecycle:?}{comma}{own}}}"

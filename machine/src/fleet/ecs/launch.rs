@@ -51,7 +51,8 @@ pub async fn launch(
         }
         None => definition.subnets.keys().collect(),
     };
-    let (mut started, mut rounds) = (Started::default(), tokio::time::interval(ROUND_INTERVAL));
+    let mut started = Started::default();
+    let mut rounds = tokio::time::interval(ROUND_INTERVAL);
     for machines in order.machines.chunks(CONCURRENT_CALLS) {
         rounds.tick().await;
         let requests = machines

@@ -97,7 +97,8 @@ pub fn answer(fields: &Fields, state: &mut State) -> Answer {
         state.throttled -= 1;
         return refuse("RequestLimitExceeded");
     }
-    let (action, done) = (&fields["Action"], carry_out(fields, state));
+    let action = &fields["Action"];
+    let done = carry_out(fields, state);
     match &mut state.calls_left {
         Some(0) => return refuse("UnauthorizedOperation"),
         Some(left) => *left -= 1,
@@ -203,7 +204,8 @@ fn filter<'a>(fields: &'a Fields, name: &str) -> Vec<&'a str> {
 fn list(fields: &Fields, state: &mut State) -> String {
     assert_eq!(filter(fields, "availability-zone"), [super::ZONE]);
     if fields.values().any(|value| value == "tag-key") {
-        let (tag, states) = (filter(fields, "tag-key")[0], filter(fields, "status"));
+        let tag = filter(fields, "tag-key")[0];
+        let states = filter(fields, "status");
         let found = state
             .volumes
             .iter()

@@ -31,7 +31,9 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let client = clients::connect(grid, 1).await?.remove(0);
     // A small array warms the grid up, so that one-time costs are not counted.
     let (first, _) = submit(client.clone(), "first", 100).await?;
-    let (mut accepts, mut cancels, mut memories) = (vec![], vec![], vec![]);
+    let mut accepts = vec![];
+    let mut cancels = vec![];
+    let mut memories = vec![];
     let mut acknowledged = vec![(first.id, first.name)];
     for round in 0..ROUNDS {
         let name = format!("array-{round}");

@@ -100,10 +100,8 @@ fn write_image(directory: &Path, layout: &Path) -> anyhow::Result<()> {
     ensure!(archive.status.success(), "tar failed");
     fs::create_dir_all(layout.join("blobs/sha256"))?;
     let blob = |kind: &str, content: &[u8]| {
-        let (kind, digest) = (
-            format!("application/vnd.oci.image.{kind}"),
-            hex::encode(Sha256::digest(content)),
-        );
+        let kind = format!("application/vnd.oci.image.{kind}");
+        let digest = hex::encode(Sha256::digest(content));
         fs::write(layout.join("blobs/sha256").join(&digest), content)?;
         anyhow::Ok(
             json!({"mediaType": kind, "digest": format!("sha256:{digest}"), "size": content.len()}),
@@ -115,10 +113,8 @@ fn write_image(directory: &Path, layout: &Path) -> anyhow::Result<()> {
         "amd64"
     };
     let config = json!({"os": "linux", "architecture": architecture, "config": {}}).to_string();
-    let (config, layer) = (
-        blob("config.v1+json", config.as_bytes())?,
-        blob("layer.v1.tar", &archive.stdout)?,
-    );
+    let config = blob("config.v1+json", config.as_bytes())?;
+    let layer = blob("layer.v1.tar", &archive.stdout)?;
     let manifest = json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string();
     let index =
         json!({"schemaVersion": 2, "manifests": [blob("manifest.v1+json", manifest.as_bytes())?]});

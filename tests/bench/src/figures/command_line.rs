@@ -57,7 +57,8 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 
 /// Milliseconds for the longest help.
 fn help(grid: &Grid) -> anyhow::Result<f64> {
-    let (mut command, start) = (grid.command(["submit", "--help"]), Instant::now());
+    let mut command = grid.command(["submit", "--help"]);
+    let start = Instant::now();
     ensure!(command.output()?.status.success(), "`--help` failed");
     Ok(milliseconds(start.elapsed()))
 }
@@ -97,7 +98,8 @@ fn sweep(grid: &Grid, round: usize) -> anyhow::Result<(f64, f64)> {
         "{fastq}",
         "{seed}",
     ]);
-    let (start, mut peak) = (Instant::now(), None);
+    let start = Instant::now();
+    let mut peak = None;
     let mut child = command.stderr(Stdio::inherit()).spawn()?;
     while child.try_wait()?.is_none() {
         peak = process::peak_bytes(child.id().into()).ok().or(peak);

@@ -42,7 +42,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (leader, pid) = grid.leader()?;
     let mut submitter = clients::connect(grid, 1).await?.remove(0);
     let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
-    let (submits, tasks) = (shrunk(JOBS / JOBS_PER_SUBMIT), shrunk(TASKS));
+    let submits = shrunk(JOBS / JOBS_PER_SUBMIT);
+    let tasks = shrunk(TASKS);
     for submit in 0..submits {
         let specs =
             (0..JOBS_PER_SUBMIT).map(|number| clients::job(format!("job-{submit}-{number}")));
@@ -54,7 +55,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     )
     .await?[0]
         .id;
-    let (begun, all_tasks) = (Instant::now(), submits * JOBS_PER_SUBMIT + tasks);
+    let begun = Instant::now();
+    let all_tasks = submits * JOBS_PER_SUBMIT + tasks;
     while fleet.now().accepted < all_tasks {
         ensure!(
             begun.elapsed() < TIMEOUT,
@@ -64,7 +66,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         sleep(Duration::from_millis(50)).await;
     }
 
-    let (client, pages) = (grid.client_of(&leader).await?, pages::all(array));
+    let client = grid.client_of(&leader).await?;
+    let pages = pages::all(array);
     let mut figures = vec![CALLS.measured(&[slowest_calls(&client, &pages).await?])];
     match slowest_page(grid, array).await {
         Ok(slowest) => figures.push(PAGE.measured(&[slowest])),
@@ -84,7 +87,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         {
             tabs.spawn(poll.clone().repeat(client.clone()));
         }
-        let (before, cpu) = (fleet.now().accepted, process::cpu_seconds(pid)?);
+        let before = fleet.now().accepted;
+        let cpu = process::cpu_seconds(pid)?;
         queue.keep(&fleet, SHALLOW, WINDOW).await?;
         let (seconds, ends) = &mut totals[usize::from(with_tabs)];
         *seconds += process::cpu_seconds(pid)? - cpu;

@@ -71,7 +71,8 @@ pub struct Windows {
 
 impl std::fmt::Display for Windows {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (rate, cpu) = (median(self.rates.clone()), median(self.cpus.clone()));
+        let rate = median(self.rates.clone());
+        let cpu = median(self.cpus.clone());
         write!(f, "{rate:.0} tasks/s, {cpu:.2} us of the leader's cpu each")
     }
 }
@@ -108,7 +109,9 @@ impl Queue {
         self.fill(fleet, depth).await?;
         self.keep(fleet, depth, Duration::from_secs(1)).await?;
         for _ in 0..WINDOWS {
-            let (start, before, cpu) = (Instant::now(), fleet.now(), process::cpu_seconds(leader)?);
+            let start = Instant::now();
+            let before = fleet.now();
+            let cpu = process::cpu_seconds(leader)?;
             self.keep(fleet, depth, WINDOW).await?;
             let ends = (fleet.now().accepted - before.accepted) as f64;
             ensure!(ends > 0.0, "no task ended");

@@ -37,7 +37,8 @@ const TASKS: u64 = 200_000;
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
     let client = grid.client()?;
-    let (mut seconds, mut acknowledged) = (Vec::new(), Vec::new());
+    let mut seconds = Vec::new();
+    let mut acknowledged = Vec::new();
     // One stream of submits stays open through all the kills.
     let over = Arc::new(AtomicBool::new(false));
     let streamed = tokio::spawn(stream(client.clone(), Arc::clone(&over)));
@@ -116,7 +117,8 @@ async fn stream(client: client::Grid, over: Arc<AtomicBool>) -> anyhow::Result<V
 
 /// Waits until ends are acknowledged.
 async fn ends_arrive(fleet: &Fleet) -> anyhow::Result<()> {
-    let (before, start) = (fleet.now().accepted, Instant::now());
+    let before = fleet.now().accepted;
+    let start = Instant::now();
     while fleet.now().accepted == before {
         ensure!(start.elapsed() < TIMEOUT, "no task ends any more");
         tokio::time::sleep(Duration::from_millis(5)).await;

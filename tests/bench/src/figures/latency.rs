@@ -39,7 +39,9 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 
 async fn run(grid: &Loaded, program: &Path) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, 3).await?;
-    let (mut starts, mut ends, mut acknowledged) = (Vec::new(), Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    let mut ends = Vec::new();
+    let mut acknowledged = Vec::new();
     for round in 0..ROUNDS + 6 {
         let client = &clients[round % clients.len()];
         let file = grid.grid.folder().join(format!("stamp-{round}"));

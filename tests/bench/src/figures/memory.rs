@@ -32,10 +32,8 @@ pub async fn finished(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let first = run_jobs(&clients, shrunk(200_000)).await?;
     let before = resident()?;
     let jobs = run_jobs(&clients, shrunk(800_000)).await?;
-    let (grown, spec) = (
-        resident()? - before,
-        million::spec_bytes(clients[0].clone()).await?,
-    );
+    let grown = resident()? - before;
+    let spec = million::spec_bytes(clients[0].clone()).await?;
     let counted = grid.metric(&leader, "millgrid_state_used_bytes")? / (first + jobs) as f64;
     eprintln!("  the memory limit counts {counted:.0} B a job, with its spec of {spec} B");
     Ok(vec![FINISHED.measured(&[grown / jobs as f64 - spec])])
@@ -55,7 +53,8 @@ pub fn capped() -> anyhow::Result<Vec<Figure>> {
 async fn pass_through(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, million::CALLS).await?;
     let _fleet = Fleet::start(grid, 16, 64, TIMEOUT).await?;
-    let (mut client, start) = (clients[0].clone(), Instant::now());
+    let mut client = clients[0].clone();
+    let start = Instant::now();
     let peak_after = |step: &str| {
         let peaks = ["c1", "c2", "c3"]
             .into_iter()
@@ -112,7 +111,8 @@ async fn pass_through(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
 /// Runs at least this many jobs of one task, and returns their number.
 async fn run_jobs(clients: &[Jobs], count: u64) -> anyhow::Result<u64> {
-    let (mut finished, batch) = (0, shrunk(million::BATCH).max(100));
+    let mut finished = 0;
+    let batch = shrunk(million::BATCH).max(100);
     while finished < count {
         finished += million::submit(clients, clients.len() as u64 * batch, batch).await?;
         until_idle(clients[0].clone()).await?;
@@ -122,7 +122,8 @@ async fn run_jobs(clients: &[Jobs], count: u64) -> anyhow::Result<u64> {
 
 /// Waits until no job is unfinished. Fails if the newest of them makes no progress.
 async fn until_idle(mut client: Jobs) -> anyhow::Result<()> {
-    let (mut seen, mut since) = (None, Instant::now());
+    let mut seen = None;
+    let mut since = Instant::now();
     let request = ListJobsRequest {
         page_size: 1,
         ..ListJobsRequest::default()
@@ -149,7 +150,8 @@ async fn until_idle(mut client: Jobs) -> anyhow::Result<()> {
 }
 
 async fn count_succeeded(client: &mut Jobs) -> anyhow::Result<u64> {
-    let (mut count, mut page_token) = (0, String::new());
+    let mut count = 0;
+    let mut page_token = String::new();
     loop {
         let request = ListJobsRequest {
             all: true,
@@ -175,7 +177,8 @@ async fn count_succeeded(client: &mut Jobs) -> anyhow::Result<u64> {
 }
 
 async fn count_outputs(client: &mut Jobs, job_id: u64) -> anyhow::Result<u64> {
-    let (mut count, mut page_token) = (0, String::new());
+    let mut count = 0;
+    let mut page_token = String::new();
     loop {
         let request = ListOutputsRequest {
             job_id,

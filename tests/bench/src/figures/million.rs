@@ -46,7 +46,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let log_bytes = || grid.metric(&leader, "millgrid_raft_log_bytes");
 
     let mut acknowledged = submit(&clients, FIRST, BATCH).await?;
-    let (before, log_before) = (process::resident_bytes(pid)?, log_bytes()?);
+    let before = process::resident_bytes(pid)?;
+    let log_before = log_bytes()?;
     let start = Instant::now();
     acknowledged += submit(&clients, JOBS, BATCH).await?;
     eprintln!(
@@ -63,10 +64,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         }
         stored = now;
     }
-    let (grown, log) = (
-        process::resident_bytes(pid)? - before,
-        log_bytes()? - log_before,
-    );
+    let grown = process::resident_bytes(pid)? - before;
+    let log = log_bytes()? - log_before;
     let spec = spec_bytes(clients[0].clone()).await?;
     let job = (grown - log) / JOBS as f64 - spec;
     eprintln!(
@@ -200,7 +199,8 @@ async fn replace(grid: &Loaded, name: &str) -> anyhow::Result<(f64, Vec<f64>)> {
     let before = voters(grid, number).await?;
     grid.grid.dev("lose", &[name]).ok();
     grid.grid.dev("restart", &[name]).ok();
-    let (start, mut waits) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut waits = Vec::new();
     loop {
         for _ in 0..20 {
             let asked = Instant::now();

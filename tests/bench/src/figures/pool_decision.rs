@@ -51,7 +51,8 @@ fn longest_batch(mut index: u64, state: State) -> anyhow::Result<f64> {
         0,
         0,
     );
-    let (mut proposed, mut longest) = (vec![Bytes::new()], 0.0);
+    let mut proposed = vec![Bytes::new()];
+    let mut longest = 0.0;
     for now_ms in (1..=BATCHES).map(|batch| batch * 1_000) {
         for data in proposed.drain(..) {
             index += 1;

@@ -48,7 +48,8 @@ const SHOWS: u64 = 21;
 
 /// Measures both sizes in turn, each on a new grid.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let (mut tenths, mut wholes) = (Vec::new(), Vec::new());
+    let mut tenths = Vec::new();
+    let mut wholes = Vec::new();
     for _ in 0..ROUNDS {
         for (rounds, jobs) in [
             (&mut tenths, million::JOBS / 10),
@@ -89,7 +90,8 @@ async fn round(grid: &Loaded, jobs: u64) -> anyhow::Result<Vec<f64>> {
     ensure!(rows == jobs, "`ls` has {rows} rows of {jobs}");
     let list = (time.as_secs_f64(), peak);
 
-    let (mut times, mut peaks) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
+    let mut peaks = Vec::new();
     for number in 1..=SHOWS {
         let (time, peak, _) = command(&grid.grid, &["show", &(number * jobs / SHOWS).to_string()])?;
         times.push(milliseconds(time));

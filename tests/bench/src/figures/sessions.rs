@@ -36,7 +36,9 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     sleep(Duration::from_secs(4)).await;
     let mut cores = Vec::new();
     for _ in 0..WINDOWS {
-        let (start, before, cpu) = (Instant::now(), fleet.now(), process::cpu_seconds(leader)?);
+        let start = Instant::now();
+        let before = fleet.now();
+        let cpu = process::cpu_seconds(leader)?;
         sleep(WINDOW).await;
         let span = start.elapsed().as_secs_f64();
         cores.push((process::cpu_seconds(leader)? - cpu) / span);

@@ -25,7 +25,9 @@ const ROUNDS: usize = 5;
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let folder = tempfile::tempdir()?;
     let program = compile_loop(folder.path())?;
-    let (mut loops, mut plain, mut sandboxed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut loops = Vec::new();
+    let mut plain = Vec::new();
+    let mut sandboxed = Vec::new();
     for _ in 0..ROUNDS {
         loops.push(bare(&program)?);
         plain.push(rate(&Grid::start(options())));

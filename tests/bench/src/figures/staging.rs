@@ -92,14 +92,12 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 impl Bench {
     /// A grid whose one worker speaks to the bench's server.
     fn start() -> anyhow::Result<Self> {
-        let (grid, server) = (
-            Grid::start(Options {
-                workers: 1,
-                cpus: 8,
-                ..Options::default()
-            }),
-            Server::start()?,
-        );
+        let grid = Grid::start(Options {
+            workers: 1,
+            cpus: 8,
+            ..Options::default()
+        });
+        let server = Server::start()?;
         grid.point_worker_at("worker-1", &server.url);
         grid.millgrid([
             "submit",
@@ -120,7 +118,8 @@ impl Bench {
 
     fn compare(&self, bar: Bar, load: Load, direction: Direction) -> anyhow::Result<Figure> {
         self.server.checksum(load.size);
-        let (mut ours, mut theirs) = (Vec::new(), CLIENTS.map(|_| Vec::new()));
+        let mut ours = Vec::new();
+        let mut theirs = CLIENTS.map(|_| Vec::new());
         let originals = self.grid.file(bar.name);
         if direction == Direction::Out {
             self.fill(&originals, load)?;
@@ -212,7 +211,8 @@ impl Bench {
             "{name} failed: {}",
             String::from_utf8_lossy(&output.stderr)
         );
-        let (found, bytes) = (counts(), load.count * load.size);
+        let found = counts();
+        let bytes = load.count * load.size;
         let expected = [
             bytes,
             if direction == Direction::Out {

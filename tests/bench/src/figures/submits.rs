@@ -87,7 +87,8 @@ async fn stream(grid: &Loaded, acknowledged: &mut Vec<(u64, String)>) -> anyhow:
     let meter = grid.meter()?;
     let mut accepted = 0.0;
     for window in 0..=WINDOWS {
-        let (start, before) = (Instant::now(), acknowledged.len());
+        let start = Instant::now();
+        let before = acknowledged.len();
         while start.elapsed() < WINDOW {
             let sequence = stream.submit(clients::job(String::new())).await?;
             debug_assert!(sequence > 0, "numbers begin at 1");

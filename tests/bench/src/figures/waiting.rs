@@ -27,12 +27,14 @@ const ROUNDS: u64 = 3;
 /// The multi-node jobs are ahead in the queue. Each has a shape of its own, which fits on every worker, and needs more
 /// nodes than there are workers.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
-    let ((_, leader), client) = (grid.leader()?, grid.client()?);
+    let (_, leader) = grid.leader()?;
+    let client = grid.client()?;
     let mut submitter = clients::connect(grid, 1).await?.remove(0);
     let labels = [(proto::gang::LABEL.to_owned(), "on".to_owned())].into();
     let fleet = Fleet::start_labelled(grid, SESSIONS, SLOTS, labels, TIMEOUT).await?;
     let mut queue = Queue::new(submitter.clone(), &fleet);
-    let (mut without, mut with) = (Vec::new(), Vec::new());
+    let mut without = Vec::new();
+    let mut with = Vec::new();
     for _ in 0..shrunk(ROUNDS) {
         without.extend(queue.windows(&fleet, leader, SHALLOW).await?.rates);
 

@@ -99,7 +99,8 @@ where
         ))
     };
     let rounds_before = rounds()?;
-    let (meter, begun) = (grid.meter()?, callers.answered());
+    let meter = grid.meter()?;
+    let begun = callers.answered();
     for _ in 0..windows {
         rates.push(callers.rate(span).await);
     }
@@ -136,8 +137,11 @@ impl<T: Send + 'static> Callers<T> {
         };
         let numbers = Arc::new(AtomicU64::new(0));
         for client in clients {
-            let (client, call, numbers) = (client.clone(), call.clone(), Arc::clone(&numbers));
-            let (answered, over) = (Arc::clone(&callers.answered), Arc::clone(&callers.over));
+            let client = client.clone();
+            let call = call.clone();
+            let numbers = Arc::clone(&numbers);
+            let answered = Arc::clone(&callers.answered);
+            let over = Arc::clone(&callers.over);
             callers.loops.spawn(async move {
                 let mut results = Vec::new();
                 while !over.load(Ordering::Relaxed) {
@@ -157,7 +161,8 @@ impl<T: Send + 'static> Callers<T> {
 
     /// The answered calls a second during the next `span`.
     pub async fn rate(&self, span: Duration) -> f64 {
-        let (start, before) = (Instant::now(), self.answered());
+        let start = Instant::now();
+        let before = self.answered();
         sleep(span).await;
         (self.answered() - before) as f64 / start.elapsed().as_secs_f64()
     }

@@ -47,11 +47,9 @@ impl Loaded {
         let read = |name: &str| {
             std::fs::read_to_string(grid.variable(name)).context("can't read a certificate")
         };
-        let (ca, cert, key) = (
-            read("MILLGRID_CA")?,
-            read("MILLGRID_CERT")?,
-            read("MILLGRID_KEY")?,
-        );
+        let ca = read("MILLGRID_CA")?;
+        let cert = read("MILLGRID_CERT")?;
+        let key = read("MILLGRID_KEY")?;
         let client = authority.tls(&cert, &key);
         let tls = Arc::new(client_tls(&ca, &cert, &key)?);
         let endpoints: Vec<String> = grid

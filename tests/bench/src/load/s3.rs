@@ -115,7 +115,8 @@ impl Server {
             let length = fields
                 .get("content-length")
                 .map_or(Ok(0), |length| length.parse())?;
-            let (mut body, mut kept) = (reader.by_ref().take(length), Vec::new());
+            let mut body = reader.by_ref().take(length);
+            let mut kept = Vec::new();
             if !key.starts_with("out/") {
                 body.read_to_end(&mut kept)?;
             }
@@ -189,7 +190,8 @@ impl Server {
 
 impl Request {
     fn read(reader: &mut impl BufRead) -> anyhow::Result<Self> {
-        let (mut text, mut headers) = (Vec::new(), [httparse::EMPTY_HEADER; 64]);
+        let mut text = Vec::new();
+        let mut headers = [httparse::EMPTY_HEADER; 64];
         while reader.read_until(b'\n', &mut text)? > 2 {}
         let mut head = httparse::Request::new(&mut headers);
         head.parse(&text)?;

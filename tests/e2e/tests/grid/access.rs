@@ -59,10 +59,8 @@ impl<'g> User<'g> {
 #[test]
 fn two_users_of_one_grid_neither_see_nor_touch_each_others_jobs() {
     let grid = Grid::start(Options::default());
-    let (ann, bob) = (
-        User::new(&grid, "ann", "submitter"),
-        User::new(&grid, "bob", "submitter"),
-    );
+    let ann = User::new(&grid, "ann", "submitter");
+    let bob = User::new(&grid, "bob", "submitter");
     let submit = |user: &User, script: &str| {
         let job = user.millgrid(&[
             "submit",
@@ -77,7 +75,8 @@ fn two_users_of_one_grid_neither_see_nor_touch_each_others_jobs() {
         ]);
         job.ok().id()
     };
-    let (hers, his) = (submit(&ann, "echo $KEY"), submit(&bob, "echo his"));
+    let hers = submit(&ann, "echo $KEY");
+    let his = submit(&bob, "echo his");
     assert_eq!(ann.code(&["wait", &hers.to_string()]), 0);
     assert_eq!(bob.code(&["wait", &his.to_string()]), 0);
     assert_eq!(
@@ -156,10 +155,8 @@ fn two_users_of_one_grid_neither_see_nor_touch_each_others_jobs() {
 fn a_secret_is_its_tasks_alone_while_it_is_granted() {
     let grid = Grid::start(Options::default());
     fs::write(grid.state().join("secrets/key"), "hunter2\n").unwrap();
-    let (ann, bob) = (
-        User::new(&grid, "ann", "submitter"),
-        User::new(&grid, "bob", "submitter"),
-    );
+    let ann = User::new(&grid, "ann", "submitter");
+    let bob = User::new(&grid, "bob", "submitter");
     let run = [
         "run",
         "--secret",
@@ -248,10 +245,8 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
         "token", "create", "--role", "worker", "--pool", "cpu", "--uses", "5", "-o", "json",
     ];
     let token = grid.millgrid(create).ok().json();
-    let (id, secret) = (
-        text(&token, "id").to_owned(),
-        text(&token, "secret").to_owned(),
-    );
+    let id = text(&token, "id").to_owned();
+    let secret = text(&token, "secret").to_owned();
     let start = || Machine::start_with_token(&grid.work(), &secret, "");
     let mut machines: Vec<Machine> = (0..5).map(|_| start()).collect();
     let all = eventually("five workers", SHORT_TIMEOUT, || {
@@ -408,7 +403,8 @@ fn a_viewer_can_neither_export_nor_copy_from_a_job_of_another_user() {
     });
     let vera = User::new(&grid, "vera", "viewer");
     grid.millgrid(["role", "grant", "vera", "submitter"]).ok();
-    let (input, file) = (grid.file("x"), grid.file("copy.toml"));
+    let input = grid.file("x");
+    let file = grid.file("copy.toml");
     fs::write(&input, "private").unwrap();
     let id = grid
         .submit(&["--in", &format!("{}:x", input.display()), "--", "cat", "x"])

@@ -289,7 +289,8 @@ fn a_low_quota_refuses_an_unreadable_one_warns_and_a_plan_leaves_nothing() {
 #[test]
 fn a_failed_up_keeps_a_private_state_and_the_same_keys_which_no_export_has() {
     let laptop = Laptop::new();
-    let (state, ca_key) = (laptop.state(), laptop.state().join("ca/ca.key"));
+    let state = laptop.state();
+    let ca_key = laptop.state().join("ca/ca.key");
     laptop
         .up("--yes")
         .exits(1)

@@ -13,17 +13,16 @@ use crate::SHORT_TIMEOUT;
 
 /// A relay to S3 that turns each 404 into a 403, as S3 does for a caller who may not list the whole bucket.
 fn hiding_missing_keys(s3: &str) -> String {
-    let (listener, s3) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        s3.replace("http://", ""),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let s3 = s3.replace("http://", "");
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let Ok(server) = TcpStream::connect(&s3) else {
                 return;
             };
-            let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            let mut from = client.try_clone().unwrap();
+            let mut to = server.try_clone().unwrap();
             thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
             thread::spawn(move || {
                 let mut responses = BufReader::new(server);
@@ -64,7 +63,8 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
             Reply::new(200, "{}")
         }
     });
-    let (s3, mut grid) = (Grid::shared(), Cluster::prepare(NetworkMode::Loopback));
+    let s3 = Grid::shared();
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let relay = hiding_missing_keys(&s3.variable("AWS_ENDPOINT_URL_S3"));
     for name in COORDINATORS.into_iter().chain(["worker-1"]) {
         for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {

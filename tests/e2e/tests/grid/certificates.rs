@@ -127,7 +127,9 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
         .for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
 
     let chain = || fs::read_to_string(machine.state().join("identity/cert.pem")).unwrap();
-    let (began, mut seen, mut tasks) = (Instant::now(), BTreeSet::new(), 0);
+    let began = Instant::now();
+    let mut seen = BTreeSet::new();
+    let mut tasks = 0;
     while began.elapsed() < Duration::from_secs(seconds) {
         seen.insert(chain());
         let job = grid.submit(&["--array", "0-19", "--cpus", "0.5", "--", "sleep", "0.1"]);
@@ -183,7 +185,8 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
 #[test]
 fn a_leaked_issuer_is_revoked_with_all_that_it_signed() {
     let mut grid = issuing("1h");
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     (params.is_ca, params.serial_number) = (
         IsCa::Ca(BasicConstraints::Constrained(0)),
         Some(0x1eac.into()),
@@ -223,7 +226,8 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
     let waits = grid.start_millgrid_on("client", ["wait", &job.to_string()]);
     grid.wait_for_state(job, "running", SHORT_TIMEOUT);
 
-    let (old, new) = (grid.certificates(), grid.file("new-ca"));
+    let old = grid.certificates();
+    let new = grid.file("new-ca");
     grid.millgrid(["cluster", "init-ca", "--out", "new-ca"])
         .ok();
     grid.issue(&old, "client", "of-old");
@@ -235,7 +239,8 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
         fs::rename(old.join("ca.next"), old.join("ca.pem")).unwrap();
     };
     let all_accept = |client: &str, ca: &str, accepted: bool| {
-        let (cert, key) = (format!("../ca/{client}.pem"), format!("../ca/{client}.key"));
+        let cert = format!("../ca/{client}.pem");
+        let key = format!("../ca/{client}.key");
         for name in COORDINATORS {
             let list = [
                 "ls",

@@ -10,10 +10,8 @@ fn a_removed_job_is_gone_from_state_and_history_and_only_by_who_may() {
         workers: 1,
         ..Options::default()
     });
-    let (ann, bob) = (
-        User::new(&grid, "ann", "submitter"),
-        User::new(&grid, "bob", "submitter"),
-    );
+    let ann = User::new(&grid, "ann", "submitter");
+    let bob = User::new(&grid, "bob", "submitter");
     let submit = |id| ann.millgrid(&["submit", "--wait", "--request-id", id, "--", "true"]);
     assert_eq!(["a", "b", "c"].map(|id| submit(id).ok().id()), [1, 2, 3]);
     grid.shell("millgrid cluster history --keep-jobs 0").ok();
@@ -109,10 +107,8 @@ fn a_retry_names_what_was_skipped_and_the_command_that_runs_it() {
 #[test]
 fn outputs_are_fetched_into_their_folder_and_nowhere_else() {
     let grid = Grid::shared();
-    let (out, script) = (
-        "res/*=s3://dev/fetched/{job}/{index}/",
-        "mkdir res; echo {index} > res/n",
-    );
+    let out = "res/*=s3://dev/fetched/{job}/{index}/";
+    let script = "mkdir res; echo {index} > res/n";
     let plain = grid.submit_shell(&["--wait", "--out", out], script);
     let array = grid.submit_shell(&["--wait", "--array", "5-7", "--out", out], script);
     let found = grid.shell(&format!(

@@ -20,10 +20,8 @@ fn a_worker_in_a_container_runs_a_job_with_inputs_and_outputs() {
     let Some(podman) = Podman::start(&base) else {
         return;
     };
-    let (mount, root) = (
-        format!("--volume={}:/opt/worker:ro", program.display()),
-        format!("{}:O", base.display()),
-    );
+    let mount = format!("--volume={}:/opt/worker:ro", program.display());
+    let root = format!("{}:O", base.display());
     let settings = [
         "--cpus=0.75",
         "--memory=2g",

@@ -70,7 +70,8 @@ impl Ui {
 
     /// The whole response to a GET.
     fn get(&self, host: &str, path: &str) -> String {
-        let (mut stream, mut response) = (self.connect(), String::new());
+        let mut stream = self.connect();
+        let mut response = String::new();
         write!(
             stream,
             "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
@@ -286,7 +287,8 @@ fn a_log_waits_for_credit_and_survives_a_failover_with_the_time_series() {
     // The window is used up, so no frame of the log comes between those of these calls.
     let mut sampled = || {
         let set = tab.call(v1::GetSeriesRequest::default()).unwrap();
-        let (start_s, values) = (set.start_time.unwrap().seconds, set.series[0].values.iter());
+        let start_s = set.start_time.unwrap().seconds;
+        let values = set.series[0].values.iter();
         let known = values
             .zip((start_s..).step_by(10))
             .filter(|(value, _)| !value.is_nan());

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use crate::SHORT_TIMEOUT;
 
 fn send_to(grid: &Grid, service: &EventBridge) {
-    let (bus, url) = (EventBridge::BUS, service.url());
+    let bus = EventBridge::BUS;
+    let url = service.url();
     let keys = format!(
         "event_bus = '{bus}'\nevent_endpoint = '{url}'\ntrace_endpoint = '{url}/v1/traces'\n"
     );
@@ -39,7 +40,8 @@ fn event(service: &EventBridge, job: u64, index: Option<u64>) -> Value {
 
 #[test]
 fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
-    let (grid, service) = (Grid::start(Options::default()), EventBridge::start());
+    let grid = Grid::start(Options::default());
+    let service = EventBridge::start();
     let unasked = grid.submit(&["--wait", "--", "true"]);
     send_to(&grid, &service);
     let early = grid.submit(&["--label", "events=tasks", "--", "true"]);
@@ -56,7 +58,8 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
         })
     };
     for (parent, child) in [("job", "waiting"), ("job", "task"), ("task", "attempt")] {
-        let (parent, child) = (span(parent), span(child));
+        let parent = span(parent);
+        let child = span(child);
         assert_eq!(
             (&parent["traceId"], &parent["spanId"]),
             (&child["traceId"], &child["parentSpanId"])
@@ -93,7 +96,8 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
             whole(&history, "moved_jobs") == 4 && service.received().refused > 0
         },
     );
-    let (leader, sent_before) = (grid.leader(), events_of(&service, early).len());
+    let leader = grid.leader();
+    let sent_before = events_of(&service, early).len();
     grid.dev("kill", &[&leader]).ok();
     service.received().down = false;
 

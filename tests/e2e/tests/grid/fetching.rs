@@ -80,7 +80,8 @@ fn a_sweep_is_fetched_with_its_rows_and_the_files_of_failures_stay_apart() {
         "0/a.txt:0\nleft/1/attempt-1/a.txt:1\nleft/2/attempt-1/typo.text:2\n"
     );
 
-    let (viewer, id) = (User::new(&grid, "fetch-viewer", "viewer"), id.to_string());
+    let viewer = User::new(&grid, "fetch-viewer", "viewer");
+    let id = id.to_string();
     for verb in ["show", "explain"] {
         let seen = viewer.millgrid(&[verb, &id]).ok();
         assert!(!(seen.stdout + &seen.stderr).contains("typo"));

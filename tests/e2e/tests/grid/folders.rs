@@ -38,7 +38,8 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
         workers: 0,
         ..Options::default()
     });
-    let ((sts, requests), mut grid) = (sts(&s3), issuing("1h"));
+    let (sts, requests) = sts(&s3);
+    let mut grid = issuing("1h");
     // No process of this grid has a key that S3 accepts.
     for name in ["c1", "c2", "c3", "worker-1"] {
         for (variable, value) in [
@@ -132,10 +133,8 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
         .exits(4)
         .complains(&[&his]);
         // A path behind a placeholder is refused by the worker.
-        let (sweep, hidden) = (
-            format!("to={}", json!([place])),
-            format!("{before}s3://dev/{{to}}{end}"),
-        );
+        let sweep = format!("to={}", json!([place]));
+        let hidden = format!("{before}s3://dev/{{to}}{end}");
         let job = bob(&[
             "submit", "--wait", "--sweep", &sweep, option, &hidden, "--", "touch", "diary",
         ])

@@ -68,7 +68,8 @@ fn connections_reach_only_the_task_and_survive_a_change_of_leader() {
     let (_forwarding, address) = forward(&grid, id, port);
     let idle: Vec<TcpStream> = (0..63).map(|_| connect(&address)).inspect(ping).collect();
 
-    let (busy, leader) = (connect(&address), grid.leader());
+    let busy = connect(&address);
+    let leader = grid.leader();
     let lines: String = (0..200_000).map(|number| format!("{number}\n")).collect();
     let (first, second) = lines.split_at(lines.len() / 2);
     thread::scope(|scope| {

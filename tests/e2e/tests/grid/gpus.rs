@@ -25,10 +25,8 @@ fn an_image_gets_the_driver_with_a_gpu_and_the_worker_names_its_model() {
     }) else {
         return;
     };
-    let (driver, layout) = (
-        grid.folder().join("driver"),
-        Layout::new(grid.folder().join("layout")),
-    );
+    let driver = grid.folder().join("driver");
+    let layout = Layout::new(grid.folder().join("layout"));
     fs::create_dir(&driver).unwrap();
     assert!(
         std::process::Command::new("sh")

@@ -8,10 +8,8 @@ use crate::certificates::sign_expired;
 
 /// A certificate of a role by the authority in a folder: its file; the key is beside it.
 fn issue(grid: &Test, authority: &Path, role: &str, name: &str) -> PathBuf {
-    let (ca, out) = (
-        authority.display().to_string(),
-        grid.work().join("issued").display().to_string(),
-    );
+    let ca = authority.display().to_string();
+    let out = grid.work().join("issued").display().to_string();
     let issue = [
         "cluster",
         "issue-cert",

@@ -73,7 +73,8 @@ fn a_task_starts_as_its_image_says_unless_its_job_says_otherwise() {
 }
 
 fn check_starts(grid: &Test) {
-    let (layout, image) = (Layout::new(grid.object("tool")), "s3://dev/tool:v1");
+    let layout = Layout::new(grid.object("tool"));
+    let image = "s3://dev/tool:v1";
     let entry = r#"mkdir etc; echo app:x:70:80::/:/bin/sh > etc/passwd
         printf '#!/bin/sh\necho $(id -u):$(id -g) $PWD $LEVEL; exec "$@"' > entry; chmod 700 entry"#;
     let config = json!({
@@ -155,7 +156,8 @@ fn a_tag_is_reused_without_its_layers_until_it_moves() {
     let Some(grid) = Grid::start_sandboxed(one_worker()) else {
         return;
     };
-    let (layout, tag) = (Layout::new(grid.object("tool")), "s3://dev/tool:v1");
+    let layout = Layout::new(grid.object("tool"));
+    let tag = "s3://dev/tool:v1";
     let [programs, one, two] =
         [PROGRAMS, "echo one > mark", "echo two > mark"].map(|script| layout.layer(script));
     let check = |image: &str, mark: &str, reused: Option<u64>| {
@@ -214,14 +216,16 @@ fn tags_cost_a_head_request_mirrors_come_first_and_the_role_serves_only_its_queu
         return;
     };
     let services = services::Services::start(&grid);
-    let (host, layout) = (services.host.as_str(), &services.layout);
+    let host = services.host.as_str();
+    let layout = &services.layout;
     // Both names lead to the same stand-in.
     let mirrored = host.replace("127.0.0.1", "localhost");
     let extra = format!(
         "image_mirrors = ['{mirrored}=http://{host}/copy']\necr_repositories = ['{host}/private/*=queue:ml']"
     );
     let _machine = services.start_worker(&grid, "own", &extra);
-    let (programs, image) = (layout.layer(PROGRAMS), format!("{mirrored}/tool:v1"));
+    let programs = layout.layer(PROGRAMS);
+    let image = format!("{mirrored}/tool:v1");
     for mark in ["one", "two"] {
         services.tag(&layout.image(
             &[&programs, &layout.layer(&format!("echo {mark} > mark"))],
@@ -265,7 +269,8 @@ fn a_hostile_image_gains_nothing() {
         return;
     };
     let (machine, layout) = worker_with_layout(&grid, "");
-    let (image, programs) = (layout.reference(), layout.layer(PROGRAMS));
+    let image = layout.reference();
+    let programs = layout.layer(PROGRAMS);
     let links = layout.layer("for name in proc sys dev tmp var etc; do ln -s /bin $name; done");
     layout.image(&[&programs, &links], json!({ "User": "0" }));
     let script = format!(
@@ -317,7 +322,8 @@ fn the_unpacker_has_no_rights_when_it_begins_to_read() {
     if !rustix::process::geteuid().is_root() {
         return e2e::skip("root", "no other can become a task's user");
     }
-    let (mut command, user) = (e2e::bare("millgrid-worker"), "2000997001");
+    let mut command = e2e::bare("millgrid-worker");
+    let user = "2000997001";
     let unpacker = command
         .args(["unpack", user, "0"])
         .stdin(Stdio::piped())
@@ -347,7 +353,8 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
         return;
     };
     let (mut machine, layout) = worker_with_layout(&grid, "image_store_size = '30M'");
-    let (image, programs) = (layout.reference(), layout.layer(PROGRAMS));
+    let image = layout.reference();
+    let programs = layout.layer(PROGRAMS);
     let build = |name: &str| {
         layout.image(
             &[&programs, &layout.layer(&format!("truncate -s 10M {name}"))],
@@ -431,7 +438,8 @@ fn a_command_beside_a_task_has_its_image_and_user_also_after_an_upgrade() {
         .ok();
     };
     enter();
-    let (keeper, program) = (machine.keeper_pid(), machine.upgrade());
+    let keeper = machine.keeper_pid();
+    let program = machine.upgrade();
     until("the keeper runs the new program", SHORT_TIMEOUT, || {
         fs::read_link(format!("/proc/{keeper}/exe")).is_ok_and(|path| path == program)
     });
@@ -470,14 +478,10 @@ fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
     let Some(grid) = Grid::start_sandboxed(one_worker()) else {
         return;
     };
-    let (registry, layout) = (
-        Registry::start(&program, grid.folder(), None),
-        Layout::new(grid.folder().join("layout")),
-    );
-    let (base, top) = (
-        layout.layer_of(&debian),
-        layout.layer("mkdir etc; touch etc/.wh.debian_version"),
-    );
+    let registry = Registry::start(&program, grid.folder(), None);
+    let layout = Layout::new(grid.folder().join("layout"));
+    let base = layout.layer_of(&debian);
+    let top = layout.layer("mkdir etc; touch etc/.wh.debian_version");
     let first = registry.push(&layout, &layout.image(&[&base], json!({})), "1");
     let second = registry.push(
         &layout,
@@ -554,10 +558,8 @@ fn a_registry_with_tls_is_used_only_if_the_worker_trusts_its_certificate() {
     };
     let [own, other] =
         [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
-    let (pem, trusted) = (
-        grid.folder().join("registry.pem"),
-        grid.folder().join("trusted.pem"),
-    );
+    let pem = grid.folder().join("registry.pem");
+    let trusted = grid.folder().join("trusted.pem");
     fs::write(
         &pem,
         [own.cert.pem(), own.signing_key.serialize_pem()].concat(),
@@ -565,10 +567,8 @@ fn a_registry_with_tls_is_used_only_if_the_worker_trusts_its_certificate() {
     .unwrap();
     fs::write(&trusted, other.cert.pem()).unwrap();
     let registry = Registry::start(&program, grid.folder(), Some(&pem));
-    let (layout, secrets) = (
-        Layout::new(grid.folder().join("layout")),
-        grid.state().join("secrets"),
-    );
+    let layout = Layout::new(grid.folder().join("layout"));
+    let secrets = grid.state().join("secrets");
     let image = registry.push(
         &layout,
         &layout.image(&[&layout.layer(PROGRAMS)], json!({})),

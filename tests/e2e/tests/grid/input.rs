@@ -95,7 +95,8 @@ fn run_consumes_only_the_input_that_its_task_has_read() {
 
 #[test]
 fn a_short_pipe_that_is_closed_already_is_left_to_the_loop() {
-    let (grid, input) = (Grid::shared(), piped("a\nb\nc\n".to_owned()));
+    let grid = Grid::shared();
+    let input = piped("a\nb\nc\n".to_owned());
     assert_eq!(
         run_on(&grid, &input, &["--", "sh", "-c", "read line; echo $line"]).stdout,
         "a\n"

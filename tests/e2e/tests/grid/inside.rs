@@ -186,7 +186,8 @@ fn progress_is_shown_while_its_tasks_run() {
     let grid = Grid::shared();
     let script = "$mg progress 1/50; $mg progress 20/50; $mg notify phase 2; sleep 600";
     let id = submit(&grid, &["--array", "3-4", "--cpus", "0.1"], script);
-    let (job, told) = (id.to_string(), grid.file("progress-told"));
+    let job = id.to_string();
+    let told = grid.file("progress-told");
     let waiting = Running::start(
         grid.command(["wait", &job])
             .stderr(fs::File::create(&told).unwrap()),

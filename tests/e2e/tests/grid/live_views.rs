@@ -50,7 +50,8 @@ fn watches_and_top_go_on_under_a_new_leader_and_show_no_foreign_jobs() {
     );
 
     // `script` of util-linux provides the terminal.
-    let (millgrid, (keys_in, mut keys)) = (grid.command(["top"]), std::io::pipe().unwrap());
+    let millgrid = grid.command(["top"]);
+    let (keys_in, mut keys) = std::io::pipe().unwrap();
     let mut script = Command::new("script");
     script.args([
         "-qefc",

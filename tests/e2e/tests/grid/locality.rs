@@ -18,7 +18,8 @@ fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
     };
     grid.put("7", vec![0; 16 << 20]);
     grid.put("small", "x");
-    let (large, small) = (["--in", "s3://dev/7"], ["--in", "s3://dev/small"]);
+    let large = ["--in", "s3://dev/7"];
+    let small = ["--in", "s3://dev/small"];
     let by_row = ["--sweep", "name=7", "--in", "s3://dev/{name}:in"];
     let usual = worker_of(&[]);
     grid.millgrid(["worker", "cordon", &usual]).ok();

@@ -16,12 +16,12 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
         cpus: 1,
         ..Options::default()
     });
-    let (gate, file, lock) = (
-        grid.file("name-gate"),
-        grid.file("name"),
-        grid.file("name-lock"),
-    );
-    let (gate_text, file, lock) = (gate.display(), file.display(), lock.display());
+    let gate = grid.file("name-gate");
+    let file = grid.file("name");
+    let lock = grid.file("name-lock");
+    let gate_text = gate.display();
+    let file = file.display();
+    let lock = lock.display();
     let script = format!(
         "exec 9>>{lock}; flock -n 9 || echo beside another >> {file}; echo up >> {file}; \
          until test -e {gate_text}; do sleep 0.05; done"

@@ -49,14 +49,14 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
     }
     grid.start();
     grid.start_one(WORKER);
-    let (mark, out) = (
-        grid.file("ran").display().to_string(),
-        format!("n=s3://dev/lost-{}/{{index}}/", std::process::id()),
-    );
+    let mark = grid.file("ran").display().to_string();
+    let out = format!("n=s3://dev/lost-{}/{{index}}/", std::process::id());
     let script = format!("echo {{job}}.{{index}} >> {mark}; echo {{index}} > n");
     let losses =
         std::env::var("MILLGRID_TEST_LOSSES").map_or(LOSSES, |count| count.parse().unwrap());
-    let (mut arrays, mut acknowledged, mut times) = (Vec::new(), Vec::new(), Vec::new());
+    let mut arrays = Vec::new();
+    let mut acknowledged = Vec::new();
+    let mut times = Vec::new();
     for round in 0..losses {
         arrays.push(grid.submit_shell(&["--array", "0-49", "--out", &out], &script));
         let leader = grid.leader();
@@ -98,7 +98,8 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
         "each task once"
     );
     times.sort_unstable();
-    let (median, worst) = (times[losses / 2], times[losses - 1]);
+    let median = times[losses / 2];
+    let worst = times[losses - 1];
     let jobs = acknowledged.len() + arrays.len();
     println!(
         "{losses} disks lost: whole after {median:.1?}, at most {worst:.1?}; {jobs} jobs acknowledged, 0 lost, 0 started twice"
@@ -114,7 +115,8 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     let [lost, _] = grid.others(&grid.leader());
-    let (data, kept) = (grid.data(lost), grid.file("kept"));
+    let data = grid.data(lost);
+    let kept = grid.file("kept");
     grid.kill(lost);
     fs::rename(&data, &kept).unwrap();
     grid.move_elsewhere(lost);

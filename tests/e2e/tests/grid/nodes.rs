@@ -147,10 +147,8 @@ fn check_idle_node(grid: &Test) {
     until("node 1 has its output", SHORT_TIMEOUT, || {
         log(grid, id, 0).ends_with('\n')
     });
-    let (deadline, node) = (
-        log(grid, id, 0).trim().parse::<u64>().unwrap(),
-        grid.tasks(id).swap_remove(0),
-    );
+    let deadline = log(grid, id, 0).trim().parse::<u64>().unwrap();
+    let node = grid.tasks(id).swap_remove(0);
     grid.dev("kill", &[text(&node, "worker"), "--agent-only"])
         .ok();
     until("the time limit has passed", SHORT_TIMEOUT, || {

@@ -23,10 +23,8 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
         grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "1h");
     }
     grid.start_with_worker();
-    let (mark, go) = (
-        grid.file("ran").display().to_string(),
-        grid.file("go").display().to_string(),
-    );
+    let mark = grid.file("ran").display().to_string();
+    let go = grid.file("go").display().to_string();
     let long = format!("echo long >> {mark}; until [ -e {go} ]; do sleep 0.2; done");
     let short = format!("echo {{job}}.{{index}} >> {mark}; sleep 0.03");
     let mut acknowledged = vec![grid.submit_shell(&[], &long)];

@@ -43,10 +43,8 @@ fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
         )
     };
     grid.put("in/x", "x");
-    let (started, gate) = (
-        grid.file("started").display().to_string(),
-        grid.file("gate").display().to_string(),
-    );
+    let started = grid.file("started").display().to_string();
+    let gate = grid.file("gate").display().to_string();
     let script = format!(
         "echo > ckpt/a; echo >> {started}; until [ -e {gate} ]; do sleep 0.1; done; exit 85"
     );
@@ -109,7 +107,8 @@ fn the_pull_of_an_image_waits_for_its_source() {
     }) else {
         return;
     };
-    let (relay, layout) = (relay(&grid), Layout::new(grid.object("tool")));
+    let relay = relay(&grid);
+    let layout = Layout::new(grid.object("tool"));
     layout.image(&[&layout.layer(PROGRAMS)], serde_json::json!({}));
     relay.set(Some(Outage::Refused));
     let id = grid.submit_shell(&["--at-most-once", "--image", "s3://dev/tool:v1"], ":");

@@ -10,7 +10,8 @@ use crate::{SHORT_TIMEOUT, access::User};
 /// The most tasks that ran at once, by a file in which each has written `+` at its start and `-` at its end.
 #[track_caller]
 pub fn most_at_once(grid: &Grid, file: &str) -> i32 {
-    let (mut running, mut most) = (0, 0);
+    let mut running = 0;
+    let mut most = 0;
     for line in grid.lines(file) {
         running += if line == "+" { 1 } else { -1 };
         most = most.max(running);

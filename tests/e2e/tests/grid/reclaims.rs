@@ -10,7 +10,8 @@ use crate::SHORT_TIMEOUT;
 /// Submits a job that copies an input to an output once the file `go` is there; also returns the worker that takes it.
 fn submit(grid: &Test) -> (u64, &'static str) {
     grid.put("in", "data ");
-    let (began, go) = (grid.file("began"), grid.file("go"));
+    let began = grid.file("began");
+    let go = grid.file("go");
     let script = format!(
         "echo >> {}; until test -e {}; do sleep 0.05; done; echo $MILLGRID_ATTEMPT | cat in - > out; echo >> {}",
         began.display(),

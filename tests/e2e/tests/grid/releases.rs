@@ -55,7 +55,8 @@ fn the_data_of_rules_8_opens_with_its_multi_node_jobs_evictions_schedules_archiv
     let (mut cluster, _s3, expected) = check_fixture("6f1baf8a");
     cluster.prepare_worker("worker-2");
     cluster.start_one("worker-2");
-    let (held, schedules) = (list(&expected["multi_node"]), list(&expected["schedules"]));
+    let held = list(&expected["multi_node"]);
+    let schedules = list(&expected["schedules"]);
     assert_eq!((held.len(), schedules.len()), (2, 3));
     for run in held {
         cluster
@@ -83,10 +84,8 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
         "MILLGRID_COORDINATOR_GRID_PREFIX",
         format!("s3://dev/fixture-{commit}/"),
     );
-    let (archives, prefix) = (
-        cluster.folder().join("archives"),
-        s3.object(&format!("fixture-{commit}")),
-    );
+    let archives = cluster.folder().join("archives");
+    let prefix = s3.object(&format!("fixture-{commit}"));
     if archives.exists() {
         fs::create_dir_all(&prefix).unwrap();
         fs::rename(archives, prefix.join("archives")).unwrap();

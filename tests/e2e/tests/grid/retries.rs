@@ -79,10 +79,8 @@ fn too_many_failures_stop_an_array() {
         "false",
     ]);
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
-    let (failed, cancelled) = (
-        whole(&job["tasks"], "failed"),
-        whole(&job["tasks"], "cancelled"),
-    );
+    let failed = whole(&job["tasks"], "failed");
+    let cancelled = whole(&job["tasks"], "cancelled");
     assert_eq!(text(&job, "state"), "failed");
     assert!(
         (5..=30).contains(&failed) && failed + cancelled == 200,

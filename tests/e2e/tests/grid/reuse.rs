@@ -126,10 +126,8 @@ fn outputs_are_copied_to_a_new_prefix_and_what_reads_them_is_reused_too() {
 #[test]
 fn neither_another_owners_task_nor_a_failed_or_resumed_one_is_reused() {
     let grid = start();
-    let (ann, bob) = (
-        User::new(&grid, "ann", "submitter"),
-        User::new(&grid, "bob", "submitter"),
-    );
+    let ann = User::new(&grid, "ann", "submitter");
+    let bob = User::new(&grid, "bob", "submitter");
     let script = format!(
         "echo ran | tee out; test -e {}",
         grid.file("gate").display()

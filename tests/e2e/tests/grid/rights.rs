@@ -41,10 +41,8 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
         workers: 0,
         ..Options::default()
     });
-    let (bob, ada) = (
-        User::new(&grid, "bob", "submitter"),
-        User::new(&grid, "ada", "admin"),
-    );
+    let bob = User::new(&grid, "bob", "submitter");
+    let ada = User::new(&grid, "ada", "admin");
     grid.shell("millgrid queue create gpu && millgrid queue create cpu")
         .ok();
     let submit = |queue| {
@@ -78,7 +76,8 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
         set("grant");
         // Two of the three coordinators relay.
         for endpoint in grid.variable("MILLGRID_ENDPOINT").split(',') {
-            let (raw, admin) = (bob.connect(endpoint), ada.connect(endpoint));
+            let raw = bob.connect(endpoint);
+            let admin = ada.connect(endpoint);
             for ((way, audience), job) in ACCESS_PATHS
                 .into_iter()
                 .flat_map(|way| [1, 2, 3].map(|job| (way, job)))

@@ -68,10 +68,13 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
     };
     let (other, directory) = start_waiting(&grid, &[], ":", &grid.state().join("worker-1"));
     let told = logs(&grid, other);
-    let (other_user, pid) = (told.trim(), pid_in(&directory));
+    let other_user = told.trim();
+    let pid = pid_in(&directory);
     let process = |name: &str| grid.process(name)["pid"].as_u64().unwrap();
-    let (agent, keeper) = (process("worker-1"), process("worker-1-keeper"));
-    let (state, other_task) = (grid.state().display(), directory.display());
+    let agent = process("worker-1");
+    let keeper = process("worker-1-keeper");
+    let state = grid.state().display();
+    let other_task = directory.display();
     let connect = |socket: &str| {
         format!(
             "python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect(\"{state}/worker-1/{socket}\")'"

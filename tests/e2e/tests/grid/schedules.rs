@@ -78,7 +78,8 @@ fn a_scheduled_flow_runs_on_demand_and_as_a_backfill() {
 
 #[test]
 fn a_slot_without_a_run_is_an_event() {
-    let (grid, service) = (Grid::start(Options::default()), EventBridge::start());
+    let grid = Grid::start(Options::default());
+    let service = EventBridge::start();
     let keys = format!(
         "event_bus = '{}'\nevent_endpoint = '{}'\n",
         EventBridge::BUS,

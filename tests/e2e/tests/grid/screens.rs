@@ -131,10 +131,8 @@ fn check(columns: usize) {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         fs::write(&file, &terminal.screens).unwrap();
     }
-    let (found, recorded) = (
-        steady(&terminal.screens),
-        steady(&fs::read_to_string(file).unwrap()),
-    );
+    let found = steady(&terminal.screens);
+    let recorded = steady(&fs::read_to_string(file).unwrap());
     let difference = found
         .iter()
         .zip(&recorded)

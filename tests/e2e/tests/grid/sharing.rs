@@ -11,10 +11,8 @@ fn a_large_job_gets_its_room_and_only_short_ones_go_before_it() {
         cpus: 2,
         ..Options::default()
     });
-    let (gate, file) = (
-        grid.file("room-gate").display().to_string(),
-        grid.file("room").display().to_string(),
-    );
+    let gate = grid.file("room-gate").display().to_string();
+    let file = grid.file("room").display().to_string();
     let script = format!("until test -e {gate}; do sleep 0.05; done");
     let first = grid.submit_shell(&["--time", "10m"], &script);
     until("it runs", SHORT_TIMEOUT, || {

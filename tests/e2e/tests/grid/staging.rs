@@ -250,10 +250,8 @@ fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
         );
         assert!(!text(object, "etag").is_empty(), "{object}");
     }
-    let (file, folder) = (
-        format!("job:{first}.1/some/file:one"),
-        format!("job:{first}.1/some/folder/:all"),
-    );
+    let file = format!("job:{first}.1/some/file:one");
+    let folder = format!("job:{first}.1/some/folder/:all");
     let script = "cat one; ls all | wc -l; cat all/a-file-with-quite-a-long-name-77";
     let second = grid.submit_shell(&["--in", &file, "--in", &folder], script);
     grid.succeeds(second, SHORT_TIMEOUT);
@@ -335,10 +333,8 @@ fn a_file_from_a_listed_server_is_resumed_checked_and_cached() {
         )
     };
 
-    let (right, wrong) = (
-        "bef57ec7f53a6d40beb640a780a639c83bc29ac8a9816f1fc6c5c6dcd93c4721",
-        "0".repeat(64),
-    );
+    let right = "bef57ec7f53a6d40beb640a780a639c83bc29ac8a9816f1fc6c5c6dcd93c4721";
+    let wrong = "0".repeat(64);
     grid.succeeds(submit("127.0.0.1", right), SHORT_TIMEOUT);
     for (id, why) in [
         (submit("127.0.0.1", &wrong), "its sha256 is"),

@@ -218,7 +218,8 @@ fn higher_priority_goes_first_and_equals_in_order_of_arrival() {
         cpus: 1,
         ..Options::default()
     });
-    let (gate, order) = (grid.file("gate"), grid.file("order").display().to_string());
+    let gate = grid.file("gate");
+    let order = grid.file("order").display().to_string();
     let gate_text = gate.display().to_string();
     let blocker = grid.submit_shell(
         &[],

@@ -129,10 +129,8 @@ fn failures_show_their_rows_and_the_value_that_they_share() {
     ];
     let id = grid.submit(&sweep);
     grid.wait_for_end(id, crate::SHORT_TIMEOUT);
-    let (job, finding) = (
-        id.to_string(),
-        "all 2 failed tasks have seed=03; no task with it succeeded",
-    );
+    let job = id.to_string();
+    let finding = "all 2 failed tasks have seed=03; no task with it succeeded";
     for command in [
         &["show", &job][..],
         &["explain", &job],

@@ -126,10 +126,8 @@ fn neither_user_gets_the_tasks_of_the_other_nor_a_place_on_her_worker() {
         workers: 0,
         ..Options::default()
     });
-    let (ann, bob) = (
-        Tenant::new(&grid, "ann", "bob"),
-        Tenant::new(&grid, "bob", "ann"),
-    );
+    let ann = Tenant::new(&grid, "ann", "bob");
+    let bob = Tenant::new(&grid, "bob", "ann");
     grid.millgrid(["token", "create", "--role", "worker", "--queue", "nosuch"])
         .exits(3);
     // Both workers are idle, and neither takes these.
@@ -205,10 +203,8 @@ fn neither_user_delays_or_bills_the_other() {
         workers: 0,
         ..Options::default()
     });
-    let (ann, bob) = (
-        Tenant::new(&grid, "ann", "bob"),
-        Tenant::new(&grid, "bob", "ann"),
-    );
+    let ann = Tenant::new(&grid, "ann", "bob");
+    let bob = Tenant::new(&grid, "bob", "ann");
     let [her, him] = [&ann, &bob]
         .map(|one| text(&one.millgrid(&["whoami", "-o", "json"]).ok().json(), "name").to_owned());
     let bill = |by: &str, name: &str| {
@@ -265,7 +261,8 @@ fn neither_user_delays_or_bills_the_other() {
     let script = format!(
         "sleep 0.2; {program} submit --queue bob --hold -- true && {program} submit --queue ann -- true"
     );
-    let (label, user) = (format!("owner={her}"), format!("USER={her}"));
+    let label = format!("owner={her}");
+    let user = format!("USER={her}");
     bob.millgrid(&[
         "run", "--queue", "bob", "--label", &label, "--env", &user, "--", "sh", "-c", &script,
     ])

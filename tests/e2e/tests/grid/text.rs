@@ -55,7 +55,8 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
         assert_no_forged_line(&words.join(" "), &(output.stdout.clone() + &output.stderr));
         output.stdout
     };
-    let (label, variable) = (format!("comment={NAME}"), format!("TEXT={TEXT}"));
+    let label = format!("comment={NAME}");
+    let variable = format!("TEXT={TEXT}");
     let directory = format!("SLURM_SUBMIT_DIR={TEXT}");
     let program = format!("mg={}", grid.bare_command().get_program().to_str().unwrap());
     let submit = |rest: &[&str]| {

@@ -85,18 +85,14 @@ fn relayed() -> (Test, [Arc<Wire>; 2]) {
 
 /// Puts a relay between `worker-1` and S3; the wires up and down.
 pub fn relay(grid: &Test) -> [Arc<Wire>; 2] {
-    let (listener, wires) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        <[Arc<Wire>; 2]>::default(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let wires = <[Arc<Wire>; 2]>::default();
     grid.point_worker_at(
         "worker-1",
         &format!("http://{}", listener.local_addr().unwrap()),
     );
-    let (address, [up, down]) = (
-        grid.variable("AWS_ENDPOINT_URL_S3").replace("http://", ""),
-        wires.clone(),
-    );
+    let address = grid.variable("AWS_ENDPOINT_URL_S3").replace("http://", "");
+    let [up, down] = wires.clone();
     thread::spawn(move || {
         for worker in listener.incoming().flatten() {
             let Ok(s3) = TcpStream::connect(&address) else {

@@ -153,10 +153,8 @@ fn a_task_outlives_its_agent() {
         workers: 1,
         ..Options::default()
     });
-    let (gate, file) = (
-        grid.file("agent-gate"),
-        grid.file("agent").display().to_string(),
-    );
+    let gate = grid.file("agent-gate");
+    let file = grid.file("agent").display().to_string();
     let gate_text = gate.display().to_string();
     let script = format!(
         "echo up >> {file}; until test -e {gate_text}; do sleep 0.05; done; echo end >> {file}; exit 4"
@@ -247,10 +245,8 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
     assert_eq!(grid.dev("spot", &["c1"]).code, 2);
     assert_eq!(grid.dev("spot", &["worker-1-keeper"]).code, 2);
     // Until the end of the test the other worker has a task, so that this one is where the long one runs.
-    let (gate, file) = (
-        grid.file("spot-gate").display().to_string(),
-        grid.file("spot").display().to_string(),
-    );
+    let gate = grid.file("spot-gate").display().to_string();
+    let file = grid.file("spot").display().to_string();
     let blocker = grid.submit_shell(&[], &format!("until test -e {gate}; do sleep 0.05; done"));
     let other = worker_of(&grid, blocker);
     let script = format!(
@@ -346,10 +342,8 @@ fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_co
         cpus: 1,
         ..Options::default()
     });
-    let (gate, file) = (
-        grid.file("later-gate"),
-        grid.file("later").display().to_string(),
-    );
+    let gate = grid.file("later-gate");
+    let file = grid.file("later").display().to_string();
     let gate_text = gate.display().to_string();
     let script = format!(
         "echo up >> {file}; until test -e {gate_text}; do sleep 0.05; done; echo end >> {file}"

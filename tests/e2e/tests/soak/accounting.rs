@@ -238,7 +238,8 @@ fn the_certificate_must_be_trusted_and_name_the_host() {
     let Some(mut database) = Postgres::create("UTF8") else {
         return;
     };
-    let (grid, host) = (start(&database, ""), database.host.clone());
+    let grid = start(&database, "");
+    let host = database.host.clone();
     let load = || grid.shell("millgrid accounting load");
     // The file now has another CA than the running server.
     database.certify("other.example");
@@ -254,7 +255,8 @@ fn the_certificate_must_be_trusted_and_name_the_host() {
         (&*host, 2_000, 6),
         (&*host, 4_000, 0),
     ] {
-        let (mut self_signed, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut self_signed = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         self_signed.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         self_signed
             .distinguished_name

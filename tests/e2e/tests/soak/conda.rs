@@ -52,7 +52,8 @@ fn sweep(files: &str, option: &str) {
             .ok()
             .id();
         grid.succeeds(job, Duration::from_secs(900));
-        let (logs, mut values) = (grid.logs(job), BTreeSet::new());
+        let logs = grid.logs(job);
+        let mut values = BTreeSet::new();
         for (value, prefix) in logs
             .lines()
             .filter_map(|line| line.split_once("result ")?.1.split_once(' '))

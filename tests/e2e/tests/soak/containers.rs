@@ -104,7 +104,8 @@ fn restricted_containers_run_tasks_and_keep_their_credentials() {
             users.start() == users.end(),
             "{name}"
         );
-        let (machine, output) = (format!("machine={name}"), format!("copy=s3://dev/{name}/"));
+        let machine = format!("machine={name}");
+        let output = format!("copy=s3://dev/{name}/");
         let options = [
             "--constraint",
             &machine,

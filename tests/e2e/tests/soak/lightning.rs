@@ -71,10 +71,8 @@ fn lightning_requeues_itself_and_resumes() {
 #[test]
 fn torchrun_follows_the_shape_of_its_step() {
     let Some(python) = python() else { return };
-    let (torchrun, size) = (
-        format!("{python} -m torch.distributed.run"),
-        "--no-python printenv WORLD_SIZE",
-    );
+    let torchrun = format!("{python} -m torch.distributed.run");
+    let size = "--no-python printenv WORLD_SIZE";
     let script =
         format!("set -e; srun {torchrun} --standalone {size}; srun -n 3 {torchrun} {size}");
     assert_eq!(sbatch(&two_workers(), &script), "1\n1\n3\n3\n3\n");

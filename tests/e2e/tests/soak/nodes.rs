@@ -92,7 +92,8 @@ impl ThreeWorkers {
     }
 
     fn add(&mut self, host: &str) {
-        let (address, grid) = (self.network.address(host), &*self.grid);
+        let address = self.network.address(host);
+        let grid = &*self.grid;
         let settings = format!(
             "multi_node = true\naddress = '{address}'\nsandbox_readable = [{:?}]",
             self.shared

@@ -26,7 +26,8 @@ fn every_task_runs_once_through_an_outage_of_each_kind() {
 
 fn run(outage: Outage) {
     let grid = Grid::start(Options::default());
-    let (relay, s3) = (S3Relay::start(&grid), grid.variable("AWS_ENDPOINT_URL_S3"));
+    let relay = S3Relay::start(&grid);
+    let s3 = grid.variable("AWS_ENDPOINT_URL_S3");
     grid.reconfigure(|config| config.replace(&s3, &relay.url()));
     for worker in ["worker-1", "worker-2"] {
         grid.point_worker_at(worker, &relay.url());
@@ -35,15 +36,14 @@ fn run(outage: Outage) {
         grid.put(&format!("in/{index}"), format!("input {index}"));
     }
     // Tasks 40 to 47 end during the outage; the other slots are busy with transfers when it begins.
-    let (ran, gate) = (
-        grid.file("ran").display().to_string(),
-        grid.file("gate").display().to_string(),
-    );
+    let ran = grid.file("ran").display().to_string();
+    let gate = grid.file("gate").display().to_string();
     let script = format!(
         "echo {{index}} >> {ran}; cp input output
         case {{index}} in 4[0-7]) until [ -e {gate} ]; do sleep 0.1; done;; esac"
     );
-    let (array, cpus) = (format!("0-{}", TASKS - 1), (4.0 / SLOTS as f64).to_string());
+    let array = format!("0-{}", TASKS - 1);
+    let cpus = (4.0 / SLOTS as f64).to_string();
     let data = [
         "--in",
         "s3://dev/in/{index}:input",

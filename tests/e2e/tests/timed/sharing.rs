@@ -27,7 +27,8 @@ fn saturated_queues_share_by_their_weights() {
     until("both run", SHORT_TIMEOUT, || {
         ended().iter().all(|count| *count >= 10)
     });
-    let (start, before) = (Instant::now(), ended());
+    let start = Instant::now();
+    let before = ended();
     until("they ran for a while", WINDOW + SHORT_TIMEOUT, || {
         start.elapsed() >= WINDOW
     });

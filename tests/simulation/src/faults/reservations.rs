@@ -76,7 +76,8 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
             }));
         }
         (Plant::MachinesReplaced, Command::ForgetMachine(_)) => {
-            let (pool, first) = (state.pool_names().pop()?, state.next_machine());
+            let pool = state.pool_names().pop()?;
+            let first = state.next_machine();
             return Some(Command::StartMachines(StartMachines {
                 pool,
                 first,

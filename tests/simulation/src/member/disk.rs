@@ -146,7 +146,8 @@ impl Member {
     /// Whether the member has what the others have: the state, and all segments of the history.
     pub(crate) fn has_all(&self) -> bool {
         self.process.as_ref().is_some_and(|process| {
-            let (status, applied) = (process.replica.status(), process.core.applied_index());
+            let status = process.replica.status();
+            let applied = process.core.applied_index();
             let segments = process.core.state().segments().len() as u32;
             status.leader.is_some()
                 && applied + CLOSE >= status.commit_index
@@ -159,9 +160,14 @@ impl Member {
         let Some(process) = &self.process else {
             return format!("{} with disk {} is down", self.name, self.id);
         };
-        let (status, members) = (process.replica.status(), process.replica.configuration());
-        let (voters, leaving) = (&members.voters, &members.voters_outgoing);
-        let (name, id, term, standing) = (self.name, self.id, status.term, status.standing);
+        let status = process.replica.status();
+        let members = process.replica.configuration();
+        let voters = &members.voters;
+        let leaving = &members.voters_outgoing;
+        let name = self.name;
+        let id = self.id;
+        let term = status.term;
+        let standing = status.standing;
         format!(
             "{name} with disk {id} is a {standing:?} in term {term}, for which {voters:?} vote, and {leaving:?}"
         )

@@ -73,7 +73,8 @@ impl Oracle {
         else {
             return;
         };
-        let (ran, number) = (task.job.revision, recorded.revision);
+        let ran = task.job.revision;
+        let number = recorded.revision;
         let spec = self
             .state
             .spec_of_revision(key.job, number)
@@ -149,7 +150,8 @@ impl Oracle {
                 DependencyCondition::Unspecified => true,
             };
             if !met {
-                let (on, state) = (edge.condition(), parent.state());
+                let on = edge.condition();
+                let state = parent.state();
                 self.violated(
                     "I11",
                     format!(

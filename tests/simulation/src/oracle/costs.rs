@@ -170,7 +170,8 @@ impl Ledger {
         accepted: &[&Command],
         events: &[Event],
     ) -> BTreeMap<u64, Growth> {
-        let (mut jobs, now_ms) = (BTreeMap::<u64, Growth>::new(), state.time_ms());
+        let mut jobs = BTreeMap::<u64, Growth>::new();
+        let now_ms = state.time_ms();
         let rate = |prices: &BTreeMap<String, f64>, attempt: &Attempt| {
             prices.get(&attempt.pool).unwrap_or(&0.0) * attempt.share
         };
@@ -201,10 +202,8 @@ impl Ledger {
             .collect::<Vec<_>>()
         {
             let attempt = self.attempts.remove(&key).expect("it was listed");
-            let (age_ms, seen_ms) = (
-                now_ms - attempt.granted_ms,
-                attempt.started_ms.map_or(0, |at_ms| now_ms - at_ms),
-            );
+            let age_ms = now_ms - attempt.granted_ms;
+            let seen_ms = attempt.started_ms.map_or(0, |at_ms| now_ms - at_ms);
             // The worker's run time replaces the time that the log has seen, but what was charged is never refunded.
             let (least_ms, most_ms) = reported_run_ms(accepted, key)
                 .map_or((0, age_ms), |ms| (ms.min(age_ms), ms.max(seen_ms)));
@@ -296,7 +295,8 @@ fn reported_run_ms(commands: &[&Command], key: Key) -> Option<u64> {
 
 /// A copy of a state in which everything has been charged up to now, which setting any budget brings about.
 fn charged_up(state: &State) -> State {
-    let (name, owner) = (PROBE.to_owned(), "nobody".to_owned());
+    let name = PROBE.to_owned();
+    let owner = "nobody".to_owned();
     let probe = Command::SetBudget(SetBudget {
         name,
         owner,

@@ -25,7 +25,8 @@ impl Oracle {
         figures: &mut Figures,
     ) {
         // Other commands of the entry may have stopped tasks too, after the eviction was decided.
-        let (mut queues, mut others) = (BTreeSet::new(), 0);
+        let mut queues = BTreeSet::new();
+        let mut others = 0;
         for event in events {
             match event {
                 // A second request only shortens the grace.
@@ -107,7 +108,8 @@ impl Oracle {
         } else {
             queue.guarantee.unwrap_or_default().running
         };
-        let (mut running, mut stopping) = (BTreeSet::new(), BTreeSet::new());
+        let mut running = BTreeSet::new();
+        let mut stopping = BTreeSet::new();
         for instruction in self
             .state
             .sessions()

@@ -162,7 +162,8 @@ impl Fairness {
                 .iter()
                 .map(|account| account.weight)
                 .sum::<u64>();
-        let (before, after) = (self.debt(&then.used), self.debt(&now.used));
+        let before = self.debt(&then.used);
+        let after = self.debt(&now.used);
         if before > due / 50 {
             return match after <= before.max(due / 20) {
                 true => Verdict::Repaid,
@@ -174,7 +175,8 @@ impl Fairness {
         for (name, at) in &self.queues {
             let part = due * self.accounts[*at].weight;
             if had(*at).abs_diff(part) * 20 > part {
-                let (had, weight) = (had(*at), self.accounts[*at].weight);
+                let had = had(*at);
+                let weight = self.accounts[*at].weight;
                 let share = (had * 1_000).checked_div(part).unwrap_or_default();
                 let ends = now.ends[*at] - then.ends[*at];
                 return Verdict::Unfair(format!(

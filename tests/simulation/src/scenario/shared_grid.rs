@@ -59,7 +59,8 @@ impl Grid<'_> {
             patience: Some(prost_duration(PATIENCE_MS)),
             ..QueueSettings::default()
         };
-        let (name, settings) = ("default".to_owned(), Some(plain));
+        let name = "default".to_owned();
+        let settings = Some(plain);
         world.call(Request::SetQueue(SetQueueRequest {
             name,
             settings,
@@ -97,7 +98,8 @@ impl Grid<'_> {
                 ..plain
             },
         )?;
-        let (machine, time) = (Some(world.workers[0].capacity), Some(prost_duration(5_000)));
+        let machine = Some(world.workers[0].capacity);
+        let time = Some(prost_duration(5_000));
         let settings = Some(PoolSettings {
             max: Some(3),
             machine,
@@ -106,7 +108,8 @@ impl Grid<'_> {
             backlog: time,
             ..PoolSettings::default()
         });
-        let (request_id, name) = (POOL.to_owned(), POOL.to_owned());
+        let request_id = POOL.to_owned();
+        let name = POOL.to_owned();
         world.call(Request::SetPool(SetPoolRequest {
             request_id,
             name,
@@ -163,7 +166,8 @@ impl Grid<'_> {
         }
         self.drain(|job| job.queue != "low" && !streams.contains(&job.id))?;
         streams.into_iter().try_for_each(|job| self.cancel(job))?;
-        let (request_id, name) = ("no more".to_owned(), "minutes".to_owned());
+        let request_id = "no more".to_owned();
+        let name = "minutes".to_owned();
         self.world
             .call(Request::DeleteSchedule(DeleteScheduleRequest {
                 request_id,
@@ -266,7 +270,8 @@ impl Grid<'_> {
     }
 
     fn restart_agent(&mut self) {
-        let (worker, down_us) = (self.any_worker(), self.world.random.skewed(5 * SECOND_US));
+        let worker = self.any_worker();
+        let down_us = self.world.random.skewed(5 * SECOND_US);
         self.world.count("agent killed");
         self.world.kill_agent(worker);
         self.world.after(down_us, Event::RestartAgent { worker });

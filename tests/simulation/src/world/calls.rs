@@ -27,7 +27,8 @@ impl World {
         } else {
             self.member_of(process.leader?)?
         };
-        let (front_boot, leader_boot) = (self.members[front].boot, self.members[leader].boot);
+        let front_boot = self.members[front].boot;
+        let leader_boot = self.members[leader].boot;
         let call = self.calls.add(Call {
             origin,
             front,
@@ -50,7 +51,8 @@ impl World {
             return;
         };
         let origin = place(call.origin);
-        let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
+        let front = Node::Member(call.front);
+        let leader = Node::Member(call.leader);
         if call.broken
             || !self.network.reaches(origin, front)
             || !self.network.reaches(front, leader)
@@ -69,7 +71,8 @@ impl World {
             return;
         };
         let origin = place(call.origin);
-        let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
+        let front = Node::Member(call.front);
+        let leader = Node::Member(call.leader);
         if call.broken
             || !self.network.reaches(leader, front)
             || !self.network.reaches(front, origin)
@@ -87,7 +90,8 @@ impl World {
         let Some(call) = self.calls.by_id.get_mut(&id) else {
             return;
         };
-        let (leader, boot) = (call.leader, call.leader_boot);
+        let leader = call.leader;
+        let boot = call.leader_boot;
         if let ToLeader::Worker(WorkerMessage {
             message: Some(worker_message::Message::Renew(renew)),
         }) = &up

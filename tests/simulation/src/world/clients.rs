@@ -28,7 +28,8 @@ impl World {
                     self.clients[client].begin(&self.known, &mut self.random, self.now_us)
                 }
                 Workload::Saturated(saturation) => {
-                    let (known, now_us) = (&self.known, self.now_us);
+                    let known = &self.known;
+                    let now_us = self.now_us;
                     if !self.clients[client].saturate(
                         saturation,
                         client,
@@ -63,7 +64,8 @@ impl World {
         let Some(operation) = &self.clients[client].operation else {
             return;
         };
-        let (number, request) = (operation.number, operation.request.clone());
+        let number = operation.number;
+        let request = operation.request.clone();
         let front = self.clients[client].coordinator;
         let caller = Caller {
             role: Role::Client as i32,
@@ -170,7 +172,8 @@ impl World {
                     return;
                 };
                 let tasks = job.tasks.unwrap_or_default();
-                let (over, waiting) = (is_over(job.state()), tasks.queued + tasks.waiting);
+                let over = is_over(job.state());
+                let waiting = tasks.queued + tasks.waiting;
                 let stale_end =
                     facts.over_us.is_some_and(|since| since < begun_us) && !over && !facts.retried;
                 let stale_cancel = facts.cancelled_us.is_some_and(|since| since < begun_us)

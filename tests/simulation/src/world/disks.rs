@@ -94,7 +94,8 @@ impl World {
     /// all three vote. A member that knows only a joint configuration also needs a majority of the old voters, of which
     /// one is gone.
     fn bears_loss_of(&self, member: usize) -> bool {
-        let (disks, settled) = (self.disks(), self.oracle.state.settled_segments());
+        let disks = self.disks();
+        let settled = self.oracle.state.settled_segments();
         let others = || {
             self.members
                 .iter()
@@ -139,12 +140,11 @@ impl World {
 
     /// Asks the reachable members to join. Returns the transfer time in microseconds if a snapshot is sent.
     fn ask_others(&mut self, member: usize) -> Option<u64> {
-        let (record, ready) = (
-            self.members[member].record(),
-            self.members[member].has_all(),
-        );
+        let record = self.members[member].record();
+        let ready = self.members[member].has_all();
         for other in (0..3).filter(|other| *other != member) {
-            let (here, there) = (Node::Member(member), Node::Member(other));
+            let here = Node::Member(member);
+            let there = Node::Member(other);
             let reached = self.network.reaches(here, there) && self.network.reaches(there, here);
             let lost = self.random.chance(self.network.loss_permille);
             if !reached || lost || self.members[other].paused_until_us > self.now_us {

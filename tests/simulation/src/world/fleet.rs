@@ -30,7 +30,8 @@ impl World {
             }
         });
         let input = Box::new(Input::Fleet(done.collect()));
-        let (boot, delay_us) = (self.members[member].boot, self.random.skewed(500_000));
+        let boot = self.members[member].boot;
+        let delay_us = self.random.skewed(500_000);
         self.after(
             delay_us,
             Event::Answer {
@@ -47,11 +48,9 @@ impl World {
             .into_iter()
             .find(|zone| *zone == order.zone)
             .or(Some(ZONES[worker % 2]));
-        let (name, pool, capacity) = (
-            order.machine.clone(),
-            Some(order.pool.clone()),
-            order.capacity,
-        );
+        let name = order.machine.clone();
+        let pool = Some(order.pool.clone());
+        let capacity = order.capacity;
         self.workers.push(Worker {
             name,
             pool,

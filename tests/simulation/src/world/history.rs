@@ -185,7 +185,8 @@ impl World {
     /// A segment, as another member that can be reached has it.
     fn of_another(&self, member: usize, number: u32) -> Option<Bytes> {
         (0..3).filter(|other| *other != member).find_map(|other| {
-            let (here, there) = (Node::Member(member), Node::Member(other));
+            let here = Node::Member(member);
+            let there = Node::Member(other);
             let reached = self.network.reaches(here, there) && self.network.reaches(there, here);
             let runs = self.members[other].process.is_some()
                 && self.members[other].paused_until_us <= self.now_us;

@@ -40,10 +40,8 @@ impl World {
             return self.oracle.violated("durability", detail);
         }
         // Two leaders in one term are too rare a consequence to wait for.
-        let (sent, recovered) = (
-            self.members[member].sent_vote,
-            self.members[member].recovered_vote,
-        );
+        let sent = self.members[member].sent_vote;
+        let recovered = self.members[member].recovered_vote;
         if recovered.0 <= sent.0 && recovered != sent {
             let detail = format!(
                 "a member has sent the vote {sent:?} (term, candidate), and starts with {recovered:?}"
@@ -94,7 +92,8 @@ impl World {
     /// Runs a member until it is idle, and carries out its effects.
     pub(crate) fn drive_member(&mut self, member: usize) {
         let wishes = self.members[member].drive(self.plant, self.now_us);
-        let (id, boot) = (self.members[member].id, self.members[member].boot);
+        let id = self.members[member].id;
+        let boot = self.members[member].boot;
         let mut dies = false;
         for wish in wishes {
             match wish {
@@ -155,7 +154,8 @@ impl World {
             self.kill_briefly(member);
         }
         if let Some(process) = &self.members[member].process {
-            let (index, digest) = (process.core.applied_index(), process.core.state().digest());
+            let index = process.core.applied_index();
+            let digest = process.core.state().digest();
             self.oracle.digest(id, index, digest, &mut self.figures);
         }
     }
@@ -261,7 +261,8 @@ impl World {
     }
 
     fn core_output(&mut self, member: usize, output: Effect, applied: u64) {
-        let (id, boot) = (self.members[member].id, self.members[member].boot);
+        let id = self.members[member].id;
+        let boot = self.members[member].boot;
         match output {
             Effect::Snapshot { index, term, state } => {
                 let delay_us = 1_000 + self.random.skewed(500_000);
@@ -295,10 +296,8 @@ impl World {
                 );
             }
             Effect::AskCalendar { ticket, question } => {
-                let (answer, delay_us) = (
-                    coordinator_core::calendar::answer(&question),
-                    self.random.skewed(100_000),
-                );
+                let answer = coordinator_core::calendar::answer(&question);
+                let delay_us = self.random.skewed(100_000);
                 self.after(
                     delay_us,
                     Event::Answer {

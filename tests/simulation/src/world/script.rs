@@ -141,7 +141,8 @@ impl World {
     }
 
     pub(crate) fn make_leader(&mut self, member: usize) -> Result<(), Stopped> {
-        let (to, end_us) = (Some(self.members[member].id), self.now_us + TIMEOUT_US);
+        let to = Some(self.members[member].id);
+        let end_us = self.now_us + TIMEOUT_US;
         while !self.members[member].leads() && self.now_us < end_us {
             if let Some(leader) = self.members.iter().position(Member::leads) {
                 self.members[leader].send_to_replica(replication::Input::TransferLeader { to });
@@ -175,10 +176,8 @@ impl World {
 
     pub(super) fn kill_briefly(&mut self, member: usize) {
         self.count("leader killed");
-        let (power, down_us) = (
-            self.random.chance(300),
-            100_000 + self.random.skewed(3_000_000),
-        );
+        let power = self.random.chance(300);
+        let down_us = 100_000 + self.random.skewed(3_000_000);
         self.crash_member(member, power);
         self.after(down_us, Event::Restart { member });
     }

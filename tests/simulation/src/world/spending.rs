@@ -41,7 +41,8 @@ impl World {
         else {
             return;
         };
-        let (state, random) = (&self.oracle.state, &mut self.random);
+        let state = &self.oracle.state;
+        let random = &mut self.random;
         let request_id = format!("spending-{client}-{}", operation.number);
         match &mut operation.request {
             Request::SubmitJob(SubmitJobRequest {
@@ -201,11 +202,9 @@ fn budget_request(request_id: String, state: &State, random: &mut Random) -> Req
 }
 
 fn definition_request(request_id: String, client: usize, random: &mut Random) -> Request {
-    let (name, revision, owner) = (
-        format!("step-{}", random.below(2)),
-        random.below(4) as u32,
-        String::new(),
-    );
+    let name = format!("step-{}", random.below(2));
+    let revision = random.below(4) as u32;
+    let owner = String::new();
     match random.below(5) {
         0 => Request::DeregisterDefinition(DeregisterDefinitionRequest {
             request_id,

@@ -179,7 +179,8 @@ impl World {
             }
             Wanted::Spawn { task, session, time_limit_ms, after } => {
                 let waits = self.workers[worker].follows > 0 && self.plant != Some(Plant::KeeperHurries);
-                let (key, after) = (task.key, after.filter(|_| waits));
+                let key = task.key;
+                let after = after.filter(|_| waits);
                 let order = Order { key, session, after, time_limit_ms, grace_ms: GRACE_MS, weight: 0, what: task };
                 self.tell_keeper(worker, |keeper, now| keeper.order(order, now));
             }
@@ -318,7 +319,8 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         let one = &mut self.workers[worker];
         let due_ms = one.keeper.next_due_ms().filter(|_| !one.forgetful);
         if let Some(due_ms) = due_ms.filter(|due_ms| one.due_ms.replace(*due_ms) != Some(*due_ms)) {
-            let (at_us, machine) = (one.when_us(due_ms), one.machine);
+            let at_us = one.when_us(due_ms);
+            let machine = one.machine;
             self.at(at_us, Event::KeeperTimer { worker, machine });
         }
     }

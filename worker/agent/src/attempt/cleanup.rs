@@ -319,10 +319,8 @@ fn remove(directory: &Path) -> io::Result<()> {
 /// folder that is writable for us, and empty spools.
 fn clean(directory: &Path) -> io::Result<Option<Spare>> {
     let work = directory.join(WORK);
-    let (outer, inner) = (
-        fs::symlink_metadata(directory)?,
-        fs::symlink_metadata(&work)?,
-    );
+    let outer = fs::symlink_metadata(directory)?;
+    let inner = fs::symlink_metadata(&work)?;
     let has_own_user = inner.uid() != outer.uid();
     let is_handed_over = has_own_user && task_user::is_unused(directory);
     if !has_own_user {
@@ -502,7 +500,8 @@ mod tests {
         }
         let check = |next: &str, task: fn(&Path), is_inherited: bool| {
             let tasks = tempfile::tempdir().unwrap();
-            let (first, next) = (tasks.path().join("1.0.1"), tasks.path().join(next));
+            let first = tasks.path().join("1.0.1");
+            let next = tasks.path().join(next);
             let sweeper = Sweeper {
                 dirt: mpsc::channel().0,
                 spares: Arc::default(),
@@ -547,7 +546,8 @@ mod tests {
     fn a_scratch_directory_that_looks_like_a_spare_reaches_no_other_task() {
         let state = tempfile::tempdir().unwrap();
         for (name, again) in [("tasks/1.0.1", true), ("scratch/1.0.1", false)] {
-            let (directory, spares) = (state.path().join(name), Mutex::default());
+            let directory = state.path().join(name);
+            let spares = Mutex::default();
             fs::create_dir_all(directory.join(WORK)).unwrap();
             Garbage::Directory(directory.clone())
                 .clear(&state.path().join("tasks"), &spares)
@@ -563,7 +563,8 @@ mod tests {
     #[test]
     fn a_late_sweep_of_a_leftover_spares_the_attempt_that_was_granted_again() {
         let tasks = tempfile::tempdir().unwrap();
-        let (directory, (dirt, received)) = (tasks.path().join("1.0.1"), mpsc::channel());
+        let directory = tasks.path().join("1.0.1");
+        let (dirt, received) = mpsc::channel();
         let sweeper = Sweeper {
             dirt,
             spares: Arc::default(),

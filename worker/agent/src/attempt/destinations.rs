@@ -62,11 +62,9 @@ impl Destinations {
         plan: &Plan,
         grounds: &SessionRecord,
     ) -> Result<Option<ResultQuota>, AttemptError> {
-        let (key, owner, outputs) = (
-            task.key,
-            &task.job.owner,
-            plan.outputs(&Values::new(task)?)?,
-        );
+        let key = task.key;
+        let owner = &task.job.owner;
+        let outputs = plan.outputs(&Values::new(task)?)?;
         // A task may never write an optional output, and then succeeds whatever its destination is.
         for (position, output) in outputs
             .iter()

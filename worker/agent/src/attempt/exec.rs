@@ -98,10 +98,8 @@ impl Execs {
         order: ExecOrder,
         answers: mpsc::UnboundedSender<WorkerMessage>,
     ) -> impl Future<Output = ()> + use<> {
-        let (key, request) = (
-            Key::from(order.attempt.unwrap_or_default()),
-            order.request.unwrap_or_default(),
-        );
+        let key = Key::from(order.attempt.unwrap_or_default());
+        let request = order.request.unwrap_or_default();
         let name = (order.caller, request.exec_id);
         let found = match &request.step {
             Some(Step::Close(_)) => {

@@ -169,10 +169,8 @@ impl ForkServer {
         if !self.files.contains(file) || file.path.contains('/') {
             return false;
         }
-        let (ours, theirs) = (
-            self.folder(state_dir).join(&file.path),
-            work.join(&file.path),
-        );
+        let ours = self.folder(state_dir).join(&file.path);
+        let theirs = work.join(&file.path);
         let shared = fs::hard_link(ours, &theirs);
         if shared
             .as_ref()
@@ -253,7 +251,8 @@ mod tests {
             .unwrap()
             .id
         };
-        let (one, other) = (spec(b"1"), spec(b"2"));
+        let one = spec(b"1");
+        let other = spec(b"2");
         let first = id(&one, "python", "A=1");
         assert_eq!(first, id(&one, "python", "A=1"));
         for different in [
@@ -324,7 +323,8 @@ mod tests {
     fn a_task_shares_what_the_server_has_and_nothing_else() {
         let spec = spec(b"1");
         let server = ForkServer::of(&spec, "me", Resources::default(), &[], Vec::new(), 0).unwrap();
-        let (state, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let state = tempfile::tempdir().unwrap();
+        let work = tempfile::tempdir().unwrap();
         let share = |file: &LocalFile| server.share(state.path(), work.path(), file);
         assert!(!share(&spec.files[0]), "it isn't there");
         fs::create_dir_all(server.folder(state.path())).unwrap();

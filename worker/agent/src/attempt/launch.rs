@@ -295,7 +295,8 @@ impl Plan {
         } else {
             chdir.clone()
         };
-        let (grace_ms, resources) = (self.grace_ms, task.resources);
+        let grace_ms = self.grace_ms;
+        let resources = task.resources;
         Ok(Launch {
             argv,
             env: last_of_each(env),

@@ -175,7 +175,8 @@ pub async fn fetch(
     if let Some((server, state_dir)) = server {
         server.settle(state_dir, blobs).await?;
     }
-    let (grid_prefix, owner) = (&places.grounds.grid_prefix, &task.job.owner);
+    let grid_prefix = &places.grounds.grid_prefix;
+    let owner = &task.job.owner;
     if let Some(project) = plan.spec().project() {
         stage
             .unpack(&work, project, grid_prefix, owner)
@@ -231,7 +232,8 @@ pub async fn fetch(
         return places.hand_over(task);
     }
     // Inputs may be any number of files, so their owner is changed on a blocking thread.
-    let (places, task) = (places.clone(), task.clone());
+    let places = places.clone();
+    let task = task.clone();
     let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
     handed_over
         .map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
@@ -255,7 +257,8 @@ pub async fn environment(
     environments: &Environments,
     ready: &mut Ready,
 ) -> Result<(), AttemptError> {
-    let (spec, image) = (plan.spec(), ready.image.as_deref());
+    let spec = plan.spec();
+    let image = ready.image.as_deref();
     let Some(wanted) = &crate::environment::wanted(spec) else {
         return Ok(());
     };

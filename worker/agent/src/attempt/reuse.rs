@@ -151,10 +151,8 @@ impl Lookup {
     }
 
     async fn recall(&self, key: &[u8]) -> Result<Option<Manifest>, AttemptError> {
-        let (outputs, current_staging) = (
-            self.plan.outputs(&Values::new(&self.task)?)?,
-            self.plan.spec().current_staging,
-        );
+        let outputs = self.plan.outputs(&Values::new(&self.task)?)?;
+        let current_staging = self.plan.spec().current_staging;
         let outputs: Vec<_> = outputs
             .iter()
             .map(|output| ResolvedOutput::new(output, current_staging))
@@ -219,10 +217,8 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantEr
 /// The spec without what can't change a successful task's outputs. A field that isn't named here is part of the key, so a new
 /// one is safe by default, unless it is a name for something that changes: that belongs in [`Versions`] too.
 fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
-    let (mut spec, values) = (
-        task.job.spec.clone().unwrap_or_default(),
-        Values::new(task)?,
-    );
+    let mut spec = task.job.spec.clone().unwrap_or_default();
+    let values = Values::new(task)?;
     (
         spec.name,
         spec.labels,
@@ -298,14 +294,12 @@ mod tests {
             outputs: vec![Output::default()],
             ..JobSpec::default()
         };
-        let (attempt, resources) = (
-            Key {
-                job,
-                ordinal: 0,
-                attempt: 1,
-            },
-            Resources::default(),
-        );
+        let attempt = Key {
+            job,
+            ordinal: 0,
+            attempt: 1,
+        };
+        let resources = Resources::default();
         let mut task = Task {
             key: attempt,
             index: 0,

@@ -38,10 +38,12 @@ impl Saver {
         folder: Folder,
         interval: Duration,
     ) -> Self {
-        let (hurry, (tell, saved)) = (Arc::new(Notify::new()), watch::channel(None));
+        let hurry = Arc::new(Notify::new());
+        let (tell, saved) = watch::channel(None);
         let hurried = Arc::clone(&hurry);
         let work = runtime.spawn(async move {
-            let (mut known, mut began) = (None, Instant::now());
+            let mut known = None;
+            let mut began = Instant::now();
             loop {
                 let _ = timeout(interval.saturating_sub(began.elapsed()), hurried.notified()).await;
                 began = Instant::now();

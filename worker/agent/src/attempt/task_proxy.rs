@@ -124,7 +124,8 @@ async fn carry(stream: UnixStream, inside: Arc<ProxyState>, _permit: OwnedSemaph
     let open = Arc::new(());
     let counted = Arc::clone(&open);
     let service = service_fn(move |request| {
-        let (inside, open) = (Arc::clone(&inside), Arc::clone(&counted));
+        let inside = Arc::clone(&inside);
+        let open = Arc::clone(&counted);
         async move {
             Ok::<_, Infallible>(
                 inside

@@ -19,11 +19,13 @@ const PAUSE_FACTOR: u32 = 50;
 
 /// Reports the attempts that appear in two readings in a row, for as long as the agent lives.
 pub async fn report(state_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
-    let (mut cpu_ms, mut previous) = (HashMap::<Key, u64>::new(), Instant::now());
+    let mut cpu_ms = HashMap::<Key, u64>::new();
+    let mut previous = Instant::now();
     let mut pause = MIN_INTERVAL;
     loop {
         sleep(pause).await;
-        let (directory, began) = (state_dir.clone(), Instant::now());
+        let directory = state_dir.clone();
+        let began = Instant::now();
         let readings = task::spawn_blocking(move || worker_keeper::exec::measure(&directory).ok())
             .await
             .ok()
@@ -32,7 +34,8 @@ pub async fn report(state_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
             MIN_INTERVAL.max(began.elapsed() * PAUSE_FACTOR)
         });
         let interval_ms = (began - std::mem::replace(&mut previous, began)).as_millis() as u64;
-        let (before, mut usage) = (std::mem::take(&mut cpu_ms), Vec::new());
+        let before = std::mem::take(&mut cpu_ms);
+        let mut usage = Vec::new();
         for reading in readings.unwrap_or_default().tasks {
             let Some(key) = keeper::core_key(reading.key) else {
                 continue;

@@ -240,10 +240,8 @@ fn check(written: Keys) -> Result<Config, Problem> {
         .as_deref()
         .map(|text| mib("image_store_size", text))
         .transpose()?;
-    let (images, input_servers) = (
-        downloads::images(&written, store_mib)?,
-        downloads::inputs(&written)?,
-    );
+    let images = downloads::images(&written, store_mib)?;
+    let input_servers = downloads::inputs(&written)?;
     let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
     let endpoints = written
         .endpoints
@@ -563,13 +561,11 @@ mod tests {
 
     #[test]
     fn no_sandbox_goes_before_the_file() {
-        let (folder, flags) = (
-            folder(),
-            Keys {
-                no_sandbox: true,
-                ..Keys::default()
-            },
-        );
+        let folder = folder();
+        let flags = Keys {
+            no_sandbox: true,
+            ..Keys::default()
+        };
         assert_eq!(
             read(folder.path(), "sandbox = 'required'", flags)
                 .unwrap()

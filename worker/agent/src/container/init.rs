@@ -54,11 +54,10 @@ pub fn run(settings: InitSettings) -> anyhow::Result<ExitCode> {
 
 impl Init {
     async fn supervise(&mut self) -> anyhow::Result<ExitCode> {
-        let (mut terminate, mut interrupt) = (
-            signal(SignalKind::terminate())?,
-            signal(SignalKind::interrupt())?,
-        );
-        let (mut child, _hangup) = (signal(SignalKind::child())?, signal(SignalKind::hangup())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut child = signal(SignalKind::child())?;
+        let _hangup = signal(SignalKind::hangup())?;
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         loop {
             tokio::select! {
@@ -120,10 +119,8 @@ impl Init {
     }
 
     fn check_session(&mut self) {
-        let (sign, limit) = (
-            state_dir::last_session_time(&self.settings.state_dir),
-            self.settings.leave_after,
-        );
+        let sign = state_dir::last_session_time(&self.settings.state_dir);
+        let limit = self.settings.leave_after;
         if sign != self.last_session.0 {
             self.last_session = (sign, Instant::now());
         } else if self.end.is_none() && !limit.is_zero() && self.last_session.1.elapsed() >= limit {

@@ -39,10 +39,8 @@ impl Agent {
             .checkpoint
             .as_ref()
             .and_then(|checkpoint| checkpoint.interval?.try_into().ok());
-        let (checkpoints, interval) = (
-            self.stage.checkpoints(&self.grounds, key),
-            asked.unwrap_or(INTERVAL),
-        );
+        let checkpoints = self.stage.checkpoints(&self.grounds, key);
+        let interval = asked.unwrap_or(INTERVAL);
         let saver = Saver::start(
             &self.staging,
             self.works.clone(),

@@ -36,7 +36,8 @@ impl Agent {
     }
 
     fn connect_to_keeper(&self, replace_outdated: bool) {
-        let (events, state_dir) = (self.events.clone(), self.config.state_dir.clone());
+        let events = self.events.clone();
+        let state_dir = self.config.state_dir.clone();
         tokio::spawn(async move {
             let (keeper, welcome) = Keeper::find(&state_dir, replace_outdated).await;
             let _ = events.send(Event::Keeper(keeper, welcome));
@@ -260,10 +261,8 @@ impl Agent {
                 after: keeper::core_key(process.after),
                 exit: None,
             };
-            let (image, environment) = (
-                self.images.adopt(&memo.image_root),
-                self.environments.adopt(&memo.environment),
-            );
+            let image = self.images.adopt(&memo.image_root);
+            let environment = self.environments.adopt(&memo.environment);
             self.records.entry(key).or_insert_with(|| Record {
                 image,
                 environment,

@@ -45,11 +45,9 @@ impl Agent {
             prefix: format!("{grid_prefix}{of_job}{}/{}/", memo.index, key.attempt),
             labels: self.labels(key, memo.index),
         };
-        let (destinations, owner, at_start) = (
-            Arc::clone(&self.destinations),
-            memo.owner.clone(),
-            memo.quota,
-        );
+        let destinations = Arc::clone(&self.destinations);
+        let owner = memo.owner.clone();
+        let at_start = memo.quota;
         let is_node = memo.nodes > 0;
         // A node's end is reported already, so the grid may no longer answer in its name.
         let quota = async move {

@@ -127,10 +127,8 @@ impl Agent {
         {
             record.logs = Logs::Leaving;
             let spool = |name, length| (record.directory.join(name), length);
-            let (stdout, stderr) = (
-                spool(STDOUT, exit.stdout_bytes),
-                spool(STDERR, exit.stderr_bytes),
-            );
+            let stdout = spool(STDOUT, exit.stdout_bytes);
+            let stderr = spool(STDERR, exit.stderr_bytes);
             exit.log_bundle = uploads.assign(key.into(), stdout, stderr, exit.run_ms);
             record.bundle = exit.log_bundle;
         } else {

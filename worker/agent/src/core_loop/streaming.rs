@@ -40,11 +40,9 @@ impl Agent {
             labels: self.labels(key, record.memo.index),
             grid_prefix: self.grounds.grid_prefix.clone(),
         };
-        let (stage, grid, grounds) = (
-            self.stage.clone(),
-            Arc::clone(&self.grid),
-            self.grounds.clone(),
-        );
+        let stage = self.stage.clone();
+        let grid = Arc::clone(&self.grid);
+        let grounds = self.grounds.clone();
         let of_owner = async move { stage.for_owner(&grid, &grounds, key).await };
         let streamer = Streamer::start(&self.staging, of_owner, source);
         self.records

@@ -95,10 +95,8 @@ impl Agent {
                 return self.at_once.push_back(Event::Prepared(key, Err(failure)));
             }
         };
-        let (scratch, grounds) = (
-            self.config.scratch.join(key.to_string()),
-            self.grounds.clone(),
-        );
+        let scratch = self.config.scratch.join(key.to_string());
+        let grounds = self.grounds.clone();
         let places = AttemptPaths {
             directory,
             scratch,
@@ -114,16 +112,13 @@ impl Agent {
                 self.after_check(task, plan, std::future::ready(Event::Prepared(key, made)));
             return self.work_on(key, "checks its outputs' destinations", checked, true);
         }
-        let (checked_task, checked_plan) = (Arc::clone(&task), Arc::clone(&plan));
-        let (stage, blobs, grid) = (
-            self.stage.clone(),
-            self.blobs.clone(),
-            Arc::clone(&self.grid),
-        );
-        let (state_dir, vault) = (
-            self.config.state_dir.clone(),
-            SecretSources::new(&self.config),
-        );
+        let checked_task = Arc::clone(&task);
+        let checked_plan = Arc::clone(&plan);
+        let stage = self.stage.clone();
+        let blobs = self.blobs.clone();
+        let grid = Arc::clone(&self.grid);
+        let state_dir = self.config.state_dir.clone();
+        let vault = SecretSources::new(&self.config);
         let image = ImageRequest::of(&self.images, &task, &places, &stage, &grid).map(Arc::new);
         let has_image = image.is_some();
         let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
@@ -131,7 +126,8 @@ impl Agent {
             .spec()
             .wants_reuse()
             .then(|| self.lookup(&task, image.clone()));
-        let (events, environments) = (self.events.clone(), Arc::clone(&self.environments));
+        let events = self.events.clone();
+        let environments = Arc::clone(&self.environments);
         let network =
             (plan.spec().nodes > 0).then(|| (self.config.address, self.config.endpoints.clone()));
         let fetch = async move {
@@ -147,7 +143,8 @@ impl Agent {
                 Err(failure) => Err(failure),
             };
             let ready = async {
-                let (opened, mut ready) = (opened?, made?);
+                let opened = opened?;
+                let mut ready = made?;
                 ready.launch.add(opened.variables);
                 if let Some(image) = &image {
                     let credentials = opened.registry.as_deref();
@@ -482,17 +479,15 @@ impl Agent {
         let resolve =
             |output: &v1::Output| ResolvedOutput::new(output, record.memo.current_staging);
         let outputs: Vec<ResolvedOutput> = record.memo.outputs.iter().map(resolve).collect();
-        let (stage, work, former) = (
-            self.stage.clone(),
-            record.directory.join(WORK),
-            record.memo.former.clone(),
-        );
-        let (labels, user) = (self.labels(key, record.memo.index), record.memo.user);
-        let (grid, grounds) = (Arc::clone(&self.grid), self.grounds.clone());
-        let (reuse_key, not_reused) = (
-            record.memo.reuse_key.clone(),
-            record.memo.not_reused.clone(),
-        );
+        let stage = self.stage.clone();
+        let work = record.directory.join(WORK);
+        let former = record.memo.former.clone();
+        let labels = self.labels(key, record.memo.index);
+        let user = record.memo.user;
+        let grid = Arc::clone(&self.grid);
+        let grounds = self.grounds.clone();
+        let reuse_key = record.memo.reuse_key.clone();
+        let not_reused = record.memo.not_reused.clone();
         let moved = record.memo.has_fixed_path.then(|| record.directory.clone());
         let node_start = record
             .memo
@@ -548,12 +543,12 @@ impl Agent {
     }
 
     pub(super) fn publish(&mut self, key: Key, manifest: Manifest, index: u64) {
-        let (stage, events, works) = (self.stage.clone(), self.events.clone(), self.works.clone());
-        let (labels, grid, grounds) = (
-            self.labels(key, index),
-            Arc::clone(&self.grid),
-            self.grounds.clone(),
-        );
+        let stage = self.stage.clone();
+        let events = self.events.clone();
+        let works = self.works.clone();
+        let labels = self.labels(key, index);
+        let grid = Arc::clone(&self.grid);
+        let grounds = self.grounds.clone();
         let working = self.staging.spawn(async move {
             // `publish` retries transient S3 errors itself, so a failure here is final.
             let published = async {

@@ -119,10 +119,8 @@ impl Endpoint {
                 .headers()
                 .get(AUTHORIZATION)
                 .and_then(|value| value.to_str().ok());
-            let (endpoint, key) = (
-                Arc::clone(&self),
-                token.and_then(|token| self.secrets.attempt_of(token)),
-            );
+            let endpoint = Arc::clone(&self);
+            let key = token.and_then(|token| self.secrets.attempt_of(token));
             async move { Ok::<_, Infallible>(response(endpoint.credentials(key, client, server).await)) }
         });
         let mut builder = http1::Builder::new();

@@ -111,7 +111,8 @@ impl<'a> Build<'a> {
     ) -> Result<Self, AttemptError> {
         let Request { task, places, .. } = request;
         let failed = |error| system("make a directory for the Python environment", &error);
-        let (draft, user) = (environments.store.begin().map_err(failed)?, request.user());
+        let draft = environments.store.begin().map_err(failed)?;
+        let user = request.user();
         let build = Self {
             environments,
             request,
@@ -152,7 +153,9 @@ impl<'a> Build<'a> {
 
     /// Runs the installer with the variables of `launch`, and seals what it has built.
     pub async fn run(self, launch: &Launch) -> Result<Built, BuildError> {
-        let (kind, user, project) = (self.request.kind(), self.user, self.project());
+        let kind = self.request.kind();
+        let user = self.user;
+        let project = self.project();
         // The variable of an `Env` could name any path.
         if kind == Kind::Env && self.request.file().is_none() {
             return Err(BuildError::of_job(
@@ -185,7 +188,9 @@ impl<'a> Build<'a> {
                 .map_err(|error| system("give the build its directory", &error))?;
         }
         self.install(&recipe, launch).await?;
-        let (root, folder, prefix) = (self.root(), self.draft.folder.clone(), recipe.prefix);
+        let root = self.root();
+        let folder = self.draft.folder.clone();
+        let prefix = recipe.prefix;
         if files::directory(&prefix).is_err() {
             let summary = "it was installed elsewhere; remove settings such as pixi's `detached-environments`";
             return Err(BuildError::of_job(summary));
@@ -319,7 +324,8 @@ impl<'a> Build<'a> {
 
     /// The task's variables, secrets included, between defaults that they may override and settings that they may not.
     fn variables(&self, launch: &Launch) -> Vec<Bytes> {
-        let (root, image) = (self.root(), self.request.image_digest());
+        let root = self.root();
+        let image = self.request.image_digest();
         let mut defaults = vec!["UV_COMPILE_BYTECODE=1".to_owned()];
         // Companies add their own authorities to the system's. An image without any needs those that are built into uv.
         let system_root = self
@@ -384,9 +390,8 @@ impl<'a> Build<'a> {
         launch: &Launch,
     ) -> Result<Exit, AttemptError> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let (overlay, failed) = (self.draft.folder.join(IMAGE), |error| {
-            system("build the Python environment", &error)
-        });
+        let overlay = self.draft.folder.join(IMAGE);
+        let failed = |error| system("build the Python environment", &error);
         let mut room = match self.request.image {
             Some(image) => Some(image.room_in(&self.draft.folder).await.map_err(failed)?),
             None => task_user::around(self.user, self.environments.sandbox.as_ref()),
@@ -394,7 +399,8 @@ impl<'a> Build<'a> {
         if let Some(sandbox) = room.as_mut().and_then(|room| room.sandbox.as_mut()) {
             sandbox.writable.push(text(&self.root()));
         }
-        let (folder, resources) = (self.draft.folder.clone(), launch.resources);
+        let folder = self.draft.folder.clone();
+        let resources = launch.resources;
         // The activation script must not follow an earlier step's output.
         let _ = fs::remove_file(folder.join(STDOUT));
         let spawn = Spawn {
@@ -475,7 +481,8 @@ fn remove_leftovers(root: &Path, packages: LocalPackages) -> io::Result<()> {
 }
 
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
-    let (mut file, mut tail) = (files::open(path)?, Vec::new());
+    let mut file = files::open(path)?;
+    let mut tail = Vec::new();
     file.seek(SeekFrom::Start(
         file.metadata()?.len().saturating_sub(OUTPUT_BYTES),
     ))?;

@@ -38,7 +38,8 @@ impl Watch {
     /// Begins to watch a project that nothing else uses yet.
     pub fn start(project: &Path) -> io::Result<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let (mut directories, mut shipped) = (HashMap::new(), HashMap::new());
+        let mut directories = HashMap::new();
+        let mut shipped = HashMap::new();
         // A directory is watched only after its files are hashed.
         for entry in WalkDir::new(project).contents_first(true) {
             let entry = entry?;
@@ -65,7 +66,8 @@ impl Watch {
 
     /// The shipped files that were opened; `None` if the kernel has dropped events, or a name isn't UTF-8.
     pub fn finish(self) -> Option<Reads> {
-        let (mut buffer, mut reads) = ([MaybeUninit::uninit(); 4096], Reads::new());
+        let mut buffer = [MaybeUninit::uninit(); 4096];
+        let mut reads = Reads::new();
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         loop {
             let event = match events.next() {

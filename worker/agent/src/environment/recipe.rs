@@ -90,8 +90,10 @@ impl Kind {
 impl Recipe {
     /// The recipe of a build in the directory `root`. It fails only if an `Env` can't be read.
     pub fn new(kind: Kind, wanted: &PythonEnvironment, root: &Path) -> io::Result<Self> {
-        let (project, mut prefix) = (root.join(PROJECT), root.join(VENV));
-        let (tool, venv) = (kind.tool(), prefix.display().to_string());
+        let project = root.join(PROJECT);
+        let mut prefix = root.join(VENV);
+        let tool = kind.tool();
+        let venv = prefix.display().to_string();
         let python = option("python", &wanted.python);
         // A lock file that is out of date is an error: workers must not each resolve versions of their own.
         let locked = |name| {
@@ -171,14 +173,10 @@ impl Recipe {
             pinned,
             requirements,
         } = serde_json::from_slice(&files::read(&project.join(lock))?)?;
-        let (venv, inner) = (
-            prefix.display().to_string(),
-            prefix.join("bin/python").display().to_string(),
-        );
-        let (request, program) = (
-            python.replace(' ', "@"),
-            python.replace("cpython", "python").replace(' ', ""),
-        );
+        let venv = prefix.display().to_string();
+        let inner = prefix.join("bin/python").display().to_string();
+        let request = python.replace(' ', "@");
+        let program = python.replace("cpython", "python").replace(' ', "");
         let mut commands = vec![command(&[
             "uv",
             "venv",

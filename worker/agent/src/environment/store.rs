@@ -92,10 +92,8 @@ impl Store {
     pub fn open(folder: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&folder)?;
         fs::set_permissions(&folder, Permissions::from_mode(0o711))?;
-        let (boot, mut environments) = (
-            fs::read_to_string("/proc/sys/kernel/random/boot_id")?,
-            HashMap::new(),
-        );
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        let mut environments = HashMap::new();
         for entry in fs::read_dir(&folder)? {
             let folder = entry?.path();
             let record = files::read(&folder.join(RECORD))
@@ -285,7 +283,8 @@ mod tests {
                 .keep(first.begin().unwrap(), name.to_owned(), Contents::default())
                 .unwrap();
         }
-        let (store, start) = (open(), Instant::now());
+        let store = open();
+        let start = Instant::now();
         let _held = store.find("held").unwrap();
         let count = |after: Duration, is_disk_short| {
             store.evict_at(start + after, is_disk_short);

@@ -118,10 +118,8 @@ fn restarts_as_user(tree: &Path, config: &Config, program: &str) -> bool {
 
 /// The first fields of the line with this name or number.
 fn row(tree: &Path, file: &str, wanted: &str) -> Option<Vec<String>> {
-    let (table, column) = (
-        read(tree, file.as_ref(), TABLE_BYTES)?,
-        if number(wanted).is_some() { 2 } else { 0 },
-    );
+    let table = read(tree, file.as_ref(), TABLE_BYTES)?;
+    let column = if number(wanted).is_some() { 2 } else { 0 };
     let line = table
         .lines()
         .find(|line| line.split(':').nth(column) == Some(wanted))?;

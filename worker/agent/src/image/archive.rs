@@ -38,7 +38,8 @@ pub fn parse(archive: impl Read, size: u64, frames: &mut impl Write) -> io::Resu
 }
 
 fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Result<(), ImageError> {
-    let (allowance, is_behind_file) = (Cell::new(MAX_HEADER_BYTES), Cell::new(false));
+    let allowance = Cell::new(MAX_HEADER_BYTES);
+    let is_behind_file = Cell::new(false);
     let padded = Padded {
         source: decompressed(archive)?,
         position: 0,
@@ -106,7 +107,8 @@ fn decompressed<'a>(archive: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
 /// The change that an entry makes; `None` for one that is left out.
 fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, ImageError> {
     let path = normalized(&entry.path_bytes())?;
-    let (link, (parent, name)) = (entry.link_name_bytes().unwrap_or_default(), split(&path));
+    let link = entry.link_name_bytes().unwrap_or_default();
+    let (parent, name) = split(&path);
     if let Some(removed) = name.strip_prefix(b".wh.") {
         let (kind, path) = match removed {
             b".wh..opq" => (Kind::Opaque, parent.to_vec()),

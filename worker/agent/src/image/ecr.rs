@@ -46,10 +46,8 @@ impl EcrRule {
         {
             return Err(FORM);
         }
-        let (host, urls) = (
-            host.to_ascii_lowercase(),
-            ["https", "http"].map(|scheme| format!("{scheme}://{host}")),
-        );
+        let urls = ["https", "http"].map(|scheme| format!("{scheme}://{host}"));
+        let host = host.to_ascii_lowercase();
         if region_of(&host).is_none()
             && !listed
                 .iter()

@@ -136,9 +136,7 @@ pub fn brief(reference: &str) -> String {
     if reference.len() <= 2 * END {
         return reference.to_owned();
     }
-    let (head, tail) = (
-        reference.floor_char_boundary(END),
-        reference.ceil_char_boundary(reference.len() - END),
-    );
+    let head = reference.floor_char_boundary(END);
+    let tail = reference.ceil_char_boundary(reference.len() - END);
     format!("{}...{}", &reference[..head], &reference[tail..])
 }

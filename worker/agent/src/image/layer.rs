@@ -144,7 +144,8 @@ pub fn replay(
 }
 
 fn checked(change: Change, number: u64) -> Result<Change, ImageError> {
-    let (kind, path) = (change.kind(), normalized(&change.path)?);
+    let kind = change.kind();
+    let path = normalized(&change.path)?;
     if (path.is_empty() && kind != Kind::Opaque) || change.target.len() >= MAX_PATH_BYTES {
         return Err(FAULTY);
     }

@@ -125,14 +125,12 @@ fn tagged(mut listed: Vec<Descriptor>, tag: Option<&str>) -> Result<Vec<Descript
     if tag.is_none() && listed.iter().all(|one| tag_of(one) == tag_of(&listed[0])) {
         return Ok(listed);
     }
-    let (tag, found) = (
-        tag.unwrap_or("latest"),
-        listed
-            .iter()
-            .filter_map(tag_of)
-            .collect::<Vec<_>>()
-            .join(", "),
-    );
+    let tag = tag.unwrap_or("latest");
+    let found = listed
+        .iter()
+        .filter_map(tag_of)
+        .collect::<Vec<_>>()
+        .join(", ");
     listed.retain(|one| tag_of(one) == Some(tag));
     if listed.is_empty() {
         Err(ImageError::NoMatch {
@@ -200,7 +198,8 @@ impl Config {
             architecture,
             config,
         } = parse("configuration", content)?;
-        let (wanted, found) = (this_machine(), format!("{os}/{architecture}"));
+        let wanted = this_machine();
+        let found = format!("{os}/{architecture}");
         if found != wanted {
             return Err(ImageError::NoMatch { wanted, found });
         }

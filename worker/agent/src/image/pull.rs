@@ -77,10 +77,8 @@ impl<'a> Pull<'a> {
     /// Asks the source once for each revision of a job, which also checks the job's credentials. While the source is down, its
     /// last answer holds. A registry is not asked again for a digest that it has served with the same access.
     pub async fn resolve(&self, job: u64, revision: u32) -> Result<Arc<Resolved>, ImageError> {
-        let (known, latest) = (
-            &self.images.resolved,
-            self.answer_name(self.reference.digest),
-        );
+        let known = &self.images.resolved;
+        let latest = self.answer_name(self.reference.digest);
         let is_final =
             self.reference.digest.is_some() && matches!(self.source, Source::Registry(_));
         let current = if is_final {
@@ -154,10 +152,8 @@ impl<'a> Pull<'a> {
         let layers =
             stream::iter(image.layers.clone()).map(|(digest, size)| self.layer(digest, size));
         let layers: Vec<Arc<Entry>> = layers.buffered(DOWNLOADS).try_collect().await?;
-        let (directory, mount_points) = (
-            image.config.directory().to_owned(),
-            self.images.mount_points.clone(),
-        );
+        let directory = image.config.directory().to_owned();
+        let mount_points = self.images.mount_points.clone();
         let home = image.config.variable("HOME").unwrap_or_default().to_owned();
         let name = format!(
             "root-{}",
@@ -176,11 +172,9 @@ impl<'a> Pull<'a> {
     }
 
     async fn layer(&self, digest: Digest, size: u64) -> Result<Arc<Entry>, ImageError> {
-        let (store, name, location) = (
-            &self.images.store,
-            layer_name(digest),
-            &self.reference.location,
-        );
+        let store = &self.images.store;
+        let name = layer_name(digest);
+        let location = &self.reference.location;
         // A slow registry holds up only the tasks that pull from it.
         let host = if let Location::Registry { host, .. } = location {
             host.as_str()
@@ -215,7 +209,8 @@ impl<'a> Pull<'a> {
             .await?;
         drop(connection);
         let permit = Arc::clone(&self.images.unpacking).acquire_owned().await;
-        let (archive, user) = (draft.folder.join(ARCHIVE), self.user);
+        let archive = draft.folder.join(ARCHIVE);
+        let user = self.user;
         let layer = blocking(move || {
             let _permit = permit;
             unpacker::unpack(&archive, size, user, &mut draft)?;
@@ -242,11 +237,9 @@ impl<'a> Pull<'a> {
     ) -> Result<Draft, ImageError> {
         self.images.store.admit(size)?;
         let mut body = self.source.content("blobs", digest).await?;
-        let (mut file, mut hash, mut left) = (
-            files::create(&draft.folder.join(ARCHIVE), 0o600)?,
-            Sha256::new(),
-            size,
-        );
+        let mut file = files::create(&draft.folder.join(ARCHIVE), 0o600)?;
+        let mut hash = Sha256::new();
+        let mut left = size;
         let mut transfer = Transfer::start(size);
         while let Some(bytes) = body.more().await? {
             left = left
@@ -314,7 +307,8 @@ mod tests {
             flights: Mutex::default(),
             unpacking: Arc::new(Semaphore::new(1)),
         };
-        let (connections, reference) = (Connections::default(), Reference::parse("tool").unwrap());
+        let connections = Connections::default();
+        let reference = Reference::parse("tool").unwrap();
         let [ann, eve] = ["ann", "eve"].map(|owner| {
             // A request to this host fails without waiting, so a pull that waits has made none.
             let source = Source::Registry(

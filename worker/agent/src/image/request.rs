@@ -86,7 +86,8 @@ impl ImageRequest {
         let prepared = Box::pin(async {
             let mut sandbox = self.images.sandbox.clone().ok_or(ImageError::Unable)?;
             sandbox.volumes = mounts::volumes(&self.images.mounts, &spec.mounts, self.requester())?;
-            let (reference, user) = (self.reference()?, self.user());
+            let reference = self.reference()?;
+            let user = self.user();
             // Layers that have arrived stay in the store, so a retry fetches only the others.
             let (image, root) = outage::retry(
                 || Box::pin(self.pull(&reference, credentials)),
@@ -94,7 +95,8 @@ impl ImageRequest {
             )
             .await?;
             let tree = root.folder.join(root::TREE);
-            let (work, words_of_job) = (self.places.directory.join(WORK), launch.argv.len());
+            let work = self.places.directory.join(WORK);
+            let words_of_job = launch.argv.len();
             process::complete_command(launch, spec, &image)?;
             let account = Account::choose(
                 &tree,

@@ -140,7 +140,8 @@ impl Root<'_> {
         }
         let (parent, name) = split(&change.path);
         let parent = self.folder(parent)?;
-        let (place, target) = (below(&parent, name), OsStr::from_bytes(&change.target));
+        let place = below(&parent, name);
+        let target = OsStr::from_bytes(&change.target);
         self.count(
             if matches!(change.kind(), Kind::Folder | Kind::SymbolicLink) {
                 BLOCK
@@ -187,7 +188,8 @@ impl Root<'_> {
 
     /// Opens a folder, and makes what is missing of it: archives need not list parents.
     fn folder(&mut self, path: &[u8]) -> Result<OwnedFd, ImageError> {
-        let (mut path, mut missing) = (path, Vec::new());
+        let mut path = path;
+        let mut missing = Vec::new();
         let mut folder = loop {
             match self.open_folder(path) {
                 Err(Errno::NOENT) if !path.is_empty() => {

@@ -81,8 +81,9 @@ impl Source<'_> {
                 sandbox,
             } => {
                 let name = path.to_owned();
-                let (path, user, sandbox) =
-                    (PathBuf::from(folder).join(path), *user, sandbox.cloned());
+                let path = PathBuf::from(folder).join(path);
+                let user = *user;
+                let sandbox = sandbox.cloned();
                 let file = blocking(move || {
                     open_as(user, sandbox.as_ref(), &path)
                         .map_err(|error| ImageError::Layout { name, error })

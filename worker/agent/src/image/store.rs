@@ -162,7 +162,8 @@ impl Store {
             getrandom::u64().map_err(io::Error::other)?
         ));
         fs::create_dir(&folder)?;
-        let (store, image_bytes) = (Arc::clone(self), Arc::downgrade(image_bytes));
+        let store = Arc::clone(self);
+        let image_bytes = Arc::downgrade(image_bytes);
         Ok(Draft {
             store,
             name,
@@ -244,7 +245,9 @@ impl Draft {
     /// Makes the draft an entry; if the store has one of this name already, returns that one.
     pub fn finish(mut self, layers: Vec<Arc<Entry>>) -> Result<Arc<Entry>, ImageError> {
         self.reserve(3 * BLOCK)?;
-        let (name, bytes, boot) = (self.name.clone(), self.bytes, self.store.boot.clone());
+        let name = self.name.clone();
+        let bytes = self.bytes;
+        let boot = self.store.boot.clone();
         let mut contents = lock(&self.store.contents);
         if let Some((entry, _)) = contents.entries.get(&name) {
             return Ok(Arc::clone(entry));

@@ -51,7 +51,8 @@ fn header(kind: EntryType, size: u64) -> Header {
 }
 
 fn image(store: &Arc<Store>, name: &str, archives: &[Vec<u8>]) -> Result<Arc<Entry>, ImageError> {
-    let (bytes, mut layers) = (Arc::default(), Vec::new());
+    let bytes = Arc::default();
+    let mut layers = Vec::new();
     for archive in archives {
         let mut draft = store.begin(format!("layer-{name}{}", layers.len()), &bytes)?;
         let mut frames = Vec::<u8>::new();
@@ -73,21 +74,18 @@ fn outcome(archives: &[Vec<u8>]) -> Result<String, String> {
         archives,
     );
     let made = made.inspect_err(|failure| assert!(!failure.may_pass(), "{failure}"));
-    let (tree, mut found) = (
-        made.map_err(|failure| failure.to_string())?
-            .folder
-            .join(root::TREE),
-        Vec::new(),
-    );
+    let tree = made
+        .map_err(|failure| failure.to_string())?
+        .folder
+        .join(root::TREE);
+    let mut found = Vec::new();
     for entry in walkdir::WalkDir::new(&tree)
         .sort_by_file_name()
         .into_iter()
         .map(Result::unwrap)
     {
-        let (name, facts) = (
-            entry.path().strip_prefix(&tree).unwrap().display(),
-            entry.metadata().unwrap(),
-        );
+        let name = entry.path().strip_prefix(&tree).unwrap().display();
+        let facts = entry.metadata().unwrap();
         if facts.is_symlink() {
             found.push(format!("{name}>"));
         } else if !facts.is_dir() {
@@ -166,10 +164,8 @@ fn an_unpacker_is_not_trusted() {
     use layer::{Change, Frame, Kind};
 
     let folder = tempfile::tempdir().unwrap();
-    let (store, bytes) = (
-        Store::open(folder.path().into(), Some(1)).unwrap(),
-        Arc::default(),
-    );
+    let store = Store::open(folder.path().into(), Some(1)).unwrap();
+    let bytes = Arc::default();
     let stored = |kind: Kind, path: &str, target: &str, empty_frames: usize| {
         let change = Some(Change {
             kind: kind.into(),
@@ -244,7 +240,8 @@ fn an_archive_may_end_behind_its_last_file_but_not_within_it() {
 
 #[test]
 fn compressed_layers_may_have_several_frames() {
-    let (mut gzip, mut zstd) = (Vec::new(), Vec::new());
+    let mut gzip = Vec::new();
+    let mut zstd = Vec::new();
     for piece in archive("a=1 b=2").chunks(700) {
         flate2::write::GzEncoder::new(&mut gzip, Default::default())
             .write_all(piece)
@@ -260,10 +257,8 @@ fn compressed_layers_may_have_several_frames() {
 
 #[test]
 fn the_store_evicts_what_is_unused_and_outlives_its_agent() {
-    let (folder, layers) = (
-        tempfile::tempdir().unwrap(),
-        [archive(&format!("a={}", "0".repeat(400 << 10)))],
-    );
+    let folder = tempfile::tempdir().unwrap();
+    let layers = [archive(&format!("a={}", "0".repeat(400 << 10)))];
     let open = || Store::open(folder.path().into(), Some(1)).unwrap();
     let store = open();
     let [a, b] = ["a", "b"].map(|name| image(&store, name, &layers).unwrap());
@@ -319,13 +314,11 @@ async fn credentials_buy_a_token_that_follows_no_redirect() {
             downloader: Downloader::new(private.to_vec(), None),
             ..Settings::default()
         };
-        let (registries, requester) = (
-            Registries::new(&settings, None),
-            Requester {
-                owner: "ann",
-                queue: "",
-            },
-        );
+        let registries = Registries::new(&settings, None);
+        let requester = Requester {
+            owner: "ann",
+            queue: "",
+        };
         let registry = registries.open(&host, "a", Some(credentials), requester)?;
         registry.get(path).await?.document().await
     };

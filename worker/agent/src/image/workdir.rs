@@ -128,7 +128,8 @@ impl Workdir<'_> {
         let Ok(mut source) = root::open_in(self.tree, Path::new(self.path).join(name)) else {
             return Ok(());
         };
-        let (found, owner) = (source.metadata()?, fstat(work)?);
+        let found = source.metadata()?;
+        let owner = fstat(work)?;
         let mode = Mode::from_raw_mode((found.mode() & 0o755) | 0o600);
         let created = if found.is_dir() {
             mkdirat(work, name, mode)?;
@@ -170,7 +171,8 @@ fn paths(command: &[Bytes]) -> Vec<String> {
         .iter()
         .flat_map(|text| str::from_utf8(text))
         .flat_map(|text| text.split(is_separator));
-    let (mut paths, mut previous) = (Vec::new(), "");
+    let mut paths = Vec::new();
+    let mut previous = "";
     for word in words.filter(|word| !word.is_empty()).take(MAX_WORDS) {
         if previous == "-m" {
             let module = word.replace('.', "/");

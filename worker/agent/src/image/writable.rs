@@ -24,10 +24,8 @@ const COPIED_FILE_BYTES: u64 = 1 << 20;
 pub fn probe(state_dir: &Path, user: u32) -> RootAccess {
     // The two directories may be on different file systems.
     let places = ["images/probe", "tasks/probe"].map(|name| state_dir.join(name));
-    let (clear, [image, overlay]) = (
-        || places.iter().try_for_each(|place| remove_tree(place)),
-        &places,
-    );
+    let clear = || places.iter().try_for_each(|place| remove_tree(place));
+    let [image, overlay] = &places;
     let probed = clear()
         .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(image))
         .and_then(|()| worker_keeper::probe_overlay(image, overlay, user));
@@ -55,13 +53,12 @@ impl Pulled {
             DirBuilder::new()
                 .mode(0o700)
                 .create(directory.join(IMAGE))?;
-            let (tree, copy) = (
-                self.root.folder.join(root::TREE),
-                directory.join(IMAGE).join(root::TREE),
-            );
+            let tree = self.root.folder.join(root::TREE);
+            let copy = directory.join(IMAGE).join(root::TREE);
             sandbox.root = copy.to_string_lossy().into_owned();
             let waiter = Arc::new(());
-            let (wanted, user) = (Arc::downgrade(&waiter), room.user);
+            let wanted = Arc::downgrade(&waiter);
+            let user = room.user;
             tokio::task::spawn_blocking(move || copy_tree(&tree, &copy, user, &wanted)).await??;
         }
         Ok(room)
@@ -75,10 +72,8 @@ fn copy_tree(from: &Path, to: &Path, user: u32, wanted: &Weak<()>) -> io::Result
         .take_while(|_| wanted.strong_count() > 0)
     {
         let entry = entry?;
-        let (found, copy) = (
-            entry.metadata()?,
-            to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?),
-        );
+        let found = entry.metadata()?;
+        let copy = to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?);
         if found.is_dir() {
             fs::create_dir(&copy)?;
             fs::set_permissions(&copy, Permissions::from_mode(0o755))?;

@@ -20,7 +20,8 @@ pub const FIXED: &str = "/millgrid-task";
 /// Mounts `directory` at the fixed path, and makes the launch name it by that path alone.
 pub fn apply(directory: &Path, launch: &mut Launch, sandbox: &mut Sandbox) {
     let source = directory.to_string_lossy().into_owned();
-    let (real, fixed) = (format!("{source}/"), format!("{FIXED}/"));
+    let real = format!("{source}/");
+    let fixed = format!("{FIXED}/");
     for text in launch.argv.iter_mut().chain(&mut launch.env) {
         if let Some(named) = str::from_utf8(text)
             .ok()

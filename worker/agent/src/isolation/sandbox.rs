@@ -184,7 +184,8 @@ pub fn shows(sandbox: &protocol::Sandbox, path: &Path) -> bool {
 }
 
 fn describe(config: &Config, users: Range) -> protocol::Sandbox {
-    let (wanted, state) = (&config.sandbox, |name| config.state_dir.join(name));
+    let wanted = &config.sandbox;
+    let state = |name| config.state_dir.join(name);
     let writable = [state("tasks"), state(HOMES), config.scratch.clone()];
     let readable = [
         state(task_proxy::FOLDER),

@@ -106,7 +106,8 @@ impl TaskUser {
 
     /// The variables that describe the task's user; the agent's own values would be wrong.
     pub fn environment(&self) -> Vec<Bytes> {
-        let (home, name) = (self.home.display(), format!("task-{}", self.user));
+        let home = self.home.display();
+        let name = format!("task-{}", self.user);
         let mut all = vec![
             format!("HOME={home}"),
             format!("USER={name}"),

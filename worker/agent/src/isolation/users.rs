@@ -109,7 +109,8 @@ impl Users {
         let mut random = [0; 4];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
         let next = range.first + u32::from_le_bytes(random) % range.count();
-        let (state_dir, scratch) = (state_dir.to_owned(), scratch.to_owned());
+        let state_dir = state_dir.to_owned();
+        let scratch = scratch.to_owned();
         let open_places = OPEN_PLACES.map(PathBuf::from).into();
         Ok(Self {
             state_dir,
@@ -285,10 +286,8 @@ mod tests {
         let ada = user(&mut all, "ada", true).unwrap();
         let bob = user(&mut all, "bob", true).unwrap();
         for _ in 0..5 {
-            let (one, other) = (
-                user(&mut all, "ada", false).unwrap(),
-                user(&mut all, "ada", false).unwrap(),
-            );
+            let one = user(&mut all, "ada", false).unwrap();
+            let other = user(&mut all, "ada", false).unwrap();
             assert_eq!(
                 BTreeSet::from([ada, bob, one, other]),
                 (OTHERS..OTHERS + 4).collect()

@@ -179,12 +179,10 @@ mod tests {
 
     #[test]
     fn each_line_is_queued_once_and_whole() {
-        let (folder, (queue, mut queued)) =
-            (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
-        let (mut logs, mut record) = (
-            TaskLogs::new(queue),
-            Record::new(folder.path().into(), AttemptMemo::default()),
-        );
+        let folder = tempfile::tempdir().unwrap();
+        let (queue, mut queued) = mpsc::unbounded_channel();
+        let mut logs = TaskLogs::new(queue);
+        let mut record = Record::new(folder.path().into(), AttemptMemo::default());
         let mut check = |written: &str, calls, expected: Option<&str>| {
             fs::write(folder.path().join(STDERR), written).unwrap();
             record.calls = calls;
@@ -201,8 +199,8 @@ mod tests {
 
     #[test]
     fn the_result_of_a_function_is_not_copied_by_a_later_agent_either() {
-        let (folder, (queue, mut queued)) =
-            (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let folder = tempfile::tempdir().unwrap();
+        let (queue, mut queued) = mpsc::unbounded_channel();
         let kept = prost::Message::encode_to_vec(&AttemptMemo {
             answers: true,
             ..AttemptMemo::default()
@@ -217,8 +215,8 @@ mod tests {
 
     #[test]
     fn tasks_that_flood_take_turns_and_leave_room_for_those_that_end() {
-        let (folder, (queue, mut queued)) =
-            (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let folder = tempfile::tempdir().unwrap();
+        let (queue, mut queued) = mpsc::unbounded_channel();
         let spool = fs::File::create(folder.path().join(STDOUT)).unwrap();
         let mut logs = TaskLogs::new(queue);
         let mut records = (0..50)

@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn programs_are_known_by_the_names_behind_their_links() {
         let root = tempfile::tempdir().unwrap();
-        let (first, second) = (root.path().join("a"), root.path().join("b"));
+        let first = root.path().join("a");
+        let second = root.path().join("b");
         put(&second.join("python3.9"), "\x7fELF", 0o755);
         put(&second.join("python3.13"), "\x7fELF", 0o644);
         put(&first.join("python3.11"), "\x7fELF", 0o755);
@@ -164,7 +165,8 @@ mod tests {
     #[test]
     fn shims_of_versions_that_are_not_chosen_do_not_count() {
         let root = tempfile::tempdir().unwrap();
-        let (pyenv, system) = (root.path().join("pyenv"), root.path().join("bin"));
+        let pyenv = root.path().join("pyenv");
+        let system = root.path().join("bin");
         for version in ["3.10.4", "3.11.7", "3.12.1", "3.12.11"] {
             let name = format!("python{}", version.rsplit_once('.').unwrap().0);
             put(

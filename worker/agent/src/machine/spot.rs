@@ -141,7 +141,8 @@ mod tests {
     #[tokio::test]
     async fn a_notice_is_heard_whether_it_was_there_or_comes() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, new) = (folder.path().join(FILE), folder.path().join("new"));
+        let path = folder.path().join(FILE);
+        let new = folder.path().join("new");
         fs::write(
             &path,
             r#"{"action": "terminate", "time": "2026-11-22T18:40:00Z"}"#,

@@ -25,21 +25,17 @@ pub fn variables(
         ..
     } = node;
     let text = |path: &Path| path.to_string_lossy().into_owned();
-    let (hosts, mpich_hosts, rsh) = (
-        text(&folder.join(HOSTS)),
-        text(&folder.join(MPICH_HOSTS)),
-        text(&bin.join(RSH)),
-    );
+    let hosts = text(&folder.join(HOSTS));
+    let mpich_hosts = text(&folder.join(MPICH_HOSTS));
+    let rsh = text(&bin.join(RSH));
     let procs = proto::gang::procs_of(spec);
     let threads = (launch.resources.cpu_milli / 1000 / u64::from(procs))
         .max(1)
         .to_string();
     let [nodes, rank, procs, port] =
         [spec.nodes, *rank, procs, start.port].map(|number| number.to_string());
-    let (addresses, first) = (
-        start.addresses.join(","),
-        start.addresses.first().map_or("", String::as_str),
-    );
+    let addresses = start.addresses.join(",");
+    let first = start.addresses.first().map_or("", String::as_str);
     let always: &[(&str, &str)] = &[
         ("MILLGRID_NODES", &nodes),
         ("MILLGRID_NODE_RANK", &rank),

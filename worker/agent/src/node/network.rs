@@ -97,7 +97,8 @@ fn free_port(address: IpAddr) -> io::Result<u16> {
 
 #[allow(unsafe_code)]
 fn interface_of(address: IpAddr) -> io::Result<Option<String>> {
-    let (mut list, mut name) = (ptr::null_mut(), None);
+    let mut list = ptr::null_mut();
+    let mut name = None;
     // SAFETY: the list is read only between `getifaddrs` and `freeifaddrs`, and each address has the type of its family.
     unsafe {
         if libc::getifaddrs(&mut list) != 0 {

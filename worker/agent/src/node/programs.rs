@@ -81,20 +81,16 @@ impl Programs {
         folder: &Path,
         sandbox: Option<&mut Sandbox>,
     ) -> io::Result<PathBuf> {
-        let (bin, names) = (
-            make_folder(folder, "bin")?,
-            ALIASES.into_iter().chain([CLIENT]),
-        );
+        let bin = make_folder(folder, "bin")?;
+        let names = ALIASES.into_iter().chain([CLIENT]);
         let Some(sandbox) = sandbox else {
             for name in names {
                 symlink(&self.client, bin.join(name))?;
             }
             return Ok(bin);
         };
-        let (lib, shown) = (
-            make_folder(folder, "lib")?,
-            format!("{FIXED}/{}/lib", super::FOLDER),
-        );
+        let lib = make_folder(folder, "lib")?;
+        let shown = format!("{FIXED}/{}/lib", super::FOLDER);
         let runtime = if sandbox.root.is_empty() {
             &[]
         } else {

@@ -59,14 +59,13 @@ impl Blobs {
         };
         let mut folders: Vec<String> = parts.into_iter().map(str::to_owned).collect();
         folders.pop();
-        let (work, path) = (work.to_owned(), work.join(&file.path));
+        let path = work.join(&file.path);
+        let work = work.to_owned();
         let content = self
             .fetch(file.blob.as_ref().unwrap_or(&Blob::default()))
             .await?;
-        let (mode, small) = (
-            if file.executable { 0o700 } else { 0o600 },
-            content.len() <= SMALL_BYTES,
-        );
+        let mode = if file.executable { 0o700 } else { 0o600 };
+        let small = content.len() <= SMALL_BYTES;
         let write = move || -> io::Result<()> {
             if !folders.is_empty() {
                 files::folders(

@@ -64,7 +64,8 @@ pub struct Coordinators {
 impl Coordinators {
     /// Checks the settings; connects to nothing yet. `spread` decides which coordinator is asked first.
     pub fn new(config: &Config, spread: u64) -> Result<Self, ConnectError> {
-        let (urls, files) = (config.endpoints.clone(), config.files.clone());
+        let urls = config.endpoints.clone();
+        let files = config.files.clone();
         let all = endpoints(
             &urls,
             &config.ca_pem,

@@ -262,7 +262,8 @@ async fn renew(endpoints: &[String], files: &Files, cert_pem: Vec<u8>) -> Result
     let read = |path: &Path| {
         files::read_named(path).map_err(|error| format!("can't read `{}`: {error}", path.display()))
     };
-    let (ca_pem, key_pem) = (read(&files.ca)?, read(&files.key)?);
+    let ca_pem = read(&files.ca)?;
+    let key_pem = read(&files.key)?;
     let key =
         String::from_utf8(key_pem.clone()).map_err(|_| "the key is not valid UTF-8".to_owned())?;
     let settings = Settings::new(endpoints.to_vec(), ca_pem, cert_pem, key_pem);

@@ -143,7 +143,9 @@ async fn carry(
         .to_owned();
     let mut incoming = response.into_inner();
     let mut nearer = std::pin::pin!(grid.elsewhere(&leader, &endpoint));
-    let (mut open, mut asked, mut found) = (false, false, None);
+    let mut open = false;
+    let mut asked = false;
+    let mut found = None;
     loop {
         tokio::select! {
             message = incoming.message() => match message.map_err(End::Closed)? {

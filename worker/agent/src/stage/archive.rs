@@ -151,7 +151,8 @@ impl Snapshot {
             .unwrap_or_default()
             .saturating_sub(SETTLED);
         let entries = scan(root)?;
-        let (mut extents, mut budget) = (HashMap::new(), MAX_EXTENTS);
+        let mut extents = HashMap::new();
+        let mut budget = MAX_EXTENTS;
         for Entry { path, version, .. } in entries
             .iter()
             .filter(|entry| entry.version.size >= SPARSE_BYTES)
@@ -269,7 +270,8 @@ impl Snapshot {
 impl Entry {
     /// The tar headers in front of the entry's content; `extents` are those of a file with holes.
     fn header(&self, extents: Option<&[Range<u64>]>) -> io::Result<Vec<u8>> {
-        let (mut header, mut builder) = (Header::new_gnu(), tar::Builder::new(Vec::new()));
+        let mut header = Header::new_gnu();
+        let mut builder = tar::Builder::new(Vec::new());
         header.set_size(self.version.size);
         header.set_mode(self.version.mode);
         header.set_mtime(self.version.modified.0.max(0).unsigned_abs());
@@ -291,8 +293,10 @@ impl Entry {
 
 /// All entries below a folder, largest first. They are read from the end: small files change most often.
 fn scan(root: &Path) -> Result<Vec<Entry>, ArchiveError> {
-    let (mut entries, mut folders) = (Vec::new(), vec![String::new()]);
-    let (mut seen, mut name_bytes) = (0, 0);
+    let mut entries = Vec::new();
+    let mut folders = vec![String::new()];
+    let mut seen = 0;
+    let mut name_bytes = 0;
     while let Some(prefix) = folders.pop() {
         let folder = files::directory(&root.join(&prefix))?;
         for listed in Dir::read_from(&folder)? {
@@ -405,7 +409,8 @@ mod tests {
 
     /// The content of a file after archiving and unpacking, with `meanwhile` applied when half of it is read.
     fn carried(meanwhile: impl Fn(&Path)) -> Result<Vec<u8>, ArchiveError> {
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let from = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
         fs::write(from.path().join("a"), [1; 2_000]).unwrap();
         let mut snapshot = Snapshot::take(from.path())?.unwrap();
         let mut archive = snapshot.read_part(1_500)?;

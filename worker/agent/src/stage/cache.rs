@@ -80,12 +80,11 @@ impl Cache {
     /// Takes over what earlier processes left in `directory/objects`. Unsynced files from before the machine's start are
     /// deleted: they may have lost their content with the power.
     pub fn open(directory: &Path) -> io::Result<Cache> {
-        let (mark, boot) = (
-            directory.join("boot"),
-            fs::read(BOOT_ID).unwrap_or_default(),
-        );
+        let mark = directory.join("boot");
+        let boot = fs::read(BOOT_ID).unwrap_or_default();
         let same_boot = files::read(&mark).is_ok_and(|marked| marked == boot);
-        let (list, directory) = (directory.join(LARGE_INPUTS), directory.join("objects"));
+        let list = directory.join(LARGE_INPUTS);
+        let directory = directory.join("objects");
         fs::create_dir_all(&directory)?;
         let mut ledger = Ledger::default();
         for file in fs::read_dir(&directory)? {
@@ -294,7 +293,8 @@ impl Claim<'_> {
 
     /// Renames the object's file if it still is `synced`: it may have been evicted and fetched anew during the fsync.
     fn mark_synced(&self, synced: &File) -> io::Result<()> {
-        let (path, inode) = (self.path(), synced.metadata()?.ino());
+        let path = self.path();
+        let inode = synced.metadata()?.ino();
         if fs::symlink_metadata(&path).is_ok_and(|found| found.ino() == inode) {
             fs::rename(path, self.cache.path(&self.name, true))?;
             self.cache.ledger().synced.insert(self.name.clone());
@@ -415,10 +415,8 @@ mod tests {
     async fn the_order_of_use_survives_the_agent_and_nothing_unsynced_survives_the_machine() {
         let directory = tempfile::tempdir().unwrap();
         let cache = Cache::open(directory.path()).unwrap();
-        let (first, second) = (
-            fill(&cache, "1", b"1234").await,
-            fill(&cache, "2", b"1234").await,
-        );
+        let first = fill(&cache, "1", b"1234").await;
+        let second = fill(&cache, "2", b"1234").await;
         cache.claim("b", "1", "e").await.file().unwrap();
         let cache = Cache {
             limit: 10,

@@ -33,7 +33,8 @@ impl Checksum {
     }
 
     pub fn of_head(head: &HeadObjectOutput) -> Option<Self> {
-        let (sha256, sha1) = (head.checksum_sha256(), head.checksum_sha1());
+        let sha256 = head.checksum_sha256();
+        let sha1 = head.checksum_sha1();
         Self::first([
             head.checksum_crc64_nvme(),
             head.checksum_crc32_c(),
@@ -44,7 +45,8 @@ impl Checksum {
     }
 
     pub fn of_get(got: &GetObjectOutput) -> Option<Self> {
-        let (sha256, sha1) = (got.checksum_sha256(), got.checksum_sha1());
+        let sha256 = got.checksum_sha256();
+        let sha1 = got.checksum_sha1();
         Self::first([
             got.checksum_crc64_nvme(),
             got.checksum_crc32_c(),

@@ -69,7 +69,8 @@ impl Connections {
 impl Allowance {
     /// Waits for the right to one connection.
     pub async fn acquire(&self) -> [SemaphorePermit<'_>; 3] {
-        let (of_attempt, of_owner) = (self.most.acquire().await, self.owner.most.acquire().await);
+        let of_attempt = self.most.acquire().await;
+        let of_owner = self.owner.most.acquire().await;
         let of_worker = tokio::select! {
             biased;
             permit = self.owner.reserved.acquire() => permit,

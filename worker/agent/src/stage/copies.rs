@@ -63,11 +63,9 @@ impl Stage {
         let chunks = length.div_ceil(CHUNK);
         for number in (*copied / CHUNK).max(chunks.saturating_sub(ROUND_CHUNKS))..chunks {
             let url = format!("{folder}{}", copies::name(stream, number));
-            let (spool, begin, end) = (
-                spool.to_owned(),
-                number * CHUNK,
-                length.min((number + 1) * CHUNK),
-            );
+            let spool = spool.to_owned();
+            let begin = number * CHUNK;
+            let end = length.min((number + 1) * CHUNK);
             let read = tokio::task::spawn_blocking(move || {
                 let mut bytes = vec![0; (end - begin) as usize];
                 files::open(&spool)?

@@ -55,7 +55,8 @@ impl Stage {
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.as_str())),
         );
-        let (ObjectUrl { bucket, key }, query) = (object, &[("uploads", "")]);
+        let ObjectUrl { bucket, key } = object;
+        let query = &[("uploads", "")];
         let request = Request {
             method: "POST",
             bucket,
@@ -81,7 +82,8 @@ impl Stage {
         body: Bytes,
         checksum: u32,
     ) -> Option<String> {
-        let (number, checksum) = (number.to_string(), base64(checksum));
+        let number = number.to_string();
+        let checksum = base64(checksum);
         let query = &[("partNumber", number.as_str()), ("uploadId", upload_id)];
         let headers = &[
             (CRC, checksum.as_str()),
@@ -108,7 +110,8 @@ impl Stage {
             upload_id,
             ..
         } = entry;
-        let (checksum, body) = (base64(entry.checksum), part_list(&entry.part_etags).into());
+        let checksum = base64(entry.checksum);
+        let body = part_list(&entry.part_etags).into();
         let headers = &[
             (CRC, checksum.as_str()),
             FULL_OBJECT_CHECKSUM,

@@ -77,7 +77,8 @@ impl Stage {
         etag: Option<&str>,
         listed: Option<Head>,
     ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
-        let (url, is_counted) = (object.to_string(), listed.is_some());
+        let url = object.to_string();
+        let is_counted = listed.is_some();
         // The answer to a ranged read has no checksum, and an empty object needs no read that would show its metadata.
         let mut listed = listed.filter(|head| (1..=PART_LEN).contains(&head.size));
         let mut tries = 0;
@@ -151,7 +152,8 @@ impl Stage {
         object: &ObjectUrl,
         file: &Arc<File>,
     ) -> Result<(), StageFailure> {
-        let (url, head) = (object.to_string(), self.head(object, None).await?);
+        let url = object.to_string();
+        let head = self.head(object, None).await?;
         // The archive and its unpacked content both need room.
         check_room(file, head.size.saturating_mul(2))
             .map_err(|error| StageFailure::of_disk(&url, &error))?;
@@ -171,10 +173,8 @@ impl Stage {
             && let Some(Ok(size)) = response.headers().get("content-length").map(str::parse)
             && let Some(etag) = response.headers().get("etag")
         {
-            let (checksum, executable) = (
-                Checksum::of_response(&response),
-                marks_executable(&response),
-            );
+            let checksum = Checksum::of_response(&response);
+            let executable = marks_executable(&response);
             return Ok(Head {
                 size,
                 etag: etag.to_owned(),
@@ -192,7 +192,8 @@ impl Stage {
                 "S3 returned no size or no ETag",
             ));
         };
-        let (checksum, executable) = (Checksum::of_head(&output), is_executable(output.metadata()));
+        let checksum = Checksum::of_head(&output);
+        let executable = is_executable(output.metadata());
         Ok(Head {
             size,
             etag: etag.to_owned(),
@@ -210,7 +211,8 @@ impl Stage {
     ) -> Result<(), ReadError> {
         if head.size > PART_LEN {
             // Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
-            let (file, size) = (Arc::clone(file), head.size);
+            let file = Arc::clone(file);
+            let size = head.size;
             let _ = on_disk(size, move || {
                 Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)
             })
@@ -249,7 +251,8 @@ impl Stage {
         start: u64,
         turn: Arc<Mutex<()>>,
     ) -> Result<Part, ReadError> {
-        let (url, missing) = (object.to_string(), start..head.size.min(start + PART_LEN));
+        let url = object.to_string();
+        let missing = start..head.size.min(start + PART_LEN);
         // A batch, and what the connection reads meanwhile.
         let _permit = self
             .transfer((missing.end - start).min(2 * BATCH_BYTES))
@@ -367,7 +370,8 @@ impl Part {
         file: &Arc<File>,
     ) -> Result<Option<String>, StageFailure> {
         let disk = |error| StageFailure::of_disk(url, &error);
-        let (mut batch, mut end) = (Vec::new(), self.missing.start);
+        let mut batch = Vec::new();
+        let mut end = self.missing.start;
         let broken = loop {
             let more = match timeout(READ_TIMEOUT, body.try_next()).await {
                 Ok(Ok(Some(more))) => more,
@@ -403,10 +407,8 @@ impl Part {
     }
 
     async fn write(&mut self, file: &Arc<File>, batch: Vec<Bytes>, end: u64) -> io::Result<()> {
-        let (file, mut offset) = (
-            Arc::clone(file),
-            std::mem::replace(&mut self.missing.start, end),
-        );
+        let file = Arc::clone(file);
+        let mut offset = std::mem::replace(&mut self.missing.start, end);
         let write = move || {
             check_room(&file, end - offset)?;
             for bytes in batch.iter().flat_map(|bytes| bytes.chunks(WRITE_BYTES)) {

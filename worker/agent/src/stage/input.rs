@@ -98,7 +98,9 @@ impl Stage {
         if self.inner.placer.link(&cached, directory, &path) {
             return Ok(());
         }
-        let (stage, directory, target) = (self.clone(), directory.to_owned(), path.clone());
+        let stage = self.clone();
+        let directory = directory.to_owned();
+        let target = path.clone();
         // The claim is held meanwhile, so that the file isn't evicted while it is placed.
         let placed = tokio::task::spawn_blocking(move || {
             stage.inner.placer.place(&cached, &directory, &target)

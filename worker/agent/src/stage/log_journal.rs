@@ -219,11 +219,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(leftovers(folder.path()), []);
         let notes = Notes::open(folder.path(), 7);
-        let (mut stored, mut open, mut alone) = (
-            notes.of_bundle(1),
-            notes.of_bundle(2),
-            notes.of_one(&log(9).key),
-        );
+        let mut stored = notes.of_bundle(1);
+        let mut open = notes.of_bundle(2);
+        let mut alone = notes.of_one(&log(9).key);
         stored.add(&log(0));
         open.add(&log(1));
         open.add(&log(2));

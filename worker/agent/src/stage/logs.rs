@@ -63,7 +63,8 @@ pub fn hashes(spools: &[(PathBuf, u64)]) -> io::Result<Vec<u8>> {
     let mut hashes = Vec::new();
     let mut buffer = vec![0; READ_BYTES];
     for (path, length) in spools.iter().filter(|(_, length)| *length > 0) {
-        let (mut file, mut chunks) = (files::open(path)?.take(*length), Chunks::default());
+        let mut file = files::open(path)?.take(*length);
+        let mut chunks = Chunks::default();
         loop {
             match file.read(&mut buffer)? {
                 0 => break,

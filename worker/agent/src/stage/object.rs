@@ -35,10 +35,8 @@ impl ObjectUrl {
     /// Whether the object is among this job's results in the grid's place. The cluster's id isn't compared, because a job
     /// keeps its place when a restore changes that.
     pub fn is_result_of(&self, job: u64, grid_prefix: &str) -> bool {
-        let (url, area) = (
-            self.to_string(),
-            format!("{grid_prefix}{}", proto::results::PUBLISHED),
-        );
+        let url = self.to_string();
+        let area = format!("{grid_prefix}{}", proto::results::PUBLISHED);
         let found = url
             .strip_prefix(&area)
             .and_then(|rest| rest.split('/').nth(2));

@@ -53,7 +53,8 @@ impl Stage {
         if rights().map(|_rights| select::leaves_nothing(directory, outputs))? {
             return Ok(v1::Manifest::default());
         }
-        let (walked, wanted) = (directory.to_owned(), outputs.to_vec());
+        let walked = directory.to_owned();
+        let wanted = outputs.to_vec();
         let selected = tokio::task::spawn_blocking(move || {
             let _rights = rights()?;
             let mut selected = select::select(&walked, &wanted)?;
@@ -135,7 +136,9 @@ impl Stage {
             }
         };
         if stored.is_err() {
-            let (stage, job, grid_prefix) = (self.clone(), labels.job, grid_prefix.to_owned());
+            let stage = self.clone();
+            let job = labels.job;
+            let grid_prefix = grid_prefix.to_owned();
             let aborts =
                 tokio::spawn(async move { stage.take_back(entries, job, &grid_prefix).await });
             let _ = tokio::time::timeout(ABORT_TIMEOUT, aborts).await;
@@ -205,7 +208,8 @@ fn check_size<'a>(
     if bytes <= quota_bytes {
         return Ok(());
     }
-    let (mib, quota_mib) = (bytes.div_ceil(1 << 20), quota_bytes >> 20);
+    let mib = bytes.div_ceil(1 << 20);
+    let quota_mib = quota_bytes >> 20;
     let what = format!(
         "{mib} MiB exceed the quota of {quota_mib} MiB; use `--out GLOB=s3://BUCKET/PREFIX/`"
     );

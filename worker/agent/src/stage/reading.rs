@@ -96,7 +96,8 @@ impl Stage {
         object: &ObjectUrl,
         error: &SdkError<GetObjectError, HttpResponse>,
     ) -> StageFailure {
-        let (url, ObjectUrl { bucket, key }) = (object.to_string(), object);
+        let url = object.to_string();
+        let ObjectUrl { bucket, key } = object;
         if trouble(error) != S3ErrorKind::Denied {
             return StageFailure::of_request(&url, error);
         }

@@ -147,7 +147,8 @@ impl Stage {
         url: &str,
     ) -> Result<Vec<(ObjectUrl, Option<Head>)>, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let (mut objects, mut token) = (Vec::new(), None);
+        let mut objects = Vec::new();
+        let mut token = None;
         while objects.len() < MAX_LISTED {
             let request = |client: Client| {
                 client

@@ -50,7 +50,8 @@ pub(super) fn select(
     directory: &Path,
     outputs: &[ResolvedOutput],
 ) -> Result<Vec<Selected>, StageFailure> {
-    let (mut all, mut taken) = (Vec::new(), HashMap::new());
+    let mut all = Vec::new();
+    let mut taken = HashMap::new();
     for output in outputs {
         let pattern = Pattern::parse(output)?;
         let found = pattern.matches(directory)?;
@@ -111,7 +112,8 @@ impl Pattern<'_> {
         self.check_link(directory, &root)?;
         let mut found = Vec::new();
         // The depth of the link being followed, and the entries seen behind links: a few links can make a huge tree.
-        let (mut link, mut behind) = (usize::MAX, 0);
+        let mut link = usize::MAX;
+        let mut behind = 0;
         let mut walk = WalkDir::new(root)
             .follow_links(true)
             .sort_by_file_name()
@@ -525,7 +527,8 @@ mod tests {
 
     #[test]
     fn links_that_lead_elsewhere_are_refused_by_their_name() {
-        let (directory, outside) = (directory(), tempfile::tempdir().unwrap());
+        let directory = directory();
+        let outside = tempfile::tempdir().unwrap();
         let root = directory.path();
         fs::write(outside.path().join("x.bam"), "").unwrap();
         symlink(outside.path(), root.join("away")).unwrap();

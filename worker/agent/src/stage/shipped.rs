@@ -42,11 +42,9 @@ impl Stage {
             .map_err(|error| StageFailure::of_disk(&subject, &error))?;
         // The thread stops when this future is dropped: the directory may then go to another task.
         let waiting = Arc::new(());
-        let (directory, archive, wanted) = (
-            directory.to_owned(),
-            archive.clone(),
-            Arc::downgrade(&waiting),
-        );
+        let directory = directory.to_owned();
+        let archive = archive.clone();
+        let wanted = Arc::downgrade(&waiting);
         let copied =
             spawn_blocking(move || unpack::copy(content, &archive, &directory, &wanted)).await;
         copied.map_err(io::Error::other).flatten().map_err(|error| {
@@ -59,9 +57,8 @@ impl Stage {
 
     /// The archive's verified content. An open file stays readable if it is evicted, so no claim outlives this call.
     async fn cached_archive(&self, url: &str, archive: &Archive) -> Result<File, StageFailure> {
-        let (object, disk) = (ObjectUrl::parse(url)?, |error: io::Error| {
-            StageFailure::of_disk(url, &error)
-        });
+        let object = ObjectUrl::parse(url)?;
+        let disk = |error: io::Error| StageFailure::of_disk(url, &error);
         // The key has the owner and the hash, so a cached archive needs no request.
         let mut claim = self
             .inner

@@ -22,7 +22,8 @@ pub(super) fn extents(file: &File, size: u64, budget: &mut usize) -> io::Result<
         Err(Errno::NXIO) => Ok(size),
         found => found.map(|offset| offset.min(size)),
     };
-    let (mut extents, mut end) = (Vec::new(), 0);
+    let mut extents = Vec::new();
+    let mut end = 0;
     while end < size {
         let data = find(SeekFrom::Data(end))?;
         *budget = budget.saturating_sub(1);
@@ -58,7 +59,8 @@ pub(super) fn describe(header: &mut Header, extents: &[Range<u64>]) -> Vec<u8> {
     gnu.set_real_size(extents.last().map_or(0, |last| last.end));
     gnu.set_is_extended(!others.is_empty());
     list(&mut gnu.sparse, first);
-    let (mut blocks, mut chunks) = (Vec::new(), others.chunks(IN_BLOCK));
+    let mut blocks = Vec::new();
+    let mut chunks = others.chunks(IN_BLOCK);
     while let Some(chunk) = chunks.next() {
         let mut block = GnuExtSparseHeader::new();
         list(block.sparse_mut(), chunk);

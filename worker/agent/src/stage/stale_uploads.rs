@@ -88,7 +88,8 @@ impl Stage {
     ) -> Result<(), StageFailure> {
         self.check_folder(Use::Write, &ObjectUrl::parse(prefix)?)?;
         let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
-        let (mut key_marker, mut upload_marker) = (None, None);
+        let mut key_marker = None;
+        let mut upload_marker = None;
         for _ in 0..PAGES {
             let request = |client: Client| {
                 let request = client.list_multipart_uploads().bucket(&bucket).prefix(&key);

@@ -141,14 +141,18 @@ impl Streamed {
 
 impl Stage {
     async fn stream(self, source: Arc<Source>, mut stopped: watch::Receiver<bool>) -> Streamed {
-        let (mut streamed, mut pause) = (Streamed::default(), MIN_SCAN_INTERVAL);
+        let mut streamed = Streamed::default();
+        let mut pause = MIN_SCAN_INTERVAL;
         while timeout(pause, stopped.changed()).await.is_err() {
-            let (began, walked) = (Instant::now(), Arc::clone(&source));
+            let began = Instant::now();
+            let walked = Arc::clone(&source);
             let files = tokio::task::spawn_blocking(move || walked.files()).await;
             pause = MIN_SCAN_INTERVAL.max(began.elapsed() * SCAN_PAUSE_FACTOR);
             // The task may have renamed something during the walk. A lasting error is reported at its end.
             let Ok(Some(files)) = files else { continue };
-            let (stage, source, stopped) = (&self, &*source, &stopped);
+            let stage = &self;
+            let source = &*source;
+            let stopped = &stopped;
             // The entries that remain in this map belong to deleted files.
             let mut before = std::mem::take(&mut streamed.0);
             let advance = move |file: Selected| {
@@ -181,7 +185,8 @@ impl Stage {
         seen: Option<ObservedFile>,
         stopped: &watch::Receiver<bool>,
     ) -> Result<ObservedFile, StageFailure> {
-        let (size, full) = (file.size, file.size / PART_LEN);
+        let size = file.size;
+        let full = file.size / PART_LEN;
         let rests = seen.as_ref().is_some_and(|seen| seen.size == size);
         let begun = seen
             .and_then(|seen| seen.begun)

@@ -296,7 +296,8 @@ async fn an_endpoint_that_is_away_is_retried() {
 async fn fails_after_waiting<T>(
     work: impl Future<Output = Result<T, StageFailure>>,
 ) -> StageFailure {
-    let (timeout, began) = (Duration::from_millis(500), std::time::Instant::now());
+    let timeout = Duration::from_millis(500);
+    let began = std::time::Instant::now();
     let failure = crate::outage::Limit::new(timeout)
         .apply(work)
         .await
@@ -573,10 +574,8 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
             .collect()
     };
     // The next attempt aborts the dead worker's uploads, and leaves those of other tasks.
-    let (dead, other) = (
-        take("s3://dev/out/1/", &[]).await,
-        take("s3://dev/out/1/other-", &[]).await,
-    );
+    let dead = take("s3://dev/out/1/", &[]).await;
+    let other = take("s3://dev/out/1/other-", &[]).await;
     assert_eq!(open().await, ids(&[&dead, &other]));
     let next = take("s3://dev/out/2/", &["s3://dev/out/1/".to_owned()]).await;
     assert_eq!(open().await, ids(&[&other, &next]));

@@ -142,7 +142,8 @@ pub(super) struct Upload {
 impl Upload {
     /// Sends the part of this number, from 0. The caller holds a [`Stage::transfer`] for its bytes.
     pub async fn send(&self, number: u64, bytes: Bytes) -> Result<Part, StageFailure> {
-        let (checksum, length) = (crc_fast::crc32_iscsi(&bytes), bytes.len());
+        let checksum = crc_fast::crc32_iscsi(&bytes);
+        let length = bytes.len();
         let etag = match self
             .stage
             .try_part(&self.object, &self.id, number + 1, bytes.clone(), checksum)
@@ -206,7 +207,8 @@ impl Upload {
         number: u64,
         digest: fn(&[u8]) -> T,
     ) -> Result<(SemaphorePermit<'_>, Bytes, T), StageFailure> {
-        let (file, offset) = (Arc::clone(file), number * part_len(size));
+        let file = Arc::clone(file);
+        let offset = number * part_len(size);
         let length = part_len(size).min(size - offset);
         let permit = self.stage.transfer(length).await;
         let mut bytes = Vec::with_capacity(length as usize);
@@ -261,11 +263,9 @@ impl Drop for Upload {
         if !self.id.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (stage, object, id) = (
-                self.stage.clone(),
-                self.object.clone(),
-                std::mem::take(&mut self.id),
-            );
+            let stage = self.stage.clone();
+            let object = self.object.clone();
+            let id = std::mem::take(&mut self.id);
             runtime.spawn(async move { stage.abort(&object, &id).await });
         }
     }

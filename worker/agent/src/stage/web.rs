@@ -81,9 +81,12 @@ impl Stage {
             .await?;
         let mut transfer = Transfer::start(download.length().unwrap_or_default());
         // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
-        let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);
+        let file = Arc::new(claim.create(0).map_err(disk)?);
+        let mut size = 0;
         while let Some(bytes) = download.more().await? {
-            let (file, offset, length) = (Arc::clone(&file), size, bytes.len() as u64);
+            let file = Arc::clone(&file);
+            let offset = size;
+            let length = bytes.len() as u64;
             size += length;
             claim.reserve(size);
             transfer.add(length);

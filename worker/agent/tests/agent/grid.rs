@@ -74,7 +74,8 @@ impl WorkerSessionService for Service {
         request: Request<Streaming<WorkerMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (down, stream) = unbounded_channel();
-        let (up, at) = (request.into_inner(), self.at);
+        let up = request.into_inner();
+        let at = self.at;
         let connection = Connection {
             up,
             down,
@@ -146,7 +147,8 @@ impl Grid {
             .identity(Identity::from_pem(server_cert, server_key))
             .client_ca_root(Certificate::from_pem(&pki.ca_pem));
         let (sender, connections) = unbounded_channel();
-        let (mut listeners, mut endpoints) = (Vec::new(), Vec::new());
+        let mut listeners = Vec::new();
+        let mut endpoints = Vec::new();
         for _ in 0..count {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             endpoints.push(format!("https://{}", listener.local_addr().unwrap()));

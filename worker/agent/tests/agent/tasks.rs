@@ -125,10 +125,8 @@ async fn a_task_sees_its_environment_and_its_directory() {
         panic!("{item:?}")
     };
     // The end is not acknowledged yet: the spools are there.
-    let (stdout, stderr) = (
-        read(&grid.directory(key).join("stdout")),
-        read(&grid.directory(key).join("stderr")),
-    );
+    let stdout = read(&grid.directory(key).join("stdout"));
+    let stderr = read(&grid.directory(key).join("stderr"));
     assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{stderr}");
     for line in [
         "MILLGRID_JOB_ID=9",
@@ -475,7 +473,8 @@ async fn two_thousand_short_tasks_each_end_once() {
     let _agent = grid.start_worker("log = 'text'");
     let mut session = grid.session().await;
     let start = Instant::now();
-    let (mut granted, mut ended) = (0, std::collections::BTreeSet::new());
+    let mut granted = 0;
+    let mut ended = std::collections::BTreeSet::new();
     while ended.len() < TASKS as usize {
         while granted < TASKS && (granted as usize) < ended.len() + 200 {
             let keys: Vec<_> = (granted..granted + 50)

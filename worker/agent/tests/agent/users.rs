@@ -224,7 +224,8 @@ async fn tasks_that_share_processes_share_their_owners_user() {
         ..command(&["python3", "-u", "serve.py"])
     };
     let mut users = std::collections::BTreeMap::new();
-    let (mut job, mut forked) = (0, 0);
+    let mut job = 0;
+    let mut forked = 0;
     while forked < 6 {
         job += 1;
         assert!(job < 10_000, "no server makes a process");

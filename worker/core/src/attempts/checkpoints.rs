@@ -47,7 +47,8 @@ impl Core {
         let AttemptState::Saving { exit, kill } = &mut attempt.stage else {
             return;
         };
-        let (mut exit, kill) = (std::mem::take(exit), *kill);
+        let mut exit = std::mem::take(exit);
+        let kill = *kill;
         let Err(failure) = result else {
             return self.report_exit(key, exit, kill);
         };

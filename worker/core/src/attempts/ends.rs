@@ -213,10 +213,8 @@ impl Core {
         let cause = attempt
             .kill
             .filter(|cause| !matches!(cause, Cause::ExitCode | Cause::Gang));
-        let (cause, retryable) = (
-            cause.unwrap_or(Cause::WorkerLost),
-            cause.is_none_or(may_be_retried),
-        );
+        let retryable = cause.is_none_or(may_be_retried);
+        let cause = cause.unwrap_or(Cause::WorkerLost);
         self.end_with(
             key,
             AttemptError {
@@ -258,7 +256,8 @@ impl Core {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return false;
         };
-        let (room, resources) = (attempt.stage.room(), attempt.resources);
+        let room = attempt.stage.room();
+        let resources = attempt.resources;
         attempt.stage = AttemptState::Reported;
         self.leave_room(key, room, &resources);
         true
@@ -294,7 +293,8 @@ impl Core {
             return;
         };
         if matches!(attempt.stage, AttemptState::StagingOut { .. }) {
-            let (room, resources) = (attempt.stage.room(), attempt.resources);
+            let room = attempt.stage.room();
+            let resources = attempt.resources;
             self.effects.push(Effect::BreakOff { key });
             self.leave_room(key, room, &resources);
             self.let_go(key, true);

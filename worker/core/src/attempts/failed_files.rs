@@ -39,7 +39,8 @@ impl Core {
         let AttemptState::KeepingFiles { ended, unproven } = &mut attempt.stage else {
             return;
         };
-        let (mut ended, unproven) = (std::mem::take(&mut **ended), *unproven);
+        let mut ended = std::mem::take(&mut **ended);
+        let unproven = *unproven;
         ended.detail = clip(crate::details::join(&ended.detail, note));
         self.report_end(key, ended, unproven);
     }

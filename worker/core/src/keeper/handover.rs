@@ -32,7 +32,9 @@ impl<T> Process<T> {
             signal,
             timer,
         } = *self;
-        let (number, exit, told) = (self.number(), self.exit().cloned(), reason.zip(signal));
+        let number = self.number();
+        let exit = self.exit().cloned();
+        let told = reason.zip(signal);
         let course = OrderProgress {
             number,
             exit,
@@ -56,7 +58,8 @@ impl<T> Table<T> {
             told,
             timer,
         } = course;
-        let (key, (reason, signal)) = (order.key, told.unzip());
+        let key = order.key;
+        let (reason, signal) = told.unzip();
         let phase = exit
             .map(Phase::Ended)
             .or(number.map(Phase::Running))

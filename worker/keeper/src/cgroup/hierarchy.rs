@@ -163,7 +163,8 @@ pub fn delegated_service() -> Option<(String, String)> {
         .lines()
         .find_map(|line| line.strip_prefix("0::"))?
         .rsplit('/');
-    let (service, slice) = (units.next()?, units.next()?);
+    let service = units.next()?;
+    let slice = units.next()?;
     (service.ends_with(".service") && slice.ends_with(".slice"))
         .then(|| (slice.to_owned(), service.to_owned()))
 }

@@ -207,10 +207,8 @@ mod tests {
     #[test]
     fn a_file_counts_once_and_a_link_leads_nowhere() {
         let root = tempfile::tempdir().unwrap();
-        let (at, used) = (
-            |name: &str| root.path().join(name),
-            || measure(root.path(), Unit::Bytes, Walk::Whole),
-        );
+        let at = |name: &str| root.path().join(name);
+        let used = || measure(root.path(), Unit::Bytes, Walk::Whole);
         fs::create_dir_all(at("a/b")).unwrap();
         fs::write(at("a/b/file"), vec![1; 2 << 20]).unwrap();
         fs::hard_link(at("a/b/file"), at("again")).unwrap();

@@ -122,7 +122,8 @@ fn refuse(control: &UnixStream, error: &io::Error) {
 }
 
 fn read_order(mut control: &UnixStream) -> Option<Exec> {
-    let (mut frames, mut chunk) = (Frames::default(), [0; 4_096]);
+    let mut frames = Frames::default();
+    let mut chunk = [0; 4_096];
     loop {
         let length = control.read(&mut chunk).ok().filter(|length| *length > 0)?;
         frames.buffer().extend_from_slice(&chunk[..length]);
@@ -190,7 +191,9 @@ fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
 
 fn pipes() -> io::Result<Ends> {
     let pipe = || pipe_with(PipeFlags::CLOEXEC);
-    let (stdin, stdout, stderr) = (pipe()?, pipe()?, pipe()?);
+    let stdin = pipe()?;
+    let stdout = pipe()?;
+    let stderr = pipe()?;
     Ok(Ends {
         of_guest: [stdin.0, stdout.1, stderr.1],
         of_agent: vec![stdin.1, stdout.0, stderr.0],

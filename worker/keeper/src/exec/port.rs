@@ -59,7 +59,8 @@ pub(super) fn connect(task: &Watched, port: u16) -> io::Result<TcpStream> {
             let target = SocketAddr::new(address, port);
             match dial(task, target) {
                 Ok(stream) => {
-                    return confirm(task, stream.local_addr()?, target, &listeners).map(|()| stream);
+                    return confirm(task, stream.local_addr()?, target, &listeners)
+                        .map(|()| stream);
                 }
                 Err(error) => {
                     problem = format!("can't connect to port {port} of the task: {error}")

@@ -87,8 +87,10 @@ impl Sandbox {
     ) -> io::Result<Sandbox> {
         let (work, orders) = mpsc::channel::<Work>();
         let (tell, built) = mpsc::sync_channel(1);
-        let (wanted, mut stack) = (sandbox.clone(), Stack::new()?);
-        let (kept, moved) = (firewall.clone(), occupant.clone());
+        let wanted = sandbox.clone();
+        let mut stack = Stack::new()?;
+        let kept = firewall.clone();
+        let moved = occupant.clone();
         thread::Builder::new()
             .name("sandbox".into())
             .stack_size(STACK_LEN)

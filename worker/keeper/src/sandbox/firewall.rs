@@ -163,10 +163,8 @@ fn request(kind: i32, attributes: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn message(kind: i32, flags: i32, body: &[u8]) -> Vec<u8> {
-    let (length, flags) = (
-        (HEADER_LEN + body.len()) as u32,
-        (libc::NLM_F_REQUEST | flags) as u16,
-    );
+    let length = (HEADER_LEN + body.len()) as u32;
+    let flags = (libc::NLM_F_REQUEST | flags) as u16;
     [
         &length.to_ne_bytes()[..],
         &(kind as u16).to_ne_bytes(),

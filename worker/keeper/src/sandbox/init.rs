@@ -178,10 +178,8 @@ fn live(report: RawFd, tally: RawFd) -> ! {
         libc::dup2(report, 0);
         libc::dup2(tally, TALLY_FD);
         libc::syscall(libc::SYS_close_range, TALLY_FD + 1, libc::c_uint::MAX, 0);
-        let (proc, flags) = (
-            c"proc".as_ptr(),
-            libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC,
-        );
+        let proc = c"proc".as_ptr();
+        let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
         let errno = match libc::mount(
             proc,
             c"/proc".as_ptr(),

@@ -215,7 +215,8 @@ fn change_root(root: &Path) -> io::Result<()> {
 /// is the machine's or an image's.
 fn extend_root(directories: &[&Path]) -> io::Result<()> {
     use io::ErrorKind::{NotConnected, NotFound, PermissionDenied, StaleNetworkFileHandle};
-    let (mut trees, mut links) = (Vec::new(), Vec::new());
+    let mut trees = Vec::new();
+    let mut links = Vec::new();
     for entry in fs::read_dir("/")? {
         let entry = entry?;
         let place = Path::new("/tmp").join(entry.file_name());

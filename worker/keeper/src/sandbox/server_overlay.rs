@@ -67,7 +67,8 @@ impl ServerOverlay {
 }
 
 fn list(overlay: &Path) -> Option<Listing> {
-    let (mut listing, mut pending) = (Listing::new(), vec![PathBuf::from(UPPER)]);
+    let mut listing = Listing::new();
+    let mut pending = vec![PathBuf::from(UPPER)];
     while let Some(path) = pending.pop() {
         let found = overlay.join(&path).symlink_metadata().ok()?;
         if found.is_dir() {

@@ -123,10 +123,8 @@ fn make_private_directory(target: &str, user: u32) -> io::Result<()> {
 
 /// Resolves the image's links in a path, and creates its missing parts.
 fn mount_point(target: &str, is_directory: bool, user: u32) -> io::Result<PathBuf> {
-    let (mut place, mut parts) = (
-        PathBuf::from("/"),
-        Path::new(target).iter().skip(1).peekable(),
-    );
+    let mut place = PathBuf::from("/");
+    let mut parts = Path::new(target).iter().skip(1).peekable();
     while let Some(part) = parts.next() {
         let next = place.join(part);
         if next.symlink_metadata().is_err() {

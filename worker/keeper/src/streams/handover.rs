@@ -52,7 +52,8 @@ impl Streams {
         files: &Inherited,
     ) -> io::Result<Written> {
         let pipe = |saved: SavedPipe| -> io::Result<(u64, Arc<Pipe>)> {
-            let (reader, writer) = (files.take(saved.reader_fd)?, files.take(saved.writer_fd)?);
+            let reader = files.take(saved.reader_fd)?;
+            let writer = files.take(saved.writer_fd)?;
             let number = self.newest.fetch_add(1, Ordering::Relaxed);
             epoll::add(
                 &self.epoll,

@@ -221,7 +221,9 @@ impl ProcessTable {
         cell: Option<Arc<Sandbox>>,
         files: &Inherited,
     ) -> io::Result<()> {
-        let (pid, mark, spawn) = (task.pid, task.mark.map(TaskTag), order.what.clone());
+        let pid = task.pid;
+        let mark = task.mark.map(TaskTag);
+        let spawn = order.what.clone();
         let slot = task
             .cgroup
             .zip(shared.cgroups.as_ref())

@@ -116,7 +116,8 @@ fn bound_child() -> io::Result<UnixStream> {
         if checked(libc::fork())? == 0 {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
             libc::close(ours.as_raw_fd());
-            let (stream, mut byte) = (theirs.as_raw_fd(), [0u8]);
+            let stream = theirs.as_raw_fd();
+            let mut byte = [0u8];
             while libc::read(stream, byte.as_mut_ptr().cast(), 1) == 1 {
                 libc::write(stream, byte.as_ptr().cast(), 1);
             }

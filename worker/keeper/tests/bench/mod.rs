@@ -16,7 +16,8 @@ const WINDOW: u64 = 64;
 
 #[test]
 fn the_keeper_is_not_much_slower_than_bare_spawning() {
-    let (bare, kept) = (bare(), kept());
+    let bare = bare();
+    let kept = kept();
     println!(
         "processes a second: {bare:.0} by posix_spawn on two threads, {kept:.0} through the keeper"
     );

@@ -134,10 +134,8 @@ fn a_warm_task_ends_as_any_other() {
         keeper.send([Message::Spawn(order)]);
         keeper.exited(key(job))
     };
-    let (failed, crashed) = (
-        exited(20_001, "os._exit(7)"),
-        exited(20_002, "os.kill(os.getpid(), 11)"),
-    );
+    let failed = exited(20_001, "os._exit(7)");
+    let crashed = exited(20_002, "os.kill(os.getpid(), 11)");
     assert_eq!((failed.end(), failed.exit_code), (End::ExitCode, 7));
     assert_eq!(
         (crashed.end(), crashed.signal),
@@ -258,7 +256,8 @@ fn many_warm_tasks_end_each_once() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let (first, count) = (20_000, 300);
+    let first = 20_000;
+    let count = 300;
     let orders: Vec<Message> = (first..first + count)
         .map(|job| Message::Spawn(order(&keeper, job, FORKED)))
         .collect();
@@ -638,7 +637,8 @@ fn many_short_tasks_share_a_few_processes() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    let (first, count) = (20_000, 300);
+    let first = 20_000;
+    let count = 300;
     let body = "print(os.getpid())";
     // Two tasks run at a time, each started by the end of one before.
     let orders: Vec<Message> = (first..first + count)

@@ -38,10 +38,8 @@ fn order(job: u64, script: &str) -> Exec {
 /// Waits for a guest that writes little; its end, and its standard output.
 fn finish(guest: ExecProcess) -> (Exited, String) {
     ioctl_fionbio(&guest.control, false).unwrap();
-    let (exited, mut told) = (
-        exec::end(&guest.control).expect("it ends in time"),
-        Vec::new(),
-    );
+    let exited = exec::end(&guest.control).expect("it ends in time");
+    let mut told = Vec::new();
     // The read ends with an error, since the keeper holds the other end.
     let _ = File::from(guest.stdout).read_to_end(&mut told);
     (exited, String::from_utf8(told).unwrap())
@@ -180,7 +178,8 @@ fn a_task_is_charged_for_the_parts_of_its_job_and_their_daemons() {
     const RANK: &str = "python3 -Sc 'import sys, time\nx = b\"x\" * (64 << 20)\nwhile time.process_time() < 0.2: pass\n\
                         print(flush=True); time.sleep(int(sys.argv[1]))'";
     let Some(mut keeper) = start() else { return };
-    let (user, mut job) = (USER + 2, 0);
+    let user = USER + 2;
+    let mut job = 0;
     for room in [
         room(&keeper, user),
         Some(Room {

@@ -181,7 +181,8 @@ fn the_processes_of_a_fork_server_return_and_keep_their_limits() {
             .env
             .extend([format!("BODY={FORKED}; {body}").into(), "AGAIN=1".into()]);
         keeper.send([Message::Spawn(order)]);
-        let (exited, told) = (keeper.exited(key(job)), stdout(&keeper, job));
+        let exited = keeper.exited(key(job));
+        let told = stdout(&keeper, job);
         if told.starts_with("forked") {
             break (exited.end(), told);
         }

@@ -96,7 +96,8 @@ fn a_process_reads_what_it_is_fed_whichever_agent_does_it() {
     };
     keeper.send([Message::Spawn(order)]);
     let text: Vec<u8> = (0..400_000u32).flat_map(u32::to_le_bytes).collect();
-    let (mut offset, mut pieces) = (keeper.wants(key(1)), 0);
+    let mut offset = keeper.wants(key(1));
+    let mut pieces = 0;
     while (offset as usize) < text.len() {
         let end = text.len().min(offset as usize + 50_000);
         let data = text[offset as usize..end].to_vec().into();

@@ -72,10 +72,8 @@ fn a_process_is_another_user_and_stays_it() {
 #[test]
 fn what_its_user_may_not_enter_or_load_it_can_not() {
     let Some(mut keeper) = start() else { return };
-    let (closed, program) = (
-        keeper.directory().join("closed"),
-        keeper.directory().join("program"),
-    );
+    let closed = keeper.directory().join("closed");
+    let program = keeper.directory().join("program");
     fs::create_dir(&closed).unwrap();
     fs::set_permissions(&closed, Permissions::from_mode(0o700)).unwrap();
     fs::write(&program, "#!/bin/sh\n").unwrap();

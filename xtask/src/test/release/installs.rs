@@ -24,7 +24,8 @@ pub fn wheels(surroundings: &StepContext) -> anyhow::Result<Tally> {
         logs,
         ..
     } = surroundings;
-    let (prefix, dist) = (tempfile::tempdir_in(logs)?, tempfile::tempdir_in(logs)?);
+    let prefix = tempfile::tempdir_in(logs)?;
+    let dist = tempfile::tempdir_in(logs)?;
     wheel::make(workspace, interrupt, dist.path())?;
     let path = prepare(surroundings, prefix.path())?;
     let install = r#"PATH=$1; sha256sum --check SHA256SUMS; pip install --only-binary :all: ./*.whl; python -Ic 'import millgrid'"#;
@@ -45,10 +46,8 @@ pub fn git(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let words = line
         .context("docs/install.md has no line that starts with `cargo install`")?
         .split_whitespace();
-    let (url, prefix) = (
-        format!("file://{}", workspace.root.display()),
-        tempfile::tempdir_in(logs)?,
-    );
+    let url = format!("file://{}", workspace.root.display());
+    let prefix = tempfile::tempdir_in(logs)?;
     let path = prepare(surroundings, prefix.path())?;
     let mut install = workspace.cargo(["install", "--debug", "--root"]);
     install

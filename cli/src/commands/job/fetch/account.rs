@@ -37,7 +37,9 @@ pub(super) async fn tell_missing(
     if with_files.len() as u64 >= expected || context.globals.quiet {
         return Ok(());
     }
-    let (mut reasons, mut count, mut any_failed) = (BTreeMap::<String, u64>::new(), 0, false);
+    let mut reasons = BTreeMap::<String, u64>::new();
+    let mut count = 0;
+    let mut any_failed = false;
     let request = ListTasksRequest {
         job_id: job.id,
         ranges,
@@ -127,7 +129,8 @@ pub(super) async fn write_rows(
         grid,
     )
     .await?;
-    let (mut file, mut written) = (PartialFile::create(&path, false)?, Ok(()));
+    let mut file = PartialFile::create(&path, false)?;
+    let mut written = Ok(());
     let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
         let mut text = Vec::new();
         let view = |task: &Task| json!({ "directory": task.index, "state": task.state().word() });

@@ -59,7 +59,8 @@ enum Transfer {
 impl Downloader<'_> {
     /// Downloads page by page, since the URLs of a page expire.
     pub async fn all(&self, mut request: ListResultsRequest) -> Result<Fetched, Failure> {
-        let (mut fetched, mut settled) = (Fetched::default(), BTreeSet::new());
+        let mut fetched = Fetched::default();
+        let mut settled = BTreeSet::new();
         let bar = progress::bar(
             !self.context.globals.quiet,
             0,
@@ -84,7 +85,8 @@ impl Downloader<'_> {
                     wanted.insert(path, file);
                 }
             }
-            let (before, mut denied) = (settled.len(), false);
+            let before = settled.len();
+            let mut denied = false;
             for (path, file, transfer) in self.transfer_all(wanted, &bar).await? {
                 match transfer {
                     Transfer::Done(etag) => bar.suspend(|| self.note_overwrite(file, etag, &path)),
@@ -155,10 +157,8 @@ impl Downloader<'_> {
             .filter(|_| self.requester_pays)
             .filter_map(|file| location(file).ok());
         // A caller without AWS credentials never gets as far as looking for some.
-        let (store, paid) = (
-            &OnceCell::new(),
-            &BTreeSet::from_iter(paid.map(|location| location.bucket)),
-        );
+        let store = &OnceCell::new();
+        let paid = &BTreeSet::from_iter(paid.map(|location| location.bucket));
         let transfers = files.into_iter().map(|(path, file)| async move {
             let transfer = match client.as_ref().filter(|_| !file.download_url.is_empty()) {
                 Some(client) => get_with_retries(client, file, &path).await?,
@@ -186,7 +186,8 @@ impl Downloader<'_> {
         if !file.etag.is_empty()
             && found.is_some_and(|found| found.trim_matches('"') != file.etag.trim_matches('"'))
         {
-            let (url, path) = (&file.url, path.display());
+            let url = &file.url;
+            let path = path.display();
             self.context.note(&format!(
                 "{url} was overwritten after it was published: `{path}` has the newer content"
             ));

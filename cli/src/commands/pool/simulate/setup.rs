@@ -146,7 +146,8 @@ fn of_grid(pool: &v1::Pool, trace: &Trace) -> PoolTerms {
 }
 
 fn apply_options(args: &Args, pool: &mut PoolTerms) -> Result<(), Failure> {
-    let (min, max) = (args.min.unwrap_or(pool.min), args.max.unwrap_or(pool.max));
+    let min = args.min.unwrap_or(pool.min);
+    let max = args.max.unwrap_or(pool.max);
     if min > max {
         return Err(Failure::usage(
             "min",

@@ -249,7 +249,8 @@ pub fn options_took_effect(
     plan: &Plan,
     invocation: &Invocation,
 ) -> Result<(), Failure> {
-    let (facts, console) = (plan.facts()?, invocation.console);
+    let facts = plan.facts()?;
+    let console = invocation.console;
     let overridden = [
         ("with", args.addons(old) != facts.addons.with),
         ("size", args.size.is_some_and(|size| size != facts.size())),

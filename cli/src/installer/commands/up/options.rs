@@ -177,7 +177,8 @@ impl Args {
         let preferred = asked
             .or(old.map(|old| old.settings.architecture))
             .unwrap_or(Architecture::Amd64);
-        let (other, is_single) = (preferred.other(), self.programs.len() == 1);
+        let other = preferred.other();
+        let is_single = self.programs.len() == 1;
         let is_live = old.is_some_and(|old| old.phase.is_live());
         let is_other = |choice: &PoolChoice| matches!(choice, PoolChoice::Named(_, pool) if pool.architecture() == Some(other));
         // Programs of the other architecture are for a pool if the grid is running, and otherwise for the whole grid.
@@ -311,7 +312,8 @@ impl Args {
 
     /// The pools on the command line. A named one replaces the default pool of that name.
     async fn pools(&self, settings: &Settings, account: &Account) -> BTreeMap<String, Pool> {
-        let (mut defaults, mut named) = (BTreeMap::new(), Vec::new());
+        let mut defaults = BTreeMap::new();
+        let mut named = Vec::new();
         for choice in &self.pool {
             match choice {
                 PoolChoice::Defaults(options) => {

@@ -159,10 +159,8 @@ pub fn text(value: &Data) -> String {
 }
 
 fn clock(seconds: f64) -> String {
-    let (sign, seconds) = (
-        if seconds <= -0.5 { "-" } else { "" },
-        seconds.abs().round() as u64,
-    );
+    let sign = if seconds <= -0.5 { "-" } else { "" };
+    let seconds = seconds.abs().round() as u64;
     format!(
         "{sign}{:02}:{:02}:{:02}",
         seconds / 3600,

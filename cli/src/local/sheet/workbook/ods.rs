@@ -90,10 +90,8 @@ impl Parser {
             }
             "table-cell" | "covered-table-cell" => {
                 self.repeats.1 = count("number-columns-repeated")?;
-                let (rows, columns) = (
-                    count("number-rows-spanned")?,
-                    count("number-columns-spanned")?,
-                );
+                let rows = count("number-rows-spanned")?;
+                let columns = count("number-columns-spanned")?;
                 if (rows, columns) != (1, 1) {
                     self.cells
                         .merges
@@ -119,10 +117,8 @@ impl Parser {
                 if self.has_formula && self.value.is_none() && self.shown.is_empty() {
                     self.cells.doubts.insert(self.at, Doubt::Uncalculated);
                 }
-                let (value, shown) = (
-                    self.value.as_ref().map(cells::text).unwrap_or_default(),
-                    self.shown.trim(),
-                );
+                let value = self.value.as_ref().map(cells::text).unwrap_or_default();
+                let shown = self.shown.trim();
                 // An error has an empty value or 0, and an id such as `007` has the value 7.
                 let is_error = self.has_formula && value == "0" && shown.starts_with('#');
                 let is_as_shown =

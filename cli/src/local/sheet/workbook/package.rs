@@ -62,12 +62,11 @@ impl<'b> Package<'b> {
             )
             .to_lowercase()
         };
-        let (name, paths) = (
-            normal(name),
-            self.0
-                .file_names()
-                .map(|path| normal(&path.unwrap_or_default())),
-        );
+        let name = normal(name);
+        let paths = self
+            .0
+            .file_names()
+            .map(|path| normal(&path.unwrap_or_default()));
         let found = paths
             .enumerate()
             .filter(|(_, path)| path.ends_with(&name))

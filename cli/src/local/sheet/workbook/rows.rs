@@ -49,10 +49,8 @@ impl Rows {
             let first = cells
                 .blocks
                 .binary_search_by_key(&merge.start, |block| block.area.start);
-            let (count, bytes) = (
-                cells::count(*merge),
-                first.map_or(0, |at| cells.blocks[at].text.len() as u64),
-            );
+            let count = cells::count(*merge);
+            let bytes = first.map_or(0, |at| cells.blocks[at].text.len() as u64);
             merged.add(count, count.saturating_mul(bytes))?;
         }
         let columns = left..end.1 + 1;

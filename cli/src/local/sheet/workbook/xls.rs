@@ -45,7 +45,8 @@ pub fn read(bytes: &[u8], on_sheet: OnSheet<'_>) -> Parsed<()> {
 }
 
 fn stream(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
-    let (mut file, mut stream) = (cfb::CompoundFile::open(Cursor::new(bytes))?, Vec::new());
+    let mut file = cfb::CompoundFile::open(Cursor::new(bytes))?;
+    let mut stream = Vec::new();
     file.open_stream("Workbook")
         .or_else(|_| file.open_stream("Book"))?
         .read_to_end(&mut stream)?;
@@ -58,15 +59,20 @@ fn outlines(stream: &[u8]) -> Parsed<Vec<Cells>> {
         return Err(UNREADABLE.into());
     }
     let strings = string_sizes(stream);
-    let (mut outlines, mut size, mut spanned) = (Vec::new(), Size::default(), 0);
+    let mut outlines = Vec::new();
+    let mut size = Size::default();
+    let mut spanned = 0;
     for (_, sheet) in records(stream).filter(|(kind, _)| *kind == BOUND_SHEET) {
-        let (mut cells, mut end, mut has_results) = (Cells::default(), (0, 0), false);
+        let mut cells = Cells::default();
+        let mut end = (0, 0);
+        let mut has_results = false;
         for (kind, data) in records(
             stream
                 .get(number(sheet, 0, 4) as usize..)
                 .ok_or(UNREADABLE)?,
         ) {
-            let (row, column) = (number(data, 0, 2), number(data, 2, 2));
+            let row = number(data, 0, 2);
+            let column = number(data, 2, 2);
             size.add(1, data.len() as u64)?;
             match kind {
                 ROW if number(data, 12, 1) & 0x20 != 0 => cells.hidden.push(row..row + 1),
@@ -122,12 +128,15 @@ fn string_sizes(stream: &[u8]) -> Vec<u64> {
         if rest.is_empty() {
             rest = pieces.next()?;
         }
-        let (length, flags) = (number(rest, 0, 2), number(rest, 2, 1) as usize);
+        let length = number(rest, 0, 2);
+        let flags = number(rest, 2, 1) as usize;
         // The flags announce a count of formatting runs in 2 bytes, and a size of phonetic data in 4.
-        let (runs, phonetic) = ((flags & 8) / 4, flags & 4);
+        let runs = (flags & 8) / 4;
+        let phonetic = flags & 4;
         let mut trailer =
             4 * number(rest, 3, runs) as usize + number(rest, 3 + runs, phonetic) as usize;
-        let (mut letters, mut width) = (length as usize, 1 + (flags & 1));
+        let mut letters = length as usize;
+        let mut width = 1 + (flags & 1);
         rest = rest.get(3 + runs + phonetic..)?;
         while letters * width > rest.len() {
             letters -= rest.len() / width;

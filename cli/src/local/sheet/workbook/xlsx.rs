@@ -17,7 +17,9 @@ pub fn read(
     package: &mut Package<'_>,
     on_sheet: OnSheet<'_>,
 ) -> Parsed<()> {
-    let (mut ids, mut paths, mut recalculates) = (Vec::new(), BTreeMap::new(), false);
+    let mut ids = Vec::new();
+    let mut paths = BTreeMap::new();
+    let mut recalculates = false;
     for part in ["workbook.xml", "workbook.xml.rels"] {
         package.visit(part, |event| {
             let Event::Start(element) = event else {
@@ -45,10 +47,12 @@ pub fn read(
         if outline.has_merges {
             cells.merges = workbook.merge_cells_by_sheet_name(&name)?;
         }
-        let (mut formulas, mut has_results) = (outline.formulas.into_iter(), false);
+        let mut formulas = outline.formulas.into_iter();
+        let mut has_results = false;
         let mut reader = workbook.worksheet_cells_reader(&name)?;
         while let Some((cell, style)) = reader.next_cell_with_style_id()? {
-            let (at, value) = (cell.get_position(), cell.get_value());
+            let at = cell.get_position();
+            let value = cell.get_value();
             if formulas.next() == Some(true) {
                 let doubt = doubt(value, recalculates);
                 has_results |= doubt.is_none();
@@ -83,7 +87,9 @@ struct Outline {
 
 /// Also adds the hidden rows to `cells`.
 fn outline(package: &mut Package<'_>, path: &str, cells: &mut Cells) -> Parsed<Outline> {
-    let (mut outline, mut row, mut is_past_cells) = (Outline::default(), 0_u32, false);
+    let mut outline = Outline::default();
+    let mut row = 0_u32;
+    let mut is_past_cells = false;
     package.visit(path, |event| {
         is_past_cells |=
             matches!(&event, Event::End(end) if end.local_name().as_ref() == "sheetData");

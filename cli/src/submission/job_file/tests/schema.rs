@@ -20,12 +20,12 @@ fn keyword_takes(
     value: &Value,
 ) -> bool {
     let takes = |schema: &Value, value: &Value| takes(root, schema, value);
-    let (object, list) = (value.as_object(), value.as_array());
-    let (text, number) = (value.as_str(), value.as_f64());
-    let (limit, any) = (
-        rule.as_f64().unwrap_or_default(),
-        rule.as_array().map(Vec::as_slice).unwrap_or_default(),
-    );
+    let object = value.as_object();
+    let list = value.as_array();
+    let text = value.as_str();
+    let number = value.as_f64();
+    let limit = rule.as_f64().unwrap_or_default();
+    let any = rule.as_array().map(Vec::as_slice).unwrap_or_default();
     let known = |schema: &Map<String, Value>, key: &str| {
         schema
             .get("properties")

@@ -54,7 +54,8 @@ fn call(
 
 #[test]
 fn every_call_says_who_may_make_it() {
-    let (messages, state) = (messages(), state(&[]));
+    let messages = messages();
+    let state = state(&[]);
     let lines = include_str!("audiences.txt")
         .lines()
         .filter(|line| !line.starts_with('#'));

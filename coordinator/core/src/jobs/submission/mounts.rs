@@ -34,7 +34,8 @@ pub(super) fn check(spec: &JobSpec) -> Result<Vec<Constraint>, Refusal> {
             "name one with `--image`",
         ));
     }
-    let (mut paths, mut constraints) = (BTreeSet::new(), Vec::new());
+    let mut paths = BTreeSet::new();
+    let mut constraints = Vec::new();
     for mount in &spec.mounts {
         parts(&mount.source)?;
         let needed = mount

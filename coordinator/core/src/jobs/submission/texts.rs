@@ -30,7 +30,8 @@ pub(super) fn check(spec: &JobSpec) -> Result<(), Refusal> {
         let message = format!("{} labels, {} at most", spec.labels.len(), limits::LABELS);
         return Err(invalid("labels", message, "leave some out"));
     }
-    let (key_bytes, value_bytes) = (limits::JOB_LABEL_NAME_BYTES, limits::LABEL_BYTES);
+    let key_bytes = limits::JOB_LABEL_NAME_BYTES;
+    let value_bytes = limits::LABEL_BYTES;
     let bad_label = |(key, value): &(&String, &String)| {
         key.is_empty()
             || key.len() > key_bytes

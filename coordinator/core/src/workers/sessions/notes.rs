@@ -74,7 +74,8 @@ impl Notes {
             return None;
         }
         self.noted_ms = now_ms;
-        let (full_disk, rival) = (self.full_disk.clone(), rival.to_owned());
+        let full_disk = self.full_disk.clone();
+        let rival = rival.to_owned();
         Some(NoteWorker {
             session: session.id,
             full_disk,

@@ -62,12 +62,10 @@ fn agree(messages: &[PeerMessage], members: &[u64]) -> Vec<PeerMessage> {
             17 => (18, 0),
             _ => return None,
         };
-        let (from, to, term, context) = (
-            message.to,
-            message.from,
-            message.term,
-            message.context.clone(),
-        );
+        let from = message.to;
+        let to = message.from;
+        let term = message.term;
+        let context = message.context.clone();
         Some(PeerMessage {
             kind,
             from,

@@ -14,7 +14,8 @@ use crate::{
 
 impl State {
     pub(super) fn admit_token_name(&self, create: &CreateToken) -> Result<(), Rejection> {
-        let (name, id) = (create.name.as_str(), token_id(&create.secret_hash));
+        let name = create.name.as_str();
+        let id = token_id(&create.secret_hash);
         if self.access.tokens.values().any(|token| token.name == id) {
             let message = format!("the id `{id}` is already the name of an identity");
             return Err(Rejection::new(
@@ -73,10 +74,8 @@ impl State {
     /// Refuses an id that is not known as a user's identity, which is most likely a typo.
     fn admit_adoption(&self, id: &str) -> Result<(), Rejection> {
         let identity: Arc<str> = format!("{TOKEN}{id}").into();
-        let (token, revocation) = (
-            self.access.tokens.get(id),
-            self.access.revocations.get(&identity),
-        );
+        let token = self.access.tokens.get(id);
+        let revocation = self.access.revocations.get(&identity);
         if token.is_some_and(|token| !token.pool.is_empty()) {
             return Err(Rejection::invalid(
                 "name",

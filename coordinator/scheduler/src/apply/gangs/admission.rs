@@ -158,10 +158,8 @@ impl State {
         job: &JobSubmission,
         shape: &Shape,
     ) -> Result<(), Rejection> {
-        let (queue, idle) = (
-            self.queues.get(name).expect("it was looked up"),
-            Load::default(),
-        );
+        let queue = self.queues.get(name).expect("it was looked up");
+        let idle = Load::default();
         let by_license = job.licenses.iter().map(|(license, each)| {
             let total = self
                 .licenses

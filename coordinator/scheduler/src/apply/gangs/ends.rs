@@ -52,7 +52,8 @@ impl Step<'_> {
             retryable,
             manifest,
         } = ending;
-        let (id, rank) = (key.job_id, key.ordinal);
+        let id = key.job_id;
+        let rank = key.ordinal;
         let end = NodeEnd {
             fact,
             killed,
@@ -60,7 +61,8 @@ impl Step<'_> {
             manifest,
         };
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
-        let (succeeded, finishes_all) = (end.is_success(), rank == 0 && job.terms.launches_first);
+        let succeeded = end.is_success();
+        let finishes_all = rank == 0 && job.terms.launches_first;
         job.records
             .get_mut(&rank)
             .expect("a node has a record")
@@ -191,7 +193,8 @@ impl Step<'_> {
         let waits =
             |kept: &GangReservation| state.jobs.get(kept.job).is_some_and(Job::awaits_nodes);
         if state.has(Feature::Reservations) {
-            let (pool, zone) = (about.pool.clone(), about.zone().to_owned());
+            let pool = about.pool.clone();
+            let zone = about.zone().to_owned();
             state.add_reservation(Reservation {
                 job_id: id,
                 sessions,
@@ -221,7 +224,8 @@ impl Step<'_> {
             .gang
             .take()
             .expect("a node belongs to an attempt");
-        let (terms, mut ends) = (job.terms.clone(), take_ends(job));
+        let terms = job.terms.clone();
+        let mut ends = take_ends(job);
         let key = |ordinal| AttemptKey {
             job_id: id,
             ordinal,

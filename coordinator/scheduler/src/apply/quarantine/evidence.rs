@@ -112,7 +112,8 @@ impl Step<'_> {
     /// Ends the quarantines that have expired or hold up another owner. Looks at no more than `most`, and returns
     /// how many that were.
     pub(crate) fn review_quarantines(&mut self, most: u32) -> u32 {
-        let (now_ms, mut count) = (self.state.time_ms, 0);
+        let now_ms = self.state.time_ms;
+        let mut count = 0;
         while count < most
             && let Some(&(due_ms, id)) = self.state.indexes.quarantines.get_min()
             && due_ms <= now_ms
@@ -155,7 +156,8 @@ impl Step<'_> {
         let Some(session) = self.state.sessions.get(&id) else {
             return;
         };
-        let (silent, draining) = (session.silent_since_ms.is_some(), !session.accepts());
+        let silent = session.silent_since_ms.is_some();
+        let draining = !session.accepts();
         self.events.push(Event::SessionChanged {
             session: id,
             silent,

@@ -60,10 +60,8 @@ impl State {
 
 impl Step<'_> {
     pub fn fire(&mut self, fire: &FireSchedule) -> Outcome {
-        let (id, wall_ms) = (
-            self.schedule_id(owner_of(&fire.request), &fire.name),
-            self.state.wall_ms,
-        );
+        let id = self.schedule_id(owner_of(&fire.request), &fire.name);
+        let wall_ms = self.state.wall_ms;
         let slot = fire.slot.clone().unwrap_or_default();
         let mut outcome = ScheduleOutcome {
             id,
@@ -168,10 +166,8 @@ impl Step<'_> {
             .into_iter()
             .cloned()
             .collect();
-        let (owner, first_job) = (
-            self.state.indexes.owner(&schedule.owner),
-            self.state.jobs.len() + 1,
-        );
+        let owner = self.state.indexes.owner(&schedule.owner);
+        let first_job = self.state.jobs.len() + 1;
         for job in &fire.jobs {
             self.accept(owner.clone(), first_job, job);
         }

@@ -109,10 +109,8 @@ impl<'s> Planner<'s> {
 
     /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
     fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
-        let (state, holder) = (
-            self.state,
-            self.contender(claimant.turn.1, &claimant.bucket.ask),
-        );
+        let state = self.state;
+        let holder = self.contender(claimant.turn.1, &claimant.bucket.ask);
         let claimed = || {
             claims
                 .iter()

@@ -107,11 +107,9 @@ impl<'s> Search<'s> {
             .map(|worker| worker.session)
             .zip(0..)
             .collect();
-        let (mut rooms, mut candidates, mut leases) = (
-            vec![WorkerCapacity::default(); workers.len()],
-            Vec::new(),
-            0,
-        );
+        let mut rooms = vec![WorkerCapacity::default(); workers.len()];
+        let mut candidates = Vec::new();
+        let mut leases = 0;
         let mut multi_node = BTreeSet::new();
         for (worker, room) in workers.iter().zip(&mut rooms) {
             let Some(session) = state.sessions.get(&worker.session) else {
@@ -192,7 +190,8 @@ impl<'s> Search<'s> {
     ) -> FoundCapacity {
         let mut books = self.books.clone();
         let mut offers = self.offers(&mut books, want, eligible);
-        let (mut found, mut victims) = (FoundCapacity::default(), Vec::new());
+        let mut found = FoundCapacity::default();
+        let mut victims = Vec::new();
         while found.workers.len() < most
             && let Some(offer) = self.best(&mut books, want, &mut offers)
         {
@@ -229,8 +228,9 @@ impl<'s> Search<'s> {
             .filter_map(|group| {
                 let mut books = self.books.clone();
                 let mut offers = self.offers(&mut books, want, group);
-                let (mut unused, mut workers, mut victims) =
-                    (BTreeSet::from_iter(group.clone()), Vec::new(), Vec::new());
+                let mut unused = BTreeSet::from_iter(group.clone());
+                let mut workers = Vec::new();
+                let mut victims = Vec::new();
                 while workers.len() < nodes {
                     let offer = self.best(&mut books, want, &mut offers)?;
                     if unused.remove(&offer.worker) {
@@ -327,7 +327,8 @@ impl<'s> Search<'s> {
         books.rooms[worker].claimed.add(&want.shape);
         let mut victims = Vec::new();
         for &at in &self.by_worker[worker] {
-            let (room, victim) = (&books.rooms[worker], &self.candidates[at].victim);
+            let room = &books.rooms[worker];
+            let victim = &self.candidates[at].victim;
             if room.claimed.fits(&room.total()) {
                 break;
             }

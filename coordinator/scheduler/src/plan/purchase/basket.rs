@@ -77,7 +77,9 @@ impl<'s> Basket<'s> {
         trusted: &[bool],
         now_ms: u64,
     ) -> Vec<Clearing> {
-        let (mut clearings, mut decided, mut tries) = (Vec::new(), BTreeSet::new(), 0);
+        let mut clearings = Vec::new();
+        let mut decided = BTreeSet::new();
+        let mut tries = 0;
         for first in 0..batches.len() {
             self.serve_first(kinds, &mut batches[first..]);
             let Batch {
@@ -131,7 +133,8 @@ impl<'s> Basket<'s> {
     fn serve_first(&mut self, kinds: &[Kind], batches: &mut [Batch]) {
         while batches[0].tasks > 0 && self.steps < STEPS {
             self.steps += self.sizes.len() * (batches.len() + 1);
-            let (rooms, shapes) = (self.rooms(), &kinds[batches[0].kind].shapes);
+            let rooms = self.rooms();
+            let shapes = &kinds[batches[0].kind].shapes;
             let open = (0..self.sizes.len()).filter(|at| rooms[*at] > 0 && shapes[*at].is_some());
             let loads = open.rev().map(|at| self.fill(at, kinds, batches));
             let Some(best) = loads.max_by(|one, other| one.merit.total_cmp(&other.merit)) else {
@@ -155,8 +158,10 @@ impl<'s> Basket<'s> {
     }
 
     fn fill(&self, size: usize, kinds: &[Kind], batches: &[Batch]) -> Load {
-        let (mut free, mut tasks) = (self.sizes[size].next.capacity, Vec::new());
-        let (mut work, mut longest_ms) = (0.0, 1);
+        let mut free = self.sizes[size].next.capacity;
+        let mut tasks = Vec::new();
+        let mut work = 0.0;
+        let mut longest_ms = 1;
         for (position, batch) in batches
             .iter()
             .enumerate()

@@ -11,7 +11,8 @@ use crate::{
 impl State {
     /// The sessions of the machines that are oversized for the resources in use, or idle while there is a much cheaper size.
     pub fn oversized(&self) -> Vec<u64> {
-        let (sizes, mut found) = (self.sizes(), Vec::new());
+        let sizes = self.sizes();
+        let mut found = Vec::new();
         for own in &sizes {
             let machines = own
                 .pool
@@ -53,7 +54,8 @@ impl State {
         {
             return None;
         }
-        let (sizes, room) = (self.sizes(), self.pool_room());
+        let sizes = self.sizes();
+        let room = self.pool_room();
         let own = sizes
             .iter()
             .find(|size| size.name == session.about.pool && *size.group.name == *group)?;

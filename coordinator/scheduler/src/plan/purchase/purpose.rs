@@ -82,7 +82,8 @@ impl<'s> Planner<'s> {
 
     /// Grants up to `most` tasks on one worker, and returns their number.
     fn grant_on(&mut self, position: usize, head: &Head<'s>, most: u64) -> u64 {
-        let (ask, worker) = (&*head.bucket.ask, &self.workers[position]);
+        let ask = &*head.bucket.ask;
+        let worker = &self.workers[position];
         let fits = |shape: &Shape| {
             shape.fits(&worker.free)
                 && worker.could_hold(ask, shape)
@@ -91,7 +92,8 @@ impl<'s> Planner<'s> {
         let Some(alternative) = ask.shapes.iter().position(fits) else {
             return 0;
         };
-        let (job, shape) = (self.contender(head.turn.1, ask), &ask.shapes[alternative]);
+        let job = self.contender(head.turn.1, ask);
+        let shape = &ask.shapes[alternative];
         let most = most.min(self.allowance(head, shape)).min(self.tasks as u64) as usize;
         let mut count = 0;
         while count < most && self.has_room(&job, &self.workers[position], shape) {

@@ -156,7 +156,8 @@ impl Kind<'_> {
 
 impl<'s> Survey<'s, '_> {
     fn take(&mut self, planner: &mut Planner<'s>, head: &Head<'s>, offered: u64) -> u64 {
-        let (id, ask) = (head.turn.1, &*head.bucket.ask);
+        let id = head.turn.1;
+        let ask = &*head.bucket.ask;
         // A plan that has run out of steps may have left room unused.
         let is_cut_short = planner.steps == 0 || planner.tasks == 0;
         let Some(position) = self.kind_of(planner, id, ask) else {
@@ -209,7 +210,8 @@ impl<'s> Survey<'s, '_> {
         if self.positions.contains_key(ask) || self.positions.len() >= KINDS {
             return self.positions.get(ask).copied();
         }
-        let (mut shapes, contender) = (shapes_on(self.sizes, ask), planner.contender(id, ask));
+        let mut shapes = shapes_on(self.sizes, ask);
+        let contender = planner.contender(id, ask);
         for (size, shape) in self.sizes.iter().zip(&mut shapes) {
             shape.take_if(|_| planner.keeper_of_places(&contender, size.name).is_some());
         }
@@ -252,7 +254,8 @@ impl<'s> Survey<'s, '_> {
             waited_ms,
             ..
         } = &mut self.found;
-        let (kind, job) = (&mut kinds[batch.kind], planner.job(batch.job));
+        let kind = &mut kinds[batch.kind];
+        let job = planner.job(batch.job);
         let wait_ms = planner.state.waited_ms(job, self.now_ms);
         let (shortest_ms, longest_ms) = waited_ms.unwrap_or((wait_ms, wait_ms));
         *waited_ms = Some((shortest_ms.min(wait_ms), longest_ms.max(wait_ms)));
@@ -272,10 +275,8 @@ impl<'s> Survey<'s, '_> {
     }
 
     fn services(&self, planner: &Planner) -> Vec<Service> {
-        let (state, mut services) = (
-            planner.state,
-            vec![Service::default(); self.found.kinds.len()],
-        );
+        let state = planner.state;
+        let mut services = vec![Service::default(); self.found.kinds.len()];
         if services.is_empty() {
             return services;
         }

@@ -90,7 +90,8 @@ impl<'s> Planner<'s> {
     ) -> u64 {
         let mut taken = self.taken_of(owner, ask);
         for (other, stage) in others {
-            let (shape, count) = (other.ask.shape(), other.ask.nodes.max(1));
+            let shape = other.ask.shape();
+            let count = other.ask.nodes.max(1);
             if other.ask.queue == ask.queue && other.owner == owner && *stage >= Stage::Quota {
                 taken.by_owner = taken.by_owner.with(shape, count);
             }
@@ -146,7 +147,8 @@ impl<'s> Planner<'s> {
         shape: &Shape,
     ) -> (u64, Option<&PlannedReservation<'s>>) {
         let needed = u64::from(job.ask.nodes.max(1));
-        let (mut room, mut others) = (self.room_beside(job.owner, job.ask, shape, &[]), Vec::new());
+        let mut room = self.room_beside(job.owner, job.ask, shape, &[]);
+        let mut others = Vec::new();
         for held in self
             .reserving
             .held
@@ -201,10 +203,8 @@ impl<'s> Planner<'s> {
             .steps
             .saturating_sub(self.state.indexes.ready.len() / 16);
         self.state.indexes.ready.keys().any(|bucket| {
-            let (owner, shape) = (
-                bucket.owner.as_deref().unwrap_or_default(),
-                bucket.ask.shape(),
-            );
+            let owner = bucket.owner.as_deref().unwrap_or_default();
+            let shape = bucket.ask.shape();
             let is_related =
                 (stage > Stage::Quota || owner == job.owner) && *bucket.ask != *job.ask;
             is_related

@@ -86,7 +86,8 @@ impl<'s> Planner<'s> {
         holder: &Contender<'s>,
         stored: Option<&Reservation>,
     ) -> Vec<Site<'s>> {
-        let (state, ask) = (self.state, holder.ask);
+        let state = self.state;
+        let ask = holder.ask;
         if ask.nodes == 0 {
             self.steps = self.steps.saturating_sub(self.workers.len());
             let suits = |worker: &Worker| {
@@ -264,7 +265,9 @@ impl<'s> Planner<'s> {
                 .millionths_of(&worker.about.capacity);
             (current.binary_search(&worker.session).is_err(), lacking)
         });
-        let (mut candidates, mut near, mut known) = (Vec::new(), 0, 0);
+        let mut candidates = Vec::new();
+        let mut near = 0;
+        let mut known = 0;
         for worker in workers {
             if candidates.len()
                 >= wanted
@@ -328,7 +331,8 @@ impl<'s> Planner<'s> {
                 && session.about.zone() == site.zone
                 && holder.ask.shape_on(&session.about).is_some();
             (!suits && session.cordoned.is_none()).then(|| {
-                let (unheard, whole) = (Worker::of(*id, session), session.about.capacity);
+                let unheard = Worker::of(*id, session);
+                let whole = session.about.capacity;
                 let worker = self
                     .position_of(*id)
                     .map_or(&unheard, |at| &self.workers[at]);

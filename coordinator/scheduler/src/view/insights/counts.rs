@@ -73,7 +73,8 @@ impl State {
                 .created_after_ms
                 .is_none_or(|after| job.created_ms >= after)
         };
-        let (mut total, mut groups) = (Tally::default(), BTreeMap::<&str, Tally>::new());
+        let mut total = Tally::default();
+        let mut groups = BTreeMap::<&str, Tally>::new();
         for (_, job) in jobs.filter(|(_, job)| is_recent(job) && matches(filter, job)) {
             total.add(job);
             let Some(key) = grouping.map(|grouping| grouping.key(job)) else {

@@ -19,8 +19,10 @@ impl State {
     ) -> Option<Flow> {
         let state_with = |id: u64| if id == root { home } else { self };
         let mut jobs = BTreeMap::from([(root, home.flow_job(root, sight)?)]);
-        let (mut next, mut hidden) = (VecDeque::from([root]), BTreeSet::new());
-        let (mut looks, mut truncated) = (0, false);
+        let mut next = VecDeque::from([root]);
+        let mut hidden = BTreeSet::new();
+        let mut looks = 0;
+        let mut truncated = false;
         'search: while let Some(id) = next.pop_front() {
             let Some(job) = state_with(id).jobs.get(id) else {
                 continue;

@@ -25,7 +25,9 @@ impl State {
     /// A row for the grid, for each of the busiest queues and for each pool. `needed` has the machines that each pool
     /// needs, which only the leader knows.
     pub fn load(&self, needed: &BTreeMap<String, u32>, now_ms: i64) -> Vec<SampleRow> {
-        let (capacity, backlog, costs) = (self.capacity(), self.backlog(), self.costs());
+        let capacity = self.capacity();
+        let backlog = self.backlog();
+        let costs = self.costs();
         let wait = |since_ms: Option<i64>| {
             since_ms.map_or(0, |since| now_ms.saturating_sub(since).max(0)) as f64 / 1e3
         };
@@ -79,7 +81,9 @@ impl State {
         }
 
         for (name, pool) in &self.pools {
-            let (mut present, mut starting, mut busy) = (0.0, 0.0, 0.0);
+            let mut present = 0.0;
+            let mut starting = 0.0;
+            let mut busy = 0.0;
             for (name, machine) in pool.machines.iter().filter(|(_, machine)| !machine.retired) {
                 match self
                     .session_on(name, machine)

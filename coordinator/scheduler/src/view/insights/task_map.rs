@@ -71,7 +71,8 @@ impl State {
 fn add_cell(map: &mut TaskMap, job: &Job, first: u32, end: u32) {
     let places = job.tasks.count_places(first, end);
     let count = |place: TaskPhase| places[place as usize];
-    let (mut leased, mut running) = (0, 0);
+    let mut leased = 0;
+    let mut running = 0;
     if count(TaskPhase::Active) > 0 {
         for (ordinal, _) in job.records.range(first..end) {
             let state = state_of(job, *ordinal);

@@ -67,7 +67,8 @@ impl State {
                 .map(|_| (self.jobs_with_ids(vec![id]), false))?,
             None => self.newest_jobs(),
         };
-        let (start_ms, end_ms) = (query.start_ms.map(clamp), query.end_ms.map(clamp));
+        let start_ms = query.start_ms.map(clamp);
+        let end_ms = query.end_ms.map(clamp);
         let sessions_of = |worker: &str| {
             let sessions = self.session_workers.iter().zip(1..);
             sessions
@@ -197,7 +198,8 @@ impl Scan<'_> {
                 ),
                 Phase::Pending | Phase::Backoff { .. } => continue,
             };
-            let (attempt, state) = (record.attempt, state_of(job, ordinal) as i32);
+            let attempt = record.attempt;
+            let state = state_of(job, ordinal) as i32;
             let open = TimelineAttempt {
                 job_id,
                 attempt,
@@ -217,7 +219,8 @@ impl Scan<'_> {
                 continue;
             };
             for position in 0..facts.newest.len() {
-                let (mut count, mut is_wanted) = (0, false);
+                let mut count = 0;
+                let mut is_wanted = false;
                 for session in facts.sessions(position) {
                     count += 1;
                     is_wanted |= self.covers(session);
@@ -271,10 +274,8 @@ impl Scan<'_> {
             failed,
         });
         if self.attempts.len() < self.max_attempts {
-            let (index, worker) = (
-                job.index_of(ordinal).unwrap_or_default(),
-                self.state.worker_of(session),
-            );
+            let index = job.index_of(ordinal).unwrap_or_default();
+            let worker = self.state.worker_of(session);
             let end_ms = attempt.end_ms.map(|_| end_ms);
             self.attempts.push(TimelineAttempt {
                 index,

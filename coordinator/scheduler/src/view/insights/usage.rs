@@ -14,9 +14,12 @@ const BINS: usize = 32;
 impl State {
     /// The requested resources of a job, and statistics over its succeeded and failed tasks.
     pub fn job_usage(&self, id: u64, now_ms: i64) -> Option<JobUsage> {
-        let (job, (requested, time_limit_ms)) = (self.jobs.get(id)?, self.needs(id)?);
-        let (mut ordinals, mut seconds, mut cpus, mut memory_mib) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let job = self.jobs.get(id)?;
+        let (requested, time_limit_ms) = self.needs(id)?;
+        let mut ordinals = Vec::new();
+        let mut seconds = Vec::new();
+        let mut cpus = Vec::new();
+        let mut memory_mib = Vec::new();
         let mut chunks = job
             .tasks
             .chunks_from(0)
@@ -55,10 +58,8 @@ fn distribution(job: &Job, ordinals: &[u32], mut values: Vec<f64>) -> Option<Dis
         .iter()
         .zip(ordinals)
         .max_by(|one, other| one.0.total_cmp(other.0))?;
-    let (min, mean) = (
-        values.iter().copied().fold(max, f64::min),
-        values.iter().sum::<f64>() / values.len() as f64,
-    );
+    let min = values.iter().copied().fold(max, f64::min);
+    let mean = values.iter().sum::<f64>() / values.len() as f64;
     let mut histogram = vec![0; BINS];
     for value in &values {
         let bin = if max > 0.0 {

@@ -78,7 +78,8 @@ mod tests {
             frame: Some(Frame::Worker(Default::default())),
         };
         for bytes in [1, 1 << 20] {
-            let (mut waiting, mut count) = (QueuedFrames::default(), 0);
+            let mut waiting = QueuedFrames::default();
+            let mut count = 0;
             while waiting.takes_message(1) {
                 waiting.add(&frame, bytes);
                 count += 1;

@@ -85,7 +85,8 @@ impl Frontend {
     /// Counts again if that is due. After an error the last count stays: an outage of S3 must not fail tasks.
     async fn recount(&self, owner: String, usage: Arc<Usage>) {
         let mut fresh_until = Arc::clone(&usage.fresh_until).lock_owned().await;
-        let (member, start) = (Arc::clone(&self.member), Instant::now());
+        let member = Arc::clone(&self.member);
+        let start = Instant::now();
         if fresh_until.is_some_and(|until| start < until) || !member.bucket.is_set() {
             return;
         }
@@ -108,7 +109,8 @@ impl Frontend {
 }
 
 async fn bytes_below(bucket: &Bucket, folder: &str) -> Result<u64, BucketError> {
-    let (mut bytes, mut token) = (0, None);
+    let mut bytes = 0;
+    let mut token = None;
     loop {
         let (objects, next) = bucket.page_below(folder, token).await?;
         bytes += objects.iter().map(|object| object.size).sum::<u64>();

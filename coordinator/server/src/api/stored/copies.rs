@@ -20,7 +20,8 @@ impl Stored {
     ) -> Result<(), StoredLogError> {
         let attempt = log.attempt.unwrap_or_default();
         let send = |offset, data, lost_bytes, end| async move {
-            let (stream, attempt) = (stream as i32, attempt.attempt);
+            let stream = stream as i32;
+            let attempt = attempt.attempt;
             let piece = ReadLogsResponse {
                 stream,
                 attempt,

@@ -57,10 +57,8 @@ pub(super) fn shown(
     let hosts = parsed
         .subject_alternative_name()
         .map_err(|error| unusable("cert", &config.cert, &error))?;
-    let (now_s, life_s) = (
-        clock::wall_ms() / 1_000,
-        config.certificate_life.as_secs() as i64,
-    );
+    let now_s = clock::wall_ms() / 1_000;
+    let life_s = config.certificate_life.as_secs() as i64;
     let time =
         |seconds: i64| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0) as u64);
 
@@ -80,10 +78,8 @@ pub(super) fn shown(
     (params.not_before, params.not_after) = (time(now_s - BACKDATED_S), time(now_s + life_s));
 
     let failed = |error: rcgen::Error| unusable("cert", &config.cert, &error);
-    let (key, renewer) = (
-        KeyPair::generate().map_err(failed)?,
-        Issuer::from_ca_cert_der(&der, signs).map_err(failed)?,
-    );
+    let key = KeyPair::generate().map_err(failed)?;
+    let renewer = Issuer::from_ca_cert_der(&der, signs).map_err(failed)?;
     let cert = [
         params
             .signed_by(&key, &renewer)

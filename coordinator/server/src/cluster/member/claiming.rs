@@ -50,8 +50,10 @@ impl Member {
             () = self.look_for_backups() => None,
         };
         let Some(running) = running else { return };
-        let (mut leadership, mut troubled, mut published, mut paused) =
-            (running.leadership(), false, false, false);
+        let mut leadership = running.leadership();
+        let mut troubled = false;
+        let mut published = false;
+        let mut paused = false;
         while self.ending.decided().is_none() {
             let leads = leadership.borrow_and_update().leading;
             let checked = self.bucket.within(CHECK_TIMEOUT, async {
@@ -178,7 +180,8 @@ impl Member {
         match seen.await {
             Ok(Ok(None)) => {}
             Ok(Ok(Some((present, is_backed_up)))) => {
-                let (place, cluster) = (self.bucket.url(""), &present.cluster_id);
+                let place = self.bucket.url("");
+                let cluster = &present.cluster_id;
                 let refused = |why: &str, hint| {
                     let message = format!("{place} belongs to cluster {cluster}, {why}");
                     Err(status::refused(

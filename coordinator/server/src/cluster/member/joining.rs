@@ -43,7 +43,8 @@ const CLOSE: u64 = 1_000;
 impl Member {
     /// Keeps asking to join for as long as this coordinator is not a voter.
     pub async fn keep_joining(self: Arc<Self>) {
-        let (mut said, mut leader) = (String::new(), None);
+        let mut said = String::new();
+        let mut leader = None;
         loop {
             if let Ok(running) = self.running()
                 && running.votes()
@@ -260,7 +261,8 @@ impl Running {
 
     /// Whether this member has caught up on both the state and the segments of the history.
     fn has_all(&self) -> bool {
-        let (status, history) = (self.replica_status(), &self.history);
+        let status = self.replica_status();
+        let history = &self.history;
         status.leader.is_some()
             && self.applied_index() + CLOSE >= status.commit_index
             && history.held() >= history.segments()

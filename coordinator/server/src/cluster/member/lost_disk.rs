@@ -116,7 +116,8 @@ mod tests {
         lost.heard("c2", &batch(7), 7);
         assert_eq!(lost.cluster(), None);
         lost.heard("c2", &batch(6), 7);
-        let (id, member) = ("grid".to_owned(), "c2".to_owned());
+        let id = "grid".to_owned();
+        let member = "c2".to_owned();
         assert_eq!(
             lost.cluster(),
             Some(Cluster {

@@ -256,7 +256,8 @@ impl Running {
         request: v1::ChangeMembersRequest,
     ) -> Result<v1::ChangeMembersResponse, tonic::Status> {
         use v1::change_members_request::Change;
-        let (change, name) = (request.change(), request.member);
+        let change = request.change();
+        let name = request.member;
         let is_known = self.members().iter().any(|member| member.name == name);
         if matches!(change, Change::Replace | Change::Remove) && name == self.name_of(self.id()) {
             if self.roster().configuration().voters.len() == 1 {

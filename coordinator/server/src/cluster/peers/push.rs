@@ -121,7 +121,8 @@ impl Stream {
             bytes += size(&message);
             messages.push(message);
         }
-        let (cluster_id, from) = (self.membership.cluster_id.clone(), self.membership.me);
+        let cluster_id = self.membership.cluster_id.clone();
+        let from = self.membership.me;
         PeerBatch {
             cluster_id,
             from,

@@ -20,7 +20,8 @@ pub(super) async fn read(
     if request.cluster_id != running.cluster_id() {
         return Err(status::wrong_peer("a segment of another cluster"));
     }
-    let (files, number) = (Arc::clone(&running.segments), request.number);
+    let files = Arc::clone(&running.segments);
+    let number = request.number;
     let read = spawn_blocking(move || files.read(number, None));
     match read
         .await

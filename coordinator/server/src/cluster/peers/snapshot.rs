@@ -85,7 +85,8 @@ pub(super) async fn feed(
     let mut head = Some(message);
     let mut offset = 0;
     loop {
-        let (files, wanted) = (Arc::clone(files), metadata.clone());
+        let files = Arc::clone(files);
+        let wanted = metadata.clone();
         let read = spawn_blocking(move || {
             files
                 .lock()

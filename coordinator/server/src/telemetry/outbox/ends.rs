@@ -69,8 +69,9 @@ impl Reader {
         state: &Arc<State>,
         wanted: &[(u64, UnsentEnd)],
     ) -> Result<Vec<End>, HistoryError> {
-        let (mut ends, destination, log_index) =
-            (Vec::new(), self.destination, state.applied_index());
+        let mut ends = Vec::new();
+        let destination = self.destination;
+        let log_index = state.applied_index();
         for batch in batches(state, wanted) {
             let (_, first) = batch[0];
             let needs_tasks = first.task.is_some() || destination == Destination::Accounting;
@@ -127,7 +128,8 @@ fn ends_of_job(
     let Some((job, submission)) = source.job(id).zip(source.submission(id)) else {
         return Vec::new();
     };
-    let (job, terms) = (Arc::new(job), Arc::new(submission.terms));
+    let job = Arc::new(job);
+    let terms = Arc::new(submission.terms);
     let claim = (destination == Destination::Webhooks).then(|| {
         Arc::new(WebhookClaim::of(
             &job.owner,

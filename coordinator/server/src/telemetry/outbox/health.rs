@@ -31,7 +31,8 @@ impl Health {
     }
 
     pub fn status(&self, state: &State) -> DestinationStatus {
-        let (outbox, record) = (state.outbox(self.destination), self.record());
+        let outbox = state.outbox(self.destination);
+        let record = self.record();
         DestinationStatus {
             destination: self.destination.into(),
             configured: record.configured,

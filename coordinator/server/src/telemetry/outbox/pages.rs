@@ -35,8 +35,9 @@ pub async fn ended_page(
         from.job_id
     };
     let jobs: Vec<u64> = state.job_ids_from(newest).take(PAGE + 1).collect();
-    let (mut reader, mut wanted, mut next) =
-        (Reader::new(Destination::Accounting), Vec::new(), None);
+    let mut reader = Reader::new(Destination::Accounting);
+    let mut wanted = Vec::new();
+    let mut next = None;
     for job in jobs {
         // The ordinal at which the next page continues, if this one ends here.
         let mut rest = (wanted.len() >= PAGE).then_some(0);

@@ -81,7 +81,9 @@ impl Round {
         state: State,
         from: u64,
     ) -> Result<Option<Self>, HistoryError> {
-        let (mut positions, mut wanted, mut slots) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let mut positions = BTreeSet::new();
+        let mut wanted = Vec::new();
+        let mut slots = Vec::new();
         for (position, notice) in state
             .outbox(reporter.health.destination)
             .since(from)
@@ -105,10 +107,8 @@ impl Round {
         let ends = reader
             .read(reporter.inbox(), &Arc::new(state), &wanted)
             .await?;
-        let (grid, positions) = (
-            reporter.running.cluster_id().to_owned(),
-            Mutex::new(positions),
-        );
+        let grid = reporter.running.cluster_id().to_owned();
+        let positions = Mutex::new(positions);
         Ok(Some(Self {
             grid,
             ends,

@@ -12,7 +12,10 @@ use crate::telemetry::events::detail::{since_epoch, word};
 /// Slack displays the block, in which it parses no mentions or links, and uses `text` for notifications. Chat servers without
 /// blocks display `text` as Markdown, so names are code spans there.
 pub fn body(job: &Job, detail: Value) -> Value {
-    let (id, name, owner, outcome) = (job.id, escape(&job.name), escape(&job.owner), outcome(job));
+    let id = job.id;
+    let name = escape(&job.name);
+    let owner = escape(&job.owner);
+    let outcome = outcome(job);
     let sentence =
         |quote: char| format!("Job {id} {quote}{name}{quote} of {quote}{owner}{quote} {outcome}");
     json!({

@@ -228,7 +228,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_outlives_its_deadline_behind_others_that_arrive() {
-        let (mut lane, now) = (Lane::default(), Instant::now());
+        let mut lane = Lane::default();
+        let now = Instant::now();
         for deadline in [now + MAX_AGE, now] {
             assert!(
                 lane.retry_until(deadline, || ready(Ok(())), |_| {})

@@ -270,7 +270,8 @@ impl Thread {
             self.held(first, last);
         }
         if !self.missing.is_empty() {
-            let (missing, of) = (self.missing.len(), self.segments);
+            let missing = self.missing.len();
+            let of = self.segments;
             info!(
                 missing,
                 of,

@@ -33,7 +33,8 @@ struct WatchedLeader {
 
 impl WatchedLeader {
     fn start() -> WatchedLeader {
-        let (inbox, duty) = (Arc::<Inbox>::default(), Arc::<CoreActivity>::default());
+        let inbox = Arc::<Inbox>::default();
+        let duty = Arc::<CoreActivity>::default();
         let (to_replica, replica) = replica::channel();
         let (lives, core_lives) = channel();
         let leadership = watch::Sender::new(Leadership {

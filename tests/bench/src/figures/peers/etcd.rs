@@ -46,7 +46,8 @@ struct EtcdResponse {
 
 impl Etcd {
     pub fn start(grid: &Loaded) -> anyhow::Result<Self> {
-        let (folder, authority) = (grid.grid.folder(), grid.grid.state().join("ca"));
+        let folder = grid.grid.folder();
+        let authority = grid.grid.state().join("ca");
         let peers = PORTS
             .map(|port| format!("{port}={}", url(port + 100)))
             .join(",");
@@ -157,10 +158,8 @@ impl Client {
             .ready()
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
-        let (path, codec) = (
-            PathAndQuery::from_static(method),
-            tonic_prost::ProstCodec::default(),
-        );
+        let path = PathAndQuery::from_static(method);
+        let codec = tonic_prost::ProstCodec::default();
         Ok(self
             .0
             .unary(Request::new(request), path, codec)

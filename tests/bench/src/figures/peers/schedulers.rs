@@ -46,7 +46,8 @@ impl Slurm {
             daemons: Vec::new(),
             folder: tempfile::tempdir()?,
         };
-        let (at, system) = (slurm.folder.path().display(), rustix::system::uname());
+        let at = slurm.folder.path().display();
+        let system = rustix::system::uname();
         let host = system
             .nodename()
             .to_str()?

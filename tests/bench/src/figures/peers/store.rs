@@ -35,7 +35,8 @@ const READ: u64 = 500;
 /// Each write is a new job or key. A key's value is the job's encoded spec.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     print_version("etcd", "--version")?;
-    let (etcd, (leader, _)) = (Etcd::start(grid)?, grid.leader()?);
+    let etcd = Etcd::start(grid)?;
+    let (leader, _) = grid.leader()?;
     let leader = COORDINATORS
         .iter()
         .position(|name| *name == leader)

@@ -33,8 +33,11 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
         .is_ok();
     let folder = tempfile::tempdir()?;
     let program = spawn::compile_loop(folder.path())?;
-    let (mut ours, mut loops, mut hq) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut parallel, mut slurm) = (RatesByMode::default(), RatesByMode::default());
+    let mut ours = Vec::new();
+    let mut loops = Vec::new();
+    let mut hq = Vec::new();
+    let mut parallel = RatesByMode::default();
+    let mut slurm = RatesByMode::default();
     for _ in 0..shrunk(ROUNDS) {
         loops.push(spawn::bare(&program)?);
         ours.push(spawn::rate(&Grid::start(spawn::options())));

@@ -53,10 +53,8 @@ impl Postgres {
         };
         let host =
             Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 0).to_bits() + process::id()).to_string();
-        let (port, directory) = (
-            NEXT_PORT.fetch_add(1, Ordering::Relaxed),
-            tempfile::tempdir_in("/tmp").unwrap(),
-        );
+        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        let directory = tempfile::tempdir_in("/tmp").unwrap();
         chown(&directory, server_user(), None).unwrap();
         let mut postgres = Self {
             host,
@@ -102,10 +100,8 @@ impl Postgres {
 
     /// Makes a new CA in `ca.pem`, and a certificate for this host that the server uses from its next start.
     pub fn certify(&self, host: &str) {
-        let (mut authority, [ca_key, key]) = (
-            CertificateParams::default(),
-            [(); 2].map(|()| KeyPair::generate().unwrap()),
-        );
+        let mut authority = CertificateParams::default();
+        let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         authority
             .distinguished_name
@@ -157,7 +153,9 @@ impl Postgres {
 
     /// The value of the key `accounting`.
     pub fn url(&self) -> String {
-        let (host, port, directory) = (&self.host, self.port, self.directory.path().display());
+        let host = &self.host;
+        let port = self.port;
+        let directory = self.directory.path().display();
         format!(
             "postgres://millgrid@{host}:{port}/grid?sslmode=verify-full&sslrootcert={directory}/ca.pem"
         )
@@ -165,7 +163,8 @@ impl Postgres {
 
     /// Restarts a grid's coordinators with this database and more keys, and waits until ends are collected.
     pub fn attach(&self, grid: &Grid, more: &str) {
-        let (url, directory) = (self.url(), self.directory.path().display());
+        let url = self.url();
+        let directory = self.directory.path().display();
         grid.reconfigure(|keys| {
             format!("accounting = '{url}'\naccounting_password = 'file:{directory}/password'\n{more}\n{keys}")
         });

@@ -115,7 +115,8 @@ fn start(issuer: Option<&str>) -> e2e::Test {
         workers: 0,
         ..Options::default()
     });
-    let (sts, issuer) = (start_sts(), issuer.unwrap_or_default());
+    let sts = start_sts();
+    let issuer = issuer.unwrap_or_default();
     let keys = format!(
         "aws_region = 'eu-central-1'\naws_accounts = '123456789012'\naws_sts_endpoint = '{sts}'\n\
          oidc_issuer = '{issuer}'\noidc_alias = 'corp'\noidc_client_id = 'millgrid'\n"

@@ -85,10 +85,8 @@ impl Layout {
     }
 
     fn add(&self, kind: &str) -> Value {
-        let (new, digest) = (
-            self.0.join("new"),
-            format!("sha256:{:.64}", shell(&self.0, "sha256sum new")),
-        );
+        let new = self.0.join("new");
+        let digest = format!("sha256:{:.64}", shell(&self.0, "sha256sum new"));
         let descriptor =
             json!({ "mediaType": kind, "digest": digest, "size": new.metadata().unwrap().len() });
         fs::rename(new, self.blob(&descriptor)).unwrap();
@@ -107,11 +105,9 @@ pub struct Registry {
 impl Registry {
     /// `tls` is a PEM file with its certificate and key.
     pub fn start(program: &Path, folder: &Path, tls: Option<&Path>) -> Self {
-        let (config, users, log) = (
-            folder.join("registry.yml"),
-            folder.join("users"),
-            folder.join("registry.log"),
-        );
+        let config = folder.join("registry.yml");
+        let users = folder.join("users");
+        let log = folder.join("registry.log");
         let mut settings = json!({
             "version": "0.1",
             "storage": { "filesystem": { "rootdirectory": folder.join("registry") } },
@@ -154,10 +150,8 @@ impl Registry {
 
     /// Uploads an image of a layout, and returns its reference.
     pub fn push(&self, layout: &Layout, manifest: &Value, tag: &str) -> String {
-        let (url, manifest) = (
-            format!("{}://{}/v2/lab/debian", self.scheme, self.host),
-            layout.blob(manifest),
-        );
+        let url = format!("{}://{}/v2/lab/debian", self.scheme, self.host);
+        let manifest = layout.blob(manifest);
         let script = format!(
             r#"send() {{ curl -fsSk --http1.1 --noproxy '*' -u {CREDENTIALS} "$@"; }}
             for blob in *; do

@@ -130,7 +130,8 @@ pub fn check_calls(tasks: usize) {
         services.host,
         text(&manifest, "digest")
     );
-    let (array, began) = (format!("1-{}", tasks / 4), Instant::now());
+    let array = format!("1-{}", tasks / 4);
+    let began = Instant::now();
     let jobs = [0, 1, 0, 1].map(|worker| {
         let constraint = format!("--constraint=machine={}", workers[worker]);
         let options = [

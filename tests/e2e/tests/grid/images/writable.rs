@@ -209,10 +209,8 @@ fn a_command_finds_both_its_workdir_and_its_inputs_and_nodes_may_differ() {
         }],
         ..JobSpec::default()
     };
-    let (ann, endpoints) = (
-        User::new(&grid, "ann", "submitter"),
-        grid.variable("MILLGRID_ENDPOINT"),
-    );
+    let ann = User::new(&grid, "ann", "submitter");
+    let endpoints = grid.variable("MILLGRID_ENDPOINT");
     let request = SubmitJobRequest {
         spec: Some(Box::new(spec)),
         ..SubmitJobRequest::default()

@@ -146,10 +146,8 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
         )
     };
     let has_checkpoint = |id: u64| {
-        let (folder, pattern) = (
-            grid.object(".millgrid/checkpoints"),
-            format!("*/{id}/0/*.tar"),
-        );
+        let folder = grid.object(".millgrid/checkpoints");
+        let pattern = format!("*/{id}/0/*.tar");
         !Command::new("find")
             .arg(folder)
             .args(["-path", &pattern])
@@ -176,10 +174,8 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
         until("the first checkpoint is stored", SHORT_TIMEOUT, || {
             has_checkpoint(saves)
         });
-        let (keeper, held) = (
-            whole(&grid.process("worker-1-keeper"), "pid") as u32,
-            up.held.load(Relaxed),
-        );
+        let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
+        let held = up.held.load(Relaxed);
 
         up.holds_words
             .lock()
@@ -309,10 +305,8 @@ fn a_fork_server_and_its_task_survive_their_agent_and_not_their_keeper() {
         return;
     };
     let directory = |id: u64| grid.state().join(format!("worker-1/tasks/{id}.0.1"));
-    let (ann, runtime) = (
-        User::new(&grid, "ann", "submitter"),
-        tokio::runtime::Runtime::new().unwrap(),
-    );
+    let ann = User::new(&grid, "ann", "submitter");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     let client = runtime.block_on(async {
         ann.connect(
             grid.variable("MILLGRID_ENDPOINT")
@@ -448,7 +442,8 @@ fn a_worker_is_upgraded_in_place_and_its_task_goes_on() {
         "echo private > /tmp/f; trap 'echo end' EXIT",
         &machine.state(),
     );
-    let (user, keeper) = (logs(&grid, id), machine.keeper_pid());
+    let user = logs(&grid, id);
+    let keeper = machine.keeper_pid();
     for _ in 0..2 {
         let program = machine.upgrade();
         until("the keeper runs the new program", SHORT_TIMEOUT, || {

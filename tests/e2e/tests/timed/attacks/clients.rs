@@ -114,7 +114,9 @@ async fn ranges(jobs: &Jobs, victim: &Victim) {
         }
         for (number, ranges) in selections.iter().enumerate() {
             let what = format!("selection {number} of {name}");
-            let (mut one, mut two, mut three) = (jobs.clone(), jobs.clone(), jobs.clone());
+            let mut one = jobs.clone();
+            let mut two = jobs.clone();
+            let mut three = jobs.clone();
             let list = ListTasksRequest {
                 job_id,
                 ranges: ranges.clone(),

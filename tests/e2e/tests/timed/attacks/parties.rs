@@ -40,11 +40,10 @@ pub struct Attacker {
 
 /// Reaches the grid with a certificate made for `name`.
 fn grid_of(grid: &Test, role: &str, name: &str) -> client::Grid {
-    let (authority, issued) = (grid.state().join("ca"), grid.work().join("issued"));
-    let (ca, out) = (
-        authority.display().to_string(),
-        issued.display().to_string(),
-    );
+    let authority = grid.state().join("ca");
+    let issued = grid.work().join("issued");
+    let ca = authority.display().to_string();
+    let out = issued.display().to_string();
     grid.millgrid([
         "cluster",
         "issue-cert",
@@ -64,10 +63,8 @@ fn grid_of(grid: &Test, role: &str, name: &str) -> client::Grid {
         .split(',')
         .map(str::to_owned)
         .collect();
-    let (ca, cert) = (
-        read(&authority, "ca.pem".to_owned()),
-        read(&issued, format!("{name}.pem")),
-    );
+    let ca = read(&authority, "ca.pem".to_owned());
+    let cert = read(&issued, format!("{name}.pem"));
     client::Grid::connect(Settings::new(
         endpoints,
         ca,

@@ -276,12 +276,10 @@ impl View<'_> {
             time_limit_ms: Some(limit_ms),
             ..SetJob::default()
         };
-        let (mut state, commands) = (
-            self.state.clone(),
-            vec![Command {
-                command: Some(command::Command::SetJob(set)),
-            }],
-        );
+        let mut state = self.state.clone();
+        let commands = vec![Command {
+            command: Some(command::Command::SetJob(set)),
+        }];
         let entry = Entry {
             time_ms: state.time_ms(),
             wall_ms: state.wall_ms(),

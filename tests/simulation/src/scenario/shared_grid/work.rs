@@ -34,10 +34,8 @@ pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
         };
     }
     let queue = ["low", "default", "default", LIMITED, "assured", "high"][random.below(6) as usize];
-    let (cpu_milli, seconds) = (
-        [500, 1_000, 2_000, 2_000][random.below(4) as usize],
-        random.between(1, 30),
-    );
+    let cpu_milli = [500, 1_000, 2_000, 2_000][random.below(4) as usize];
+    let seconds = random.between(1, 30);
     let mut spec = task(&format!("job {number}"), queue, cpu_milli, seconds);
     spec.time_limit = [None, None, Some(seconds + 1), Some(300)][random.below(4) as usize]
         .map(|limit| prost_duration(limit * 1_000));
@@ -51,7 +49,8 @@ pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
         spec.array = array(random.between(2, 4));
     }
     if random.chance(300) {
-        let (label, values) = ("pool".to_owned(), vec![POOL.to_owned()]);
+        let label = "pool".to_owned();
+        let values = vec![POOL.to_owned()];
         spec.constraints.push(Constraint {
             label,
             values,

@@ -107,10 +107,8 @@ impl Process {
                 .exit
                 .take()
                 .or_else(|| exec::end(self.control.get_ref()).map(exit));
-            let (stdout, stderr) = (
-                piece(&self.stdout),
-                self.stderr.as_ref().map(piece).unwrap_or_default(),
-            );
+            let stdout = piece(&self.stdout);
+            let stderr = self.stderr.as_ref().map(piece).unwrap_or_default();
             let length = stdout.len() + stderr.len();
             if reading.exit.is_some() {
                 reading.bytes_since_exit += length;

@@ -36,7 +36,8 @@ pub fn claim(folder: &Path, state_dir: &Path, wanted: Option<Range>) -> io::Resu
     flock(&alone, FlockOperation::LockExclusive)
         .map_err(io::Error::from)
         .map_err(named)?;
-    let (mut own, mut others) = (None, Vec::new());
+    let mut own = None;
+    let mut others = Vec::new();
     for entry in fs::read_dir(folder).map_err(named)? {
         let entry = entry.map_err(named)?;
         let Some(range) = entry.file_name().to_str().and_then(Range::parse) else {
@@ -91,7 +92,8 @@ mod tests {
             path
         };
         let of = |name: &str, wanted| claim(&folder, &state(name), wanted);
-        let (first, second) = (of("1", None).unwrap(), of("2", None).unwrap());
+        let first = of("1", None).unwrap();
+        let second = of("2", None).unwrap();
         assert!(!first.overlaps(&second) && first.count() == SHARE);
         assert_eq!(
             (of("2", None).unwrap(), of("1", None).unwrap()),

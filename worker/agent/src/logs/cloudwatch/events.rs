@@ -75,7 +75,8 @@ impl Events {
 
     /// Takes the oldest events that fit one call.
     pub fn batch(&mut self) -> Vec<Event> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(size) = self
             .waiting
             .front()
@@ -99,14 +100,12 @@ mod tests {
     use super::*;
 
     fn events(bytes: Vec<u8>) -> Events {
-        let (mut events, key) = (
-            Events::default(),
-            Key {
-                job: 4,
-                ordinal: 0,
-                attempt: 1,
-            },
-        );
+        let mut events = Events::default();
+        let key = Key {
+            job: 4,
+            ordinal: 0,
+            attempt: 1,
+        };
         events.add(&Piece {
             key,
             index: 7,

@@ -28,15 +28,13 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
     let client = Client::new(&millgrid_aws::load(access).await);
     // CloudWatch allows any other character in a stream's name.
     let name = worker.replace([':', '*'], "_");
-    let (mut stream, mut events) = (
-        Stream {
-            client,
-            group,
-            name,
-            exists: false,
-        },
-        Events::default(),
-    );
+    let mut stream = Stream {
+        client,
+        group,
+        name,
+        exists: false,
+    };
+    let mut events = Events::default();
     loop {
         if events.is_empty() {
             let Some((piece, _room)) = queue.recv().await else {

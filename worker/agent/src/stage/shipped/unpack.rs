@@ -84,7 +84,9 @@ struct Target<'a> {
 impl Target<'_> {
     fn extract(&self, content: impl Read, root: &Path) -> io::Result<()> {
         let mut tar = tar::Archive::new(BufReader::with_capacity(BUFFER_BYTES, content));
-        let (mut long_name, mut long_link, mut count) = (None, None, 0);
+        let mut long_name = None;
+        let mut long_link = None;
+        let mut count = 0;
         // Long names are read here, because the library would load one of any length into memory.
         for entry in tar.entries()?.raw(true) {
             let mut entry = entry.map_err(malformed)?;
@@ -136,7 +138,8 @@ impl Target<'_> {
         {
             return Err(invalid("its name must be relative, without `.` or `..`"));
         }
-        let (path, header) = (root.join(name), entry.header());
+        let path = root.join(name);
+        let header = entry.header();
         let mode = header.mode().map_err(malformed)? & 0o777;
         match header.entry_type() {
             EntryType::Directory => self.directory(&path, mode),
@@ -264,7 +267,8 @@ mod tests {
         let mut tar = tar::Builder::new(Vec::new());
         for (kind, name, text) in entries {
             let is_link = matches!(kind, EntryType::Symlink | EntryType::Link);
-            let (mut header, content) = (tar::Header::new_gnu(), if is_link { "" } else { *text });
+            let mut header = tar::Header::new_gnu();
+            let content = if is_link { "" } else { *text };
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
             if is_link {
                 header.set_link_name(text).unwrap();
@@ -315,7 +319,8 @@ mod tests {
     fn nothing_is_written_outside_the_directory() {
         use EntryType::{Char, Directory, GNULongName, Link, Regular, Symlink};
         let outside = tempfile::tempdir().unwrap();
-        let (kept, endless) = (outside.path().join("kept"), "x".repeat(5_000));
+        let kept = outside.path().join("kept");
+        let endless = "x".repeat(5_000);
         fs::write(&kept, "kept").unwrap();
         let absolute = kept.to_str().unwrap();
         let cases: [(&[Entry<'_>], bool); 8] = [

@@ -53,7 +53,8 @@ impl Grid {
 #[tokio::test]
 async fn a_checkpoint_comes_back_whole_and_its_links_and_pipes_lead_nowhere() {
     let grid = Grid::start().await;
-    let (content, deep) = (long(), format!("{0}/{0}", "n".repeat(200)));
+    let content = long();
+    let deep = format!("{0}/{0}", "n".repeat(200));
     grid.leave("ckpt/model", &content);
     grid.leave(&format!("ckpt/{deep}"), "deep");
     grid.leave("ckpt/empty", "");

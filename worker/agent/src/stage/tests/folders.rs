@@ -10,10 +10,8 @@ use crate::stage::streaming::{Source, Streamer};
 
 /// The stage of an owner who writes below their name, and reads `ref/` too.
 pub fn stage_of(grid: &Grid, owner: &str) -> Stage {
-    let (read, write) = (
-        vec!["s3://dev/ref/".to_owned()],
-        vec![format!("s3://dev/{owner}/")],
-    );
+    let read = vec!["s3://dev/ref/".to_owned()];
+    let write = vec![format!("s3://dev/{owner}/")];
     grid.stage.within(Folders {
         limited: true,
         read,
@@ -111,7 +109,8 @@ async fn reuse_learns_no_versions_of_foreign_objects() {
 
 #[tokio::test]
 async fn reuse_copies_neither_from_nor_to_a_foreign_folder() {
-    let (grid, key) = (Grid::start().await, [7_u8; 32]);
+    let grid = Grid::start().await;
+    let key = [7_u8; 32];
     grid.leave("result", "hers");
     let made = Manifest {
         reuse_key: key.to_vec().into(),

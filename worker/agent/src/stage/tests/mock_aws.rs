@@ -28,10 +28,8 @@ impl MockAws {
         let seen = Arc::clone(&requests);
         tokio::spawn(async move {
             loop {
-                let (mut stream, mut head) = (
-                    BufReader::new(listener.accept().await.unwrap().0),
-                    String::new(),
-                );
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.unwrap() > 2 {}
                 let length = head
                     .lines()
@@ -42,10 +40,8 @@ impl MockAws {
                     .unwrap();
                 let answer = answer(&head);
                 let (lines, body) = answer.rsplit_once('|').unwrap();
-                let (lines, length) = (
-                    lines.replacen('|', " \r\n", 1).replace('|', "\r\n"),
-                    body.len(),
-                );
+                let lines = lines.replacen('|', " \r\n", 1).replace('|', "\r\n");
+                let length = body.len();
                 let body = if head.starts_with("HEAD") { "" } else { body };
                 let text = format!(
                     "HTTP/1.1 {lines}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
@@ -55,7 +51,8 @@ impl MockAws {
             }
         });
         let root = tempfile::tempdir().unwrap();
-        let (paid, cache) = (["paid".to_owned()].into(), root.path().join("cache"));
+        let paid = ["paid".to_owned()].into();
+        let cache = root.path().join("cache");
         let stage = Stage::open(
             access(),
             paid,
@@ -74,10 +71,8 @@ impl MockAws {
 
     /// Stages an input, and returns the content of the object `x`.
     async fn bring(&self, source: &str) -> Result<String, StageFailure> {
-        let (directory, path) = (
-            tempfile::tempdir_in(self.root.path()).unwrap(),
-            source.trim_end_matches('/'),
-        );
+        let directory = tempfile::tempdir_in(self.root.path()).unwrap();
+        let path = source.trim_end_matches('/');
         let file = directory
             .path()
             .join(if path == source { "in" } else { "in/x" });
@@ -156,7 +151,8 @@ async fn a_bucket_in_another_region_is_found_once() {
             current_staging: true,
             to_grid: false,
         }];
-        let (task, labels) = (amazon.root.path().join("task"), labels(1));
+        let task = amazon.root.path().join("task");
+        let labels = labels(1);
         let manifest = amazon
             .stage
             .stage_out(
@@ -418,7 +414,8 @@ async fn a_completed_output_becomes_the_current_version() {
         (sibling, true, Some(0)),
         (earlier, false, None),
     ] {
-        let (copies, case) = (AtomicUsize::new(0), current.clone());
+        let copies = AtomicUsize::new(0);
+        let case = current.clone();
         let amazon = MockAws::start(move |request| {
             let version =
                 |id: &str| bucket(request).replacen('|', &format!("|x-amz-version-id: {id}|"), 1);
@@ -438,7 +435,9 @@ async fn a_completed_output_becomes_the_current_version() {
             }
         })
         .await;
-        let (bucket, key, upload_id) = ("b".to_owned(), "x".to_owned(), "old".to_owned());
+        let bucket = "b".to_owned();
+        let key = "x".to_owned();
+        let upload_id = "old".to_owned();
         let entry = ManifestEntry {
             bucket,
             key,

@@ -13,14 +13,16 @@ const MIN_TRIES: usize = 100;
 /// `stage` returns what it has read, or `None` when it has refused.
 fn attack(name: &str, stage: impl Fn(&Path) -> Option<Vec<u8>> + Sync) {
     let root = tempfile::tempdir().unwrap();
-    let (task, outside) = (root.path().join("task"), root.path().join("outside"));
+    let task = root.path().join("task");
+    let outside = root.path().join("outside");
     write(task.join("res/deep/file"), "public");
     write(outside.join("res/deep/file"), "SECRET");
     write(root.path().join("cached"), "input");
     symlink(outside.join(name), task.join("link")).unwrap();
     thread::scope(|scope| {
         let victim = scope.spawn(|| {
-            let (mut outcomes, began) = ([0, 0], Instant::now());
+            let mut outcomes = [0, 0];
+            let began = Instant::now();
             while outcomes.iter().any(|count| *count < MIN_TRIES) {
                 let read = stage(&task);
                 outcomes[usize::from(read.is_some())] += 1;
@@ -100,7 +102,8 @@ fn no_rename_has_an_input_placed_outside() {
     let placer = place::Placer::default();
     for name in ["res", "res/deep"] {
         attack(name, |task| {
-            let (cached, path) = (task.with_file_name("cached"), "res/deep/input");
+            let cached = task.with_file_name("cached");
+            let path = "res/deep/input";
             (placer.link(&cached, task, path) || placer.place(&cached, task, path).is_ok())
                 .then(Vec::new)
         });

@@ -36,7 +36,8 @@ async fn take(
 
 #[tokio::test]
 async fn a_result_is_streamed_published_reused_and_read_by_another_job() {
-    let (grid, key) = (Grid::start().await, [7_u8; 32]);
+    let grid = Grid::start().await;
+    let key = [7_u8; 32];
     let ann = stage_of(&grid, "ann");
     grid.leave("res/a", "result");
     let source = Source {
@@ -178,7 +179,8 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
         (true, 6, "2 of 3 files kept (room for", "other res/z"),
         (true, 0, "0 of 3 files kept", ""),
     ] {
-        let (prefix, outputs) = (format!("{PREFIX}failed/{room}/"), vec![results(7)]);
+        let prefix = format!("{PREFIX}failed/{room}/");
+        let outputs = vec![results(7)];
         let attempt = FailedAttempt {
             directory: grid.directory(),
             user: 0,

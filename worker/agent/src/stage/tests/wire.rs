@@ -36,12 +36,14 @@ async fn relayed(refused: usize, most: u64) -> (Grid, Arc<AtomicUsize>) {
         Downloader::default(),
     )
     .unwrap();
-    let (address, count) = (grid.address, Arc::new(AtomicUsize::new(0)));
+    let address = grid.address;
+    let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
     tokio::spawn(async move {
         for number in 0.. {
             let (mut asks, mut answers) = listener.accept().await.unwrap().0.into_split();
-            let (count, mut buffer) = (Arc::clone(&counted), vec![0; 64 << 10]);
+            let count = Arc::clone(&counted);
+            let mut buffer = vec![0; 64 << 10];
             if number < refused {
                 assert!(asks.read(&mut buffer).await.unwrap() > 0);
                 answers.write_all(SLOW_DOWN).await.unwrap();
@@ -195,15 +197,13 @@ async fn an_owner_who_waits_for_a_connection_keeps_no_file_from_others() {
     let attempts = ["eve"; 16].map(|owner| grid.stage.inner.web.allowance(owner));
     let _held = futures::future::join_all(attempts.iter().map(|attempt| attempt.acquire())).await;
     let source = format!("https://127.0.0.1/x#sha256={}", "0".repeat(64));
-    let (directory, inputs) = (
-        grid.directory(),
-        [ResolvedInput {
-            source,
-            path: "x".into(),
-            etag: None,
-            job: None,
-        }],
-    );
+    let directory = grid.directory();
+    let inputs = [ResolvedInput {
+        source,
+        path: "x".into(),
+        etag: None,
+        job: None,
+    }];
     let bring =
         |owner: &'static str| Box::pin(grid.stage.stage_in(&directory, &inputs, PREFIX, owner));
     tokio::select! {

@@ -66,7 +66,8 @@ impl Upload {
             version,
             ..
         } = original;
-        let (url, length) = (self.object.to_string(), part_len(source.size));
+        let url = self.object.to_string();
+        let length = part_len(source.size);
         let last = (number + 1).saturating_mul(length).min(source.size) - 1;
         let version = version
             .map(|id| format!("?versionId={}", utf8_percent_encode(id, ESCAPED)))

@@ -60,8 +60,11 @@ impl Sandbox {
 
         let (work, orders) = mpsc::channel::<Work>();
         let (tell, told) = mpsc::sync_channel(1);
-        let (wanted, kept, mut stack) = (sandbox.clone(), firewall.clone(), Stack::new()?);
-        let (pidfd, end) = (Arc::clone(&init.pidfd), init.end());
+        let wanted = sandbox.clone();
+        let kept = firewall.clone();
+        let mut stack = Stack::new()?;
+        let pidfd = Arc::clone(&init.pidfd);
+        let end = init.end();
         thread::Builder::new()
             .name("sandbox".into())
             .stack_size(STACK_LEN)

@@ -78,7 +78,9 @@ impl Callers {
                     "use another role; for a pod with IRSA, set AWS_ROLE_SESSION_NAME to `eks-` and the pod's name",
                 ));
             }
-            let (name, pool, labels) = (session.to_owned(), role.pool.clone(), role.labels.clone());
+            let name = session.to_owned();
+            let pool = role.pool.clone();
+            let labels = role.labels.clone();
             return Ok(Proven {
                 role: Role::Worker,
                 name,
@@ -149,8 +151,12 @@ fn role_of(text: &str) -> Option<(&str, &str)> {
 fn arn(text: &str) -> Option<[&str; 4]> {
     let mut parts = text.splitn(6, ':');
     let mut next = || parts.next();
-    let (arn, partition, service, region, account, resource) =
-        (next()?, next()?, next()?, next()?, next()?, next()?);
+    let arn = next()?;
+    let partition = next()?;
+    let service = next()?;
+    let region = next()?;
+    let account = next()?;
+    let resource = next()?;
     (arn == "arn" && partition.starts_with("aws") && region.is_empty())
         .then_some([partition, service, account, resource])
 }

@@ -40,7 +40,8 @@ pub struct Caller {
 impl Service {
     /// A client for the endpoint at `uri`, addressed as `host`. Nothing is sent yet.
     pub fn new(host: String, uri: Uri, patience: Duration) -> Self {
-        let (url, places) = (uri.to_string(), Semaphore::new(MAX_QUESTIONS));
+        let url = uri.to_string();
+        let places = Semaphore::new(MAX_QUESTIONS);
         Self {
             host,
             variant_host: String::new(),

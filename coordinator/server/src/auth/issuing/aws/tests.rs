@@ -211,7 +211,8 @@ async fn a_proof_is_good_for_one_key() {
 
 #[tokio::test]
 async fn a_proof_is_signed_for_the_standard_host_or_for_the_coordinators_fips_host() {
-    let (key, fips) = (key(WORKER), "sts-fips.eu-central-1.amazonaws.com");
+    let key = key(WORKER);
+    let fips = "sts-fips.eu-central-1.amazonaws.com";
     let settings = settings(fake::start(key.clone()).await);
     let (host, uri) = settings.place().unwrap();
     let mut sts = Sts::new(settings);

@@ -93,7 +93,8 @@ impl Keys {
     ) -> Result<Vec<DecodingKey>, ProofError> {
         let begins = self.kept.send_if_modified(|kept| kept.begin(id, algorithm));
         if begins {
-            let (source, kept) = (Arc::clone(&self.source), self.kept.clone());
+            let source = Arc::clone(&self.source);
+            let kept = self.kept.clone();
             tokio::spawn(async move {
                 let read = source.read().await;
                 kept.send_modify(|kept| kept.end(read));

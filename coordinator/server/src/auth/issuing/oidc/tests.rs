@@ -95,11 +95,10 @@ async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
 
 #[tokio::test]
 async fn each_of_several_issuers_speaks_only_for_its_own_names_and_groups() {
-    let (company_key, ci_key) = (Key::new("k1"), Key::new("k1"));
-    let (company, ci) = (
-        FakeProvider::start(&[&company_key]).await,
-        FakeProvider::start(&[&ci_key]).await,
-    );
+    let company_key = Key::new("k1");
+    let ci_key = Key::new("k1");
+    let company = FakeProvider::start(&[&company_key]).await;
+    let ci = FakeProvider::start(&[&ci_key]).await;
     let trusted = |settings, prefixes_groups| Trusted {
         settings,
         client_secret: Secret(String::new()),
@@ -276,7 +275,8 @@ async fn groups_that_nobody_could_name_are_left_out() {
 
 #[tokio::test]
 async fn only_the_providers_signature_counts() {
-    let ((key, stand, provider), other) = (trusted().await, Key::new("k1"));
+    let (key, stand, provider) = trusted().await;
+    let other = Key::new("k1");
     let claims = person(&stand.issuer, json!({}));
     let good = key.sign(&claims);
     assert!(provider.verify(&good, BINDING).await.is_ok());
@@ -325,14 +325,16 @@ async fn only_the_providers_signature_counts() {
 
 #[tokio::test]
 async fn a_new_key_is_asked_for_at_most_once_a_minute() {
-    let ((old, stand, provider), new) = (trusted().await, Key::new("k2"));
+    let (old, stand, provider) = trusted().await;
+    let new = Key::new("k2");
     let token = |key: &Key| key.sign(&person(&stand.issuer, json!({})));
     assert!(provider.verify(&token(&old), BINDING).await.is_ok());
     stand.publish(&[&old, &new]);
     let refused = provider.verify(&token(&new), BINDING).await.unwrap_err();
     assert!(refused.message.contains("doesn't publish"), "{refused}");
     provider.keys.grow_older(Duration::from_secs(60));
-    let (first, second) = (token(&new), token(&new));
+    let first = token(&new);
+    let second = token(&new);
     let both = tokio::join!(
         provider.verify(&first, BINDING),
         provider.verify(&second, BINDING)
@@ -346,7 +348,8 @@ async fn a_new_key_is_asked_for_at_most_once_a_minute() {
 
 #[tokio::test]
 async fn a_key_that_was_withdrawn_counts_for_an_hour_unless_the_provider_is_away() {
-    let ((old, stand, provider), new) = (trusted().await, Key::new("k2"));
+    let (old, stand, provider) = trusted().await;
+    let new = Key::new("k2");
     let token = old.sign(&person(&stand.issuer, json!({})));
     assert!(provider.verify(&token, BINDING).await.is_ok());
     stand.break_down();

@@ -154,10 +154,8 @@ fn judge(key: &Key, request: &Request) -> Result<(), &'static str> {
     }
     let date = request.header("x-amz-date");
     let minutes = |count: u64| Duration::from_secs(count * 60);
-    let (from, until) = (
-        self::date(SystemTime::now() - minutes(15)),
-        self::date(SystemTime::now() + minutes(15)),
-    );
+    let from = self::date(SystemTime::now() - minutes(15));
+    let until = self::date(SystemTime::now() + minutes(15));
     let known = |name: &str| name == "host" || name.starts_with("x-amz-");
     let all_signed = request
         .headers

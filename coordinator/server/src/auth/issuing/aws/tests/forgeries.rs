@@ -63,7 +63,8 @@ impl Forgery {
             self.service
         );
         let signature = self.request.signature(self.signed, &scope, self.key.secret);
-        let (id, signed) = (self.key.id, self.signed);
+        let id = self.key.id;
+        let signed = self.signed;
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={signed}, Signature={signature}"
         );
@@ -196,10 +197,8 @@ async fn every_way_to_cheat_is_refused() {
     check("one header more", signing(signed), HEADERS).await;
 
     let minutes = |count: u64| Duration::from_secs(count * 60);
-    let (old, early) = (
-        SystemTime::now() - minutes(6),
-        SystemTime::now() + minutes(6),
-    );
+    let old = SystemTime::now() - minutes(6);
+    let early = SystemTime::now() + minutes(6);
     check(
         "an old one",
         honest().header("x-amz-date", &fake::date(old)).proof(),

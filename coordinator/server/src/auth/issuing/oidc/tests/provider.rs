@@ -27,7 +27,8 @@ pub struct Key {
 
 impl Key {
     pub fn new(id: &'static str) -> Self {
-        let (way, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let way = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let document = EcdsaKeyPair::generate_pkcs8(way, &random).unwrap();
         Self {
             id,
@@ -52,7 +53,8 @@ impl Key {
     fn published(&self) -> Value {
         // A byte for the form, then two coordinates.
         let point = self.pair.public_key().as_ref();
-        let (x, y) = (BASE64.encode(&point[1..33]), BASE64.encode(&point[33..]));
+        let x = BASE64.encode(&point[1..33]);
+        let y = BASE64.encode(&point[33..]);
         json!({ "kty": "EC", "crv": "P-256", "use": "sig", "kid": self.id, "x": x, "y": y })
     }
 }
