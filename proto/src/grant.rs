@@ -60,7 +60,8 @@ mod tests {
             ..Grant::default()
         };
         let uri = to_uri(&grant);
-        assert!(is_one(&uri) && from_uri(&uri) == Some(grant));
+        assert!(is_one(&uri));
+        assert!(from_uri(&uri) == Some(grant));
         assert_eq!(from_uri(&to_uri(&Grant::default())), Some(Grant::default()));
         for other in [
             "",

@@ -247,7 +247,8 @@ mod tests {
                 }
                 .is_pinned()
             };
-            assert!(is_pinned(&pinned) && !is_pinned(text));
+            assert!(is_pinned(&pinned));
+            assert!(!is_pinned(text));
         }
         for wrong in
             "|Debian|a:|a@sha256:12|a.io/../b|a.io/b?c|u@a.io/b|http://a/b|./a|s3://|/{job}|a.sif"

@@ -145,7 +145,8 @@ mod tests {
             ..JobSpec::default()
         };
         let mut encoded = spec.encode_to_vec();
-        assert!(is_ambiguous(&spec) && !is_marked_current(&encoded));
+        assert!(is_ambiguous(&spec));
+        assert!(!is_marked_current(&encoded));
         mark_current(&mut encoded);
         assert!(is_marked_current(&encoded));
         assert_eq!(JobSpec::decode(&encoded[..]), Ok(spec));

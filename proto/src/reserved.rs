@@ -115,7 +115,9 @@ mod tests {
 
     #[test]
     fn a_grid_may_have_a_bucket_to_itself_or_nothing() {
-        assert!(is_reserved("s3://grid/", "s3://grid/x") && is_reserved("s3://grid/", "s3://grid"));
-        assert!(!is_reserved("s3://grid/", "s3://other/x") && !is_reserved("", "s3://grid/x"));
+        assert!(is_reserved("s3://grid/", "s3://grid/x"));
+        assert!(is_reserved("s3://grid/", "s3://grid"));
+        assert!(!is_reserved("s3://grid/", "s3://other/x"));
+        assert!(!is_reserved("", "s3://grid/x"));
     }
 }

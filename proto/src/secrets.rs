@@ -69,8 +69,9 @@ mod tests {
         ] {
             assert_eq!(Source::parse(wrong), None, "{wrong}");
         }
-        assert!(
-            is_variable("_A1") && !is_variable("1A") && !is_variable("") && !is_variable("A=B")
-        );
+        assert!(is_variable("_A1"));
+        assert!(!is_variable("1A"));
+        assert!(!is_variable(""));
+        assert!(!is_variable("A=B"));
     }
 }

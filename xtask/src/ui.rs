@@ -225,7 +225,9 @@ mod tests {
     fn the_components_are_the_bundled_libraries_and_not_the_tools() -> anyhow::Result<()> {
         let components = components(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/..")))?;
         let has = |name: &str| components.iter().any(|component| component["name"] == name);
-        assert!(has("preact") && has("@dagrejs/graphlib") && !has("vite"));
+        assert!(has("preact"));
+        assert!(has("@dagrejs/graphlib"));
+        assert!(!has("vite"));
         Ok(())
     }
 }

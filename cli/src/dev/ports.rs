@@ -122,7 +122,8 @@ mod tests {
         assert!(first.busy().is_some());
         let second = Ports::find(first.base()).unwrap();
         assert!(second.base() > first.base());
-        assert!(second.answer_to(first.base()) && second.answer_to(second.base()));
+        assert!(second.answer_to(first.base()));
+        assert!(second.answer_to(second.base()));
         assert!(!second.answer_to(first.base() - 1));
         assert_eq!(second.s3() - second.grpc("c1"), 2000);
         assert_eq!(second.peer("c3") - second.grpc("c1"), 102);

@@ -136,7 +136,8 @@ mod tests {
             start: id.start + 1,
             ..id.clone()
         };
-        assert!(!later.is_alive() && !later.signal(Signal::KILL));
+        assert!(!later.is_alive());
+        assert!(!later.signal(Signal::KILL));
         let before_the_boot = ProcessId {
             boot: "another".into(),
             ..id.clone()

@@ -357,7 +357,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let state = State::chosen(Some(folder.path().to_owned())).unwrap();
         let first = state.lock().unwrap();
-        assert!(first.is_some() && state.lock().unwrap().is_none());
+        assert!(first.is_some());
+        assert!(state.lock().unwrap().is_none());
         drop(first);
         assert!(state.lock().unwrap().is_some());
     }

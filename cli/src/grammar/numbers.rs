@@ -203,12 +203,11 @@ mod tests {
             (Ok(0.81), Ok(0.0), Ok(0.05))
         );
         for wrong in ["-1", "NaN", "inf", "", "1,5"] {
-            assert!(
-                amount(wrong).is_err() && percent(&format!("{wrong}%")).is_err(),
-                "{wrong}"
-            );
+            assert!(amount(wrong).is_err(), "{wrong}");
+            assert!(percent(&format!("{wrong}%")).is_err(), "{wrong}");
         }
-        assert!(percent("5").is_err() && percent("100%").is_err());
+        assert!(percent("5").is_err());
+        assert!(percent("100%").is_err());
     }
 
     #[test]
@@ -223,7 +222,9 @@ mod tests {
             assert!(limit::<u32>(text).is_err(), "{text:?}");
         }
         assert_eq!((count("0"), count("1000000")), (Ok(0), Ok(1_000_000)));
-        assert!(count("none").is_err() && count("-1").is_err());
-        assert!(memory_limit("8").is_err() && cpu_limit("-1").is_err());
+        assert!(count("none").is_err());
+        assert!(count("-1").is_err());
+        assert!(memory_limit("8").is_err());
+        assert!(cpu_limit("-1").is_err());
     }
 }

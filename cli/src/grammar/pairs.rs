@@ -81,7 +81,8 @@ mod tests {
     fn labels_and_variables_split_at_the_first_sign() {
         assert_eq!(label("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
         assert_eq!(label("a="), Ok(("a".to_owned(), String::new())));
-        assert!(label("a").is_err() && label("=b").is_err());
+        assert!(label("a").is_err());
+        assert!(label("=b").is_err());
         assert_eq!(
             variable("K=V=W"),
             Ok(Variable::Given("K".to_owned(), "V=W".to_owned()))
@@ -91,8 +92,8 @@ mod tests {
             secret("DB=ssm:/lab/db"),
             Ok(("DB".to_owned(), "ssm:/lab/db".to_owned()))
         );
-        assert!(
-            secret("DB").is_err() && secret("DB=hunter2").is_err() && secret("1=file:x").is_err()
-        );
+        assert!(secret("DB").is_err());
+        assert!(secret("DB=hunter2").is_err());
+        assert!(secret("1=file:x").is_err());
     }
 }

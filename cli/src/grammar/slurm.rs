@@ -339,12 +339,10 @@ mod tests {
         assert_eq!(signal("USR2@90"), Some((false, "USR2".to_owned(), 90)));
         assert_eq!(signal("B:SIGUSR1"), Some((true, "USR1".to_owned(), 60)));
         assert_eq!(signal("10"), Some((false, "10".to_owned(), 60)));
-        assert!(
-            signal("$(id)").is_none()
-                && signal("USR2@x").is_none()
-                && signal("X:USR2").is_none()
-                && signal("").is_none()
-        );
+        assert!(signal("$(id)").is_none());
+        assert!(signal("USR2@x").is_none());
+        assert!(signal("X:USR2").is_none());
+        assert!(signal("").is_none());
     }
 
     #[test]

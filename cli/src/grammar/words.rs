@@ -72,10 +72,8 @@ mod tests {
         );
         assert_eq!(JobState::Unspecified.word(), None);
         assert_eq!(job_state("running"), Ok(JobState::Running));
-        assert!(
-            job_state("done").is_err()
-                && job_state("unspecified").is_err()
-                && job_state("Running").is_err()
-        );
+        assert!(job_state("done").is_err());
+        assert!(job_state("unspecified").is_err());
+        assert!(job_state("Running").is_err());
     }
 }

@@ -369,7 +369,8 @@ mod tests {
     fn a_fargate_pool_has_one_valid_size_and_may_end_with_an_image() {
         let (_, pool) =
             named("burst=fargate-8cpu-20g:0..50:spot:image=registry:5000/python:3.13").unwrap();
-        assert!(pool.spot && pool.instance_types == ["fargate-8cpu-20G"]);
+        assert!(pool.spot);
+        assert!(pool.instance_types == ["fargate-8cpu-20G"]);
         assert_eq!(json!(pool)["container_image"], "registry:5000/python:3.13");
         for (wrong, cause) in [
             ("fargate:0..1", "such as `fargate-4cpu-16G`"),

@@ -65,11 +65,9 @@ mod tests {
     fn a_remark_is_made_once_a_day() {
         let folder = tempfile::tempdir().unwrap();
         let state = folder.path().join("state");
-        assert!(
-            is_due_in(&state, "certificate")
-                && !is_due_in(&state, "certificate")
-                && is_due_in(&state, "other")
-        );
+        assert!(is_due_in(&state, "certificate"));
+        assert!(!is_due_in(&state, "certificate"));
+        assert!(is_due_in(&state, "other"));
         let file = File::options()
             .write(true)
             .open(state.join("said-certificate"))

@@ -132,8 +132,10 @@ mod tests {
             [&user, &others[0], &others[1]].map(|one| *one.is_evicted.borrow()),
             [false, true, false]
         );
-        assert!(user.sign_in() && !others[1].sign_in());
+        assert!(user.sign_in());
+        assert!(!others[1].sign_in());
         drop(user);
-        assert!(!others[0].sign_in() && others[1].sign_in());
+        assert!(!others[0].sign_in());
+        assert!(others[1].sign_in());
     }
 }

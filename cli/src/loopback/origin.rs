@@ -69,7 +69,8 @@ mod tests {
         ] {
             assert!(!passes(&[host], None), "{host}");
         }
-        assert!(!passes(&[], None) && !passes(&["localhost", "example.org"], None));
+        assert!(!passes(&[], None));
+        assert!(!passes(&["localhost", "example.org"], None));
     }
 
     #[test]

@@ -198,9 +198,8 @@ mod tests {
             "  i23456|j23456  |T23|T23|x23456"
         );
         assert_eq!(write("job %i, %t"), "job i23456, t23456");
-        assert!(
-            Letters::parse("%5", Some).is_err() && Letters::parse("%i", |_| None::<char>).is_err()
-        );
+        assert!(Letters::parse("%5", Some).is_err());
+        assert!(Letters::parse("%i", |_| None::<char>).is_err());
     }
 
     #[test]
@@ -237,6 +236,7 @@ mod tests {
         let rooms: Vec<_> = cells.iter().map(|cell| (cell.width, cell.right)).collect();
         assert_eq!(rooms, [(20, true), (10, true), (5, false)]);
         assert_eq!(cells[2].write("CANCELLED", true), "CANC+");
-        assert!(list("nosuch", find).is_err() && list("state%x", find).is_err());
+        assert!(list("nosuch", find).is_err());
+        assert!(list("state%x", find).is_err());
     }
 }

@@ -199,16 +199,12 @@ mod tests {
     #[test]
     fn states_are_chosen_by_word_and_by_code() {
         let states = States::parse("PD,running,cg").unwrap();
-        assert!(
-            states.contain(PENDING)
-                && states.contain(RUNNING)
-                && !states.contain(COMPLETED)
-                && !states.any_ended()
-        );
-        assert!(
-            States::parse("f").unwrap().contain(KILLED)
-                && States::parse("all").unwrap().any_ended()
-        );
+        assert!(states.contain(PENDING));
+        assert!(states.contain(RUNNING));
+        assert!(!states.contain(COMPLETED));
+        assert!(!states.any_ended());
+        assert!(States::parse("f").unwrap().contain(KILLED));
+        assert!(States::parse("all").unwrap().any_ended());
         assert!(States::parse("done").is_err());
     }
 }

@@ -252,9 +252,10 @@ mod tests {
         );
         assert_eq!(code, Some(3));
         assert!(
-            log.contains("/no/such place is not on this worker") && log.ends_with("here\n"),
+            log.contains("/no/such place is not on this worker"),
             "{log}"
         );
+        assert!(log.ends_with("here\n"), "{log}");
     }
 
     #[test]

@@ -117,7 +117,8 @@ module load x
             (placement.partitions.join(" "), placement.excluded.join(" ")),
             ("short gpu".into(), "n1 n2".into())
         );
-        assert!(placement.singleton && placement.all_cpus);
+        assert!(placement.singleton);
+        assert!(placement.all_cpus);
         let note = note.unwrap();
         assert!(note.ends_with(": --mail-type, --output"), "{note}");
         assert!(

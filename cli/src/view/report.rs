@@ -135,7 +135,8 @@ mod tests {
             ..JobDetails::default()
         };
         let page = page(&job, &review, &[task(evil(), 1)], Timestamp::now());
-        assert!(!page.contains("<img") && !page.contains('\x1b'), "{page}");
+        assert!(!page.contains("<img"), "{page}");
+        assert!(!page.contains('\x1b'), "{page}");
         assert_eq!(page.matches("&lt;img src=x&gt;").count(), 11, "{page}");
     }
 
@@ -150,8 +151,7 @@ mod tests {
             .collect();
         let page = page(&job, &JobDetails::default(), &tasks, Timestamp::now());
         assert!(page.len() < 1 << 20, "{} bytes", page.len());
-        assert!(
-            page.contains("first 1250 of 100000000 tasks") && page.contains("100 of 500 workers")
-        );
+        assert!(page.contains("first 1250 of 100000000 tasks"));
+        assert!(page.contains("100 of 500 workers"));
     }
 }

@@ -181,10 +181,8 @@ mod tests {
                     .all(|line| line.width() <= columns),
                 "{cut}\n{wrapped}"
             );
-            assert!(
-                cut.ends_with("…  failed") && cut.lines().count() == 2,
-                "{cut}"
-            );
+            assert!(cut.ends_with("…  failed"), "{cut}");
+            assert!(cut.lines().count() == 2, "{cut}");
             assert_eq!(wrapped.matches('名').count(), 30);
         }
         assert!(table("NAME", &long).text(None, false).contains(&long));

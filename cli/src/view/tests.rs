@@ -101,10 +101,8 @@ fn the_history_has_every_field_and_says_why_nothing_moves() {
     check(&History::from(&message), expected);
     let screen = |message: &proto::v1::History| History::from(message).screen().join("\n");
     let text = screen(&message);
-    assert!(
-        text.contains("for 7d, at most 1000000 of them") && text.contains("5 jobs in 3 segments"),
-        "{text}"
-    );
+    assert!(text.contains("for 7d, at most 1000000 of them"), "{text}");
+    assert!(text.contains("5 jobs in 3 segments"), "{text}");
     assert!(!text.contains("nothing moves"), "{text}");
     message.rules_version = 1;
     assert!(screen(&message).contains("nothing moves before version 2"));

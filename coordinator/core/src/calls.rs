@@ -139,7 +139,8 @@ mod tests {
         };
         assert_eq!(fill(&mut calls, "eve"), limits::MAX_OPEN_CALLS as u64 / 2);
         assert_eq!(fill(&mut calls, "bob"), limits::MAX_OPEN_CALLS as u64 / 4);
-        assert!(calls.remove(CallId(0)) && !calls.remove(CallId(0)));
+        assert!(calls.remove(CallId(0)));
+        assert!(!calls.remove(CallId(0)));
         assert_eq!(
             (
                 fill(&mut calls, "eve"),

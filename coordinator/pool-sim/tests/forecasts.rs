@@ -133,10 +133,9 @@ fn what_is_lost_with_a_machine_runs_again() {
         ..terms()
     };
     let outcome = play(&trace("0,20,1,0,1200\n"), &terms, Policy::Pool).unwrap();
-    assert!(
-        outcome.lost > 0 && outcome.waits_ms.len() == 20 && outcome.killed == 0,
-        "{outcome:?}"
-    );
+    assert!(outcome.lost > 0, "{outcome:?}");
+    assert!(outcome.waits_ms.len() == 20, "{outcome:?}");
+    assert!(outcome.killed == 0, "{outcome:?}");
 }
 
 #[test]
@@ -179,10 +178,8 @@ fn a_backlog_saves_machines_but_no_task_waits_for_ever() {
     );
     // The only machine is busy for a day: two boot times until the task is overdue, and one for its machine.
     let waits_ms = patient("0,1,2,0,86400\n100,1,1,0,10\n").waits_ms;
-    assert!(
-        waits_ms[0] < 63_000 && (180_000..200_000).contains(&waits_ms[1]),
-        "{waits_ms:?}"
-    );
+    assert!(waits_ms[0] < 63_000, "{waits_ms:?}");
+    assert!((180_000..200_000).contains(&waits_ms[1]), "{waits_ms:?}");
     // Beside nine busy machines a task waits for fifteen backlogs.
     let terms = Terms::of(vec![PoolTerms {
         backlog_ms: None,
@@ -195,8 +192,9 @@ fn a_backlog_saves_machines_but_no_task_waits_for_ever() {
     )
     .unwrap()
     .waits_ms;
+    assert!(waits_ms[8] < 63_000, "{waits_ms:?}");
     assert!(
-        waits_ms[8] < 63_000 && (7_200_000..7_300_000).contains(&waits_ms[9]),
+        (7_200_000..7_300_000).contains(&waits_ms[9]),
         "{waits_ms:?}"
     );
 }
@@ -252,10 +250,8 @@ fn under_steady_load_a_new_pool_waits_less_than_target_tracking_at_no_more_cost(
         [Policy::Pool, Policy::Tracking].map(|policy| play(&trace, &terms, policy).unwrap());
     let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
     let cost = pool.machine_hours() / tracking.machine_hours();
-    assert!(
-        wait <= 0.7 && cost <= 1.0,
-        "{wait} of the wait, {cost} of the hours"
-    );
+    assert!(wait <= 0.7, "{wait} of the wait, {cost} of the hours");
+    assert!(cost <= 1.0, "{wait} of the wait, {cost} of the hours");
 }
 
 #[test]
@@ -274,10 +270,8 @@ fn an_eviction_loses_the_work_of_its_victim() {
         (1_190_000..=1_200_000).contains(&outcome.evicted_cpu_ms),
         "ten minutes of two cpus: {outcome:?}"
     );
-    assert!(
-        outcome.waits_ms[0] < 1_000 && outcome.end_ms > 4_300_000,
-        "{outcome:?}"
-    );
+    assert!(outcome.waits_ms[0] < 1_000, "{outcome:?}");
+    assert!(outcome.end_ms > 4_300_000, "{outcome:?}");
 }
 
 #[test]
@@ -297,10 +291,8 @@ fn a_task_of_a_month_takes_no_more_steps_than_one_of_an_hour() {
         };
         let hour = steps(3_600);
         let month = steps(30 * 86_400);
-        assert!(
-            month <= hour + 1 && hour < 50,
-            "{policy:?}: {hour} and {month} steps"
-        );
+        assert!(month <= hour + 1, "{policy:?}: {hour} and {month} steps");
+        assert!(hour < 50, "{policy:?}: {hour} and {month} steps");
     }
 }
 
@@ -314,8 +306,9 @@ fn a_pool_grows_without_any_event_when_running_tasks_outlast_their_estimate() {
     let waits_ms = play(&trace("0,10,2,0,86400\n"), &terms, Policy::Pool)
         .unwrap()
         .waits_ms;
+    assert!(waits_ms[4] < 63_000, "{waits_ms:?}");
     assert!(
-        waits_ms[4] < 63_000 && (1_320_000..1_325_000).contains(&waits_ms[5]),
+        (1_320_000..1_325_000).contains(&waits_ms[5]),
         "{waits_ms:?}"
     );
 }

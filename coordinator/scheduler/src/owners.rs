@@ -322,7 +322,8 @@ mod tests {
             (tasks(2), tasks(2), tasks(0))
         );
         owners.take(&ann, tasks(2));
-        assert!(owners.by_name.is_empty() && owners.all == tasks(0));
+        assert!(owners.by_name.is_empty());
+        assert!(owners.all == tasks(0));
     }
 
     #[test]
@@ -343,17 +344,17 @@ mod tests {
             }
         }
         let left = limits::UNENDED_TASKS - state.indexes.owners.all.tasks;
+        assert!(left >= limits::UNENDED_TASKS >> 12);
         assert!(
-            left >= limits::UNENDED_TASKS >> 12
-                && state
-                    .admit_share(
-                        "ann",
-                        Holdings {
-                            tasks: 1_000,
-                            ..Holdings::default()
-                        }
-                    )
-                    .is_ok()
+            state
+                .admit_share(
+                    "ann",
+                    Holdings {
+                        tasks: 1_000,
+                        ..Holdings::default()
+                    }
+                )
+                .is_ok()
         );
     }
 }

@@ -111,7 +111,8 @@ fn a_full_grid_is_planned_without_a_look_at_the_queued_jobs() {
     grid.grant(first.grants);
     // Two shapes and three workers: a dozen steps are plenty, however much is queued.
     let full = grid.plan(&Cursor::default(), 30);
-    assert!(full.finished && full.grants.is_empty(), "{full:?}");
+    assert!(full.finished, "{full:?}");
+    assert!(full.grants.is_empty(), "{full:?}");
 }
 
 #[test]

@@ -399,14 +399,10 @@ mod tests {
 
     #[test]
     fn only_the_built_in_command_gets_batches_unasked() {
-        assert!(
-            is_built_in("millgrid-machine fleet")
-                && is_built_in("/usr/local/bin/millgrid-machine  fleet")
-        );
-        assert!(
-            !is_built_in("my-millgrid-machine fleet")
-                && !is_built_in("wrapper millgrid-machine fleet")
-        );
+        assert!(is_built_in("millgrid-machine fleet"));
+        assert!(is_built_in("/usr/local/bin/millgrid-machine  fleet"));
+        assert!(!is_built_in("my-millgrid-machine fleet"));
+        assert!(!is_built_in("wrapper millgrid-machine fleet"));
     }
 
     #[tokio::test]

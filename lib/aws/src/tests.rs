@@ -265,11 +265,11 @@ fn the_proxy_gets_requests_to_s3_but_none_to_loopback_or_the_metadata_service() 
         "{heads:?}"
     );
     let (_, heads) = get_from("https://s3.invalid");
+    assert!(heads.len() == 2, "{heads:?}");
     assert!(
-        heads.len() == 2
-            && heads
-                .iter()
-                .all(|head| head.starts_with("CONNECT s3.invalid:443 ")),
+        heads
+            .iter()
+            .all(|head| head.starts_with("CONNECT s3.invalid:443 ")),
         "{heads:?}"
     );
 }

@@ -60,7 +60,8 @@ mod tests {
         let mut pauses = Pauses::new(3);
         let first: Vec<Duration> = (0..30).map(|_| pauses.next_pause()).collect();
         assert_eq!(first[..2], [Duration::ZERO; 2]);
-        assert!(first[2] >= MIN_PAUSE && first[2] <= 2 * MIN_PAUSE);
+        assert!(first[2] >= MIN_PAUSE);
+        assert!(first[2] <= 2 * MIN_PAUSE);
         assert!(
             first[20..]
                 .iter()

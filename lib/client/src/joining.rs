@@ -176,7 +176,8 @@ mod tests {
         let token = JoinToken::draw(vec!["https://a:1".to_owned()], ca_pem.as_bytes()).unwrap();
         let text = token.text();
         let read = JoinToken::read(&format!(" {text}\n")).unwrap();
-        assert!(read == token && read.endpoints() == ["https://a:1"]);
+        assert!(read == token);
+        assert!(read.endpoints() == ["https://a:1"]);
         assert_eq!(read.ca_pem().replace('\r', ""), ca_pem.replace('\r', ""));
         assert!(!format!("{token:?}").contains("secret"));
         for other in [

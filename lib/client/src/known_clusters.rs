@@ -172,10 +172,8 @@ mod tests {
             .remember("x")
             .unwrap();
         let text = fs::read_to_string(folder.path().join("state/clusters")).unwrap();
-        assert!(
-            text.lines().count() == LINES
-                && !text.contains("https://0\n")
-                && text.contains("https://a:1")
-        );
+        assert!(text.lines().count() == LINES);
+        assert!(!text.contains("https://0\n"));
+        assert!(text.contains("https://a:1"));
     }
 }

@@ -290,10 +290,8 @@ async fn a_coordinator_of_another_cluster_gets_nothing() {
     let alone = Grid::connect(with(&[&other])).unwrap();
     let refused = alone.jobs().submit(submit()).await.unwrap_err();
     assert_eq!(refused.reason(), "OTHER_CLUSTER");
-    assert!(
-        refused.to_string().contains("cluster new") && refused.hint().contains("cluster accept"),
-        "{refused}"
-    );
+    assert!(refused.to_string().contains("cluster new"), "{refused}");
+    assert!(refused.hint().contains("cluster accept"), "{refused}");
 }
 
 #[tokio::test]

@@ -84,10 +84,8 @@ fn an_error_names_the_file_the_line_and_the_key() {
         .err()
         .unwrap()
         .to_string();
-    assert!(
-        error.starts_with("etc/a.toml:2: invalid TOML: ") && !error.contains("secret"),
-        "{error}"
-    );
+    assert!(error.starts_with("etc/a.toml:2: invalid TOML: "), "{error}");
+    assert!(!error.contains("secret"), "{error}");
 }
 
 #[test]

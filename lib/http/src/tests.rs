@@ -28,11 +28,8 @@ async fn answer_of(bytes: Vec<u8>, stays: bool) -> Result<Answer, Failure> {
         .await;
     if !stays {
         let request = String::from_utf8(served.await.unwrap()).unwrap();
-        assert!(
-            request.starts_with("POST /there HTTP/1.1\r\n")
-                && request.ends_with("\r\n\r\na+b=c%26d"),
-            "{request}"
-        );
+        assert!(request.starts_with("POST /there HTTP/1.1\r\n"), "{request}");
+        assert!(request.ends_with("\r\n\r\na+b=c%26d"), "{request}");
     }
     answer
 }
@@ -154,10 +151,8 @@ fn only_this_machine_is_asked_in_the_clear() {
         );
     }
     let local = Service::at("http://localhost").unwrap();
-    assert!(
-        local.admits("https://example.org/").is_ok()
-            && local.admits("http://example.org/").is_err()
-    );
+    assert!(local.admits("https://example.org/").is_ok());
+    assert!(local.admits("http://example.org/").is_err());
     let distant = Service {
         local: false,
         near: false,
@@ -166,13 +161,12 @@ fn only_this_machine_is_asked_in_the_clear() {
     let near = "127.0.0.1 0x7f.1 2130706433 LocalHost. 0.0.0.0 169.254.169.254 [::1] [::ffff:127.0.0.1] [fe80::1]";
     for host in near.split(' ') {
         let url = format!("https://{host}/");
+        assert!(local.admits(&url).is_ok(), "{url}");
         assert!(
-            local.admits(&url).is_ok() && matches!(distant.admits(&url), Err(Failure::Inward(_))),
+            matches!(distant.admits(&url), Err(Failure::Inward(_))),
             "{url}"
         );
     }
-    assert!(
-        distant.admits("https://example.org/").is_ok()
-            && distant.admits("http://127.0.0.1/").is_err()
-    );
+    assert!(distant.admits("https://example.org/").is_ok());
+    assert!(distant.admits("http://127.0.0.1/").is_err());
 }

@@ -96,7 +96,8 @@ mod tests {
         assert_eq!(covering(&marks, 4, 6), [(8, 2000), (12, 3000)].into());
         assert_eq!(covering(&marks, 400_000, 6), [].into());
         let many = covering(&marks, 0, 65_536);
-        assert!(many.len() <= LOG_TIMES && many.contains_key(&65_536));
+        assert!(many.len() <= LOG_TIMES);
+        assert!(many.contains_key(&65_536));
     }
 
     #[test]

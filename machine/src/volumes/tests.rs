@@ -44,7 +44,8 @@ async fn a_machine_that_dies_anywhere_leaves_what_the_next_start_finds() {
         let [volume] = state.volumes.as_slice() else {
             panic!("{:?}", state.volumes)
         };
-        assert!(volume.tags.contains_key(USED) && volume.attachment.as_ref().unwrap().0 == ME);
+        assert!(volume.tags.contains_key(USED));
+        assert!(volume.attachment.as_ref().unwrap().0 == ME);
         if !died {
             break;
         }

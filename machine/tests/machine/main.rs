@@ -261,10 +261,9 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     )
     .unwrap();
     let (success, said) = machine.prepare();
-    assert!(
-        !success && said.contains("/lab/c1/key") && said.contains("ParameterNotFound"),
-        "{said}"
-    );
+    assert!(!success, "{said}");
+    assert!(said.contains("/lab/c1/key"), "{said}");
+    assert!(said.contains("ParameterNotFound"), "{said}");
     assert!(
         !machine.at("etc/millgrid/coordinator.toml").exists(),
         "it would be started without its key"
@@ -305,7 +304,8 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     machine.unmount();
     fs::write(machine.at("sys/block/nvme1n1/device/serial"), "vol9").unwrap();
     let (success, said) = machine.prepare();
-    assert!(!success && said.contains("ec2:DescribeVolumes"), "{said}");
+    assert!(!success, "{said}");
+    assert!(said.contains("ec2:DescribeVolumes"), "{said}");
     assert!(!machine.at("etc/millgrid/coordinator.toml").exists());
 }
 

@@ -104,10 +104,8 @@ mod tests {
             bar("peers_reads_etcd").measured(&[]),
         ];
         let svg = draw(&figures);
-        assert!(
-            svg.contains(">Millgrid</text><rect width='530.0'")
-                && svg.contains(">Slurm</text><rect width='265.0'")
-        );
+        assert!(svg.contains(">Millgrid</text><rect width='530.0'"));
+        assert!(svg.contains(">Slurm</text><rect width='265.0'"));
         assert!(!svg.contains("etcd"), "{svg}");
     }
 }

@@ -331,7 +331,8 @@ mod tests {
             (None, None, false)
         );
         let json = serde_json::to_value(&figure).expect("it has no odd keys");
-        assert!(json["value"].is_null() && json["must"] == 200.0);
+        assert!(json["value"].is_null());
+        assert!(json["must"] == 200.0);
     }
 
     #[test]

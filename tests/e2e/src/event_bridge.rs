@@ -64,10 +64,8 @@ impl Received {
             return (200, json!({}));
         }
         let entries = body["Entries"].as_array().unwrap();
-        assert!(
-            head.contains("/eu-west-3/events/aws4_request") && head.contains("AWSEvents.PutEvents"),
-            "{head}"
-        );
+        assert!(head.contains("/eu-west-3/events/aws4_request"), "{head}");
+        assert!(head.contains("AWSEvents.PutEvents"), "{head}");
         assert!((1..=10).contains(&entries.len()), "{body}");
         if self.down {
             self.refused += 1;

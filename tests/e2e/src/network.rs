@@ -370,11 +370,16 @@ mod tests {
             !network.arrived().is_empty()
         };
         network.cut(&["a"], &["b"]);
-        assert!(!reaches("a", "b") && reaches("b", "a") && reaches("a", "c") && reaches("c", "b"));
+        assert!(!reaches("a", "b"));
+        assert!(reaches("b", "a"));
+        assert!(reaches("a", "c"));
+        assert!(reaches("c", "b"));
         network.heal();
         assert!(reaches("a", "b"));
         network.split(&["a", "b"], &["c"]);
-        assert!(reaches("a", "b") && !reaches("b", "c") && !reaches("c", "a"));
+        assert!(reaches("a", "b"));
+        assert!(!reaches("b", "c"));
+        assert!(!reaches("c", "a"));
     }
 
     #[test]

@@ -94,10 +94,9 @@ fn chain(data: &[u8]) -> Option<()> {
                 .windows(text.len())
                 .any(|bytes| bytes == text.as_bytes())
         };
-        assert!(
-            identity.role == Role::Coordinator && says(grant::RENEWER) && says(&identity.name),
-            "{identity:?}"
-        );
+        assert!(identity.role == Role::Coordinator, "{identity:?}");
+        assert!(says(grant::RENEWER), "{identity:?}");
+        assert!(says(&identity.name), "{identity:?}");
     }
     Some(())
 }
@@ -105,10 +104,8 @@ fn chain(data: &[u8]) -> Option<()> {
 /// The provider signs these claims, so that they get past the signature.
 fn claims(json: &[u8]) -> Option<()> {
     let proven = verify(&id_token(&PROVIDER, json))?;
-    assert!(
-        proven.role == Role::Client && proven.name.starts_with("oidc:corp/"),
-        "{proven:?}"
-    );
+    assert!(proven.role == Role::Client, "{proven:?}");
+    assert!(proven.name.starts_with("oidc:corp/"), "{proven:?}");
     proven
         .groups
         .iter()
@@ -145,10 +142,8 @@ fn request(data: &[u8]) -> Option<()> {
 }
 
 fn check_name(name: &str) {
-    assert!(
-        (1..=128).contains(&name.len()) && !name.contains(char::is_control),
-        "{name:?}"
-    );
+    assert!((1..=128).contains(&name.len()), "{name:?}");
+    assert!(!name.contains(char::is_control), "{name:?}");
 }
 
 fn verify(id_token: &str) -> Option<Proven> {

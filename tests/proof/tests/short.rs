@@ -24,7 +24,8 @@ fn a_few_faults_lose_and_double_nothing() {
             .ok()
     });
     assert!(
-        stdout.ends_with("\n0 lost, 0 doubled, 0 failed\n") && faults > Some(0),
+        stdout.ends_with("\n0 lost, 0 doubled, 0 failed\n"),
         "{stdout}"
     );
+    assert!(faults > Some(0), "{stdout}");
 }

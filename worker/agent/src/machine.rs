@@ -57,7 +57,9 @@ mod tests {
 
     #[test]
     fn a_machine_has_something() {
-        assert!(cpus() >= 1.0 && memory_mib() > 0 && free_memory_mib() > 0);
+        assert!(cpus() >= 1.0);
+        assert!(memory_mib() > 0);
+        assert!(free_memory_mib() > 0);
         assert!(free_memory_mib() <= meminfo("MemTotal:").unwrap_or(0));
     }
 }

@@ -218,10 +218,9 @@ mod tests {
         let began = Instant::now();
         let both = async { (run(u32::MAX, "away").await, run(u32::MAX, "away").await) };
         let (first, second) = Limit::new(limit).apply(both).await;
-        assert!(
-            first.0.is_err() && first.1 > 1 && began.elapsed() >= limit,
-            "{first:?}"
-        );
+        assert!(first.0.is_err(), "{first:?}");
+        assert!(first.1 > 1, "{first:?}");
+        assert!(began.elapsed() >= limit, "{first:?}");
         assert_eq!(second, (Err("away"), 1));
     }
 

@@ -215,6 +215,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let found = machine(folder.path()).unwrap();
         assert_eq!(machine(folder.path()).unwrap(), found);
-        assert!(!found.id.is_empty() && !found.boot.is_empty() && !found.host.is_empty());
+        assert!(!found.id.is_empty());
+        assert!(!found.boot.is_empty());
+        assert!(!found.host.is_empty());
     }
 }

@@ -129,7 +129,8 @@ mod tests {
                 attempt: 1,
             });
         }
-        assert!(specs.get(1).is_none() && specs.get(2).is_some());
+        assert!(specs.get(1).is_none());
+        assert!(specs.get(2).is_some());
         assert!(!ended.contains(&Key {
             job: 1,
             ordinal: 0,
@@ -161,9 +162,13 @@ mod tests {
             .values()
             .map(|known| known.job.encoded_len())
             .sum();
-        assert!(kept <= SPEC_BYTES && specs.bytes == kept && specs.jobs.len() == specs.order.len());
+        assert!(kept <= SPEC_BYTES);
+        assert!(specs.bytes == kept);
+        assert!(specs.jobs.len() == specs.order.len());
         let oldest = 2_001 - specs.jobs.len() as u64;
-        assert!(oldest < 1_900 && specs.get(oldest).is_some() && specs.get(2_000).is_some());
+        assert!(oldest < 1_900);
+        assert!(specs.get(oldest).is_some());
+        assert!(specs.get(2_000).is_some());
         // A spec that is inserted again counts as the newest.
         let again = GrantedJob::clone(specs.get(oldest).unwrap());
         specs.insert(again);
@@ -171,6 +176,7 @@ mod tests {
             job_id: 2_001,
             ..GrantedJob::clone(specs.get(2_000).unwrap())
         });
-        assert!(specs.get(oldest).is_some() && specs.get(oldest + 1).is_none());
+        assert!(specs.get(oldest).is_some());
+        assert!(specs.get(oldest + 1).is_none());
     }
 }

@@ -265,7 +265,8 @@ mod tests {
             .unwrap();
         let own = std::process::id() as i32;
         let pid = child.id() as i32;
-        assert!(children(own).contains(&pid) && scanned(own).contains(&pid));
+        assert!(children(own).contains(&pid));
+        assert!(scanned(own).contains(&pid));
         assert!(with_descendants(vec![own]).contains(&pid));
         child.kill().unwrap();
         child.wait().unwrap();

@@ -116,6 +116,7 @@ mod tests {
         remove_tree(&tree)
             .and_then(|()| remove_tree(&tree))
             .unwrap();
-        assert!(!tree.exists() && other.join("kept").exists());
+        assert!(!tree.exists());
+        assert!(other.join("kept").exists());
     }
 }

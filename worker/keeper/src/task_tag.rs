@@ -101,7 +101,9 @@ mod tests {
         let pid = child.id() as i32;
         let first = marks.next();
         let second = marks.next();
-        assert!(first.put_on(pid) && second.put_on(pid) && first != second);
+        assert!(first.put_on(pid));
+        assert!(second.put_on(pid));
+        assert!(first != second);
         drop(child.stdin.take());
         let mut told = String::new();
         std::io::BufRead::read_line(

@@ -62,11 +62,10 @@ fn an_exit_code_is_reported_with_its_times() {
         End::ExitCode,
         7,
     );
-    assert!(
-        exited.cpu_ms > 0 && exited.max_memory_kib > 100,
-        "{exited:?}"
-    );
-    assert!(exited.end_time_ms >= exited.start_time_ms && exited.start_time_ms > 0);
+    assert!(exited.cpu_ms > 0, "{exited:?}");
+    assert!(exited.max_memory_kib > 100, "{exited:?}");
+    assert!(exited.end_time_ms >= exited.start_time_ms);
+    assert!(exited.start_time_ms > 0);
     check(&["true"], End::ExitCode, 0);
 }
 
@@ -466,7 +465,8 @@ fn a_killed_keeper_takes_its_tasks_and_their_children_along() {
     keeper.kill();
     // A successor in the same directory has the lock only when nothing of the old one is left.
     keeper.restart();
-    assert!(!exists(task) && !children.iter().any(|child| exists(*child)));
+    assert!(!exists(task));
+    assert!(!children.iter().any(|child| exists(*child)));
     assert_eq!(keeper.connect().processes, []);
 }
 
@@ -482,10 +482,8 @@ fn sigterm_and_shutdown_leave_no_process_and_no_socket() {
         }
         assert_eq!(keeper.wait(), Some(0));
         assert!(!exists(pid));
-        assert!(
-            !keeper.directory().join("keeper.sock").exists()
-                && !keeper.directory().join("keeper.pid").exists()
-        );
+        assert!(!keeper.directory().join("keeper.sock").exists());
+        assert!(!keeper.directory().join("keeper.pid").exists());
     }
 }
 

@@ -161,7 +161,8 @@ mod tests {
                 build.errors
             );
             let test = build.test("planted", "outside")?;
-            assert!(test.is_integration && test.command(None).output()?.status.success());
+            assert!(test.is_integration);
+            assert!(test.command(None).output()?.status.success());
         }
         Ok(())
     }

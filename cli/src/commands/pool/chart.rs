@@ -153,10 +153,8 @@ mod tests {
             }],
             &["pool"],
         );
-        assert!(
-            svg.starts_with("<svg")
-                && svg.ends_with("</svg>\n")
-                && svg.matches("<polyline").count() == 2
-        );
+        assert!(svg.starts_with("<svg"));
+        assert!(svg.ends_with("</svg>\n"));
+        assert!(svg.matches("<polyline").count() == 2);
     }
 }

@@ -180,11 +180,8 @@ mod tests {
         write(&path, "dev", &context("x"), false).unwrap();
         assert_eq!(text(), format!("{lab}\n{dev}"));
         write(&path, "lab", &context("y"), true).unwrap();
-        assert!(
-            text().contains("queue = 'gpu' # fast\n") && text().contains("/y/cert"),
-            "{}",
-            text()
-        );
+        assert!(text().contains("queue = 'gpu' # fast\n"), "{}", text());
+        assert!(text().contains("/y/cert"), "{}", text());
         assert!(
             text().starts_with("# mine\ncurrent = \"lab\" # too\n"),
             "{}",

@@ -84,7 +84,8 @@ async fn people_sign_in_at_a_certified_provider() {
     let token = sign_in(&of("millgrid"), "5f2d", browser.clone(), quiet)
         .await
         .unwrap();
-    assert!(has_nonce(&token, "5f2d") && !has_nonce(&token, "5f2e"));
+    assert!(has_nonce(&token, "5f2d"));
+    assert!(!has_nonce(&token, "5f2e"));
 
     // The simulated user opens the printed address on another device.
     let telephone: Prompt<'_> = &|line| {
@@ -104,10 +105,8 @@ async fn people_sign_in_at_a_certified_provider() {
     let refused = sign_in(&of("desktop"), "5f2d", browser.clone(), quiet)
         .await
         .unwrap_err();
-    assert!(
-        refused.exit_code() == 4 && refused.to_string().contains("invalid_client"),
-        "{refused}"
-    );
+    assert!(refused.exit_code() == 4, "{refused}");
+    assert!(refused.to_string().contains("invalid_client"), "{refused}");
     let desktop = IdentityProvider {
         client_secret: "not confidential".to_owned(),
         ..of("desktop")

@@ -12,7 +12,8 @@ fn locations_are_buckets_and_keys() {
     let parse = |text: &str| Location::parse(text).unwrap();
     assert_eq!(parse("file"), None);
     let prefix = parse("s3://b/in/").unwrap();
-    assert!(prefix.is_prefix() && parse("s3://b").unwrap().is_prefix());
+    assert!(prefix.is_prefix());
+    assert!(parse("s3://b").unwrap().is_prefix());
     assert_eq!(prefix.join("x").to_string(), "s3://b/in/x");
     assert_eq!(
         parse("s3://b/in").unwrap().join("x").to_string(),

@@ -196,7 +196,8 @@ fn a_guess_and_a_doubtful_row_get_a_note() {
         ("a,b\nx\u{a0},2\n", "f:2: a value has a no-break"),
     ] {
         let (_, notes) = read(content, FormatOptions::default(), &[]).unwrap();
-        assert!(notes.len() == 1 && notes[0].starts_with(note), "{notes:?}");
+        assert!(notes.len() == 1, "{notes:?}");
+        assert!(notes[0].starts_with(note), "{notes:?}");
     }
     assert_eq!(
         read("# why\na,b\n1,2\n", FormatOptions::default(), &[])
@@ -227,12 +228,12 @@ fn a_workbook_gives_what_a_spreadsheet_shows_or_says_why_not() {
             "f:5: this row is hidden",
             "f:2 is read",
         ];
+        assert!(notes.len() == 4, "{notes:?}");
         assert!(
-            notes.len() == 4
-                && notes
-                    .iter()
-                    .zip(expected)
-                    .all(|(note, start)| note.starts_with(start)),
+            notes
+                .iter()
+                .zip(expected)
+                .all(|(note, start)| note.starts_with(start)),
             "{notes:?}"
         );
         let used = read(content, FormatOptions::default(), &["twice"]);

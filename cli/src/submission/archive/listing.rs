@@ -301,11 +301,8 @@ mod tests {
             );
         }
         let notes = project.notes();
-        assert!(
-            notes[0].contains("`.env`, `data/id_ed25519`;")
-                && notes[1].contains(": `lib/outside`;"),
-            "{notes:?}"
-        );
+        assert!(notes[0].contains("`.env`, `data/id_ed25519`;"), "{notes:?}");
+        assert!(notes[1].contains(": `lib/outside`;"), "{notes:?}");
         assert_eq!(
             Listing::of(root, false).unwrap().files(),
             files.len() as u64 - 2,

@@ -144,7 +144,8 @@ mod tests {
             "x1/{index}{{a}}{line}"
         );
         assert!(vars.fill("{c}").unwrap_err().contains("its own value"));
-        assert!(vars.was_used("a") && !vars.was_used("e"));
+        assert!(vars.was_used("a"));
+        assert!(!vars.was_used("e"));
     }
 
     #[test]

@@ -316,7 +316,8 @@ mod tests {
             (given.take("mem").as_deref(), given.take("cpus").as_deref()),
             (Some("2G"), Some("4"))
         );
-        assert!(given.flag("wait") && !given.flag("wait"));
+        assert!(given.flag("wait"));
+        assert!(!given.flag("wait"));
         assert_eq!(
             given.remark().unwrap(),
             "these options have no meaning here: --exclusive, --mem-per-cpu"
@@ -325,7 +326,8 @@ mod tests {
             parse("-j 1,2 --job 3").unwrap().take("jobs").as_deref(),
             Some("1,2,3")
         );
-        assert!(parse("--nosuch job.sh").is_err() && parse("--mem").is_err());
+        assert!(parse("--nosuch job.sh").is_err());
+        assert!(parse("--mem").is_err());
     }
 
     #[test]

@@ -297,7 +297,8 @@ mod tests {
     #[test]
     fn a_pattern_is_a_whole_folder_apart_from_the_grids_own() {
         let is_good = |pattern| Patterns::check(pattern, "s3://b/grid/").is_ok();
-        assert!(is_good("s3://ref/") && is_good("s3://b/jobs/{queue}/{owner}/"));
+        assert!(is_good("s3://ref/"));
+        assert!(is_good("s3://b/jobs/{queue}/{owner}/"));
         for wrong in "s3://c/{owner} s3://c/{owner}-{queue}/ s3://{owner}/ s3://c/*/ s3://c/../ s3:// c/ s3://b/ \
                       s3://b/{owner}/ s3://b/grid/logs/"
             .split(' ')

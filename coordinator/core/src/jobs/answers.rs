@@ -195,9 +195,8 @@ mod tests {
             take(&mut report(count as u32, vec![0; limits::ANSWER_BYTES + 1])),
             &[],
         );
-        assert!(
-            answers.bytes <= limits::MAX_ANSWERS_BYTES && answers.held.len() == answers.order.len()
-        );
+        assert!(answers.bytes <= limits::MAX_ANSWERS_BYTES);
+        assert!(answers.held.len() == answers.order.len());
         assert!(told(&answers, count as u32 - 1, 1, limits::ANSWER_BYTES).is_some());
         assert!(told(&answers, count as u32, 1, limits::MAX_ANSWERS_BYTES).is_none());
         assert!(told(&answers, 0, 1, limits::ANSWER_BYTES).is_none());

@@ -94,6 +94,7 @@ mod tests {
     fn who_has_not_submitted_for_a_second_is_forgotten() {
         let mut paces = SubmitRateLimiter::default();
         (0..PRUNE_THRESHOLD).for_each(|one| assert!(paces.has_room("q", &one.to_string(), 1, 0)));
-        assert!(paces.has_room("q", "ann", 1, 1_000) && paces.0.len() == 1);
+        assert!(paces.has_room("q", "ann", 1, 1_000));
+        assert!(paces.0.len() == 1);
     }
 }

@@ -282,7 +282,8 @@ mod tests {
                 Waiter::Write(CallId(2))
             ]
         );
-        assert!(lost.is_empty() && proposals.waiting_bytes() == 0);
+        assert!(lost.is_empty());
+        assert!(proposals.waiting_bytes() == 0);
     }
 
     #[test]

@@ -54,14 +54,14 @@ mod tests {
             sent += 1;
         }
         assert_eq!(sent, limits::ACK_BATCH_MESSAGES);
-        assert!(
-            !untaken.is_forgotten(999 + limits::UNREAD_TIMEOUT_MS)
-                && untaken.is_forgotten(1_000 + limits::UNREAD_TIMEOUT_MS)
-        );
+        assert!(!untaken.is_forgotten(999 + limits::UNREAD_TIMEOUT_MS));
+        assert!(untaken.is_forgotten(1_000 + limits::UNREAD_TIMEOUT_MS));
         untaken.taken(1, 5_000);
-        assert!(untaken.has_room() && !untaken.is_forgotten(u64::MAX / 2));
+        assert!(untaken.has_room());
+        assert!(!untaken.is_forgotten(u64::MAX / 2));
         untaken.taken(99, 5_000);
         (0..limits::MAX_UNREAD_MESSAGES).for_each(|_| untaken.sent(1, 6_000));
-        assert!(!untaken.has_room() && untaken.is_forgotten(6_000 + limits::UNREAD_TIMEOUT_MS));
+        assert!(!untaken.has_room());
+        assert!(untaken.is_forgotten(6_000 + limits::UNREAD_TIMEOUT_MS));
     }
 }

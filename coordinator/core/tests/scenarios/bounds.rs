@@ -141,7 +141,8 @@ fn a_command_beyond_a_limit_is_refused_without_an_entry() {
         ("retry.retries", before)
     );
     harness.ask(2, retried(proto::limits::RETRIES));
-    assert!(harness.refused.len() == 1 && harness.index > before);
+    assert!(harness.refused.len() == 1);
+    assert!(harness.index > before);
 }
 
 #[test]
@@ -477,8 +478,9 @@ fn a_refusal_is_short_whatever_it_quotes() {
         harness.submit(call, spec);
         let (_, refused) = harness.refused.pop().unwrap();
         assert!(
-            refused.message.len() + refused.hint.len() <= 2 << 10 && refused.message.contains(why),
+            refused.message.len() + refused.hint.len() <= 2 << 10,
             "{why}"
         );
+        assert!(refused.message.contains(why), "{why}");
     }
 }

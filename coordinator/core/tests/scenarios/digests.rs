@@ -152,7 +152,8 @@ fn differing(digests: &MarkDigests) -> MarkDigests {
 #[test]
 fn members_that_agree_go_on() {
     let (mut core, digests) = leader();
-    assert!(!hear(&mut core, 2, &digests) && !hear(&mut core, 3, &digests));
+    assert!(!hear(&mut core, 2, &digests));
+    assert!(!hear(&mut core, 3, &digests));
     assert!(!core.is_split());
     assert_eq!(submit(&mut core), Ok(()));
 }
@@ -204,7 +205,8 @@ fn a_digest_of_events_that_differs_counts_alike() {
 #[test]
 fn what_a_stranger_says_counts_for_nothing() {
     let (mut core, digests) = leader();
-    assert!(!hear(&mut core, 2, &differing(&digests)) && !hear(&mut core, 4, &differing(&digests)));
+    assert!(!hear(&mut core, 2, &differing(&digests)));
+    assert!(!hear(&mut core, 4, &differing(&digests)));
 }
 
 #[test]

@@ -78,9 +78,11 @@ fn it_takes_them_again_when_there_is_room_and_whoever_leads() {
     harness.submit(9, sample::job());
     assert_eq!(harness.refused.pop().unwrap().1.reason, "DISK_LOW");
     harness.step(Input::DiskLow(false));
-    assert!(
-        is_proposed(&mut harness, sample::submit("a", sample::job())) && harness.refused.is_empty()
-    );
+    assert!(is_proposed(
+        &mut harness,
+        sample::submit("a", sample::job())
+    ));
+    assert!(harness.refused.is_empty());
 }
 
 #[test]
@@ -88,8 +90,10 @@ fn whoever_repeats_an_accepted_submit_is_answered_on_a_full_disk_too() {
     let mut harness = Harness::leader();
     harness.ask(9, sample::submit("a", sample::job()));
     harness.step(Input::DiskLow(true));
-    assert!(
-        is_proposed(&mut harness, sample::submit("a", sample::job())) && harness.refused.is_empty()
-    );
+    assert!(is_proposed(
+        &mut harness,
+        sample::submit("a", sample::job())
+    ));
+    assert!(harness.refused.is_empty());
     assert_eq!(harness.core.state().newest_job_of("ann"), Some(1));
 }

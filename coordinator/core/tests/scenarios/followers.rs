@@ -96,7 +96,8 @@ fn without_a_leader_reads_are_refused_those_that_wait_for_the_state_too() {
     follower.read(3);
     follower.check_refused(&[1, 2, 3]);
     follower.apply(9);
-    assert!(follower.served().is_empty() && follower.others.is_empty());
+    assert!(follower.served().is_empty());
+    assert!(follower.others.is_empty());
 }
 
 #[test]

@@ -44,7 +44,8 @@ fn harness(spec: JobSpec) -> Harness {
         );
     }
     harness.submit(10, JobSpec { nodes: 2, ..spec });
-    assert!(harness.core.state().holds(1, &node(0)) && harness.core.state().holds(2, &node(1)));
+    assert!(harness.core.state().holds(1, &node(0)));
+    assert!(harness.core.state().holds(2, &node(1)));
     harness.answers.clear();
     harness
 }

@@ -43,7 +43,8 @@ fn jobs_leave_when_most_members_have_them_and_no_sooner() {
     );
     assert!(grid.state().gone(job).is_some());
     let digests = &grid.digests;
-    assert!(digests[0] == digests[1] && digests[1] == digests[2]);
+    assert!(digests[0] == digests[1]);
+    assert!(digests[1] == digests[2]);
 }
 
 #[test]
@@ -76,7 +77,8 @@ fn what_has_moved_is_read_as_before() {
     assert_eq!((grid.reads, before[6].is_err()), (0, true));
     grid.keep_nothing();
     grid.settle();
-    assert!(grid.state().gone(job).is_some() && grid.state().gone(other).is_none());
+    assert!(grid.state().gone(job).is_some());
+    assert!(grid.state().gone(other).is_none());
     for (request, before) in requests.iter().zip(before) {
         assert_eq!(grid.ask(request.clone()), before, "{request:?}");
     }
@@ -258,7 +260,11 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     );
     let digests = &grid.digests;
     assert!(
-        digests[0] == digests[1] && digests[1] == digests[2],
+        digests[0] == digests[1],
+        "both make the same of the old rules"
+    );
+    assert!(
+        digests[1] == digests[2],
         "both make the same of the old rules"
     );
     assert!(grid.halted.is_empty());
@@ -282,7 +288,8 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     grid.ended_job("c");
     assert_eq!(grid.state().moved_jobs(), 2);
     let digests = &grid.digests;
-    assert!(digests[0] == digests[1] && digests[1] == digests[2]);
+    assert!(digests[0] == digests[1]);
+    assert!(digests[1] == digests[2]);
 
     // The older release, if it came back, reads on up to the entry that raises the rules, and stops there.
     let mut reason = None;

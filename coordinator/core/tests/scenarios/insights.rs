@@ -697,7 +697,8 @@ fn answers_about_a_finished_job_stay_exact_until_it_is_retried() {
         },
     );
     for ((version, answer), later) in first.iter().zip(summaries(&mut harness, 300)) {
-        assert!(version.is_some() && later.version() == *version);
+        assert!(version.is_some());
+        assert!(later.version() == *version);
         assert_ne!(*answer, compute(&later));
         assert_eq!(later.reuse(answer.clone()), compute(&later));
     }
@@ -721,7 +722,8 @@ fn answers_about_a_finished_job_stay_exact_until_it_is_retried() {
         sample::success(),
     );
     let retried = summaries(&mut harness, 400)[0].version();
-    assert!(retried.is_some() && retried != first[0].0);
+    assert!(retried.is_some());
+    assert!(retried != first[0].0);
 }
 
 #[test]
@@ -802,7 +804,8 @@ fn an_archived_job_is_summed_up_as_before_and_counts_say_that_it_is_missing() {
     grid.ask(sample::submit("", after(&[job_id]))).unwrap();
     grid.keep_nothing();
     grid.settle();
-    assert!(grid.state().gone(job_id).is_some() && grid.state().finished_version(job_id).is_some());
+    assert!(grid.state().gone(job_id).is_some());
+    assert!(grid.state().finished_version(job_id).is_some());
     let [map, timeline, usage, flow] = about(job_id).map(|request| grid.ask(request).unwrap());
     assert!(matches!(map, Response::TaskMap(map) if map.cancelled == [1]));
     assert!(matches!(

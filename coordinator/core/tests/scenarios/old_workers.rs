@@ -117,8 +117,9 @@ fn a_job_with_an_environment_waits_until_the_worker_is_upgraded_in_place() {
         },
     );
     harness.pass(1_000);
+    assert!(harness.refused.is_empty(), "{:?}", harness.refused);
     assert!(
-        harness.refused.is_empty() && commands(&mut harness, 1).is_empty(),
+        commands(&mut harness, 1).is_empty(),
         "{:?}",
         harness.refused
     );

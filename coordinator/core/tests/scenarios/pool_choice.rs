@@ -249,7 +249,8 @@ fn a_large_job_gets_its_turn_at_a_limit_that_small_machines_fill() {
             ..large
         });
         let waited_ms = cloud.until(|cloud| {
-            assert!(cloud.cpus() <= 72 && living(cloud)[1] > 0);
+            assert!(cloud.cpus() <= 72);
+            assert!(living(cloud)[1] > 0);
             !cloud.zones_of(3).is_empty()
         });
         assert!(waited_ms < cloud.run_ms + BOOT_MS + 30_000, "{waited_ms}");

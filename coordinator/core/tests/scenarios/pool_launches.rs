@@ -143,10 +143,10 @@ fn after_the_last_zone_the_pool_rests_whoever_leads_and_still_starts_smaller_job
     );
     let said = explanation(&mut cloud);
     assert!(
-        said.contains("couldn't start 4 machines together in zone b")
-            && said.contains("Insufficient"),
+        said.contains("couldn't start 4 machines together in zone b"),
         "{said}"
     );
+    assert!(said.contains("Insufficient"), "{said}");
     cloud.harness.change_leader();
     cloud.pass(15_000);
     assert_eq!(cloud.starts.len(), 2);

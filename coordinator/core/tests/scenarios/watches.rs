@@ -59,10 +59,8 @@ fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
     submit(&mut harness, 4, &[("run", "7"), ("of", "me"), ("more", "")]);
     submit(&mut harness, 5, &[("of", "me")]);
     let told = harness.told(WATCH);
-    assert!(
-        told[0].reset && told[0].jobs.is_empty(),
-        "what is there already is listed"
-    );
+    assert!(told[0].reset, "what is there already is listed");
+    assert!(told[0].jobs.is_empty(), "what is there already is listed");
     assert_eq!(jobs(&told[1..]), [[3]]);
     harness.report_end(1, 1, FIRST, sample::success());
     let told = harness.told(WATCH);
@@ -92,10 +90,8 @@ fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
     );
     let told = harness.told(WATCH + 1);
     assert!(!told[0].reset);
-    assert!(
-        jobs(&told).concat().contains(&5) && !jobs(&told).concat().contains(&6),
-        "{told:?}"
-    );
+    assert!(jobs(&told).concat().contains(&5), "{told:?}");
+    assert!(!jobs(&told).concat().contains(&6), "{told:?}");
     submit(&mut harness, 8, &[("of", "me"), ("run", "7")]);
     assert_eq!(jobs(&harness.told(WATCH + 1)).concat().last(), Some(&7));
 }

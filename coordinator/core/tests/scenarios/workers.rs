@@ -61,10 +61,8 @@ fn an_answer_is_of_who_had_the_task() {
         .flat_map(|news| news.tasks)
         .collect();
     let ends: Vec<&Task> = told.iter().filter(|task| task.end_time.is_some()).collect();
-    assert!(
-        !ends.is_empty() && ends.iter().all(|task| task.answer.is_none()),
-        "{told:?}"
-    );
+    assert!(!ends.is_empty(), "{told:?}");
+    assert!(ends.iter().all(|task| task.answer.is_none()), "{told:?}");
 }
 
 #[test]
@@ -202,7 +200,8 @@ fn a_worker_gets_what_its_tasks_need_and_nothing_else() {
             Request::FetchBlob(FetchBlobRequest { hash: hash.clone() }),
         )
     };
-    assert!(fetch(20, 1) && !fetch(21, 2));
+    assert!(fetch(20, 1));
+    assert!(!fetch(21, 2));
 }
 
 /// A worker `w` joins from a machine.
@@ -250,10 +249,8 @@ fn a_second_machine_waits_and_the_same_one_takes_over() {
         );
     }
     let shown = harness.core.state().worker("w").unwrap();
-    assert!(
-        shown.reason.contains("`host-b`") && shown.session == 1,
-        "{shown:?}"
-    );
+    assert!(shown.reason.contains("`host-b`"), "{shown:?}");
+    assert!(shown.session == 1, "{shown:?}");
     // A new boot id counts as a copied directory while the session is renewed, and as a reboot afterwards.
     assert!(!opens(&join(&mut harness, 6, "a", "2")));
     harness.now_ms += 7_000;
@@ -386,7 +383,8 @@ fn a_call_that_was_given_up_does_not_displace_the_next_one_of_its_writer() {
         .heard(1)
         .into_iter()
         .any(|message| matches!(message, Down::Input(input) if input.data == "text"));
-    assert!(had && harness.finished.last() == Some(&CallId(11)));
+    assert!(had);
+    assert!(harness.finished.last() == Some(&CallId(11)));
     // A later call of another writer displaces the waiting call.
     harness.ask(13, write(7, 3, b""));
     harness.ask(14, write(8, 1, b""));

@@ -57,7 +57,8 @@ fn users_writes_are_refused_while_reads_and_task_ends_go_on() {
 
     harness.core.allow_writes_until(u64::MAX);
     harness.submit(8, sample::job());
-    assert!(paused(&mut harness).is_empty() && harness.core.state().job(2).is_some());
+    assert!(paused(&mut harness).is_empty());
+    assert!(harness.core.state().job(2).is_some());
 }
 
 #[test]

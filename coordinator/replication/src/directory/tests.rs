@@ -109,7 +109,8 @@ fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
             (&[12][..], 2)
         );
     }
-    assert!(path.join("former/log").is_dir() && path.join("former/identity").is_file());
+    assert!(path.join("former/log").is_dir());
+    assert!(path.join("former/identity").is_file());
 
     // The crash came while the files were being moved.
     let directory = DataDirectory::open(&path, "c2", 99).unwrap();
@@ -127,7 +128,8 @@ fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
     fs::rename(path.join("bootstrap"), path.join("founded/bootstrap")).unwrap();
     let directory = DataDirectory::open(&path, "c2", 99).unwrap();
     assert_eq!(directory.bootstrap_record().unwrap().cluster_id, "third");
-    assert!(directory.recover(LogSettings::default()).is_ok() && !path.join("founded").exists());
+    assert!(directory.recover(LogSettings::default()).is_ok());
+    assert!(!path.join("founded").exists());
 }
 
 #[test]
@@ -251,10 +253,8 @@ fn a_disk_that_failed_to_sync_is_never_opened_again() {
         );
         assert_eq!(failure.exit_code(), 70);
         let message = failure.to_string();
-        assert!(
-            message.contains("must not be used again") && message.contains("empty directory"),
-            "{message}"
-        );
+        assert!(message.contains("must not be used again"), "{message}");
+        assert!(message.contains("empty directory"), "{message}");
     }
     // Another name doesn't open the directory either.
     assert!(matches!(

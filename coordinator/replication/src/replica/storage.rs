@@ -80,10 +80,8 @@ impl MemoryStorage {
 
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
-        assert!(
-            first.index > self.base_index && first.index <= self.last() + 1,
-            "the log would get a gap"
-        );
+        assert!(first.index > self.base_index, "the log would get a gap");
+        assert!(first.index <= self.last() + 1, "the log would get a gap");
         while self.last() >= first.index {
             let replaced = self
                 .entries

@@ -147,10 +147,8 @@ fn all_waiting_proposals_leave_in_one_message_and_come_back_committed() {
             number: write.number,
         })
         .unwrap();
-    assert!(
-        outputs.committed.is_empty() && replica.outputs().is_none(),
-        "one disk is no majority"
-    );
+    assert!(outputs.committed.is_empty(), "one disk is no majority");
+    assert!(replica.outputs().is_none(), "one disk is no majority");
     outputs
         .messages
         .iter()

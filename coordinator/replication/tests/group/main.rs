@@ -53,14 +53,14 @@ fn what_was_acknowledged_survives_whatever_happens() {
         total.removed += figures.removed;
     }
     println!("{total:?}");
-    assert!(
-        total.acked > 1_000
-            && total.crashes > 50
-            && total.installs > 10
-            && total.reads > 100
-            && total.terms > 60
-    );
-    assert!(total.replaced > 10 && total.in_use > 10 && total.removed > 0);
+    assert!(total.acked > 1_000);
+    assert!(total.crashes > 50);
+    assert!(total.installs > 10);
+    assert!(total.reads > 100);
+    assert!(total.terms > 60);
+    assert!(total.replaced > 10);
+    assert!(total.in_use > 10);
+    assert!(total.removed > 0);
 }
 
 #[test]

@@ -164,6 +164,7 @@ mod tests {
         for turn in &plain {
             line.remove(*turn);
         }
-        assert!(line.is_empty() && line.get_min().is_none());
+        assert!(line.is_empty());
+        assert!(line.get_min().is_none());
     }
 }

@@ -200,8 +200,9 @@ fn the_counted_memory_is_close_to_the_allocated() {
         |grid| grid.run_all(0, 1),
     ) / 5_000;
     let finished = measure("finished", 4_096, |_| plain(), succeed) / 4_096;
+    assert!(output <= 200, "{output} bytes an output, {finished} a job");
     assert!(
-        output <= 200 && finished <= 500,
+        finished <= 500,
         "{output} bytes an output, {finished} a job"
     );
 }
@@ -215,7 +216,8 @@ fn under_pressure_failed_jobs_move_last() {
         grid.move_due_jobs();
         assert!(grid.state.memory().percent() <= 67);
     }
-    assert!(grid.state.gone(201).is_some() && (1..=200).all(|id| grid.state.gone(id).is_none()));
+    assert!(grid.state.gone(201).is_some());
+    assert!((1..=200).all(|id| grid.state.gone(id).is_none()));
     grid.apply(C::RetryTasks(RetryTasks {
         job_id: 1,
         ..RetryTasks::default()
@@ -248,7 +250,8 @@ fn submits_are_refused_until_there_is_room_and_another_owner_still_finds_some() 
         ..SubmitJobs::default()
     }));
     grid.run_all(0, 0);
-    assert!(grid.state.admit(&batch).is_err() && grid.state.is_history_full());
+    assert!(grid.state.admit(&batch).is_err());
+    assert!(grid.state.is_history_full());
     grid.move_due_jobs();
     grid.apply(batch);
     assert!(

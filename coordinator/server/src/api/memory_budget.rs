@@ -289,7 +289,8 @@ mod tests {
             .map(|number| accounts.of(&number.to_string()))
             .collect();
         // Quadratic work takes minutes.
-        assert!(start.elapsed().as_secs() < 20 && Arc::ptr_eq(&open[7], &accounts.of("7")));
+        assert!(start.elapsed().as_secs() < 20);
+        assert!(Arc::ptr_eq(&open[7], &accounts.of("7")));
     }
 
     #[test]
@@ -298,10 +299,13 @@ mod tests {
         let eve = accounts.of("eve");
         let same = accounts.of("eve");
         let ann = accounts.of("ann");
-        assert!(eve.take(ALL_BYTES / 2) && !same.take(1) && ann.take(ALL_BYTES / 4));
+        assert!(eve.take(ALL_BYTES / 2));
+        assert!(!same.take(1));
+        assert!(ann.take(ALL_BYTES / 4));
         eve.give(ALL_BYTES / 2);
         let held = BudgetGuard::new(&same, 1_000);
-        assert!(held.is_ok() && BudgetGuard::new(&eve, ALL_BYTES).is_err());
+        assert!(held.is_ok());
+        assert!(BudgetGuard::new(&eve, ALL_BYTES).is_err());
         drop(held);
         ann.give(ALL_BYTES / 4);
         assert_eq!(accounts.all.load(Ordering::Relaxed), 0);

@@ -105,7 +105,8 @@ mod tests {
             [8, 4, 2, 1, 0]
         );
         drop(held);
-        assert!(permits.lock().all == 0 && permits.lock().by_name.is_empty());
+        assert!(permits.lock().all == 0);
+        assert!(permits.lock().by_name.is_empty());
         assert!(Permits::new(1).take(&"ann").is_some());
     }
 }

@@ -219,7 +219,8 @@ mod tests {
             .map(|member| member.peer_address)
             .collect();
         assert_eq!(addresses, ["old:1", "new:1"]);
-        assert!(roster.knows_changes(2) && !roster.knows_changes(1));
+        assert!(roster.knows_changes(2));
+        assert!(!roster.knows_changes(1));
     }
 
     #[test]
@@ -266,7 +267,8 @@ mod tests {
                 ..configuration(&[1, 2, 3])
             },
         );
-        assert!(roster.knows_changes(3) && !roster.knows_changes(2));
+        assert!(roster.knows_changes(3));
+        assert!(!roster.knows_changes(2));
     }
 
     #[test]

@@ -243,10 +243,8 @@ mod tests {
                 ..Keys::default()
             };
             let message = check(&keys).expect_err(url).to_string();
-            assert!(
-                message.contains(problem) && !message.contains("hunter2"),
-                "{url}: {message}"
-            );
+            assert!(message.contains(problem), "{url}: {message}");
+            assert!(!message.contains("hunter2"), "{url}: {message}");
         }
     }
 }

@@ -59,7 +59,8 @@ mod tests {
             read_files(path, 1)?,
             BTreeMap::from([("cpu".to_owned(), "{}".to_owned())])
         );
-        assert!(read_files(path, 0).is_err() && read_files(&path.join("absent"), 1).is_err());
+        assert!(read_files(path, 0).is_err());
+        assert!(read_files(&path.join("absent"), 1).is_err());
         Ok(())
     }
 }

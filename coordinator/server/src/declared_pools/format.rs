@@ -185,10 +185,8 @@ mod tests {
         let again = parse("other", FULL_EXAMPLE, "eu-central-1", &mut roles)
             .unwrap_err()
             .to_string();
-        assert!(
-            again.contains("another pool") && roles.len() == 1,
-            "{again}"
-        );
+        assert!(again.contains("another pool"), "{again}");
+        assert!(roles.len() == 1, "{again}");
     }
 
     #[test]
@@ -209,7 +207,8 @@ mod tests {
             )
             .unwrap_err()
             .to_string();
-            assert!(error.contains(named) && roles.is_empty(), "{error}");
+            assert!(error.contains(named), "{error}");
+            assert!(roles.is_empty(), "{error}");
         }
     }
 }

@@ -360,21 +360,18 @@ mod tests {
         inbox.offer(Lane::Clients, renewal(1), 1).unwrap();
         let later = Instant::now() + Duration::from_secs(3_600);
         let taken = inbox.take(&mut messages, Duration::ZERO, later);
-        assert!(!taken.clients && messages.is_empty());
+        assert!(!taken.clients);
+        assert!(messages.is_empty());
         inbox.offer(Lane::Workers, renewal(2), 1).unwrap();
         let taken = inbox.take(&mut messages, Duration::from_secs(3_600), later);
-        assert!(
-            !taken.clients && messages.len() == 1,
-            "workers end the wait"
-        );
+        assert!(!taken.clients, "workers end the wait");
+        assert!(messages.len() == 1, "workers end the wait");
         let taken = inbox.take(
             &mut messages,
             Duration::from_secs(3_600),
             Instant::now() + Duration::from_millis(1),
         );
-        assert!(
-            taken.clients && messages.len() == 2,
-            "so does the clients' time"
-        );
+        assert!(taken.clients, "so does the clients' time");
+        assert!(messages.len() == 2, "so does the clients' time");
     }
 }

@@ -219,7 +219,8 @@ async fn a_watch_through_a_follower_shows_each_change() {
     };
     let mut watch = client.watch_jobs(request).await.unwrap().into_inner();
     let first = watch.message().await.unwrap().unwrap();
-    assert!(first.reset && first.jobs[0].state() == JobState::Queued);
+    assert!(first.reset);
+    assert!(first.jobs[0].state() == JobState::Queued);
     let cancel = proto::v1::CancelJobRequest {
         job_id: job,
         ..Default::default()
@@ -293,7 +294,8 @@ async fn without_a_majority_calls_are_refused_in_time_and_the_status_says_who_is
         .iter()
         .filter(|member| member.reachable)
         .collect();
-    assert!(reachable.len() == 1 && reachable[0].name == nodes[0].config.name);
+    assert!(reachable.len() == 1);
+    assert!(reachable[0].name == nodes[0].config.name);
     assert!(
         alone
             .members

@@ -165,10 +165,8 @@ async fn whoever_has_no_certificate_of_the_grid_reaches_no_method() {
                         Code::Unimplemented,
                         Code::InvalidArgument,
                     ];
-                    assert!(
-                        reason(&status).is_empty() && !answered.contains(&status.code()),
-                        "{path}: {status}"
-                    );
+                    assert!(reason(&status).is_empty(), "{path}: {status}");
+                    assert!(!answered.contains(&status.code()), "{path}: {status}");
                 }
             }
         }

@@ -155,10 +155,8 @@ async fn a_server_leads_neither_inward_nor_on_for_ever() {
     ];
     for (path, word) in cases {
         let failure = get(path, the_server).await.unwrap_err();
-        assert!(
-            !failure.may_pass() && failure.to_string().contains(word),
-            "{path}: {failure}"
-        );
+        assert!(!failure.may_pass(), "{path}: {failure}");
+        assert!(failure.to_string().contains(word), "{path}: {failure}");
     }
     assert!(matches!(
         get("/a/file", is_public).await,
@@ -193,10 +191,9 @@ async fn a_post_follows_no_redirect_and_its_errors_hide_the_url() {
     ] {
         let error = result.unwrap_err();
         let text = error.to_string();
-        assert!(
-            !error.is_transient() && text.contains(word) && !text.contains("localhost"),
-            "{text}"
-        );
+        assert!(!error.is_transient(), "{text}");
+        assert!(text.contains(word), "{text}");
+        assert!(!text.contains("localhost"), "{text}");
     }
 }
 
@@ -269,9 +266,8 @@ fn no_form_of_an_inner_address_is_public() {
 #[test]
 fn an_origin_covers_one_server() {
     let covers = |origin, url| Origin::parse(origin).unwrap().covers(url);
-    assert!(
-        covers("https://lab", "https://LAB:443/v2") && covers("http://lab:*", "http://lab:5000/v2")
-    );
+    assert!(covers("https://lab", "https://LAB:443/v2"));
+    assert!(covers("http://lab:*", "http://lab:5000/v2"));
     for url in [
         "http://lab/",
         "https://lab:444/",

@@ -125,7 +125,8 @@ fn two_users_of_one_grid_neither_see_nor_touch_each_others_jobs() {
     assert!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids().len() >= 3);
     let eve = User::new(&grid, "eve", "viewer");
     let seen = eve.millgrid(&["show", &hers, "-o", "json"]).ok();
-    assert!(text(&seen.json(), "state") == "succeeded" && !seen.stdout.contains("hunter2"));
+    assert!(text(&seen.json(), "state") == "succeeded");
+    assert!(!seen.stdout.contains("hunter2"));
     assert_eq!(
         (
             eve.code(&["logs", &hers]),
@@ -260,7 +261,8 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     let mut sixth = start();
     sixth.ends_within(SHORT_TIMEOUT);
     let why = sixth.log();
-    assert!(why.contains("`token`") && why.contains("used up"), "{why}");
+    assert!(why.contains("`token`"), "{why}");
+    assert!(why.contains("used up"), "{why}");
     machines[4].restart();
     until("it is back", SHORT_TIMEOUT, || workers(&grid, "cpu") == all);
     assert_eq!(grid.json(&["token", "ls"])[0]["uses_left"], 0);

@@ -60,8 +60,6 @@ fn each_job_has_one_row_with_its_cost_after_an_outage_a_retry_and_two_loads() {
         .filter(|sql| sql.starts_with("SELECT"))
         .map(|sql| database.sql(sql))
         .collect();
-    assert!(
-        !reports.is_empty() && reports.iter().all(|rows| !rows.is_empty()),
-        "{reports:?}"
-    );
+    assert!(!reports.is_empty(), "{reports:?}");
+    assert!(reports.iter().all(|rows| !rows.is_empty()), "{reports:?}");
 }

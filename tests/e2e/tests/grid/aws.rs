@@ -283,7 +283,8 @@ fn a_low_quota_refuses_an_unreadable_one_warns_and_a_plan_leaves_nothing() {
         .up("")
         .exits(2)
         .complains(&["in total", "Create this grid?"]);
-    assert!(!laptop.state().exists() && laptop.account.lock().unwrap().parameters.is_empty());
+    assert!(!laptop.state().exists());
+    assert!(laptop.account.lock().unwrap().parameters.is_empty());
 }
 
 #[test]

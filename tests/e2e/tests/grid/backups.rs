@@ -111,10 +111,8 @@ fn one_surviving_disk_is_enough_to_go_on_with_what_it_knows() {
         grid.set(name, "MILLGRID_COORDINATOR_JOIN", &first);
     }
     let recovered = grid.coordinator("c1", &["recover"]).ok().stdout;
-    assert!(
-        recovered.contains("have not ended: 1") && recovered.contains("c2 and c3"),
-        "{recovered}"
-    );
+    assert!(recovered.contains("have not ended: 1"), "{recovered}");
+    assert!(recovered.contains("c2 and c3"), "{recovered}");
     COORDINATORS.iter().for_each(|name| grid.start_one(name));
     until("its users accept it", SHORT_TIMEOUT, || {
         grid.millgrid(["cluster", "accept"]).code == 0

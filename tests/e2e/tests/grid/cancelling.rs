@@ -123,8 +123,7 @@ fn retry_gives_the_same_job_new_attempts() {
         .iter()
         .map(|task| whole(task, "attempt"))
         .collect();
-    assert!(
-        attempts[1] >= 2 && attempts[0] == 1 && attempts[2] == 1,
-        "{attempts:?}"
-    );
+    assert!(attempts[1] >= 2, "{attempts:?}");
+    assert!(attempts[0] == 1, "{attempts:?}");
+    assert!(attempts[2] == 1, "{attempts:?}");
 }

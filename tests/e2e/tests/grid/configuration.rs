@@ -79,10 +79,8 @@ fn a_support_bundle_has_no_secrets_and_needs_no_grid() {
     let up = grid
         .shell("MILLGRID_TOKEN=hush millgrid support-bundle")
         .ok();
-    assert!(
-        up.json()["grid"]["jobs"][0]["state"].is_string()
-            && up.json()["grid"]["cluster"]["term"].is_u64()
-    );
+    assert!(up.json()["grid"]["jobs"][0]["state"].is_string());
+    assert!(up.json()["grid"]["cluster"]["term"].is_u64());
     let down = grid
         .shell("millgrid support-bundle --endpoint https://ann:hush@127.0.0.1:1 --timeout 1s")
         .ok();
@@ -91,8 +89,9 @@ fn a_support_bundle_has_no_secrets_and_needs_no_grid() {
         .shell("MILLGRID_KEY='BEGIN PRIVATE KEY hush' millgrid support-bundle")
         .ok();
     for bundle in [up.stdout, down.stdout, key.stdout] {
+        assert!(!bundle.contains("hush"), "{bundle}");
         assert!(
-            !bundle.contains("hush") && !bundle.contains(&grid.variable("AWS_SECRET_ACCESS_KEY")),
+            !bundle.contains(&grid.variable("AWS_SECRET_ACCESS_KEY")),
             "{bundle}"
         );
     }

@@ -55,10 +55,8 @@ fn a_worker_in_a_container_runs_a_job_with_inputs_and_outputs() {
     ];
     let environment = podman.output_of(&options, "sort words > sorted; test $(id -u) != 0; env");
     assert_eq!(podman.grid.get("out/sorted").unwrap(), "a\nb\n");
-    assert!(
-        !environment.contains("MILLGRID_WORKER_") && !environment.contains("AWS_SECRET"),
-        "{environment}"
-    );
+    assert!(!environment.contains("MILLGRID_WORKER_"), "{environment}");
+    assert!(!environment.contains("AWS_SECRET"), "{environment}");
     assert_eq!(
         podman.stop("one"),
         0,

@@ -172,14 +172,12 @@ fn only_the_holder_of_a_link_gets_in_and_only_to_the_allowed_methods() {
     let grid = Grid::shared();
     let job_id = grid.submit(&["--hold", "--", "true"]);
     let (mut ui, link) = Ui::start(&grid, &["--read-only", &job_id.to_string()]);
-    assert!(
-        link.starts_with("http://127.0.0.1:") && link.contains(&format!("/#/jobs/{job_id}?code=")),
-        "{link}"
-    );
+    assert!(link.starts_with("http://127.0.0.1:"), "{link}");
+    assert!(link.contains(&format!("/#/jobs/{job_id}?code=")), "{link}");
     let page = ui.get(&ui.address, "/");
+    assert!(page.starts_with("HTTP/1.1 200"), "{page}");
     assert!(
-        page.starts_with("HTTP/1.1 200")
-            && page.contains("content-security-policy: default-src 'none'"),
+        page.contains("content-security-policy: default-src 'none'"),
         "{page}"
     );
     assert!(ui.get("other.test", "/").starts_with("HTTP/1.1 403"));
@@ -211,9 +209,8 @@ fn only_the_holder_of_a_link_gets_in_and_only_to_the_allowed_methods() {
         .collect();
     assert_eq!(ui.tab(&code_of(&link)).err(), Some(4401));
     let second = ui.press_enter();
-    assert!(
-        ui.tab(&code_of(&second)).is_ok() && ui.tab(&json!({ "token": welcome["token"] })).is_ok()
-    );
+    assert!(ui.tab(&code_of(&second)).is_ok());
+    assert!(ui.tab(&json!({ "token": welcome["token"] })).is_ok());
 
     let cancel = v1::CancelJobRequest {
         job_id,

@@ -24,8 +24,9 @@ fn who_asks_a_grid_that_was_stopped_hears_so_at_once() {
         "{:?}",
         refused.elapsed
     );
+    assert!(refused.stderr.contains("is stopped"), "{}", refused.stderr);
     assert!(
-        refused.stderr.contains("is stopped") && refused.stderr.contains("`millgrid dev`"),
+        refused.stderr.contains("`millgrid dev`"),
         "{}",
         refused.stderr
     );

@@ -48,10 +48,8 @@ fn recover_refuses_a_disk_that_is_behind_a_backup_and_each_hint_names_the_next_s
         });
     }
     let advice = doctor(&grid, &s3).exits(1).stdout;
-    assert!(
-        advice.contains("coordinator recover") && !advice.contains("bootstrap"),
-        "{advice}"
-    );
+    assert!(advice.contains("coordinator recover"), "{advice}");
+    assert!(!advice.contains("bootstrap"), "{advice}");
     COORDINATORS.iter().for_each(|name| grid.kill(name));
 
     grid.coordinator("c3", &["recover"])

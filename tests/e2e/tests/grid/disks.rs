@@ -95,10 +95,8 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
     acknowledged.extend(submit(&grid, 3));
     assert_eq!(grid.exit_code(&leader, EXIT_TIMEOUT), 70);
     let log = grid.log(&leader);
-    assert!(
-        log.contains("can't sync") && log.contains("Input/output error"),
-        "{log}"
-    );
+    assert!(log.contains("can't sync"), "{log}");
+    assert!(log.contains("Input/output error"), "{log}");
     check_others(&grid, &leader);
     check_jobs(&grid, &acknowledged);
 
@@ -145,8 +143,9 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
         assert_eq!(grid.exit_code(follower, EXIT_TIMEOUT), 71);
         let log = grid.log(follower).split_off(before);
         let place = format!("{} is corrupt at byte {record}", segment.display());
+        assert!(log.contains(&place), "no `{place}` in\n{log}");
         assert!(
-            log.contains(&place) && log.contains("replace this member"),
+            log.contains("replace this member"),
             "no `{place}` in\n{log}"
         );
         assert_eq!(
@@ -228,10 +227,8 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     grid.start_one("c1");
     grid.check_replicas();
     let log = grid.log("c1");
-    assert!(
-        log.contains("the disk is almost full") && log.contains("there is room on the disk again"),
-        "{log}"
-    );
+    assert!(log.contains("the disk is almost full"), "{log}");
+    assert!(log.contains("there is room on the disk again"), "{log}");
 }
 
 /// Moves leadership, and checks that it has arrived.

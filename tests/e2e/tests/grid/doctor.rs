@@ -22,8 +22,9 @@ fn it_names_what_is_wrong_and_what_to_do() {
     let output = Running::start(command.env("MILLGRID_ENDPOINT", endpoints))
         .output()
         .exits(1);
+    assert!(output.stdout.contains("127.0.0.1:1"), "{}", output.stdout);
     assert!(
-        output.stdout.contains("127.0.0.1:1") && output.stdout.contains("is it running?"),
+        output.stdout.contains("is it running?"),
         "{}",
         output.stdout
     );

@@ -81,10 +81,8 @@ fn a_change_of_any_file_that_the_build_has_read_builds_again_and_its_output_stay
         .millgrid(&["show", &job])
         .ok()
         .stdout;
-    assert!(
-        shown.contains("uv exited with") && !shown.contains("hunter2"),
-        "{shown}"
-    );
+    assert!(shown.contains("uv exited with"), "{shown}");
+    assert!(!shown.contains("hunter2"), "{shown}");
 }
 
 #[test]
@@ -131,10 +129,8 @@ fn a_conda_environment_is_activated_for_each_task() {
         .shell("millgrid run --ship . --conda environment.yml --array 1-2 -- greet")
         .ok()
         .stdout;
-    assert!(
-        printed.contains("hello1 conda") && printed.contains("hello2 conda"),
-        "{printed}"
-    );
+    assert!(printed.contains("hello1 conda"), "{printed}");
+    assert!(printed.contains("hello2 conda"), "{printed}");
     assert!(again(&grid).contains("hello2 conda"));
     assert_eq!(builds(&grid), 1);
 }

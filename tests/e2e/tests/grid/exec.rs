@@ -92,7 +92,8 @@ fn a_command_has_its_input_outputs_and_exit_code_and_ends_with_its_task() {
         ),
         ("last words\n", "succeeded")
     );
-    assert!(!sleeps() && grid.millgrid(["logs", &task]).ok().stdout.is_empty());
+    assert!(!sleeps());
+    assert!(grid.millgrid(["logs", &task]).ok().stdout.is_empty());
 }
 
 #[test]

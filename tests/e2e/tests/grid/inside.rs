@@ -33,10 +33,8 @@ fn a_task_submits_follows_and_cancels_with_the_rights_of_its_owner() {
     let job = grid.wait_for_end(outer, SHORT_TIMEOUT);
     let log = logs(&grid, outer);
     assert_eq!(text(&job, "state"), "succeeded", "{log}");
-    assert!(
-        log.contains("inner says hello") && log.contains("refused with 4"),
-        "{log}"
-    );
+    assert!(log.contains("inner says hello"), "{log}");
+    assert!(log.contains("refused with 4"), "{log}");
     let start = log.find('{').unwrap_or_else(|| panic!("no job in {log}"));
     let inner = serde_json::Deserializer::from_str(&log[start..])
         .into_iter::<serde_json::Value>()

@@ -63,10 +63,9 @@ fn a_job_has_all_its_fields_before_and_after_its_end() {
         ),
         ("shape", "default", "ml")
     );
-    assert!(
-        job["exit_code"].is_null() && job["cause"].is_null() && job["end_time"].is_null(),
-        "{job}"
-    );
+    assert!(job["exit_code"].is_null(), "{job}");
+    assert!(job["cause"].is_null(), "{job}");
+    assert!(job["end_time"].is_null(), "{job}");
     grid.millgrid(["job", "release", &id.to_string()]).ok();
     let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     check_job(&job);
@@ -74,10 +73,8 @@ fn a_job_has_all_its_fields_before_and_after_its_end() {
         (&job["exit_code"], &job["held"]),
         (&Value::from(0), &Value::from(false))
     );
-    assert!(
-        job["start_time"].is_string() && job["end_time"].is_string(),
-        "{job}"
-    );
+    assert!(job["start_time"].is_string(), "{job}");
+    assert!(job["end_time"].is_string(), "{job}");
 }
 
 #[test]
@@ -111,10 +108,8 @@ fn tasks_and_attempts_have_all_their_fields() {
     for task in &tasks {
         check_fields(task, TASK);
         assert_eq!((whole(task, "job_id"), whole(task, "attempt")), (id, 2));
-        assert!(
-            task["worker"].is_string() && task["seconds"].is_number(),
-            "{task}"
-        );
+        assert!(task["worker"].is_string(), "{task}");
+        assert!(task["seconds"].is_number(), "{task}");
         let attempts = task["attempt_list"].as_array().unwrap();
         assert_eq!(attempts.len(), 2, "{task}");
         for attempt in attempts {
@@ -162,10 +157,8 @@ fn selectors_decide_between_object_array_and_lines() {
     let list = grid.json(&["ls"]);
     list.as_array().unwrap().iter().for_each(check_job);
     let ids = grid.millgrid(["ls", "-o", "id"]).ok().stdout;
-    assert!(
-        ids.lines().any(|line| line == first) && ids.lines().any(|line| line == second),
-        "{ids}"
-    );
+    assert!(ids.lines().any(|line| line == first), "{ids}");
+    assert!(ids.lines().any(|line| line == second), "{ids}");
     grid.millgrid(["cancel", &first, &second]).ok();
 }
 

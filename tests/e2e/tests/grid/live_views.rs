@@ -127,7 +127,8 @@ fn watches_and_top_go_on_under_a_new_leader_and_show_no_foreign_jobs() {
     shows("@@@@");
     keys.write_all(b"q").unwrap();
     top.output().ok();
-    assert!(!screen().contains("\x1b]") && !screen().contains('\x07'));
+    assert!(!screen().contains("\x1b]"));
+    assert!(!screen().contains('\x07'));
     assert!(
         screen().ends_with("\x1b[?25h\x1b[?1049l"),
         "the cursor and the first screen are back"

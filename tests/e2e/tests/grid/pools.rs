@@ -137,5 +137,6 @@ fn the_size_of_a_machine_follows_the_tasks_within_a_shared_limit() {
         .shell("millgrid pool set large --price dev= --no-shared-limit -o json")
         .ok()
         .json();
-    assert!(pool["shared_limit"].is_null() && pool["groups"][0]["price"].is_null());
+    assert!(pool["shared_limit"].is_null());
+    assert!(pool["groups"][0]["price"].is_null());
 }

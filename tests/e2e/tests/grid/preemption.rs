@@ -44,10 +44,8 @@ fn an_evicted_and_requeued_task_resumes_from_its_checkpoint_and_publishes_once()
 
     let urgent = grid.submit_shell(&["--queue", "urgent"], "true");
     let explained = grid.millgrid(["explain", &urgent.to_string()]).ok().stdout;
-    assert!(
-        explained.contains("preempting") && explained.contains("protected for another"),
-        "{explained}"
-    );
+    assert!(explained.contains("preempting"), "{explained}");
+    assert!(explained.contains("protected for another"), "{explained}");
     // The protection now ends without any further entry, so the leader has to wake up for it.
     grid.millgrid(["queue", "set", "night", "--min-run", "3s"])
         .ok();

@@ -265,10 +265,9 @@ fn an_owner_has_a_quota_and_others_pass_by() {
         (0, 1)
     );
     let table = grid.millgrid(["queue", "show", "default"]).ok().stdout;
-    assert!(
-        table.contains("2 of 2") && table.contains("4 of 9") && table.contains("eve"),
-        "{table}"
-    );
+    assert!(table.contains("2 of 2"), "{table}");
+    assert!(table.contains("4 of 9"), "{table}");
+    assert!(table.contains("eve"), "{table}");
     other
         .millgrid(&["queue", "quota", "default", "ann", "--max-running", "none"])
         .exits(4);

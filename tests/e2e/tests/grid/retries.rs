@@ -82,10 +82,8 @@ fn too_many_failures_stop_an_array() {
     let failed = whole(&job["tasks"], "failed");
     let cancelled = whole(&job["tasks"], "cancelled");
     assert_eq!(text(&job, "state"), "failed");
-    assert!(
-        (5..=30).contains(&failed) && failed + cancelled == 200,
-        "{job}"
-    );
+    assert!((5..=30).contains(&failed), "{job}");
+    assert!(failed + cancelled == 200, "{job}");
 }
 
 #[test]

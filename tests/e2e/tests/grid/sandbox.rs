@@ -121,10 +121,8 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
     let (user, rest) = log.split_once('\n').unwrap();
     assert_eq!(rest, "end\n", "{tries:#?}");
     let users = [user, other_user].map(|user| user.parse::<u32>().unwrap());
-    assert!(
-        users[0] != users[1] && users.iter().all(|user| *user >= FIRST_USER),
-        "{users:?}"
-    );
+    assert!(users[0] != users[1], "{users:?}");
+    assert!(users.iter().all(|user| *user >= FIRST_USER), "{users:?}");
     fs::write(directory.join("work/go"), "").unwrap();
     succeeds(&grid, other);
 }

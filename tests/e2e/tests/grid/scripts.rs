@@ -143,9 +143,10 @@ fn submit_says_that_no_task_reads_its_stdin() {
     .output()
     .ok();
     assert!(
-        output.stdout.lines().count() == 3 && !told(&output),
+        output.stdout.lines().count() == 3,
         "{} {}",
         output.stdout,
         output.stderr
     );
+    assert!(!told(&output), "{} {}", output.stdout, output.stderr);
 }

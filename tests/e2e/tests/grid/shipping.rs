@@ -88,10 +88,8 @@ fn a_project_and_local_inputs_reach_tasks_as_they_were_submitted() {
     let held = shell(&format!("touch lib/word; millgrid submit --hold {job}"))
         .ok()
         .id();
-    assert!(
-        first.len() == 3 && stored(&grid) == first,
-        "nothing is uploaded again"
-    );
+    assert!(first.len() == 3, "nothing is uploaded again");
+    assert!(stored(&grid) == first, "nothing is uploaded again");
     let later = format!(
         "echo two > lib/word; millgrid job release {held}; millgrid job export {held} > ../again.toml
          millgrid logs -f {held}; millgrid submit -q -f ../again.toml > /dev/null; millgrid logs -f last"
@@ -160,11 +158,13 @@ fn archives_stay_while_a_job_needs_them_and_count_against_a_quota() {
     until("the unused archive has expired", SHORT_TIMEOUT, || {
         !unused.exists()
     });
-    assert!(kept.exists() && fresh.exists());
+    assert!(kept.exists());
+    assert!(fresh.exists());
     for plan in [&["--plan"][..], &[]] {
         let submit = grid.millgrid([&["submit", "--ship", "new"], plan, &["--", "true"]].concat());
+        assert!(submit.code != 0, "{}", submit.stderr);
         assert!(
-            submit.code != 0 && submit.stderr.contains("archive_quota_gib"),
+            submit.stderr.contains("archive_quota_gib"),
             "{}",
             submit.stderr
         );
@@ -279,10 +279,8 @@ fn a_plan_refuses_what_a_submit_would() {
     ] {
         let [planned, submitted] =
             ["--plan", ""].map(|plan| grid.shell(&format!("millgrid submit {plan} {options}")));
-        assert!(
-            submitted.code != 0 && submitted.stderr.contains(cause),
-            "{submitted:?}"
-        );
+        assert!(submitted.code != 0, "{submitted:?}");
+        assert!(submitted.stderr.contains(cause), "{submitted:?}");
         assert_eq!(
             (planned.code, planned.stderr),
             (submitted.code, submitted.stderr),

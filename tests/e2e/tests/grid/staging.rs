@@ -120,10 +120,8 @@ fn the_literal_folder_of_a_glob_is_dropped() {
         .millgrid(["job", "outputs", &id.to_string()])
         .ok()
         .stdout;
-    assert!(
-        outputs.contains(&format!("globs/{id}/a.bam")) && outputs.contains("b.bam"),
-        "{outputs}"
-    );
+    assert!(outputs.contains(&format!("globs/{id}/a.bam")), "{outputs}");
+    assert!(outputs.contains("b.bam"), "{outputs}");
 }
 
 #[test]

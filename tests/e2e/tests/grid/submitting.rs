@@ -38,7 +38,8 @@ fn the_environment_is_the_workers_and_what_was_given() {
     command.env("NOT_GIVEN", "secret");
     let output = e2e::Running::start(&mut command).output().ok();
     let has = |line: &str| output.stdout.lines().any(|found| found == line);
-    assert!(has("GIVEN=a b") && has("EMPTY="), "{}", output.stdout);
+    assert!(has("GIVEN=a b"), "{}", output.stdout);
+    assert!(has("EMPTY="), "{}", output.stdout);
     assert!(!output.stdout.contains("NOT_GIVEN"), "{}", output.stdout);
     for name in [
         "PATH",
@@ -82,9 +83,9 @@ fn run_starts_in_the_callers_folder_and_submit_in_its_own() {
     let id = grid.submit(&["--", "pwd", "-P"]);
     grid.wait_for_end(id, SHORT_TIMEOUT);
     let place = grid.logs(id);
+    assert!(place.trim() != work, "{place}");
     assert!(
-        place.trim() != work
-            && place.contains(&*grid.state().canonicalize().unwrap().to_string_lossy()),
+        place.contains(&*grid.state().canonicalize().unwrap().to_string_lossy()),
         "{place}"
     );
 }

@@ -138,9 +138,10 @@ fn failures_show_their_rows_and_the_value_that_they_share() {
     ] {
         let shown = grid.millgrid(command).ok().stdout;
         assert!(
-            shown.contains(&format!("{id}.1 has lr=0.10 seed=03")) && shown.contains(finding),
+            shown.contains(&format!("{id}.1 has lr=0.10 seed=03")),
             "{shown}"
         );
+        assert!(shown.contains(finding), "{shown}");
     }
     let task = grid
         .millgrid(["show", &format!("{id}.3"), "-o", "json"])

@@ -55,12 +55,9 @@ impl<'g> Tenant<'g> {
                 .map(|one| text(one, "name").to_owned())
         });
         let labels = &grid.worker(&worker)["labels"];
-        assert!(
-            labels["team"] == name
-                && labels["instance_type"] == "own"
-                && labels["trusted"].is_null(),
-            "{labels}"
-        );
+        assert!(labels["team"] == name, "{labels}");
+        assert!(labels["instance_type"] == "own", "{labels}");
+        assert!(labels["trusted"].is_null(), "{labels}");
         let tenant = Self {
             grid,
             home: grid.file(name),
@@ -249,7 +246,8 @@ fn neither_user_delays_or_bills_the_other() {
         .ok()
         .id();
     let before = bill("owner", &her);
-    assert!(before.0 == 1 && before.1 > 0.0, "{before:?}");
+    assert!(before.0 == 1, "{before:?}");
+    assert!(before.1 > 0.0, "{before:?}");
 
     bob.millgrid(&["retry", &hers.to_string()]).exits(4);
     bob.millgrid(&["pool", "set", "ann", "--price", "own=9999"])
@@ -309,5 +307,6 @@ fn neither_user_delays_or_bills_the_other() {
     });
     assert_eq!([bill("owner", &her), bill("queue", "ann")], [before; 2]);
     let his = bill("owner", &him);
-    assert!(his.0 == 4 && his.1 > 0.0, "{his:?}");
+    assert!(his.0 == 4, "{his:?}");
+    assert!(his.1 > 0.0, "{his:?}");
 }

@@ -111,7 +111,8 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
         );
     }
     let csv = run(&["show", "1", "-o", "csv"]);
-    assert!(csv.contains("1,'=1+1|") && csv.contains(",-3,"), "{csv}");
+    assert!(csv.contains("1,'=1+1|"), "{csv}");
+    assert!(csv.contains(",-3,"), "{csv}");
     assert!(
         grid.millgrid(["cluster", "audit", "-o", "csv"])
             .ok()
@@ -138,16 +139,12 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
         .ok()
         .stdout;
     assert_inert("report", &page);
-    assert!(
-        page.contains("&lt;b&gt;") && !page.contains("<b>"),
-        "{page}"
-    );
+    assert!(page.contains("&lt;b&gt;"), "{page}");
+    assert!(!page.contains("<b>"), "{page}");
     for format in ["table", "json"] {
         let failed = grid.millgrid(["worker", "show", TEXT, "-o", format]);
-        assert!(
-            failed.code != 0 && failed.stderr.contains("FORGED"),
-            "{failed:?}"
-        );
+        assert!(failed.code != 0, "{failed:?}");
+        assert!(failed.stderr.contains("FORGED"), "{failed:?}");
         assert_no_forged_line("an error", &failed.stderr);
     }
     let copy = grid

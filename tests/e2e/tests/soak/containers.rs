@@ -123,9 +123,10 @@ fn restricted_containers_run_tasks_and_keep_their_credentials() {
             "{name}: {seen}"
         );
         assert!(
-            !seen.contains(text(&podman.token, "secret")) && !seen.contains("AWS_SECRET"),
+            !seen.contains(text(&podman.token, "secret")),
             "{name}: {seen}"
         );
+        assert!(!seen.contains("AWS_SECRET"), "{name}: {seen}");
         assert_eq!(podman.grid.get(&format!("{name}/copy")).unwrap(), "a\n");
         assert_eq!(podman.stop(name), 0);
     }

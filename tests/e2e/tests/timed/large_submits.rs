@@ -34,9 +34,6 @@ fn a_flow_within_the_limit_passes_every_coordinator_and_a_larger_one_is_refused(
         assert_eq!(submitted.lines().count(), 1_000);
     }
     let refused = grid.millgrid(["submit", "-f", &flow(17_000)]);
-    assert!(
-        refused.code == 2 && refused.stderr.contains("16 MiB"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.code == 2, "{}", refused.stderr);
+    assert!(refused.stderr.contains("16 MiB"), "{}", refused.stderr);
 }

@@ -453,7 +453,8 @@ mod tests {
             }])),
         };
         sweeper.make(&folder.path().join("next")).unwrap();
-        assert!(!spare.exists() && folder.path().join("next/work").is_dir());
+        assert!(!spare.exists());
+        assert!(folder.path().join("next/work").is_dir());
         let left = folder.path().join("next").join(WORK).join("left");
         fs::write(&left, "").unwrap();
         sweeper.make(&folder.path().join("next")).unwrap();
@@ -484,11 +485,11 @@ mod tests {
         sweeper.sweep(second.clone());
         await_gone(&first.join("home/large"));
         await_gone(&second);
+        assert!(first.exists());
         assert!(
-            first.exists()
-                && lock(&sweeper.spares)
-                    .iter()
-                    .all(|spare| spare.path.join(WORK).is_dir())
+            lock(&sweeper.spares)
+                .iter()
+                .all(|spare| spare.path.join(WORK).is_dir())
         );
     }
 
@@ -609,7 +610,8 @@ mod tests {
                 "{}",
                 directory.display()
             );
-            assert!(directory.join(STDOUT).exists() && directory.join(STDERR).exists());
+            assert!(directory.join(STDOUT).exists());
+            assert!(directory.join(STDERR).exists());
         }
     }
 

@@ -657,9 +657,9 @@ mod tests {
                 ..Keys::default()
             };
             let problem = read(folder.path(), "", flags).unwrap_err();
+            assert!(problem.contains("`state_dir`"), "{problem}");
             assert!(
-                problem.contains("`state_dir`")
-                    && problem.contains(&*folder.path().to_string_lossy()),
+                problem.contains(&*folder.path().to_string_lossy()),
                 "{problem}"
             );
         } else {
@@ -670,14 +670,10 @@ mod tests {
             ..Keys::default()
         };
         let problem = read(folder.path(), "", flags).unwrap_err();
-        assert!(
-            problem.contains("`w2`") && problem.contains("`w1`"),
-            "{problem}"
-        );
+        assert!(problem.contains("`w2`"), "{problem}");
+        assert!(problem.contains("`w1`"), "{problem}");
         let problem = super::read(&Keys::default()).unwrap_err().to_string();
-        assert!(
-            problem.contains("endpoints") && problem.contains("MILLGRID_WORKER_ENDPOINTS"),
-            "{problem}"
-        );
+        assert!(problem.contains("endpoints"), "{problem}");
+        assert!(problem.contains("MILLGRID_WORKER_ENDPOINTS"), "{problem}");
     }
 }

@@ -96,16 +96,11 @@ mod tests {
 
     #[test]
     fn credentials_are_private_and_the_variables_of_an_image_are_not() {
-        assert!(
-            is_private("MILLGRID_WORKER_TOKEN", "x")
-                && is_private("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/x")
-        );
-        assert!(
-            is_private("https_proxy", "http://ann:secret@proxy")
-                && !is_private("https_proxy", "http://proxy")
-        );
-        assert!(
-            !is_private("LD_LIBRARY_PATH", "/opt/lib") && !is_private("EMAIL", "ann@example.org")
-        );
+        assert!(is_private("MILLGRID_WORKER_TOKEN", "x"));
+        assert!(is_private("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/x"));
+        assert!(is_private("https_proxy", "http://ann:secret@proxy"));
+        assert!(!is_private("https_proxy", "http://proxy"));
+        assert!(!is_private("LD_LIBRARY_PATH", "/opt/lib"));
+        assert!(!is_private("EMAIL", "ann@example.org"));
     }
 }

@@ -301,6 +301,7 @@ mod tests {
             (count(MAX_IDLE / 2, true), count(MAX_IDLE * 2, true)),
             (1, 1)
         );
-        assert!(open().find("idle").is_none() && open().find("held").is_some());
+        assert!(open().find("idle").is_none());
+        assert!(open().find("held").is_some());
     }
 }

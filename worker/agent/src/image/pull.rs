@@ -336,11 +336,11 @@ mod tests {
         let digest = Digest([1; 32]);
         let mut manifest = pin!(eve.resolve(1, 0));
         let mut layer = pin!(eve.layer(digest, 1));
-        assert!(
-            manifest.as_mut().now_or_never().is_none() && layer.as_mut().now_or_never().is_none()
-        );
+        assert!(manifest.as_mut().now_or_never().is_none());
+        assert!(layer.as_mut().now_or_never().is_none());
         assert!(ann.layer(digest, 1).now_or_never().is_some());
         drop(held);
-        assert!(manifest.now_or_never().is_some() && layer.now_or_never().is_some());
+        assert!(manifest.now_or_never().is_some());
+        assert!(layer.now_or_never().is_some());
     }
 }

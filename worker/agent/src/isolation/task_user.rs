@@ -304,7 +304,8 @@ mod tests {
             (owner(&directory).1, owner(&directory.join("work")).0),
             (0, 0)
         );
-        assert!(!directory.join("home").exists() && directory.join("stdout").exists());
+        assert!(!directory.join("home").exists());
+        assert!(directory.join("stdout").exists());
     }
 
     #[test]

@@ -333,10 +333,8 @@ mod tests {
         fs::create_dir(state.path().join("tasks/2.0.1")).unwrap();
         chown(state.path().join("tasks/2.0.1"), None, Some(FIRST)).unwrap();
         let problem = user(&mut all, "ada", false).unwrap_err().to_string();
-        assert!(
-            problem.contains("2000998000-2000998003") && problem.contains("/tmp"),
-            "{problem}"
-        );
+        assert!(problem.contains("2000998000-2000998003"), "{problem}");
+        assert!(problem.contains("/tmp"), "{problem}");
         process.kill().unwrap();
         process.wait().unwrap();
         assert_eq!(user(&mut all, "ada", false).unwrap(), FIRST + 2);

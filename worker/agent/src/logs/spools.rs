@@ -302,10 +302,9 @@ mod tests {
         assert!(!question(&spools, 0, false, true).await.gone, "it may come");
         spools.open(KEY);
         let data = ask(&spools, 0, false).await;
-        assert!(
-            !data.gone && !data.end && data.data.is_empty(),
-            "it hasn't begun"
-        );
+        assert!(!data.gone, "it hasn't begun");
+        assert!(!data.end, "it hasn't begun");
+        assert!(data.data.is_empty(), "it hasn't begun");
         fs::create_dir(spools.directory(KEY)).unwrap();
         let mut file = File::create(spools.directory(KEY).join(STDOUT)).unwrap();
         file.write_all(b"abcdef").unwrap();

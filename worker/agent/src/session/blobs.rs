@@ -168,8 +168,7 @@ mod tests {
             (kept.bytes, kept.chunks.len()),
             (KEPT_BYTES, KEPT_BYTES >> 20)
         );
-        assert!(
-            kept.chunks.contains_key(&vec![199][..]) && !kept.chunks.contains_key(&vec![0][..])
-        );
+        assert!(kept.chunks.contains_key(&vec![199][..]));
+        assert!(!kept.chunks.contains_key(&vec![0][..]));
     }
 }

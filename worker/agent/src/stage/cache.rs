@@ -389,10 +389,13 @@ mod tests {
         let second = fill(&cache, "2", b"1234").await;
         let held = cache.claim("b", "1", "e").await;
         let third = fill(&cache, "3", b"1234").await;
-        assert!(first.exists() && !second.exists() && third.exists());
+        assert!(first.exists());
+        assert!(!second.exists());
+        assert!(third.exists());
         drop(held);
         fill(&cache, "4", b"1234").await;
-        assert!(!first.exists() && third.exists());
+        assert!(!first.exists());
+        assert!(third.exists());
     }
 
     #[tokio::test]
@@ -423,7 +426,8 @@ mod tests {
             ..Cache::open(directory.path()).unwrap()
         };
         fill(&cache, "3", b"1234").await;
-        assert!(first.exists() && !second.exists());
+        assert!(first.exists());
+        assert!(!second.exists());
         fs::write(directory.path().join("boot"), "another").unwrap();
         fs::write(directory.path().join(LARGE_INPUTS), "[[1,16]]").unwrap();
         assert_eq!(
@@ -458,7 +462,8 @@ mod tests {
             fs::read(cache.claim("b", "1", "e").await.file().unwrap()).unwrap(),
             b"1234"
         );
-        assert!(!unsynced.exists() && cache.unsynced().is_empty());
+        assert!(!unsynced.exists());
+        assert!(cache.unsynced().is_empty());
         fill(&cache, "3", b"1234").await;
         assert!(!synced.exists());
     }

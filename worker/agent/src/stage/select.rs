@@ -411,14 +411,13 @@ mod tests {
                 }],
             )
         };
-        assert!(
-            nothing("none/*.bam", true) && nothing("none/", true) && nothing("res/none/**", true)
-        );
+        assert!(nothing("none/*.bam", true));
+        assert!(nothing("none/", true));
+        assert!(nothing("res/none/**", true));
         assert!(!nothing("none/*.bam", false), "its absence is an error");
-        assert!(
-            !nothing("res/*.cram", true) && !nothing("*.cram", true) && !nothing("none", true),
-            "a walk decides"
-        );
+        assert!(!nothing("res/*.cram", true), "a walk decides");
+        assert!(!nothing("*.cram", true), "a walk decides");
+        assert!(!nothing("none", true), "a walk decides");
         assert!(!nothing("../*", true), "it is an error");
         assert!(leaves_nothing(directory.path(), &[]));
     }
@@ -541,10 +540,8 @@ mod tests {
             ("res/*.log", "res/gone.log:"),
         ] {
             let failure = select(root, &[output(glob, "s3://o/")]).unwrap_err();
-            assert!(
-                !failure.retryable && failure.detail.starts_with(name),
-                "{glob}: {failure}"
-            );
+            assert!(!failure.retryable, "{glob}: {failure}");
+            assert!(failure.detail.starts_with(name), "{glob}: {failure}");
         }
         // Bad links are harmless when the glob doesn't match them.
         assert_eq!(

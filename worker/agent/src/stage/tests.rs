@@ -221,20 +221,21 @@ async fn the_grids_own_objects_are_no_ones_input_and_no_ones_output() {
         "s3://dev/.grid/logs/",
     ] {
         let failure = grid.bring(source, "x").await.unwrap_err();
+        assert!(!failure.retryable, "{source}: {failure}");
         assert!(
-            !failure.retryable && failure.detail.contains("the grid's own objects"),
+            failure.detail.contains("the grid's own objects"),
             "{source}: {failure}"
         );
     }
     // A prefix that contains the grid's own objects is staged without them.
     grid.bring("s3://dev/", "all").await.unwrap();
-    assert!(
-        grid.directory().join("all/in/a").exists() && !grid.directory().join("all/.grid").exists()
-    );
+    assert!(grid.directory().join("all/in/a").exists());
+    assert!(!grid.directory().join("all/.grid").exists());
     grid.leave("grid/logs/1/1", "forged");
     let failure = grid.take("**/1", "s3://dev/.").await.unwrap_err();
+    assert!(!failure.retryable, "{failure}");
     assert!(
-        !failure.retryable && failure.detail.contains("s3://dev/.grid/logs/1/1"),
+        failure.detail.contains("s3://dev/.grid/logs/1/1"),
         "{failure}"
     );
 }
@@ -303,10 +304,8 @@ async fn fails_after_waiting<T>(
         .await
         .err()
         .unwrap();
-    assert!(
-        failure.retryable && began.elapsed() >= timeout,
-        "{failure:?}"
-    );
+    assert!(failure.retryable, "{failure:?}");
+    assert!(began.elapsed() >= timeout, "{failure:?}");
     failure
 }
 
@@ -316,10 +315,8 @@ async fn an_input_stays_in_the_directory() {
     grid.put("x", "x");
     for path in ["../x", "/tmp/x", "a/../../x"] {
         let failure = grid.bring("s3://dev/x", path).await.unwrap_err();
-        assert!(
-            !failure.retryable && failure.detail.contains(path),
-            "{failure:?}"
-        );
+        assert!(!failure.retryable, "{failure:?}");
+        assert!(failure.detail.contains(path), "{failure:?}");
     }
     symlink("..", grid.directory().join("link")).unwrap();
     let failure = grid.bring("s3://dev/x", "link/x").await.unwrap_err();
@@ -511,11 +508,11 @@ async fn uploads_that_are_gone_are_a_failure_that_another_attempt_may_mend() {
         .publish(&manifest, &labels(1), PREFIX)
         .await
         .unwrap_err();
+    assert!(failure.retryable, "{failure:?}");
     assert!(
-        failure.retryable
-            && failure
-                .detail
-                .starts_with("s3://dev/out/a: cannot be completed: "),
+        failure
+            .detail
+            .starts_with("s3://dev/out/a: cannot be completed: "),
         "{failure:?}"
     );
     assert_eq!(fs::read(grid.object("out/a")).unwrap(), b"other");

@@ -379,10 +379,8 @@ mod tests {
             5 << 40,
         ] {
             let length = part_len(size);
-            assert!(
-                size.div_ceil(length) <= MAX_PARTS && length >= PART_LEN,
-                "{size}: {length}"
-            );
+            assert!(size.div_ceil(length) <= MAX_PARTS, "{size}: {length}");
+            assert!(length >= PART_LEN, "{size}: {length}");
         }
         assert_eq!(part_len(PART_LEN * MAX_PARTS), PART_LEN);
     }

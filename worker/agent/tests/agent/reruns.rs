@@ -57,10 +57,8 @@ async fn an_end_at_a_limit_gives_the_limit_and_the_use() {
         &[key(3, 0)],
     );
     let detail = session.ended().await.1.detail;
-    assert!(
-        detail.starts_with("it ran for ") && detail.ends_with("; its limit is 100ms"),
-        "{detail}"
-    );
+    assert!(detail.starts_with("it ran for "), "{detail}");
+    assert!(detail.ends_with("; its limit is 100ms"), "{detail}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,10 +122,7 @@ async fn renewals_carry_the_usage_of_all_processes_of_a_task() {
         }
     };
     let usage = tokio::time::timeout(3 * TIMEOUT, seen).await.unwrap();
-    assert!(
-        usage[0].attempt == Some(key(1, 0))
-            && usage[0].memory_mib < 100
-            && usage[0].cpu_milli < 1000,
-        "{usage:?}"
-    );
+    assert!(usage[0].attempt == Some(key(1, 0)), "{usage:?}");
+    assert!(usage[0].memory_mib < 100, "{usage:?}");
+    assert!(usage[0].cpu_milli < 1000, "{usage:?}");
 }

@@ -181,10 +181,8 @@ async fn logs_go_to_s3_and_their_spools_stay_until_then() {
     await_true(|| logs.join(bundle.to_string()).exists());
     let text =
         String::from_utf8_lossy(&fs::read(logs.join(bundle.to_string())).unwrap()).into_owned();
-    assert!(
-        text.starts_with("small\nworse\n") && text.contains(r#""stream":"stdout""#),
-        "{text}"
-    );
+    assert!(text.starts_with("small\nworse\n"), "{text}");
+    assert!(text.contains(r#""stream":"stdout""#), "{text}");
     await_true(|| logs.join("2.0.1.stdout").exists());
     assert_eq!(
         fs::metadata(logs.join("2.0.1.stdout")).unwrap().len(),
@@ -223,7 +221,8 @@ async fn a_restarted_agent_uploads_what_its_predecessor_did_not() {
     session.open(1, 2, 0);
     let (sequence, _, ended) = end(&mut session).await;
     assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{ended:?}");
-    assert!(ended.log_bundle > 0 && ended.stdout_bytes == 2, "{ended:?}");
+    assert!(ended.log_bundle > 0, "{ended:?}");
+    assert!(ended.stdout_bytes == 2, "{ended:?}");
     session.acknowledge(sequence);
     session.publish(9, key(1, 0), ended.manifest.unwrap());
     assert!(matches!(session.item().await.2, Item::Published(_)));

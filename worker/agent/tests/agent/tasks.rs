@@ -151,10 +151,8 @@ async fn a_task_sees_its_environment_and_its_directory() {
         work.to_str().unwrap(),
         "it begins in an empty directory of its own"
     );
-    assert!(
-        stdout.contains("MILLGRID_DEADLINE=") && !stdout.contains("MILLGRID_LOG"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("MILLGRID_DEADLINE="), "{stdout}");
+    assert!(!stdout.contains("MILLGRID_LOG"), "{stdout}");
     assert_eq!((stderr.as_str(), ended.stderr_bytes), ("x y\n", 4));
 }
 

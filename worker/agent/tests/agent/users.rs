@@ -291,9 +291,9 @@ async fn a_shared_home_that_fills_the_disk_ends_its_task_and_is_deleted() {
     };
     session.grant(1, spec, &[key(1, 0)]);
     let (_, ended) = session.ended().await;
+    assert!(ended.cause() == Cause::Signal, "{ended:?}");
     assert!(
-        ended.cause() == Cause::Signal
-            && ended.detail.contains("this task's shared home directory"),
+        ended.detail.contains("this task's shared home directory"),
         "{ended:?}"
     );
     await_true(|| {

@@ -109,13 +109,11 @@ mod tests {
             signal: SIGTERM,
             ..Exit::default()
         };
-        assert!(
-            ended_in_order(&stopped)
-                && ended_in_order(&Exit {
-                    exit_code: 85,
-                    ..Exit::default()
-                })
-        );
+        assert!(ended_in_order(&stopped));
+        assert!(ended_in_order(&Exit {
+            exit_code: 85,
+            ..Exit::default()
+        }));
         assert!(!ended_in_order(&Exit {
             killed: true,
             ..stopped

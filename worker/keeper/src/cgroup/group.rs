@@ -305,6 +305,7 @@ mod tests {
             (group.oom_kills(), group.refused_forks(), group.peak_kib()),
             (4, 3, Some(7))
         );
-        assert!(group.is_empty() && group.entrances().len() == 1);
+        assert!(group.is_empty());
+        assert!(group.entrances().len() == 1);
     }
 }

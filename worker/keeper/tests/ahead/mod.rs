@@ -207,7 +207,8 @@ fn another_session_and_the_end_of_the_keeper_leave_nothing_that_waits() {
     let pid = keeper.started(key(3));
     keeper.send([Message::Shutdown(Default::default())]);
     assert_eq!(keeper.wait(), Some(0));
-    assert!(!exists(pid) && !keeper.directory().join("4.stdout").exists());
+    assert!(!exists(pid));
+    assert!(!keeper.directory().join("4.stdout").exists());
 }
 
 #[test]

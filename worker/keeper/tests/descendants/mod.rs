@@ -27,10 +27,8 @@ fn all_that_a_task_leaves_is_gone_when_its_end_is_told() {
         keeper.send([Message::Spawn(spawn)]);
         assert_eq!(keeper.exited(key(job)).exit_code, 3);
         let left = pids(&keeper, job);
-        assert!(
-            !left.is_empty() && !left.iter().any(|pid| exists(*pid)),
-            "{script}: {left:?}"
-        );
+        assert!(!left.is_empty(), "{script}: {left:?}");
+        assert!(!left.iter().any(|pid| exists(*pid)), "{script}: {left:?}");
     }
 }
 

@@ -313,10 +313,8 @@ fn a_process_that_left_nothing_behind_does_the_next_task() {
         "{exited:?}"
     );
     assert!(exited.max_memory_kib > 1_000, "{exited:?}");
-    assert!(
-        exited.start_time_ms > 0 && exited.end_time_ms >= exited.start_time_ms,
-        "{exited:?}"
-    );
+    assert!(exited.start_time_ms > 0, "{exited:?}");
+    assert!(exited.end_time_ms >= exited.start_time_ms, "{exited:?}");
     let told = "print(os.getcwd(), 'MINE' in os.environ, end='')";
     let (again, _) = done_by(&mut keeper, 20_002, told);
     let directory = keeper.directory().canonicalize().unwrap();
@@ -370,10 +368,8 @@ fn the_highest_memory_of_a_task_is_its_own() {
     let (first, large) = done_by(&mut keeper, 20_001, "data = bytearray(100 << 20); del data");
     let (second, small) = done_by(&mut keeper, 20_002, "");
     assert_eq!(first, second);
-    assert!(
-        large.max_memory_kib > 100 << 10 && small.max_memory_kib < 50 << 10,
-        "{large:?} {small:?}"
-    );
+    assert!(large.max_memory_kib > 100 << 10, "{large:?} {small:?}");
+    assert!(small.max_memory_kib < 50 << 10, "{large:?} {small:?}");
 }
 
 #[test]
@@ -386,7 +382,8 @@ fn the_cpu_time_of_a_task_is_its_own() {
     let (first, one) = done_by(&mut keeper, 20_001, busy);
     let (second, other) = done_by(&mut keeper, 20_002, "sys.stdout.flush(); os._exit(7)");
     assert_eq!((&*first, other.exit_code), (&*second, 7));
-    assert!(one.cpu_ms >= 500 && other.cpu_ms < 250, "{one:?} {other:?}");
+    assert!(one.cpu_ms >= 500, "{one:?} {other:?}");
+    assert!(other.cpu_ms < 250, "{one:?} {other:?}");
 }
 
 #[test]
@@ -475,7 +472,8 @@ fn what_is_left_behind_ends_with_its_task() {
             "{body}: {exited:?}"
         );
         let (second, _) = done_by(&mut keeper, 2 * job + 1, "");
-        assert!(!first.is_empty() && first != second, "{body}");
+        assert!(!first.is_empty(), "{body}");
+        assert!(first != second, "{body}");
         until("its process is gone", || !exists(first.parse().unwrap()));
     }
 }
@@ -503,7 +501,11 @@ fn what_can_be_put_back_is_as_before_for_the_next_task() {
         let (process, _) = done_by(&mut keeper, job + 1, change);
         let (after, _) = done_by(&mut keeper, job + 2, &look);
         assert!(
-            before == after && before.starts_with(&process),
+            before == after,
+            "{change}: {before}, then {after} in {process}"
+        );
+        assert!(
+            before.starts_with(&process),
             "{change}: {before}, then {after} in {process}"
         );
     }

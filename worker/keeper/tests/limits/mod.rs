@@ -70,8 +70,9 @@ fn memory_is_limited_and_its_peak_is_known() {
         End::OutOfMemory
     );
     let exited = limited(&mut keeper, 2, USER, (128, 0), fill);
+    assert!(exited.end() == End::ExitCode, "{exited:?}");
     assert!(
-        exited.end() == End::ExitCode && (48..128).contains(&(exited.max_memory_kib >> 10)),
+        (48..128).contains(&(exited.max_memory_kib >> 10)),
         "{exited:?}"
     );
 }
@@ -86,10 +87,8 @@ fn cpu_time_is_limited() {
         ..busy
     })]);
     let exited = keeper.exited(key(1));
-    assert!(
-        exited.end() == End::TimeLimit && exited.cpu_ms * 4 < exited.run_ms,
-        "{exited:?}"
-    );
+    assert!(exited.end() == End::TimeLimit, "{exited:?}");
+    assert!(exited.cpu_ms * 4 < exited.run_ms, "{exited:?}");
 }
 
 #[test]
@@ -113,8 +112,9 @@ fn a_fork_bomb_that_ignores_sigterm_is_bounded_and_ended() {
         immediately: false,
     })]);
     let exited = keeper.exited(key(1));
+    assert!(exited.killed, "{exited:?}");
     assert!(
-        exited.killed && exited.detail.contains("limit of 64 processes"),
+        exited.detail.contains("limit of 64 processes"),
         "{exited:?}"
     );
     until("all of it is gone", || sleepers(USER + 2) == 0);

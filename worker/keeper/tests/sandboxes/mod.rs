@@ -229,10 +229,8 @@ fn a_stop_reaches_a_process_at_any_moment_of_its_start() {
             immediately: false,
         })]);
         let exited = keeper.exited(key(job));
-        assert!(
-            exited.end() == End::Stopped && exited.signal != libc::SIGKILL,
-            "{exited:?}"
-        );
+        assert!(exited.end() == End::Stopped, "{exited:?}");
+        assert!(exited.signal != libc::SIGKILL, "{exited:?}");
     }
     assert_eq!(sleepers(USER + 40), 0);
 }

@@ -45,7 +45,8 @@ fn a_lot_is_stored_whether_an_agent_is_there_or_not_and_silence_makes_no_file() 
     keeper.connect();
     let silent = spawn(&keeper, 2, &["true"]);
     assert_eq!(run(&mut keeper, silent.clone()).exit_code, 0);
-    assert!(!fs::exists(silent.stdout_path).unwrap() && !fs::exists(silent.stderr_path).unwrap());
+    assert!(!fs::exists(silent.stdout_path).unwrap());
+    assert!(!fs::exists(silent.stderr_path).unwrap());
 }
 
 #[test]
@@ -62,10 +63,8 @@ fn what_cannot_be_stored_is_told_and_stops_nobody() {
         (End::ExitCode, 0, 1_000_000),
         "{exited:?}"
     );
-    assert!(
-        exited.detail.contains("1000000 bytes") && exited.detail.contains("No such file"),
-        "{exited:?}"
-    );
+    assert!(exited.detail.contains("1000000 bytes"), "{exited:?}");
+    assert!(exited.detail.contains("No such file"), "{exited:?}");
     assert_eq!(fs::read_to_string(&mute.stderr_path).unwrap(), "whole\n");
 }
 

@@ -170,10 +170,9 @@ fn sandboxes_limits_and_graces_are_kept() {
         ends.each_ref().map(|end| end.end()),
         [End::OutOfMemory, End::Stopped, End::TimeLimit]
     );
-    assert!(
-        ends[1].run_ms >= 2_000 && ends[1].killed && sleepers(USER + 1) == 0,
-        "{ends:?}"
-    );
+    assert!(ends[1].run_ms >= 2_000, "{ends:?}");
+    assert!(ends[1].killed, "{ends:?}");
+    assert!(sleepers(USER + 1) == 0, "{ends:?}");
 }
 
 #[test]
@@ -199,7 +198,8 @@ fn a_failed_upgrade_changes_nothing_and_tasks_still_die_with_their_keeper() {
     );
 
     upgrade(&mut keeper);
-    assert!(exists(pid) && sleepers(USER + 2) == 2);
+    assert!(exists(pid));
+    assert!(sleepers(USER + 2) == 2);
     // The guardian can't help.
     signal(keeper.guardian(), libc::SIGSTOP);
     signal(keeper.pid(), libc::SIGKILL);

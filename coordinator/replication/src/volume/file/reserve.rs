@@ -110,14 +110,18 @@ mod tests {
     fn it_takes_its_space_and_gives_it_back_once() {
         let folder = tempfile::tempdir().unwrap();
         let reserve = Reserve::of(folder.path(), BYTES);
-        assert!(!reserve.is_held() && !reserve.release());
+        assert!(!reserve.is_held());
+        assert!(!reserve.release());
         reserve.make().unwrap();
         reserve.make().unwrap();
         let file = fs::metadata(folder.path().join("reserve")).unwrap();
         assert_eq!(file.len(), BYTES);
         assert!(file.blocks() * 512 >= BYTES, "{} blocks", file.blocks());
-        assert!(reserve.is_held() && Reserve::of(folder.path(), BYTES).is_held());
-        assert!(reserve.clone().release() && !reserve.is_held() && !reserve.release());
+        assert!(reserve.is_held());
+        assert!(Reserve::of(folder.path(), BYTES).is_held());
+        assert!(reserve.clone().release());
+        assert!(!reserve.is_held());
+        assert!(!reserve.release());
         assert!(!folder.path().join("reserve").exists());
         reserve.make().unwrap();
         assert!(reserve.is_held());

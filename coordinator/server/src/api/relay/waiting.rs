@@ -84,9 +84,11 @@ mod tests {
                 waiting.add(&frame, bytes);
                 count += 1;
             }
-            assert!(waiting.takes_call() && waiting.takes_message(2));
+            assert!(waiting.takes_call());
+            assert!(waiting.takes_message(2));
             (0..count).for_each(|_| waiting.sent(&frame, bytes));
-            assert!(waiting.takes_message(1) && waiting.by_stream.is_empty());
+            assert!(waiting.takes_message(1));
+            assert!(waiting.by_stream.is_empty());
         }
     }
 }

@@ -46,7 +46,8 @@ fn paths_of_the_file_are_relative_to_it_and_flags_win() {
     .unwrap();
     assert_eq!((&*config.name, &*config.cert), ("c9", Path::new("c9.pem")));
     assert_eq!(config.election, Election::Fast);
-    assert!(config.data_dir.is_absolute() && config.data_dir.ends_with("data"));
+    assert!(config.data_dir.is_absolute());
+    assert!(config.data_dir.ends_with("data"));
     assert_eq!(config.ca, PathBuf::from("/etc/ca.pem"));
     assert_eq!(config.grid_prefix, "s3://dev/.millgrid/");
     assert_eq!(config.listen.port(), 7070);
@@ -234,13 +235,9 @@ fn what_is_logged_has_no_secret() {
     )
     .unwrap();
     let logged = format!("{config:?}");
-    assert!(
-        !logged.contains("hunter2") && !logged.contains("c1.key"),
-        "{logged}"
-    );
-    assert!(
-        !logged.contains("i.key") && logged.contains("http://(redacted)@host:9070"),
-        "{logged}"
-    );
+    assert!(!logged.contains("hunter2"), "{logged}");
+    assert!(!logged.contains("c1.key"), "{logged}");
+    assert!(!logged.contains("i.key"), "{logged}");
+    assert!(logged.contains("http://(redacted)@host:9070"), "{logged}");
     assert!(logged.contains(r#"issuer_key: "(redacted)","#), "{logged}");
 }

@@ -22,8 +22,9 @@ fn damaged(files: &Files, content: &[u8]) {
 fn refused(files: &Files, expected: &Expected, part: &str) {
     for expected in [Some(expected), None] {
         let unreadable = files.read(2, expected).unwrap_err();
+        assert!(unreadable.is_damage(), "`{part}` isn't in: {unreadable}");
         assert!(
-            unreadable.is_damage() && unreadable.to_string().contains(part),
+            unreadable.to_string().contains(part),
             "`{part}` isn't in: {unreadable}"
         );
     }

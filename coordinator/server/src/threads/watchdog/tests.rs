@@ -182,7 +182,9 @@ fn a_core_that_sleeps_or_is_done_soon_is_left_alone() {
     eventually("it was looked at", || {
         led.duty.board.round.load(Ordering::Relaxed) > 40
     });
-    assert!(!led.core.is_held_up() && !led.is_handed_on() && led.duty.culprits.told().is_empty());
+    assert!(!led.core.is_held_up());
+    assert!(!led.is_handed_on());
+    assert!(led.duty.culprits.told().is_empty());
     led.inbox.close();
     led.threads
         .into_iter()

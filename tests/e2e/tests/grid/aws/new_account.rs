@@ -78,7 +78,8 @@ fn the_free_plan_and_a_name_from_another_region_are_refused_beforehand() {
         .up("--yes")
         .exits(6)
         .complains(&["another grid `lab`"]);
-    assert!(!laptop.state().exists() && laptop.last_request(".PutParameter").is_none());
+    assert!(!laptop.state().exists());
+    assert!(laptop.last_request(".PutParameter").is_none());
 }
 
 #[test]
@@ -115,7 +116,8 @@ fn a_failure_or_an_interruption_says_what_is_billing_at_the_regions_prices() {
         68
     );
     let copy = laptop.last_request("installer/state.json").unwrap();
-    assert!(copy.contains("aws_nat_gateway") && !copy.contains("PRIVATE KEY"));
+    assert!(copy.contains("aws_nat_gateway"));
+    assert!(!copy.contains("PRIVATE KEY"));
 }
 
 #[test]

@@ -138,10 +138,8 @@ fn a_job_mounts_only_what_the_operator_has_listed() {
 
     let waiting = grid.submit_shell(&["--image", IMAGE, "--mount=new:/a"], ":");
     let explained = grid.millgrid(["explain", &waiting.to_string()]).stdout;
-    assert!(
-        explained.contains("mount:new") && explained.contains("`mounts`"),
-        "{explained}"
-    );
+    assert!(explained.contains("mount:new"), "{explained}");
+    assert!(explained.contains("`mounts`"), "{explained}");
     let config = machine.state().with_file_name("worker.toml");
     fs::write(
         &config,

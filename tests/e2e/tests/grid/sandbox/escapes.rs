@@ -95,8 +95,9 @@ fn try_to_get_out() {
             &format!("python3 {tools}/escapes.py {paths} {shown} {pids} {port}"),
         ),
     );
+    assert!(log.lines().count() >= 70, "{log}");
     assert!(
-        log.lines().count() >= 70 && log.lines().all(|line| line.starts_with("refused:")),
+        log.lines().all(|line| line.starts_with("refused:")),
         "{log}"
     );
 

@@ -116,9 +116,10 @@ fn a_task_that_takes_too_much_is_told_why_and_its_neighbour_goes_on() {
     for (options, script, cause, explanation) in hostile {
         let (task, said) = end(&grid, &options, &script);
         assert!(
-            text(&task, "cause") == cause && said.contains(explanation),
+            text(&task, "cause") == cause,
             "{script}: {task} {said:.500}"
         );
+        assert!(said.contains(explanation), "{script}: {task} {said:.500}");
     }
     fs::write(directory.join("work/go"), "").unwrap();
     succeeds(&grid, neighbour);
@@ -264,9 +265,10 @@ fn a_task_that_takes_all_inodes_or_fails_at_once_on_the_disk_it_filled_is_to_bla
     ] {
         let (task, said) = end(&grid, &[], script);
         assert!(
-            text(&task, "cause") != "worker_lost" && said.contains(explanation),
+            text(&task, "cause") != "worker_lost",
             "{script}: {task} {said:.500}"
         );
+        assert!(said.contains(explanation), "{script}: {task} {said:.500}");
         let work = machine.state().join(format!(
             "tasks/{}.0.{}/work",
             task["job_id"], task["attempt"]

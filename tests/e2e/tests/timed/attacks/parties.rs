@@ -126,8 +126,9 @@ impl Victim {
         let begun = Instant::now();
         let job = timeout(10 * MAX_SUBMIT_LATENCY, submit(&self.grid, "true")).await;
         let took = begun.elapsed();
+        assert!(job.is_ok(), "after `{attack}` a submit took {took:?}");
         assert!(
-            job.is_ok() && took < MAX_SUBMIT_LATENCY,
+            took < MAX_SUBMIT_LATENCY,
             "after `{attack}` a submit took {took:?}"
         );
         assert!(

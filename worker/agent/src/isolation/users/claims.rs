@@ -94,7 +94,8 @@ mod tests {
         let of = |name: &str, wanted| claim(&folder, &state(name), wanted);
         let first = of("1", None).unwrap();
         let second = of("2", None).unwrap();
-        assert!(!first.overlaps(&second) && first.count() == SHARE);
+        assert!(!first.overlaps(&second));
+        assert!(first.count() == SHARE);
         assert_eq!(
             (of("2", None).unwrap(), of("1", None).unwrap()),
             (second, first)
@@ -104,10 +105,8 @@ mod tests {
             last: second.first + 5_000,
         };
         let problem = of("3", Some(within)).unwrap_err().to_string();
-        assert!(
-            problem.contains(&within.to_string()) && problem.contains("task_users"),
-            "{problem}"
-        );
+        assert!(problem.contains(&within.to_string()), "{problem}");
+        assert!(problem.contains("task_users"), "{problem}");
         // Worker 2 now wants another range, which frees its old one.
         let wanted = Range {
             first: 200_000,

@@ -125,7 +125,8 @@ mod tests {
             serde_json::from_str::<serde_json::Value>(&batch[0].message).unwrap(),
             expected
         );
-        assert!(batch.len() == PIECE_LINES && !batch[1].message.contains("skipped"));
+        assert!(batch.len() == PIECE_LINES);
+        assert!(!batch[1].message.contains("skipped"));
     }
 
     #[test]

@@ -79,7 +79,8 @@ async fn a_checkpoint_comes_back_whole_and_its_links_and_pipes_lead_nowhere() {
         fs::read_link(folder.join("link")).unwrap(),
         Path::new("../secret")
     );
-    assert!(!folder.join("link").exists() && !folder.join("pipe").exists());
+    assert!(!folder.join("link").exists());
+    assert!(!folder.join("pipe").exists());
 
     fs::remove_dir_all(grid.directory().join("ckpt")).unwrap();
     symlink(".", grid.directory().join("ckpt")).unwrap();
@@ -167,10 +168,8 @@ async fn a_last_save_gives_up_on_a_silent_endpoint() {
         .save_last(&folder, None, Duration::ZERO)
         .await
         .unwrap_err();
-    assert!(
-        failure.retryable && failure.detail.contains("timed out"),
-        "{failure}"
-    );
+    assert!(failure.retryable, "{failure}");
+    assert!(failure.detail.contains("timed out"), "{failure}");
 }
 
 #[tokio::test]

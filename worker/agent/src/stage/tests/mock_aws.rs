@@ -266,10 +266,8 @@ async fn only_the_buckets_that_the_operator_names_are_paid_for() {
         .await
         .unwrap();
     let failure = amazon.bring("s3://costly/x").await.unwrap_err();
-    assert!(
-        !failure.retryable && failure.detail.contains("`s3_requester_pays`"),
-        "{failure}"
-    );
+    assert!(!failure.retryable, "{failure}");
+    assert!(failure.detail.contains("`s3_requester_pays`"), "{failure}");
 }
 
 #[tokio::test]
@@ -325,8 +323,9 @@ async fn a_refusal_names_its_reason() {
             .bring("s3://b/x")
             .await
             .unwrap_err();
+        assert!(!failure.retryable, "{failure}");
         assert!(
-            !failure.retryable && failure.detail.starts_with(&format!("s3://b/x: {expected}")),
+            failure.detail.starts_with(&format!("s3://b/x: {expected}")),
             "{failure}"
         );
     }

@@ -219,9 +219,7 @@ async fn the_failure_of_an_input_has_no_password_or_signature() {
             "0".repeat(64)
         );
         let detail = grid.bring(&source, "in").await.unwrap_err().detail;
-        assert!(
-            detail.contains("/a@b: ") && !detail.contains("hunter2"),
-            "{detail}"
-        );
+        assert!(detail.contains("/a@b: "), "{detail}");
+        assert!(!detail.contains("hunter2"), "{detail}");
     }
 }

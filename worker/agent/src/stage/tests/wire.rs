@@ -90,10 +90,8 @@ async fn a_shared_input_crosses_the_wire_once_and_is_read_only() {
         "{count:?}"
     );
     for path in ["19/x", "after-a-restart"].map(|path| grid.directory().join(path)) {
-        assert!(
-            fs::read(&path).unwrap() == content()
-                && path.metadata().unwrap().permissions().readonly()
-        );
+        assert!(fs::read(&path).unwrap() == content());
+        assert!(path.metadata().unwrap().permissions().readonly());
     }
 }
 
@@ -182,8 +180,9 @@ async fn a_flipped_byte_is_found_and_never_cached() {
         }
         for source in ["s3://dev/in/x", "s3://dev/in/"] {
             let failure = grid.bring(source, "x").await.unwrap_err();
+            assert!(failure.retryable, "{failure}");
             assert!(
-                failure.retryable && failure.detail.contains("but the download's is"),
+                failure.detail.contains("but the download's is"),
                 "{failure}"
             );
         }

@@ -80,7 +80,7 @@ mod tests {
             signatures
                 .bindings
                 .contains_key(&(MAX_SIGNATURES + 9).to_string())
-                && !signatures.bindings.contains_key("9")
         );
+        assert!(!signatures.bindings.contains_key("9"));
     }
 }

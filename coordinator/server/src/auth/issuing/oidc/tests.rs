@@ -212,7 +212,11 @@ async fn each_claim_that_is_wrong_is_refused_by_its_name() {
             .await
             .expect_err(problem);
         assert!(
-            refused.message.contains(problem) && !refused.hint.is_empty(),
+            refused.message.contains(problem),
+            "{claims}: {refused}, not {problem}"
+        );
+        assert!(
+            !refused.hint.is_empty(),
             "{claims}: {refused}, not {problem}"
         );
     }
@@ -340,7 +344,11 @@ async fn a_new_key_is_asked_for_at_most_once_a_minute() {
         provider.verify(&second, BINDING)
     );
     assert!(
-        both.0.is_ok() && both.1.is_ok(),
+        both.0.is_ok(),
+        "whoever comes while it is asked waits for the answer"
+    );
+    assert!(
+        both.1.is_ok(),
         "whoever comes while it is asked waits for the answer"
     );
     assert_eq!(stand.asked(), 2);
