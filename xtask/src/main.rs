@@ -77,7 +77,7 @@ enum Command {
     Prove(WithTarget<prove::Options>),
     /// Run the whole grid on one thread from a seed, with faults
     Simulate {
-        /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --until INVARIANTS, --scenario NAME, --twice
+        /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --until INVARIANTS, --scenario NAME, --twice, --digests
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },

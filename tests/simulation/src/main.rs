@@ -41,6 +41,9 @@ struct Arguments {
     /// Run each seed twice and compare the histories.
     #[arg(long)]
     twice: bool,
+    /// Print each seed's digest. A change that keeps the behaviour keeps the digests.
+    #[arg(long)]
+    digests: bool,
 }
 
 fn main() -> ExitCode {
@@ -73,6 +76,10 @@ fn main() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for seed in arguments.seed.unwrap_or(0).. {
         let run = run_seed(seed);
+        if arguments.digests {
+            println!("seed {seed}: {}", blake3::Hash::from_bytes(run.history));
+        }
+
         let broken = run.violation.clone().or_else(|| {
             let again = arguments.twice.then(|| run_seed(seed))?;
             (again.history != run.history).then(|| simulation::Violation {
