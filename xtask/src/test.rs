@@ -31,7 +31,7 @@ use anyhow::{bail, ensure};
 
 use self::{
     step_context::StepContext,
-    steps::{SOAK, STEPS, Step},
+    steps::{SOAK, STEPS, TestStep},
     tally::Tally,
 };
 use crate::{estimate, package, process::Interrupt, workspace::Workspace};
@@ -101,7 +101,7 @@ pub fn soak(
 pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::Result<ExitCode> {
     workspace.build(package::programs(), interrupt)?;
     let logs = workspace.cache("day");
-    let surroundings = StepContext {
+    let context = StepContext {
         workspace,
         interrupt,
         step: "day",
@@ -109,15 +109,15 @@ pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::
         filter: None,
         build: None,
     };
-    infrastructure::day(&surroundings, tasks)
+    infrastructure::day(&context, tasks)
 }
 
 /// The steps that `only` names, or all. With a filter, steps without named tests are left out.
 fn select(
-    steps: &'static [Step],
+    steps: &'static [TestStep],
     only: &[String],
     has_filter: bool,
-) -> anyhow::Result<Vec<&'static Step>> {
+) -> anyhow::Result<Vec<&'static TestStep>> {
     for name in only {
         if !steps.iter().any(|step| step.name == name) {
             let names: Vec<&str> = steps.iter().map(|step| step.name).collect();
@@ -127,7 +127,7 @@ fn select(
     let named = steps
         .iter()
         .filter(|step| only.is_empty() || only.iter().any(|name| name == step.name));
-    let selected: Vec<&Step> = named
+    let selected: Vec<&TestStep> = named
         .filter(|step| !has_filter || step.takes_filter)
         .collect();
     ensure!(

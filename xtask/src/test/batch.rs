@@ -18,32 +18,23 @@ const INSTALL: &str = r#""$1/uv" venv --quiet --python "$1/python" .
 "$1/uv" pip install --quiet --system-certs --python bin/python --requirement "$2""#;
 
 /// Runs the tests for CI.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    pytest::run(surroundings, &mut command(surroundings)?, &["-q"])
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    pytest::run(context, &mut command(context)?, &["-q"])
 }
 
 /// Installs the engines, and runs the tests that are marked `soak`.
-pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     for engine in ENGINES {
-        install(surroundings, engine)?;
+        install(context, engine)?;
     }
-    Environment::with_package(
-        surroundings.workspace,
-        "batch-millgrid",
-        &[],
-        surroundings.interrupt,
-    )?;
-    pytest::run(
-        surroundings,
-        &mut command(surroundings)?,
-        &["-q", "-m", "soak"],
-    )
+    Environment::with_package(context.workspace, "batch-millgrid", &[], context.interrupt)?;
+    pytest::run(context, &mut command(context)?, &["-q", "-m", "soak"])
 }
 
-fn command(surroundings: &StepContext) -> anyhow::Result<Command> {
-    let environment = install(surroundings, "clients")?;
+fn command(context: &StepContext) -> anyhow::Result<Command> {
+    let environment = install(context, "clients")?;
     let mut python = Command::new(environment.join("bin/python"));
-    python.current_dir(surroundings.workspace.root.join(SOURCES));
+    python.current_dir(context.workspace.root.join(SOURCES));
     python
         .env("PYTHONPYCACHEPREFIX", environment.join("bytecode"))
         .env_remove("PYTHONDONTWRITEBYTECODE");
@@ -51,12 +42,12 @@ fn command(surroundings: &StepContext) -> anyhow::Result<Command> {
 }
 
 /// Installs `requirements/NAME.txt`, and returns the directory of its environment.
-fn install(surroundings: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
+fn install(context: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     let requirements = workspace
         .root
         .join(format!("{SOURCES}/requirements/{name}.txt"));
@@ -67,7 +58,7 @@ fn install(surroundings: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
             tools::script(
                 directory,
                 INSTALL,
-                &[&e2e::uv(surroundings)?, &requirements],
+                &[&e2e::uv(context)?, &requirements],
                 interrupt,
             )
         },

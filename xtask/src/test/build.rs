@@ -39,31 +39,28 @@ pub struct TestProgram {
 
 impl Build {
     /// Compiles everything, and prints the errors.
-    pub fn run(surroundings: &StepContext) -> anyhow::Result<Self> {
-        surroundings.say("started");
+    pub fn run(context: &StepContext) -> anyhow::Result<Self> {
+        context.say("started");
         let start = Instant::now();
-        let log = surroundings.logs.join("build.json");
+        let log = context.logs.join("build.json");
         let mut build = Self::default();
         // `--tests` leaves out a test program with `test = false`, even if the same command names it.
         for tests in ["--tests", "--test=soak"] {
             // With the features of single packages, half of all crates would be compiled again.
             let mut cargo =
-                surroundings
+                context
                     .workspace
                     .cargo(["build", "--workspace", "--locked", "--keep-going"]);
             cargo
                 .args(["--bins", "--examples", tests, "--message-format=json"])
                 .stdout(File::create(&log)?);
-            let has_succeeded = process::run_cargo_with_lines(&mut cargo, surroundings.interrupt)?;
+            let has_succeeded = process::run_cargo_with_lines(&mut cargo, context.interrupt)?;
             build.read(&fs::read_to_string(&log)?)?;
-            build
-                .errors
-                .iter()
-                .for_each(|error| surroundings.say(error));
+            build.errors.iter().for_each(|error| context.say(error));
             ensure!(has_succeeded, "the build failed");
         }
         build.tests.sort();
-        surroundings.say(format!("finished in {}", seconds(start.elapsed())));
+        context.say(format!("finished in {}", seconds(start.elapsed())));
         Ok(build)
     }
 

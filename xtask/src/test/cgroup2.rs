@@ -63,33 +63,31 @@ const FILES: [(&str, &str); 8] = [
 ];
 
 /// Boots the machine, and counts the tests that it prints.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     if env::consts::ARCH != "x86_64" {
-        return Ok(surroundings.skip_even_in_ci("the virtual machine needs an x86-64 host"));
+        return Ok(context.skip_even_in_ci("the virtual machine needs an x86-64 host"));
     }
-    if let Err(error) = tools::apt(PACKAGES, surroundings.interrupt) {
-        return Ok(surroundings.skip(error));
+    if let Err(error) = tools::apt(PACKAGES, context.interrupt) {
+        return Ok(context.skip(error));
     }
     if on_path("apt-get").is_none() || !Path::new(SYSTEMD).exists() {
-        return Ok(surroundings.skip(format!(
+        return Ok(context.skip(format!(
             "the virtual machine is built from Debian's packages and {SYSTEMD}"
         )));
     }
     let unpack = format!("{}\n{DEBIAN}", tools::UPDATE_LISTS);
-    let debian = tools::cached(
-        surroundings.workspace.cache("cgroup2"),
-        &unpack,
-        |directory| tools::script(directory, &unpack, &[], surroundings.interrupt),
-    )?;
+    let debian = tools::cached(context.workspace.cache("cgroup2"), &unpack, |directory| {
+        tools::script(directory, &unpack, &[], context.interrupt)
+    })?;
     let folder = tempfile::Builder::new()
         .prefix("millgrid-cgroup2-")
         .tempdir()?;
     let root = folder.path().join("root");
-    fill(surroundings, &root, &debian.join("busybox"))?;
+    fill(context, &root, &debian.join("busybox"))?;
     let pack = "chmod -R a+rX .; chmod 1777 tmp; find . | bin/busybox cpio -o -H newc -R 0:0 > ../initramfs";
     process::output(
         Command::new("sh").args(["-ec", pack]).current_dir(&root),
-        surroundings.interrupt,
+        context.interrupt,
     )?;
 
     // The step runs at a low priority, so CPU time tells better than a timeout whether the machine hangs.
@@ -107,13 +105,13 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     qemu.arg("-append").arg(format!(
         "{options} rdinit={SYSTEMD} systemd.log_level=warning systemd.unit=tests.service"
     ));
-    surroundings.tests("cgroup2", &mut qemu, libtest::read)
+    context.tests("cgroup2", &mut qemu, libtest::read)
 }
 
 /// Makes the machine's files.
-fn fill(surroundings: &StepContext, root: &Path, busybox: &Path) -> anyhow::Result<()> {
-    let workspace = surroundings.workspace;
-    let interrupt = surroundings.interrupt;
+fn fill(context: &StepContext, root: &Path, busybox: &Path) -> anyhow::Result<()> {
+    let workspace = context.workspace;
+    let interrupt = context.interrupt;
     let place = |path: &str| crate::package::place(root, path.trim_start_matches('/'));
     let copy = |from: &Path, to: &str| {
         fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()))
@@ -121,7 +119,7 @@ fn fill(surroundings: &StepContext, root: &Path, busybox: &Path) -> anyhow::Resu
     let mut programs = vec![
         (busybox.to_owned(), "/bin/busybox"),
         (
-            surroundings
+            context
                 .build()?
                 .test("worker/keeper", "keeper")?
                 .path

@@ -15,11 +15,11 @@ use crate::{
 const DIRECTORY: &str = "tests/compat";
 
 /// Compares the built programs and the sources with the committed listing.
-pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let mut python = interpreter(surroundings.workspace, surroundings.interrupt)?;
+pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    let mut python = interpreter(context.workspace, context.interrupt)?;
     pytest::run(
-        surroundings,
-        python.current_dir(&surroundings.workspace.root),
+        context,
+        python.current_dir(&context.workspace.root),
         &["-q", "--tb=short", DIRECTORY],
     )
 }

@@ -48,21 +48,21 @@ git add crates
 git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false commit --quiet --message planted"#;
 
 struct Deny<'a> {
-    surroundings: &'a StepContext<'a>,
+    context: &'a StepContext<'a>,
     program: PathBuf,
     metadata: PathBuf,
 }
 
 /// Checks licences and sources, and advisories where their database can be reached.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let program = match program(surroundings) {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    let program = match program(context) {
         Ok(program) => program,
-        Err(error) => return Ok(surroundings.skip(error)),
+        Err(error) => return Ok(context.skip(error)),
     };
-    let workspace = surroundings.workspace;
+    let workspace = context.workspace;
     let folder = tempfile::tempdir()?;
     let deny = Deny {
-        surroundings,
+        context,
         program,
         metadata: folder.path().join("metadata.json"),
     };
@@ -79,41 +79,31 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let config = workspace.root.join("deny.toml");
     let mut checks = vec!["licenses", "sources"];
     if on_path("git").is_none() {
-        let skipped = surroundings.skip("advisories, because git is not installed");
-        return Ok(skipped + surroundings.check("deny", &mut deny.check(&config, &checks))?);
+        let skipped = context.skip("advisories, because git is not installed");
+        return Ok(skipped + context.check("deny", &mut deny.check(&config, &checks))?);
     }
     let mut tally = Tally::EMPTY;
     if deny.fetch(&config, &[])? {
         checks.push("advisories");
     } else {
-        tally += surroundings
-            .skip_even_in_ci(format!("advisories, because {DATABASE} can't be reached"));
+        tally +=
+            context.skip_even_in_ci(format!("advisories, because {DATABASE} can't be reached"));
     }
-    tally += surroundings.check("deny", &mut deny.check(&config, &checks))?;
+    tally += context.check("deny", &mut deny.check(&config, &checks))?;
     tally += deny.planted(&fs::read_to_string(config)?, folder.path())?;
     Ok(tally)
 }
 
-fn program(surroundings: &StepContext) -> anyhow::Result<PathBuf> {
+fn program(context: &StepContext) -> anyhow::Result<PathBuf> {
     if on_path("micromamba").is_none() {
-        let compile = || {
-            tools::cargo(
-                surroundings.workspace,
-                "cargo-deny",
-                VERSION,
-                surroundings.interrupt,
-            )
-        };
+        let compile = || tools::cargo(context.workspace, "cargo-deny", VERSION, context.interrupt);
         return on_path("cargo-deny").map_or_else(compile, Ok);
     }
     let package = format!("cargo-deny={VERSION}");
-    Ok(tools::conda(
-        surroundings.workspace,
-        "deny",
-        &package,
-        surroundings.interrupt,
-    )?
-    .join("bin/cargo-deny"))
+    Ok(
+        tools::conda(context.workspace, "deny", &package, context.interrupt)?
+            .join("bin/cargo-deny"),
+    )
 }
 
 impl Deny<'_> {
@@ -124,7 +114,7 @@ impl Deny<'_> {
             interrupt,
             workspace,
             ..
-        } = self.surroundings;
+        } = self.context;
         let mut ask = Command::new("git");
         ask.args(["ls-remote", DATABASE, "HEAD"])
             .env("GIT_TERMINAL_PROMPT", "0")
@@ -145,7 +135,7 @@ impl Deny<'_> {
             .args(["fetch", "db", "--config"])
             .arg(config);
         let (ended, output) = self
-            .surroundings
+            .context
             .logged("deny-database", fetch.envs(environment.iter().copied()))?;
         ensure!(
             ended == Ended::Success,
@@ -156,7 +146,7 @@ impl Deny<'_> {
 
     fn check(&self, config: &Path, checks: &[&str]) -> Command {
         let mut check = Command::new(&self.program);
-        check.current_dir(&self.surroundings.workspace.root);
+        check.current_dir(&self.context.workspace.root);
         check
             .args([
                 "--workspace",
@@ -179,7 +169,7 @@ impl Deny<'_> {
     fn planted(&self, config: &str, folder: &Path) -> anyhow::Result<Tally> {
         let database = folder.join("database");
         fs::create_dir(&database)?;
-        tools::script(&database, PLANT, &[], self.surroundings.interrupt)?;
+        tools::script(&database, PLANT, &[], self.context.interrupt)?;
         let stricter = config
             .replace(
                 "[advisories]\n",
@@ -200,7 +190,7 @@ impl Deny<'_> {
             "the planted database can't be read"
         );
         let mut check = self.check(&config, &["advisories", "licenses", "sources"]);
-        let (ended, output) = self.surroundings.logged("deny-planted", &mut check)?;
+        let (ended, output) = self.context.logged("deny-planted", &mut check)?;
         let faults = [
             "error[vulnerability]: Planted",
             "error[rejected]",
@@ -209,10 +199,10 @@ impl Deny<'_> {
         if ended != Ended::Success && faults.iter().all(|fault| output.contains(fault)) {
             return Ok(Tally::PASSED);
         }
-        self.surroundings.say(format!(
+        self.context.say(format!(
             "a planted fault was not found; expected are {faults:?}"
         ));
-        self.surroundings.show("deny-planted", ended, &output);
+        self.context.show("deny-planted", ended, &output);
         Ok(Tally::FAILED)
     }
 }

@@ -4,10 +4,10 @@ use super::{StepContext, Tally, pytest};
 use crate::docs;
 
 /// Runs the tests in `xtask/docs`, which change no file of the repository.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     pytest::run(
-        surroundings,
-        &mut docs::python(surroundings.workspace, surroundings.interrupt)?,
+        context,
+        &mut docs::python(context.workspace, context.interrupt)?,
         &["-q", "xtask/docs"],
     )
 }

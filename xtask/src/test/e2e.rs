@@ -25,72 +25,68 @@ pub fn runs(test: &TestProgram) -> bool {
 }
 
 /// Runs the tests that can share the machine.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    surroundings.build()?;
-    surroundings.optional(crate::image::cached_base(
-        surroundings.workspace,
-        surroundings.interrupt,
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    context.build()?;
+    context.optional(crate::image::cached_base(
+        context.workspace,
+        context.interrupt,
     ));
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
-    if surroundings
+    } = context;
+    if context
         .optional(tools::debian_root(workspace, interrupt))
         .is_some()
     {
-        surroundings.optional(tools::unpack(workspace, "docker-registry", interrupt));
+        context.optional(tools::unpack(workspace, "docker-registry", interrupt));
     }
-    surroundings.tests(
+    context.tests(
         "e2e",
-        &mut command(surroundings, "grid", MAX_CONCURRENT_TESTS)?,
+        &mut command(context, "grid", MAX_CONCURRENT_TESTS)?,
         libtest::read,
     )
 }
 
 /// Runs the tests that measure times.
-pub fn timed(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    surroundings.tests(
-        "timed",
-        &mut command(surroundings, "timed", 1)?,
-        libtest::read,
-    )
+pub fn timed(context: &StepContext) -> anyhow::Result<Tally> {
+    context.tests("timed", &mut command(context, "timed", 1)?, libtest::read)
 }
 
 /// Runs the slow and heavy tests.
-pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    container_image(surroundings)?;
-    let mut soak = command(surroundings, "soak", 2)?;
+pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
+    container_image(context)?;
+    let mut soak = command(context, "soak", 2)?;
     soak.env(
         "MILLGRID_TEST_TOIL_PYTHON",
-        python_tool(surroundings, "toil", "toil==9.6.0")?.join("python"),
+        python_tool(context, "toil", "toil==9.6.0")?.join("python"),
     );
-    surroundings.tests("e2e", soak.envs(python::torch(surroundings)), libtest::read)
+    context.tests("e2e", soak.envs(python::torch(context)), libtest::read)
 }
 
 /// Builds the container image of the programs under test.
-fn container_image(surroundings: &StepContext) -> anyhow::Result<()> {
-    surroundings.build()?;
-    surroundings.optional(crate::image::for_tests(
-        surroundings.workspace,
-        surroundings.interrupt,
+fn container_image(context: &StepContext) -> anyhow::Result<()> {
+    context.build()?;
+    context.optional(crate::image::for_tests(
+        context.workspace,
+        context.interrupt,
     ));
     Ok(())
 }
 
-fn command(surroundings: &StepContext, program: &str, threads: usize) -> anyhow::Result<Command> {
-    let mut command = surroundings
+fn command(context: &StepContext, program: &str, threads: usize) -> anyhow::Result<Command> {
+    let mut command = context
         .build()?
         .test(DIRECTORY, program)?
-        .command(surroundings.filter);
+        .command(context.filter);
     let path = env::var_os("PATH").unwrap_or_default();
-    let uv = uv(surroundings)?;
-    let pixi = surroundings.optional(tools::conda(
-        surroundings.workspace,
+    let uv = uv(context)?;
+    let pixi = context.optional(tools::conda(
+        context.workspace,
         "pixi",
         PIXI,
-        surroundings.interrupt,
+        context.interrupt,
     ));
     let path = env::split_paths(&path)
         .chain([uv])
@@ -102,21 +98,12 @@ fn command(surroundings: &StepContext, program: &str, threads: usize) -> anyhow:
 }
 
 /// Installs uv, and returns the directory with it and its Python.
-pub fn uv(surroundings: &StepContext) -> anyhow::Result<PathBuf> {
-    python_tool(surroundings, "uv", UV)
+pub fn uv(context: &StepContext) -> anyhow::Result<PathBuf> {
+    python_tool(context, "uv", UV)
 }
 
 /// Installs a package from PyPI into an environment of its own, and returns the directory of its programs.
-fn python_tool(
-    surroundings: &StepContext,
-    name: &str,
-    requirement: &str,
-) -> anyhow::Result<PathBuf> {
-    Environment::with_requirements(
-        surroundings.workspace,
-        name,
-        requirement,
-        surroundings.interrupt,
-    )?;
-    Ok(surroundings.workspace.cache(name).join("bin"))
+fn python_tool(context: &StepContext, name: &str, requirement: &str) -> anyhow::Result<PathBuf> {
+    Environment::with_requirements(context.workspace, name, requirement, context.interrupt)?;
+    Ok(context.workspace.cache(name).join("bin"))
 }

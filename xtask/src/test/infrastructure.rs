@@ -45,69 +45,69 @@ const OPTIONS: &[&str] = &[
 ];
 
 /// Installs what the tests need below the target directory, and runs those for CI.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     pytest::run(
-        surroundings,
-        &mut emulator(surroundings)?,
+        context,
+        &mut emulator(context)?,
         &[OPTIONS, &["-n", "3"]].concat(),
     )
 }
 
 /// Runs the tests that are marked `soak`.
-pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let mut python = emulator(surroundings)?;
-    let client = tempfile::tempdir_in(surroundings.logs)?;
-    if let Ok(builder) = builder(surroundings) {
-        let package = surroundings.workspace.root.join("python");
+pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
+    let mut python = emulator(context)?;
+    let client = tempfile::tempdir_in(context.logs)?;
+    if let Ok(builder) = builder(context) {
+        let package = context.workspace.root.join("python");
         tools::script(
             client.path(),
             CLIENT,
             &[python.get_program().as_ref(), &builder, &package],
-            surroundings.interrupt,
+            context.interrupt,
         )?;
         python.env("MILLGRID_CLIENT_PYTHON", client.path().join("bin/python"));
     }
     pytest::run(
-        surroundings,
+        context,
         &mut python,
         &[OPTIONS, &["-n", "2", "-m", "soak"]].concat(),
     )
 }
 
 /// Installs what the emulated day needs, and gives this process over to it.
-pub fn day(surroundings: &StepContext, tasks: u32) -> anyhow::Result<ExitCode> {
-    tools::apt(PACKAGES, surroundings.interrupt)?;
-    let mut day = emulator(surroundings)?;
+pub fn day(context: &StepContext, tasks: u32) -> anyhow::Result<ExitCode> {
+    tools::apt(PACKAGES, context.interrupt)?;
+    let mut day = emulator(context)?;
     day.args(["-m", "day", "--tasks", &tasks.to_string(), "--logs"])
-        .arg(surroundings.logs);
-    day.env("PYTHONPATH", surroundings.workspace.root.join(SOURCES));
-    day.env("MILLGRID_PROGRAMS", surroundings.workspace.programs());
+        .arg(context.logs);
+    day.env("PYTHONPATH", context.workspace.root.join(SOURCES));
+    day.env("MILLGRID_PROGRAMS", context.workspace.programs());
     process::replace(day)
 }
 
 /// Installs the emulator's tools, and returns its Python with the variables that name them.
-fn emulator(surroundings: &StepContext) -> anyhow::Result<Command> {
+fn emulator(context: &StepContext) -> anyhow::Result<Command> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     let ((environment, terraform), (packer, builder)) = both(
         || {
             (
-                environment(surroundings),
+                environment(context),
                 tools::conda(workspace, "terraform", TERRAFORM, interrupt),
             )
         },
         || {
             (
                 tools::unpack(workspace, "packer", interrupt),
-                builder(surroundings),
+                builder(context),
             )
         },
     );
     let environment = environment?;
-    let terraform = surroundings.optional(terraform);
+    let terraform = context.optional(terraform);
     let programs = [&environment]
         .into_iter()
         .chain(&terraform)
@@ -126,12 +126,12 @@ fn emulator(surroundings: &StepContext) -> anyhow::Result<Command> {
         .env_remove("PYTHONDONTWRITEBYTECODE")
         .envs(terraform.map(|prefix| ("MILLGRID_TERRAFORM_MIRROR", prefix.join("plugins"))))
         .envs(
-            surroundings
+            context
                 .optional(packer)
                 .map(|root| ("MILLGRID_PACKER", root.join("usr/bin/packer"))),
         )
         .envs(
-            surroundings
+            context
                 .optional(builder)
                 .map(|root| ("MILLGRID_BUILDER", root)),
         );

@@ -9,31 +9,27 @@ use crate::{image, tools};
 const PACKAGES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 etcd=3.4";
 
 /// Runs the tests for CI, which start no pod.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    pytest::run(surroundings, &mut command(surroundings)?, &["-q"])
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    pytest::run(context, &mut command(context)?, &["-q"])
 }
 
 /// Builds the image, and runs the tests that are marked `soak`.
-pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    surroundings.build()?;
-    let mut python = command(surroundings)?;
-    let image = surroundings.optional(image::for_tests(
-        surroundings.workspace,
-        surroundings.interrupt,
-    ));
+pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
+    context.build()?;
+    let mut python = command(context)?;
+    let image = context.optional(image::for_tests(context.workspace, context.interrupt));
     python.envs(image.map(|archive| ("MILLGRID_IMAGE", archive)));
-    pytest::run(surroundings, &mut python, &["-q", "-m", "soak"])
+    pytest::run(context, &mut python, &["-q", "-m", "soak"])
 }
 
-fn command(surroundings: &StepContext) -> anyhow::Result<Command> {
+fn command(context: &StepContext) -> anyhow::Result<Command> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
-    let environment = infrastructure::environment(surroundings)?;
-    let kubernetes =
-        surroundings.optional(tools::conda(workspace, "kubernetes", PACKAGES, interrupt));
+    } = context;
+    let environment = infrastructure::environment(context)?;
+    let kubernetes = context.optional(tools::conda(workspace, "kubernetes", PACKAGES, interrupt));
     let programs = [&environment]
         .into_iter()
         .chain(&kubernetes)

@@ -11,53 +11,46 @@ use crate::{process, tidy};
 const RUST_VERSION: &str = env!("CARGO_PKG_RUST_VERSION");
 
 /// One check for each house rule.
-pub fn tidy(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn tidy(context: &StepContext) -> anyhow::Result<Tally> {
     let count = |finding: tidy::Finding| {
         if finding.broken.is_empty() {
             return Tally::PASSED;
         }
-        surroundings.say(format!("broken: {}", finding.rule));
+        context.say(format!("broken: {}", finding.rule));
         finding
             .broken
             .iter()
-            .for_each(|broken| surroundings.say(format!("  {broken}")));
+            .for_each(|broken| context.say(format!("  {broken}")));
         Tally::FAILED
     };
-    Ok(tidy::check(surroundings.workspace)?
-        .into_iter()
-        .map(count)
-        .sum())
+    Ok(tidy::check(context.workspace)?.into_iter().map(count).sum())
 }
 
 /// The sources are formatted.
-pub fn fmt(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn fmt(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     if process::output(&mut workspace.cargo(["fmt", "--version"]), interrupt).is_err() {
-        return Ok(
-            surroundings.skip("rustfmt is not installed; run `rustup component add rustfmt`")
-        );
+        return Ok(context.skip("rustfmt is not installed; run `rustup component add rustfmt`"));
     }
     judge(
-        surroundings,
-        surroundings.check("fmt", &mut workspace.cargo(["fmt", "--all", "--check"]))?,
+        context,
+        context.check("fmt", &mut workspace.cargo(["fmt", "--all", "--check"]))?,
     )
 }
 
 /// The build, for which clippy was the compiler, has no warning.
-pub fn clippy(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    if !surroundings.workspace.is_linted {
-        return Ok(surroundings.skip("clippy is not installed; run `rustup component add clippy`"));
+pub fn clippy(context: &StepContext) -> anyhow::Result<Tally> {
+    if !context.workspace.is_linted {
+        return Ok(context.skip("clippy is not installed; run `rustup component add clippy`"));
     }
-    let warnings = &surroundings.build()?.warnings;
-    warnings
-        .iter()
-        .for_each(|warning| surroundings.say(warning));
+    let warnings = &context.build()?.warnings;
+    warnings.iter().for_each(|warning| context.say(warning));
     judge(
-        surroundings,
+        context,
         if warnings.is_empty() {
             Tally::PASSED
         } else {
@@ -67,11 +60,11 @@ pub fn clippy(surroundings: &StepContext) -> anyhow::Result<Tally> {
 }
 
 /// `cargo doc` has no warning, and the examples in doc comments compile.
-pub fn doc(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    if !surroundings.selects("doc") {
+pub fn doc(context: &StepContext) -> anyhow::Result<Tally> {
+    if !context.selects("doc") {
         return Ok(Tally::EMPTY);
     }
-    let mut doc = surroundings.workspace.cargo([
+    let mut doc = context.workspace.cargo([
         "doc",
         "--workspace",
         "--locked",
@@ -79,24 +72,21 @@ pub fn doc(surroundings: &StepContext) -> anyhow::Result<Tally> {
         "--keep-going",
     ]);
     let warnings = judge(
-        surroundings,
-        surroundings.check("doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?,
+        context,
+        context.check("doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?,
     )?;
-    let mut examples = surroundings
+    let mut examples = context
         .workspace
         .cargo(["test", "--workspace", "--locked", "--doc"]);
-    Ok(warnings + surroundings.tests("doc-tests", &mut examples, super::libtest::read)?)
+    Ok(warnings + context.tests("doc-tests", &mut examples, super::libtest::read)?)
 }
 
-fn judge(surroundings: &StepContext, tally: Tally) -> anyhow::Result<Tally> {
-    let version = process::output(
-        Command::new("rustc").arg("--version"),
-        surroundings.interrupt,
-    )?;
+fn judge(context: &StepContext, tally: Tally) -> anyhow::Result<Tally> {
+    let version = process::output(Command::new("rustc").arg("--version"), context.interrupt)?;
     if tally.failed == 0 || version.starts_with(&format!("rustc {RUST_VERSION}.")) {
         return Ok(tally);
     }
-    Ok(surroundings.skip(format!(
+    Ok(context.skip(format!(
         "these findings are from {}, and only Rust {RUST_VERSION}'s count",
         version.trim()
     )))

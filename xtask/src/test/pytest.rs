@@ -6,7 +6,7 @@ use super::{StepContext, Tally, step_context::Report};
 
 /// Runs pytest with `python`, in its working directory, against the built programs.
 pub fn run(
-    surroundings: &StepContext,
+    context: &StepContext,
     python: &mut Command,
     arguments: &[&str],
 ) -> anyhow::Result<Tally> {
@@ -22,10 +22,10 @@ pub fn run(
         ])
         .args(arguments);
     python
-        .args(surroundings.filter.map(|filter| format!("-k={filter}")))
+        .args(context.filter.map(|filter| format!("-k={filter}")))
         .env_remove("PYTEST_ADDOPTS");
-    python.env("MILLGRID_PROGRAMS", surroundings.workspace.programs());
-    surroundings.tests(surroundings.step, python, read)
+    python.env("MILLGRID_PROGRAMS", context.workspace.programs());
+    context.tests(context.step, python, read)
 }
 
 fn read(output: &str, has_succeeded: bool) -> Report {

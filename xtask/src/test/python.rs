@@ -24,63 +24,53 @@ const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-restart=0"];
 
 /// Runs mypy and pyright.
-pub fn types(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let (environment, _) = install(surroundings)?;
-    let mut mypy = python(surroundings, &environment);
-    let mut pyright = python(surroundings, &environment);
+pub fn types(context: &StepContext) -> anyhow::Result<Tally> {
+    let (environment, _) = install(context)?;
+    let mut mypy = python(context, &environment);
+    let mut pyright = python(context, &environment);
     mypy.args(["-m", "mypy", "--cache-dir"])
-        .arg(surroundings.workspace.cache("python/mypy"));
+        .arg(context.workspace.cache("python/mypy"));
     pyright
         .args(["-m", "pyright", "--pythonpath"])
         .arg(&environment.python);
-    Ok(surroundings.check("python-mypy", &mut mypy)?
-        + surroundings.check("python-pyright", &mut pyright)?)
+    Ok(context.check("python-mypy", &mut mypy)? + context.check("python-pyright", &mut pyright)?)
 }
 
 /// Runs the tests with the newest Python, and one call and one job with each of the others.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let (environment, wheel) = install(surroundings)?;
-    let mut total = pytest::run(
-        surroundings,
-        &mut python(surroundings, &environment),
-        IN_PARALLEL,
-    )?;
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    let (environment, wheel) = install(context)?;
+    let mut total = pytest::run(context, &mut python(context, &environment), IN_PARALLEL)?;
     let mut version = environment.command([
         "-c",
         "import sys; print('python%d.%d' % sys.version_info[:2])",
     ]);
-    let tested = process::output(&mut version, surroundings.interrupt)?;
+    let tested = process::output(&mut version, context.interrupt)?;
     for name in INTERPRETERS
         .into_iter()
         .filter(|name| name.contains('.') && *name != tested.trim())
     {
-        if surroundings.selects(&format!("{name}-smoke")) {
-            total += smoke(surroundings, name, &wheel)?;
+        if context.selects(&format!("{name}-smoke")) {
+            total += smoke(context, name, &wheel)?;
         }
     }
     Ok(total)
 }
 
 /// Runs the tests that are marked `soak`, one at a time.
-pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let (environment, _) = install(surroundings)?;
+pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
+    let (environment, _) = install(context)?;
     pytest::run(
-        surroundings,
-        python(surroundings, &environment).envs(torch(surroundings)),
+        context,
+        python(context, &environment).envs(torch(context)),
         &["-m", "soak"],
     )
 }
 
 /// The variable that names a Python with PyTorch, apart from the environment whose packages the tests send to workers.
-pub fn torch(surroundings: &StepContext) -> Option<(&'static str, PathBuf)> {
+pub fn torch(context: &StepContext) -> Option<(&'static str, PathBuf)> {
     let install = || {
-        let prefix = tools::conda(
-            surroundings.workspace,
-            "torch",
-            TORCH,
-            surroundings.interrupt,
-        );
-        Some(surroundings.optional(prefix)?.join("bin/python"))
+        let prefix = tools::conda(context.workspace, "torch", TORCH, context.interrupt);
+        Some(context.optional(prefix)?.join("bin/python"))
     };
     Some((
         TORCH_PYTHON,
@@ -90,24 +80,21 @@ pub fn torch(surroundings: &StepContext) -> Option<(&'static str, PathBuf)> {
     ))
 }
 
-fn python(surroundings: &StepContext, environment: &Environment) -> Command {
+fn python(context: &StepContext, environment: &Environment) -> Command {
     let mut python = environment.command([]);
-    python.current_dir(surroundings.workspace.root.join("python"));
-    python.env(
-        "MILLGRID_PROGRAM",
-        surroundings.workspace.program("millgrid"),
-    );
+    python.current_dir(context.workspace.root.join("python"));
+    python.env("MILLGRID_PROGRAM", context.workspace.program("millgrid"));
     python
 }
 
 /// Builds the package's wheel and installs it with the tools of its tests. Returns the environment and the wheel.
-fn install(surroundings: &StepContext) -> anyhow::Result<(Environment, PathBuf)> {
+fn install(context: &StepContext) -> anyhow::Result<(Environment, PathBuf)> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
-    let directory = environment_directory(surroundings, "python")?;
+    } = context;
+    let directory = environment_directory(context, "python")?;
     let environment = Environment::open(&directory, interrupt)?;
     let wheels = directory.join("wheel");
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
@@ -124,24 +111,24 @@ fn install(surroundings: &StepContext) -> anyhow::Result<(Environment, PathBuf)>
 }
 
 /// Tries the wheel with another interpreter, and nothing but the package's own dependencies.
-fn smoke(surroundings: &StepContext, name: &str, wheel: &Path) -> anyhow::Result<Tally> {
-    let directory = environment_directory(surroundings, name)?;
-    let Ok(Some(environment)) = Environment::of(&directory, name, surroundings.interrupt) else {
-        return Ok(surroundings.skip_even_in_ci(format!(
+fn smoke(context: &StepContext, name: &str, wheel: &Path) -> anyhow::Result<Tally> {
+    let directory = environment_directory(context, name)?;
+    let Ok(Some(environment)) = Environment::of(&directory, name, context.interrupt) else {
+        return Ok(context.skip_even_in_ci(format!(
             "{name} is not installed, or can't create a virtual environment"
         )));
     };
-    environment.install_package(wheel, "", surroundings.interrupt)?;
-    surroundings.check(
+    environment.install_package(wheel, "", context.interrupt)?;
+    context.check(
         &format!("{name}-smoke"),
-        python(surroundings, &environment).arg("tests/smoke.py"),
+        python(context, &environment).arg("tests/smoke.py"),
     )
 }
 
 /// A directory that is emptied when `pyproject.toml` changes, so that a dependency that was dropped is really gone.
-fn environment_directory(surroundings: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
+fn environment_directory(context: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
     tools::cached(
-        surroundings.workspace.cache(name),
+        context.workspace.cache(name),
         include_str!("../../../python/pyproject.toml"),
         |_| Ok(()),
     )

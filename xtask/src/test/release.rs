@@ -18,28 +18,25 @@ type Case = fn(&StepContext) -> anyhow::Result<Tally>;
 /// The cases of `soak`, the cheapest first.
 const SOAK: [(&str, Case); 5] = [
     ("release-wheels", installs::wheels),
-    ("release-sbom", |surroundings| check(surroundings, true)),
+    ("release-sbom", |context| check(context, true)),
     ("release-macos", platforms::macos),
     ("release-arm64", platforms::arm64),
     ("release-git", installs::git),
 ];
 
 /// Checks a release without its bill of materials, whose tool takes minutes to compile.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    check(surroundings, false)
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    check(context, false)
 }
 
 /// Checks a whole release, the ways to install it, and the other platforms.
-pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     let mut tally = Tally::EMPTY;
-    for (name, case) in SOAK
-        .into_iter()
-        .filter(|(name, _)| surroundings.selects(name))
-    {
-        surroundings.interrupt.check()?;
-        surroundings.say(name);
-        tally += case(surroundings).unwrap_or_else(|error| {
-            surroundings.say(format!("`{name}` failed: {error:#}"));
+    for (name, case) in SOAK.into_iter().filter(|(name, _)| context.selects(name)) {
+        context.interrupt.check()?;
+        context.say(name);
+        tally += case(context).unwrap_or_else(|error| {
+            context.say(format!("`{name}` failed: {error:#}"));
             Tally::FAILED
         });
     }
@@ -47,16 +44,12 @@ pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
 }
 
 /// Runs a build in a target directory of this name, which it returns, so that the other steps' programs stay as they are.
-fn build_apart(
-    surroundings: &StepContext,
-    cargo: &mut Command,
-    name: &str,
-) -> anyhow::Result<PathBuf> {
+fn build_apart(context: &StepContext, cargo: &mut Command, name: &str) -> anyhow::Result<PathBuf> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     let manifest: toml::Table = fs::read_to_string(workspace.root.join("Cargo.toml"))?.parse()?;
     // Level 1 is for tests with thousands of tasks. These builds run a few, so it would cost more time than it saves.
     for (package, settings) in manifest["profile"]["dev"]["package"]
@@ -83,13 +76,13 @@ fn build_apart(
 }
 
 /// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
-fn check(surroundings: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
+fn check(context: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
-    let folder = tempfile::tempdir_in(surroundings.logs)?;
+    } = context;
+    let folder = tempfile::tempdir_in(context.logs)?;
     let release = package::make(workspace, interrupt, folder.path(), with_bill)?;
     let call = |program: &str, arguments: &[&str]| {
         process::output(
@@ -110,11 +103,11 @@ fn check(surroundings: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
         package::check_portable(&release)?;
         tally.passed += 1;
     } else {
-        tally += surroundings
+        tally += context
             .skip_even_in_ci("portability, which needs a build on Debian 12 or Ubuntu 22.04");
     }
     if !release.files.iter().any(|file| file.ends_with(".deb")) {
-        tally += surroundings.skip("the Debian package, because `dpkg-deb` is not installed");
+        tally += context.skip("the Debian package, because `dpkg-deb` is not installed");
     }
     ensure!(
         release.files.iter().any(|file| file.ends_with(".tar.gz")),

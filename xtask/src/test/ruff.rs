@@ -15,12 +15,12 @@ const TOOLS: &str = "ruff==0.17.5\nmypy==2.4.1";
 const PACKAGE: [&str; 3] = ["python/src", "python/tests", "python/bench"];
 
 /// Runs `ruff check` and `ruff format --check`, and mypy on the scripts outside the Python package, except tests.
-pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     let environment = environment(workspace, interrupt)?;
     let python = |arguments: &str| {
         let mut command = environment.command(["-m"]);
@@ -29,8 +29,8 @@ pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
             .current_dir(&workspace.root);
         command
     };
-    let mut tally = surroundings.check("ruff-check", &mut python("ruff check --no-cache"))?;
-    tally += surroundings.check("ruff-format", &mut python("ruff format --no-cache --check"))?;
+    let mut tally = context.check("ruff-check", &mut python("ruff check --no-cache"))?;
+    tally += context.check("ruff-format", &mut python("ruff format --no-cache --check"))?;
 
     // Scripts import their neighbours by name, so each directory is checked apart.
     let files = process::output(&mut python("ruff check --no-cache --show-files"), interrupt)?;
@@ -54,7 +54,7 @@ pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
             .arg("--cache-dir")
             .arg(workspace.cache("ruff/mypy"))
             .args(files);
-        tally += surroundings.check(&format!("mypy-{index}"), &mut mypy)?;
+        tally += context.check(&format!("mypy-{index}"), &mut mypy)?;
     }
     Ok(tally)
 }

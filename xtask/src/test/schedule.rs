@@ -8,7 +8,7 @@ use super::{
     StepContext, Tally,
     build::Build,
     seconds,
-    steps::{Lane, Step},
+    steps::{Lane, TestStep},
 };
 use crate::{process::Interrupt, tools, workspace::Workspace};
 
@@ -20,13 +20,13 @@ pub fn run(
     workspace: &Workspace,
     interrupt: &Interrupt,
     command: &str,
-    steps: &[&Step],
+    steps: &[&TestStep],
     filter: Option<&str>,
 ) -> anyhow::Result<ExitCode> {
     let start = Instant::now();
     let logs = workspace.cache("logs").join(command);
     fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
-    let surroundings = StepContext {
+    let context = StepContext {
         workspace,
         interrupt,
         step: "build",
@@ -47,7 +47,7 @@ pub fn run(
                         &StepContext {
                             step: step.name,
                             build,
-                            ..surroundings
+                            ..context
                         },
                     ),
                 )
@@ -64,18 +64,18 @@ pub fn run(
             .collect();
         StepContext {
             step: "tools",
-            ..surroundings
+            ..context
         }
         .optional(tools::apt(&packages, interrupt));
         results
     };
     let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
-    let (build, mut results) = both(|| needs_build.then(|| Build::run(&surroundings)), sources);
+    let (build, mut results) = both(|| needs_build.then(|| Build::run(&context)), sources);
     match build {
         None => {}
         // The programs of an earlier build may still be there, and their tests would prove nothing.
         Some(Err(error)) => {
-            surroundings.say(format!(
+            context.say(format!(
                 "error: {error:#}; the steps that need the programs don't run"
             ));
             results.push(("build", Tally::FAILED));
@@ -115,21 +115,21 @@ pub fn run(
     })
 }
 
-fn run_step(step: &Step, surroundings: &StepContext) -> Tally {
-    surroundings.say("started");
+fn run_step(step: &TestStep, context: &StepContext) -> Tally {
+    context.say("started");
     let start = Instant::now();
-    let tally = match (step.run)(surroundings) {
-        Ok(Tally::EMPTY) if surroundings.filter.is_none() => {
-            surroundings.say("error: the step checked nothing");
+    let tally = match (step.run)(context) {
+        Ok(Tally::EMPTY) if context.filter.is_none() => {
+            context.say("error: the step checked nothing");
             Tally::FAILED
         }
         Ok(tally) => tally,
         Err(error) => {
-            surroundings.say(format!("error: {error:#}"));
+            context.say(format!("error: {error:#}"));
             Tally::FAILED
         }
     };
-    surroundings.say(format!("{tally} in {}", seconds(start.elapsed())));
+    context.say(format!("{tally} in {}", seconds(start.elapsed())));
     tally
 }
 

@@ -122,8 +122,8 @@ impl Simulator<'_> {
 }
 
 /// Checks the invariants, that a seed repeats, and that some planted bugs are found.
-pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    let mut tally = check(surroundings, "random seeds", |simulator| {
+pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    let mut tally = check(context, "random seeds", |simulator| {
         let figures = simulator.run(&["--minutes", MINUTES], 0)?;
         for name in EXERCISED {
             ensure!(
@@ -134,40 +134,37 @@ pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
         Ok(figures)
     });
     // In this seed, node 0 finishes a job before the other node has started.
-    tally += check(surroundings, "one seed twice", |simulator| {
+    tally += check(context, "one seed twice", |simulator| {
         holds(simulator, &["--seed", "21", "--twice"])
     });
     tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| {
-        Ok(play(surroundings, name, length))
+        Ok(play(context, name, length))
     })?;
-    Ok(tally
-        + two_at_a_time(PLANTS_IN_CI.into_iter(), |plant| {
-            Ok(find(surroundings, plant))
-        })?)
+    Ok(tally + two_at_a_time(PLANTS_IN_CI.into_iter(), |plant| Ok(find(context, plant)))?)
 }
 
 /// Plays the scenarios at full length, and checks that every planted bug is found: a simulator that misses one proves nothing.
-pub(super) fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub(super) fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     let plants = Simulator {
-        workspace: surroundings.workspace,
-        interrupt: surroundings.interrupt,
+        workspace: context.workspace,
+        interrupt: context.interrupt,
     }
     .plants()?;
-    let tally = two_at_a_time(plants.iter(), |plant| Ok(find(surroundings, plant)))?;
+    let tally = two_at_a_time(plants.iter(), |plant| Ok(find(context, plant)))?;
     Ok(tally
         + two_at_a_time(SCENARIOS.into_iter(), |(name, _, length)| {
-            Ok(play(surroundings, name, length))
+            Ok(play(context, name, length))
         })?)
 }
 
-fn play(surroundings: &StepContext, name: &str, [flag, count]: [&str; 2]) -> Tally {
-    check(surroundings, &format!("scenario {name}"), |simulator| {
+fn play(context: &StepContext, name: &str, [flag, count]: [&str; 2]) -> Tally {
+    check(context, &format!("scenario {name}"), |simulator| {
         holds(simulator, &["--scenario", name, flag, count])
     })
 }
 
-fn find(surroundings: &StepContext, plant: &str) -> Tally {
-    check(surroundings, &format!("planted {plant}"), |simulator| {
+fn find(context: &StepContext, plant: &str) -> Tally {
+    check(context, &format!("planted {plant}"), |simulator| {
         Ok(format!("breaks {}", simulator.find(plant)?))
     })
 }
@@ -177,21 +174,21 @@ fn holds(simulator: &Simulator, arguments: &[&str]) -> anyhow::Result<String> {
 }
 
 fn check(
-    surroundings: &StepContext,
+    context: &StepContext,
     name: &str,
     run: impl FnOnce(&Simulator) -> anyhow::Result<String>,
 ) -> Tally {
-    if !surroundings.selects(name) {
+    if !context.selects(name) {
         return Tally::EMPTY;
     }
     let (tally, text) = match run(&Simulator {
-        workspace: surroundings.workspace,
-        interrupt: surroundings.interrupt,
+        workspace: context.workspace,
+        interrupt: context.interrupt,
     }) {
         Ok(result) => (Tally::PASSED, result),
         Err(error) => (Tally::FAILED, format!("FAILED: {error:#}")),
     };
-    surroundings.say(format!("{name}: {text}"));
+    context.say(format!("{name}: {text}"));
     tally
 }
 

@@ -226,7 +226,7 @@ mod tests {
             let workspace = &workspace;
             let interrupt = &interrupt;
             let logs = logs.path();
-            let surroundings = StepContext {
+            let context = StepContext {
                 workspace,
                 interrupt,
                 step: "test",
@@ -234,7 +234,7 @@ mod tests {
                 filter,
                 build: None,
             };
-            let tally = surroundings.tests(
+            let tally = context.tests(
                 "script",
                 Command::new("sh").args(["-c", &script]),
                 libtest::read,

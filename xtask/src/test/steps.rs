@@ -6,7 +6,7 @@ use super::{
 };
 
 /// A step.
-pub struct Step {
+pub struct TestStep {
     /// The step's name for `--only`.
     pub name: &'static str,
     /// When the step runs.
@@ -19,7 +19,7 @@ pub struct Step {
     pub packages: &'static [(&'static str, &'static str)],
 }
 
-impl Step {
+impl TestStep {
     const fn needs(self, packages: &'static [(&'static str, &'static str)]) -> Self {
         Self { packages, ..self }
     }
@@ -44,7 +44,7 @@ pub enum Lane {
 }
 
 /// The steps of `cargo xtask test`.
-pub const STEPS: &[Step] = &[
+pub const STEPS: &[TestStep] = &[
     checks("tidy", Lane::Sources, lints::tidy),
     checks("fmt", Lane::Sources, lints::fmt),
     checks("ruff", Lane::Sources, ruff::run),
@@ -82,7 +82,7 @@ pub const STEPS: &[Step] = &[
 pub const QUICK: [&str; 5] = ["tidy", "fmt", "ruff", "clippy", "units"];
 
 /// The steps of `cargo xtask soak`.
-pub const SOAK: &[Step] = &[
+pub const SOAK: &[TestStep] = &[
     tests("e2e", Lane::Foreground, e2e::soak).needs(&[
         IP,
         PODMAN,
@@ -104,8 +104,8 @@ const fn checks(
     name: &'static str,
     lane: Lane,
     run: fn(&StepContext) -> anyhow::Result<Tally>,
-) -> Step {
-    Step {
+) -> TestStep {
+    TestStep {
         name,
         lane,
         run,
@@ -118,8 +118,8 @@ const fn tests(
     name: &'static str,
     lane: Lane,
     run: fn(&StepContext) -> anyhow::Result<Tally>,
-) -> Step {
-    Step {
+) -> TestStep {
+    TestStep {
         name,
         lane,
         run,

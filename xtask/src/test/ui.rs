@@ -15,16 +15,16 @@ use crate::{
 pub const PACKAGES: &[(&str, &str)] = &[("chromium", "chromium")];
 
 /// Runs the tests in Chromium.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         logs,
         filter,
         ..
-    } = surroundings;
+    } = context;
     if let Err(error) = ui::check_node(interrupt).and_then(|()| tools::apt(PACKAGES, interrupt)) {
-        return Ok(surroundings.skip(error));
+        return Ok(context.skip(error));
     }
     ui::install(workspace, interrupt)?;
     let report = tempfile::NamedTempFile::new_in(logs)?;
@@ -33,7 +33,7 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     playwright
         .env("MILLGRID_PROGRAM", workspace.program("millgrid"))
         .env("PLAYWRIGHT_JSON_OUTPUT_FILE", report.path());
-    surroundings.tests("ui", &mut playwright, |output, has_succeeded| {
+    context.tests("ui", &mut playwright, |output, has_succeeded| {
         // Without a report, Playwright died before it could count.
         let report: Value =
             serde_json::from_slice(&fs::read(&report).unwrap_or_default()).unwrap_or_default();
@@ -58,30 +58,30 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
 }
 
 /// Checks the page's committed build, its types and its lints.
-pub fn check_sources(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    if let Err(error) = ui::check_node(surroundings.interrupt) {
-        return Ok(surroundings.skip(error));
+pub fn check_sources(context: &StepContext) -> anyhow::Result<Tally> {
+    if let Err(error) = ui::check_node(context.interrupt) {
+        return Ok(context.skip(error));
     }
-    ui::install(surroundings.workspace, surroundings.interrupt)?;
+    ui::install(context.workspace, context.interrupt)?;
     // The build generates the types that the other checks need.
-    let mut tally = check_build(surroundings)?;
+    let mut tally = check_build(context)?;
     for script in ["types", "lint"] {
-        tally += surroundings.check(
+        tally += context.check(
             &format!("ui-{script}"),
-            &mut npm(surroundings.workspace, &["run", script]),
+            &mut npm(context.workspace, &["run", script]),
         )?;
     }
     Ok(tally)
 }
 
 /// A fresh build equals the committed one, byte for byte.
-fn check_build(surroundings: &StepContext) -> anyhow::Result<Tally> {
+fn check_build(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         logs,
         ..
-    } = surroundings;
+    } = context;
     let fresh = tempfile::tempdir_in(logs)?;
     process::output(
         npm(workspace, &["run", "build", "--", "--outDir"]).arg(fresh.path()),
@@ -90,7 +90,7 @@ fn check_build(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if files(fresh.path())? == files(&workspace.root.join(ui::DIST))? {
         return Ok(Tally::PASSED);
     }
-    surroundings.say(format!(
+    context.say(format!(
         "{} is not what its sources build; run `cargo xtask ui` and commit the result",
         ui::DIST
     ));

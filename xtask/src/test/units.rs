@@ -20,20 +20,20 @@ const WITH_PROCESSES: [&str; 7] = [
 const RANDOM: [&str; 4] = ["model", "group", "forecasts", "smoke"];
 
 /// Runs the unit tests and the transcripts: all programs that no other step runs.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    run_programs(surroundings, |test| {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
+    run_programs(context, |test| {
         !starts_processes(test) && !is_random(test) && !e2e::runs(test)
     })
 }
 
 /// Runs the tests that start one real program or server.
-pub fn integration(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    run_programs(surroundings, starts_processes)
+pub fn integration(context: &StepContext) -> anyhow::Result<Tally> {
+    run_programs(context, starts_processes)
 }
 
 /// Runs the long searches through random cases.
-pub fn random(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    run_programs(surroundings, is_random)
+pub fn random(context: &StepContext) -> anyhow::Result<Tally> {
+    run_programs(context, is_random)
 }
 
 fn is_random(test: &TestProgram) -> bool {
@@ -48,17 +48,13 @@ fn starts_processes(test: &TestProgram) -> bool {
 }
 
 fn run_programs(
-    surroundings: &StepContext,
+    context: &StepContext,
     is_chosen: fn(&TestProgram) -> bool,
 ) -> anyhow::Result<Tally> {
     two_at_a_time(
-        surroundings
-            .build()?
-            .tests
-            .iter()
-            .filter(|test| is_chosen(test)),
+        context.build()?.tests.iter().filter(|test| is_chosen(test)),
         |test| {
-            let mut command = test.command(surroundings.filter);
+            let mut command = test.command(context.filter);
             // This test needs the virtual machine of the step `cgroup2`, which runs it.
             command.args(["--skip", "systemd_restarts_and_upgrades_the_worker"]);
             // One change, one verdict: random tests start from one seed unless the caller names another.
@@ -67,12 +63,8 @@ fn run_programs(
                 env::var_os("PROPTEST_RNG_SEED").unwrap_or_else(|| "20261122".into()),
             );
             // A library or a program needn't have tests of its own, and a filter allows an empty run.
-            let filter = surroundings.filter.or((!test.is_integration).then_some(""));
-            StepContext {
-                filter,
-                ..*surroundings
-            }
-            .tests(
+            let filter = context.filter.or((!test.is_integration).then_some(""));
+            StepContext { filter, ..*context }.tests(
                 &test.path.file_name().unwrap_or_default().to_string_lossy(),
                 &mut command,
                 libtest::read,

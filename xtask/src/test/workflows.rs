@@ -6,16 +6,16 @@ use super::{StepContext, Tally};
 use crate::tools;
 
 /// One check for all workflows.
-pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     let mut actionlint = match tools::conda(workspace, "actionlint", "actionlint=1.7.12", interrupt)
     {
         Ok(prefix) => Command::new(prefix.join("bin/actionlint")),
-        Err(error) => return Ok(surroundings.skip(error)),
+        Err(error) => return Ok(context.skip(error)),
     };
     // The result must not depend on which other linters the machine has.
     actionlint
@@ -24,7 +24,7 @@ pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     for workflow in fs::read_dir(workspace.root.join(".github/workflows"))? {
         actionlint.arg(workflow?.path());
     }
-    surroundings.check("actionlint", &mut actionlint)
+    context.check("actionlint", &mut actionlint)
 }
 
 #[cfg(test)]

@@ -17,28 +17,28 @@ const TUTORIAL: &str = "the_local_part_of_the_tutorial_does_what_it_shows";
 const SYSTEM: &str = "mkdir system; cd system; ln -s /usr/bin/* .; rm -f cargo* rust* millgrid*";
 
 /// Installs both wheels with pip. Their dependencies must have wheels too.
-pub fn wheels(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn wheels(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         logs,
         ..
-    } = surroundings;
+    } = context;
     let prefix = tempfile::tempdir_in(logs)?;
     let dist = tempfile::tempdir_in(logs)?;
     wheel::make(workspace, interrupt, dist.path())?;
-    let path = prepare(surroundings, prefix.path())?;
+    let path = prepare(context, prefix.path())?;
     let install = r#"PATH=$1; sha256sum --check SHA256SUMS; pip install --only-binary :all: ./*.whl; python -Ic 'import millgrid'"#;
     tools::script(dist.path(), install, &[path.as_ref()], interrupt)?;
-    follow_tutorial(surroundings, "release-wheels", prefix.path(), path)
+    follow_tutorial(context, "release-wheels", prefix.path(), path)
 }
 
 /// Runs the page's `cargo install` on this repository's last commit. Unlike xtask, it resolves each package's features
 /// separately.
-pub fn git(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn git(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace, logs, ..
-    } = surroundings;
+    } = context;
     let page = fs::read_to_string(workspace.root.join("docs/install.md"))?;
     let line = page
         .lines()
@@ -48,23 +48,23 @@ pub fn git(surroundings: &StepContext) -> anyhow::Result<Tally> {
         .split_whitespace();
     let url = format!("file://{}", workspace.root.display());
     let prefix = tempfile::tempdir_in(logs)?;
-    let path = prepare(surroundings, prefix.path())?;
+    let path = prepare(context, prefix.path())?;
     let mut install = workspace.cargo(["install", "--debug", "--root"]);
     install
         .arg(prefix.path())
         .args(words.map(|word| if word == "URL" { &url } else { word }));
     build_apart(
-        surroundings,
+        context,
         install.env_remove("MILLGRID_COMMIT"),
         "install-build",
     )?;
-    follow_tutorial(surroundings, "release-git", prefix.path(), path)
+    follow_tutorial(context, "release-git", prefix.path(), path)
 }
 
 /// Makes `prefix` a Python environment, and returns a PATH that has its programs and no Rust.
-fn prepare(surroundings: &StepContext, prefix: &Path) -> anyhow::Result<OsString> {
-    Environment::open(prefix, surroundings.interrupt)?;
-    tools::script(prefix, SYSTEM, &[], surroundings.interrupt)?;
+fn prepare(context: &StepContext, prefix: &Path) -> anyhow::Result<OsString> {
+    Environment::open(prefix, context.interrupt)?;
+    tools::script(prefix, SYSTEM, &[], context.interrupt)?;
     Ok(env::join_paths([
         prefix.join("bin"),
         prefix.join("system"),
@@ -72,13 +72,13 @@ fn prepare(surroundings: &StepContext, prefix: &Path) -> anyhow::Result<OsString
 }
 
 fn follow_tutorial(
-    surroundings: &StepContext,
+    context: &StepContext,
     name: &str,
     prefix: &Path,
     path: OsString,
 ) -> anyhow::Result<Tally> {
     // An end-to-end test runs the programs in its own directory.
-    let built = surroundings.build()?.test("tests/e2e", "grid")?;
+    let built = context.build()?.test("tests/e2e", "grid")?;
     let test = TestProgram {
         path: prefix.join("bin/e2e"),
         ..built.clone()
@@ -89,7 +89,7 @@ fn follow_tutorial(
     // Without a filter, the run fails if the test has been renamed.
     StepContext {
         filter: None,
-        ..*surroundings
+        ..*context
     }
     .tests(name, &mut tutorial, libtest::read)
 }

@@ -18,17 +18,17 @@ const QEMU: &str = "qemu-execve-aarch64=10.2.2";
 const MACOS: &str = "aarch64-apple-darwin";
 
 /// Runs a job on a grid of arm64 programs, under qemu-user and on the oldest glibc that a release supports.
-pub fn arm64(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn arm64(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = *surroundings;
+    } = *context;
     if !Target::Amd64.runs_here() {
-        return Ok(surroundings.skip_even_in_ci("arm64, whose emulator needs an x86-64 machine"));
+        return Ok(context.skip_even_in_ci("arm64, whose emulator needs an x86-64 machine"));
     }
     if let Err(error) = process::output(&mut in_namespaces("true"), interrupt) {
-        return Ok(surroundings.skip(format!(
+        return Ok(context.skip(format!(
             "arm64, which needs user namespaces and Linux 6.7 or newer: {error}"
         )));
     }
@@ -44,21 +44,21 @@ pub fn arm64(surroundings: &StepContext) -> anyhow::Result<Tally> {
     }
     .cargo_build(interrupt)?;
     build.args(BINARIES.iter().flat_map(|name| ["--bin", name]));
-    let programs = build_for(surroundings, &mut build, &Target::Arm64.triple())?;
+    let programs = build_for(context, &mut build, &Target::Arm64.triple())?;
     let arguments = [qemu, programs, workspace.program("millgrid")];
-    surroundings.check(
+    context.check(
         "release-arm64",
         in_namespaces(include_str!("arm64.sh")).args(arguments),
     )
 }
 
 /// Checks the client, and xtask, which builds its wheel. Linking them would need Apple's SDK.
-pub fn macos(surroundings: &StepContext) -> anyhow::Result<Tally> {
+pub fn macos(context: &StepContext) -> anyhow::Result<Tally> {
     // A Mac builds them one at a time, so neither gets the features that the other enables.
     for package in ["xtask", "millgrid"] {
-        let mut check = cross::zig_cargo(surroundings.workspace, surroundings.interrupt)?;
+        let mut check = cross::zig_cargo(context.workspace, context.interrupt)?;
         build_for(
-            surroundings,
+            context,
             check.args(["check", "--locked", "--target", MACOS, "--package", package]),
             MACOS,
         )?;
@@ -90,16 +90,12 @@ fn in_namespaces(script: &str) -> Command {
 }
 
 /// Runs a build, and returns the directory of its programs. A missing standard library is compiled from its sources.
-fn build_for(
-    surroundings: &StepContext,
-    cargo: &mut Command,
-    triple: &str,
-) -> anyhow::Result<PathBuf> {
+fn build_for(context: &StepContext, cargo: &mut Command, triple: &str) -> anyhow::Result<PathBuf> {
     let StepContext {
         workspace,
         interrupt,
         ..
-    } = surroundings;
+    } = context;
     if !cross::has_std(triple, interrupt)? {
         let version = process::output(Command::new("rustc").arg("--version"), interrupt)?;
         let version = version
@@ -122,7 +118,7 @@ fn build_for(
         );
         cargo.env("RUSTC_BOOTSTRAP", "1").arg("-Zbuild-std");
     }
-    Ok(build_apart(surroundings, cargo, "cross-build")?
+    Ok(build_apart(context, cargo, "cross-build")?
         .join(triple)
         .join("debug"))
 }
