@@ -72,6 +72,14 @@ impl Failure {
         Self::new(Code::Unknown, ErrorReason::Local, message.into())
     }
 
+    /// `subject` needs a Cargo feature that this build lacks.
+    pub fn not_built(subject: &str, feature: &str) -> Self {
+        Self::local(format!(
+            "{subject} needs the feature `{feature}`, and this program was built without it"
+        ))
+        .hint(millgrid_aws::HOW_TO_BUILD)
+    }
+
     /// A failure because an object doesn't exist.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(Code::NotFound, ErrorReason::NotFound, message.into())

@@ -6,11 +6,14 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 // These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+// Some items serve only the modules of optional features.
+#![cfg_attr(not(feature = "aws"), allow(dead_code))]
 
 mod batch;
 mod commands;
 mod connection;
 mod dashboard;
+#[cfg_attr(not(feature = "aws"), path = "installer/absent.rs")]
 mod installer;
 mod local;
 mod loopback;

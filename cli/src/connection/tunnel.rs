@@ -3,7 +3,9 @@
 //! One background process for each grid, the [`server`], listens on a loopback port and serves all of a user's commands.
 //! It holds a file lock for as long as it lives, so a dead server is never mistaken for a running one.
 
+#[cfg(feature = "aws")]
 pub mod server;
+#[cfg(feature = "aws")]
 mod session;
 
 use std::{
@@ -22,6 +24,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "aws")]
 pub use self::session::Plugin;
 use crate::{
     failure::Failure,
@@ -116,6 +119,10 @@ impl Target {
     }
 
     fn open(self) -> Result<String, Failure> {
+        if !cfg!(feature = "aws") {
+            return Err(Failure::not_built(&format!("the tunnel to {self}"), "aws"));
+        }
+
         let directory = self.directory()?;
         files::create_private_directory(&directory)
             .map_err(|error| Failure::file("create", &directory, &error))?;

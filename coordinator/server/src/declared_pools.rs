@@ -16,12 +16,11 @@ use std::{
     time::Duration,
 };
 
-use aws_sdk_ssm::Client;
 use coordinator_core::{Input, PoolDeclarations};
-use millgrid_aws::{Access, CallError};
+use millgrid_aws::{Access, ParameterStore};
 use proto::internal::{Grant, PoolDeclaration};
 use tokio::{
-    sync::{Mutex, OnceCell, watch},
+    sync::{Mutex, watch},
     time::{Instant, sleep_until, timeout},
 };
 use tracing::{info, warn};
@@ -54,7 +53,7 @@ pub struct DeclaredPools {
     path: String,
     region: String,
     cache: PathBuf,
-    client: OnceCell<Client>,
+    parameters: ParameterStore,
     reader: Mutex<Reader>,
     /// The roles of the pools' workers; `None` until there was a reading.
     roles: watch::Sender<Option<Vec<AwsRole>>>,
@@ -94,11 +93,16 @@ impl DeclaredPools {
             valid: cached.unwrap_or_default(),
             ..Reader::default()
         });
+        let parameters = ParameterStore::new(Access {
+            region: Some(region.clone()),
+            attempt_timeout: Some(CALL_TIMEOUT),
+            ..Access::default()
+        });
         Some(Arc::new(Self {
             path,
             region,
             cache,
-            client: OnceCell::new(),
+            parameters,
             reader,
             roles,
         }))
@@ -175,38 +179,8 @@ impl DeclaredPools {
     }
 
     async fn read(&self) -> Result<Texts, String> {
-        let access = Access {
-            region: Some(self.region.clone()),
-            attempt_timeout: Some(CALL_TIMEOUT),
-            ..Access::default()
-        };
-        let client = self
-            .client
-            .get_or_init(|| async { Client::new(&millgrid_aws::load(access).await) })
-            .await;
-        let mut pages = client
-            .get_parameters_by_path()
-            .path(&self.path)
-            .into_paginator()
-            .send();
-        let mut texts = Texts::new();
-        while let Some(page) = pages.next().await {
-            let page = page.map_err(|error| CallError::from(error).to_string())?;
-            for parameter in page.parameters() {
-                let pool = parameter
-                    .name()
-                    .and_then(|name| name.rsplit('/').next())
-                    .unwrap_or_default();
-                texts.insert(
-                    pool.to_owned(),
-                    parameter.value().unwrap_or_default().to_owned(),
-                );
-            }
-            if texts.len() > MAX_PARAMETERS {
-                return Err(format!("it has more than {MAX_PARAMETERS} parameters"));
-            }
-        }
-        Ok(texts)
+        let texts = self.parameters.list(&self.path, MAX_PARAMETERS).await;
+        texts.map_err(|error| error.to_string())
     }
 
     async fn store(&self, texts: &Texts) {

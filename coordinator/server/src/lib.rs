@@ -12,6 +12,9 @@
 //! [`auth::permissions::roles`]. No thread that consensus hangs on waits for the network or for a caller, and every queue
 //! between them has a bound.
 
+// Some items serve only the modules of optional features.
+#![cfg_attr(not(feature = "aws"), allow(dead_code))]
+
 pub mod api;
 pub mod auth;
 pub mod cluster;

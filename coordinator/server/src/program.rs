@@ -29,7 +29,7 @@ use crate::{
     disk::private::keep_private,
     exit::{Ending, Exit},
     results,
-    telemetry::{accounting, cloudwatch, events, webhooks},
+    telemetry::{accounting, events, webhooks},
 };
 
 /// A planned stop waits so long for another member to lead.
@@ -170,7 +170,8 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     tokio::spawn(events::send(Arc::clone(&member)));
     tokio::spawn(accounting::send(Arc::clone(&member)));
     tokio::spawn(webhooks::send(Arc::clone(&member)));
-    tokio::spawn(cloudwatch::publish(Arc::clone(&member)));
+    #[cfg(feature = "aws")]
+    tokio::spawn(crate::telemetry::cloudwatch::publish(Arc::clone(&member)));
     tokio::spawn(archives::expire(Arc::clone(&member)));
     tokio::spawn(results::expire(Arc::clone(&member)));
     tokio::spawn(checkpoints::collect(Arc::clone(&member)));

@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
-use millgrid_aws::{Access, CallError};
+use millgrid_aws::{Access, CallError, ParameterStore};
 use proto::secrets::Source;
-use tokio::{fs, sync::OnceCell, time::timeout};
+use tokio::{fs, time::timeout};
 
 use crate::config::Config;
 
@@ -44,18 +44,21 @@ impl SecretError {
 /// The files in `secrets_dir`, and Parameter Store with the coordinator's own credentials.
 pub struct Secrets {
     directory: PathBuf,
-    region: Option<String>,
-    client: OnceCell<aws_sdk_ssm::Client>,
+    parameters: ParameterStore,
 }
 
 impl Secrets {
     /// Without `aws_region`, the region is that of the environment or the machine.
     pub fn new(config: &Config) -> Self {
-        let region = config.aws.as_ref().map(|aws| aws.region.clone());
+        let access = Access {
+            region: config.aws.as_ref().map(|aws| aws.region.clone()),
+            attempts: 2,
+            ..Access::default()
+        };
+
         Self {
             directory: config.secrets_dir.clone(),
-            region,
-            client: OnceCell::new(),
+            parameters: ParameterStore::new(access),
         }
     }
 
@@ -70,11 +73,13 @@ impl Secrets {
                         .map_err(|error| SecretError::File { path, error })
                 }
                 Source::Parameter(name) => {
-                    let value = Box::pin(self.read_parameter(name)).await;
-                    value.map_err(|error| SecretError::Parameter {
-                        name: name.to_owned(),
-                        error,
-                    })
+                    let value = Box::pin(self.parameters.get(name)).await;
+                    value
+                        .map(Option::unwrap_or_default)
+                        .map_err(|error| SecretError::Parameter {
+                            name: name.to_owned(),
+                            error,
+                        })
                 }
             }
         };
@@ -82,30 +87,6 @@ impl Secrets {
             .await
             .unwrap_or(Err(SecretError::Timeout))?;
         Ok(value.trim_end_matches(['\r', '\n']).to_owned())
-    }
-
-    async fn read_parameter(&self, name: &str) -> Result<String, CallError> {
-        let connect = || async {
-            let access = Access {
-                region: self.region.clone(),
-                attempts: 2,
-                ..Access::default()
-            };
-            aws_sdk_ssm::Client::new(&millgrid_aws::load(access).await)
-        };
-        let request = self
-            .client
-            .get_or_init(connect)
-            .await
-            .get_parameter()
-            .name(name)
-            .with_decryption(true);
-        Ok(request
-            .send()
-            .await?
-            .parameter
-            .and_then(|parameter| parameter.value)
-            .unwrap_or_default())
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod accounting;
 pub(crate) mod audit;
+#[cfg(feature = "aws")]
 pub(crate) mod cloudwatch;
 pub(crate) mod events;
 pub(crate) mod health;

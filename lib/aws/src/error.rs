@@ -5,6 +5,12 @@ use std::error::Error;
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_smithy_http::endpoint::ResolveEndpointError;
 
+/// Why a program can't use an AWS service other than S3 and STS.
+pub const NOT_BUILT: &str = "this program was built without the feature `aws`";
+/// The way out of [`NOT_BUILT`].
+pub const HOW_TO_BUILD: &str =
+    "install it with `cargo xtask install`, or build it without `--no-default-features`";
+
 /// Transient errors that AWS sends with a status of 4xx, other than those of throttling.
 const TRANSIENT: [&str; 7] = [
     "ExpiredToken",
@@ -30,6 +36,19 @@ pub struct CallError {
 }
 
 impl CallError {
+    /// The failure of every call to a service that this build lacks.
+    pub fn not_built() -> Self {
+        Self::permanent(format!("{NOT_BUILT}; {HOW_TO_BUILD}"))
+    }
+
+    pub(crate) fn permanent(message: String) -> Self {
+        Self {
+            code: None,
+            is_transient: false,
+            message,
+        }
+    }
+
     pub(crate) fn transient(message: &str) -> Self {
         Self {
             code: None,

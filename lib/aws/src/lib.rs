@@ -14,6 +14,8 @@ mod client;
 mod error;
 mod instance;
 mod network;
+#[cfg_attr(not(feature = "aws"), path = "parameter_store/absent.rs")]
+mod parameter_store;
 mod retry_reporter;
 mod role;
 #[cfg(test)]
@@ -22,8 +24,9 @@ mod tests;
 pub use absent::is_absent;
 pub use caller::{CallerProof, CallerProofError, prove_caller};
 pub use client::{Access, configured_endpoint, connect, load};
-pub use error::CallError;
+pub use error::{CallError, HOW_TO_BUILD, NOT_BUILT};
 pub use instance::is_ec2;
 pub use network::network;
+pub use parameter_store::ParameterStore;
 pub use retry_reporter::root_cause;
 pub use role::Role;

@@ -1,6 +1,8 @@
 //! The agent of one worker: sessions, staging and logs around its core. [`main`] runs it as `millgrid-worker`.
 
 #![deny(missing_docs)]
+// Some items serve only the modules of optional features.
+#![cfg_attr(not(feature = "aws"), allow(dead_code))]
 
 mod attempt;
 mod config;

@@ -2,8 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use millgrid_aws::{Access, CallError};
-use tokio::sync::OnceCell;
+use millgrid_aws::{Access, CallError, ParameterStore};
 
 use crate::recent::Recent;
 
@@ -15,23 +14,30 @@ const PARAMETER_LIFE: Duration = Duration::from_secs(60);
 /// A client that connects on first use, and the values that it has read lately.
 pub struct Parameters {
     region: Option<String>,
-    client: OnceCell<aws_sdk_ssm::Client>,
+    store: ParameterStore,
     recent: Recent<Option<String>, CallError>,
 }
 
 impl Parameters {
     /// Without a region it is that of the environment, the profile or the machine.
     pub fn new(region: Option<String>) -> Self {
+        let access = Access {
+            region: region.clone(),
+            attempts: 2,
+            attempt_timeout: Some(ATTEMPT_TIMEOUT),
+            ..Access::default()
+        };
+
         Self {
             region,
-            client: OnceCell::new(),
+            store: ParameterStore::new(access),
             recent: Recent::new(PARAMETER_LIFE),
         }
     }
 
     /// A parameter's decrypted value. The error is a message and whether a retry may help.
     pub async fn get(&self, name: &str) -> Result<String, (String, bool)> {
-        match self.recent.get(name, Box::pin(self.ask(name))).await {
+        match self.recent.get(name, Box::pin(self.store.get(name))).await {
             Ok(Some(value)) => Ok(value),
             Ok(None) => Err((
                 "AWS Systems Manager answers without a value".to_owned(),
@@ -39,31 +45,6 @@ impl Parameters {
             )),
             Err(error) => Err((format!("AWS Systems Manager: {error}"), error.is_transient)),
         }
-    }
-
-    async fn ask(&self, name: &str) -> Result<Option<String>, CallError> {
-        let connect = || async {
-            let region = self.region.clone();
-            let access = Access {
-                region,
-                attempts: 2,
-                attempt_timeout: Some(ATTEMPT_TIMEOUT),
-                ..Access::default()
-            };
-            aws_sdk_ssm::Client::new(&millgrid_aws::load(access).await)
-        };
-        let request = self
-            .client
-            .get_or_init(connect)
-            .await
-            .get_parameter()
-            .name(name)
-            .with_decryption(true);
-        Ok(request
-            .send()
-            .await?
-            .parameter
-            .and_then(|parameter| parameter.value))
     }
 }
 

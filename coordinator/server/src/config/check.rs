@@ -57,6 +57,7 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         "fast" => Election::Fast,
         other => return Err(word("election", other, "write `default` or `fast`")),
     };
+    refuse_missing_features(&keys)?;
     let oidc = super::providers::check(&keys)?;
     let accounting = super::accounting::check(&keys)?;
     let webhook_client = super::webhooks::check(&keys)?;
@@ -325,6 +326,34 @@ fn data_role(arn: String, folders: &Patterns) -> Result<String, InvalidConfigErr
 
 fn given<T>(key: &str, value: Option<T>) -> Result<T, InvalidConfigError> {
     value.ok_or_else(|| InvalidConfigError::Unreadable(missing(key)))
+}
+
+/// Refuses the keys that need a Cargo feature which this build lacks.
+fn refuse_missing_features(keys: &Keys) -> Result<(), InvalidConfigError> {
+    if cfg!(feature = "aws") {
+        return Ok(());
+    }
+
+    let parameter_path = keys
+        .declared_pools
+        .as_deref()
+        .filter(|source| source.starts_with("ssm:"));
+    let keys_of_aws = [
+        ("event_bus", keys.event_bus.as_deref()),
+        ("cloudwatch_grid", keys.cloudwatch_grid.as_deref()),
+        ("declared_pools", parameter_path),
+    ];
+    for (field, value) in keys_of_aws {
+        if value.is_some_and(|value| !value.is_empty()) {
+            return Err(InvalidConfigError::Value {
+                field,
+                problem: millgrid_aws::NOT_BUILT.to_owned(),
+                hint: millgrid_aws::HOW_TO_BUILD,
+            });
+        }
+    }
+
+    Ok(())
 }
 
 fn word(field: &'static str, text: &str, hint: &'static str) -> InvalidConfigError {

@@ -1,5 +1,6 @@
 //! Sends the outbox of events to Amazon EventBridge, and as spans to a collector (`docs/operate/events.md`).
 
+#[cfg_attr(not(feature = "aws"), path = "events/bridge/absent.rs")]
 mod bridge;
 pub(crate) mod detail;
 mod traces;

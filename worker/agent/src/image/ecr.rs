@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use millgrid_aws::{Access, CallError};
+use millgrid_aws::CallError;
 use millgrid_http::download::Origin;
 
 use super::{
@@ -116,13 +116,14 @@ impl Ecr {
 }
 
 /// A new token, which is `USER:PASSWORD` in base64.
+#[cfg(feature = "aws")]
 async fn token(region: Option<&str>) -> Result<Option<String>, CallError> {
     let region = region.map(str::to_owned);
-    let access = Access {
+    let access = millgrid_aws::Access {
         region,
         attempts: 2,
         attempt_timeout: Some(ATTEMPT_TIMEOUT),
-        ..Access::default()
+        ..Default::default()
     };
     let answer = aws_sdk_ecr::Client::new(&millgrid_aws::load(access).await)
         .get_authorization_token()
@@ -133,6 +134,11 @@ async fn token(region: Option<&str>) -> Result<Option<String>, CallError> {
         .into_iter()
         .flatten()
         .find_map(|data| data.authorization_token))
+}
+
+#[cfg(not(feature = "aws"))]
+async fn token(_region: Option<&str>) -> Result<Option<String>, CallError> {
+    Err(CallError::not_built())
 }
 
 /// The region of a private ECR registry, also of a FIPS or dual-stack one; `None` for any other host.
