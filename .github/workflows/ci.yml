@@ -17,3 +17,7 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       commands: cargo xtask test
+  demo: # the only build without the default features
+    uses: ./.github/workflows/run.yml
+    with:
+      commands: cargo xtask demo

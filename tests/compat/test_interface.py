@@ -10,7 +10,7 @@ import sources
 from interface import RELEASED, listing, missing
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-PROGRAMS = Path(os.environ.get("MILLGRID_PROGRAMS", CHECKOUT / "target/debug"))
+PROGRAMS = Path(os.environ.get("MILLGRID_PROGRAMS", CHECKOUT / "target/ci"))
 
 
 def released(prefix=""):

@@ -9,7 +9,7 @@ from reference import PAGES, help_text, job_file, limits, metrics, protos, rende
 from reference.constants import Constant
 from reference.sources import ROOT, Programs, rust_sources
 
-PROGRAMS = Programs(Path(os.environ.get("MILLGRID_PROGRAMS", ROOT / "target/debug")))
+PROGRAMS = Programs(Path(os.environ.get("MILLGRID_PROGRAMS", ROOT / "target/ci")))
 NAMES = ["millgrid", "millgrid-coordinator", "millgrid-worker"]
 
 

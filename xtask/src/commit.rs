@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use crate::{
     process::{self, Interrupt},
     tools,
-    workspace::{BINARIES, Profile, Workspace},
+    workspace::{BINARIES, Workspace},
 };
 
 /// The cheapest profile that behaves like a release.
@@ -21,6 +21,9 @@ debug = false
 debug-assertions = false
 overflow-checks = false
 incremental = false
+
+[profile.ci]
+inherits = \"dev\"
 ";
 
 /// A commit of this repository.
@@ -91,10 +94,12 @@ impl Commit {
         tools::cached(self.cache.join(&subdirectory), &toolchain, |programs| {
             let source = self.unpack(workspace, interrupt)?;
             let target = self.cache.with_file_name("target");
-            if workspace.profile == Profile::Dev {
+            if !workspace.profile.is_shipped() {
                 remove_optimization(&source)?;
             }
             let mut cargo = workspace.cargo_build(interrupt)?;
+            // Up to 0.3.0 there is no `dist` profile, and `release` has its settings.
+            cargo.args(["--config", "profile.dist.inherits='release'"]);
             cargo
                 .current_dir(&source)
                 .env_remove("RUSTC_WORKSPACE_WRAPPER")

@@ -71,7 +71,7 @@ pub fn run(
     }
     println!("{}", estimate::DEMO.describe(workspace));
     say("build", &BINARIES.join(", "));
-    workspace.build_binaries(interrupt)?;
+    workspace.build_local_binaries(interrupt)?;
     let begun = Instant::now();
     let grid = Grid::start(workspace.program("millgrid"), interrupt)?;
     let old_leader = grid.leader()?;

@@ -111,13 +111,14 @@ enum Command {
 impl Command {
     fn profile(&self) -> Profile {
         match self {
-            Self::Install(_)
-            | Self::Package(_)
+            Self::Demo(_) | Self::Fuzz(_) => Profile::Dev,
+            Self::Install(_) => Profile::Release,
+            Self::Package(_)
             | Self::Wheel(_)
             | Self::Image(_)
             | Self::Bench(_)
-            | Self::Prove(_) => Profile::Release,
-            _ => Profile::Dev,
+            | Self::Prove(_) => Profile::Dist,
+            _ => Profile::Ci,
         }
     }
 
@@ -215,13 +216,15 @@ mod tests {
     fn programs_that_ship_or_are_measured_are_optimised_and_the_others_have_checks() {
         let profile = |command: &str| Options::parse_from(["xtask", command]).command.profile();
         assert_eq!(
-            ["install", "package", "wheel", "image", "bench", "prove"].map(profile),
-            [Profile::Release; 6]
+            ["package", "wheel", "image", "bench", "prove"].map(profile),
+            [Profile::Dist; 5]
         );
+        assert_eq!(profile("install"), Profile::Release);
         assert_eq!(
-            ["demo", "test", "soak", "day", "simulate", "fuzz"].map(profile),
-            [Profile::Dev; 6]
+            ["test", "soak", "day", "simulate"].map(profile),
+            [Profile::Ci; 4]
         );
+        assert_eq!(profile("demo"), Profile::Dev);
     }
 
     #[test]

@@ -31,7 +31,7 @@ use anyhow::{bail, ensure};
 
 use self::{
     step_context::StepContext,
-    steps::{SOAK, STEPS, TestStep},
+    steps::{QUICK, SOAK, STEPS, TestStep},
     tally::Tally,
 };
 use crate::{estimate, package, process::Interrupt, workspace::Workspace};
@@ -55,22 +55,15 @@ pub fn run(
     interrupt: &Interrupt,
     options: &Options,
 ) -> anyhow::Result<ExitCode> {
-    let only = if options.quick {
-        steps::QUICK.map(str::to_owned).to_vec()
+    let (all, estimate) = if options.quick {
+        (QUICK, estimate::QUICK)
     } else {
-        options.only.clone()
+        (STEPS, estimate::TEST)
     };
-    let steps = select(STEPS, &only, options.filter.is_some())?;
+    let steps = select(all, &options.only, options.filter.is_some())?;
+
     if options.only.is_empty() && options.filter.is_none() {
-        println!(
-            "{}",
-            if options.quick {
-                estimate::QUICK
-            } else {
-                estimate::TEST
-            }
-            .describe(workspace)
-        );
+        println!("{}", estimate.describe(workspace));
     }
     schedule::run(
         workspace,
@@ -159,8 +152,11 @@ mod tests {
             selected(&[], false).map(|names| names.len()),
             Some(STEPS.len())
         );
-        assert_eq!(selected(&steps::QUICK, false), Some(steps::QUICK.to_vec()));
-        assert_eq!(selected(&steps::QUICK, true), Some(vec!["units"]));
+        assert_eq!(
+            selected(&["units", "fmt"], false),
+            Some(vec!["fmt", "units"])
+        );
+        assert_eq!(selected(&["units", "fmt"], true), Some(vec!["units"]));
         assert_eq!(selected(&["fmt"], true), None);
         assert_eq!(selected(&["fmt", "e3e"], false), None);
     }

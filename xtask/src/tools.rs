@@ -124,20 +124,14 @@ pub fn debian_root(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Resu
 
 /// Installs the Debian package of each `(program, package)` whose program is not on the PATH. That takes root and apt.
 pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> {
-    let mut missing: Vec<&str> = needs
-        .iter()
-        .filter(|(program, _)| on_path(program).is_none())
-        .map(|(_, package)| *package)
-        .collect();
+    let missing = missing_packages(needs);
     if missing.is_empty() {
         return Ok(());
     }
-    missing.sort_unstable();
-    missing.dedup();
+
     let names = missing.join(" ");
-    let can_install = rustix::process::geteuid().is_root() && on_path("apt-get").is_some();
     ensure!(
-        can_install,
+        can_install_packages(),
         "missing packages; install them as root with `apt-get install {names}`"
     );
     eprintln!("   installing {names}");
@@ -154,6 +148,24 @@ pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> 
         process::output(&mut apt, interrupt).with_context(|| format!("can't install {names}"))?;
     }
     Ok(())
+}
+
+/// The packages, of pairs of a program and its package, whose program is not on the PATH.
+pub fn missing_packages<'a>(needs: &[(&str, &'a str)]) -> Vec<&'a str> {
+    let mut missing: Vec<&str> = needs
+        .iter()
+        .filter(|(program, _)| on_path(program).is_none())
+        .map(|(_, package)| *package)
+        .collect();
+    missing.sort_unstable();
+    missing.dedup();
+
+    missing
+}
+
+/// Whether [`apt`] can install packages on this machine.
+pub fn can_install_packages() -> bool {
+    rustix::process::geteuid().is_root() && on_path("apt-get").is_some()
 }
 
 /// Compiles a program from crates.io into the target directory, unless it is there, and returns its path.

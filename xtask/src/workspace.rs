@@ -31,6 +31,8 @@ pub struct Workspace {
     pub target: PathBuf,
     /// Every member, by name.
     pub packages: Vec<Package>,
+    /// The targets of all members that have tests.
+    pub test_targets: Vec<TestTarget>,
     /// The profile in which programs are built and looked up.
     pub profile: Profile,
     /// The `--target` for which programs are built and looked up; `None` for this system.
@@ -44,10 +46,38 @@ pub struct Workspace {
 /// A Cargo profile; see `docs/design/builds.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// Fast to build, with overflow checks and debug assertions.
+    /// The quickest to build, with overflow checks and debug assertions.
     Dev,
-    /// Fully optimised, for programs that are shipped or measured.
+    /// Like `Dev`, and optimised where the long tests need the speed.
+    Ci,
+    /// Fully optimised, for programs that are installed from source.
     Release,
+    /// Like `Release`, with LTO, for programs that are published or measured.
+    Dist,
+}
+
+impl Profile {
+    /// The name for Cargo's `--profile`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Dev => "dev",
+            Self::Ci => "ci",
+            Self::Release => "release",
+            Self::Dist => "dist",
+        }
+    }
+
+    /// Whether users may get the profile's programs.
+    pub fn is_shipped(self) -> bool {
+        matches!(self, Self::Release | Self::Dist)
+    }
+
+    fn directory(self) -> &'static str {
+        match self {
+            Self::Dev => "debug",
+            other => other.name(),
+        }
+    }
 }
 
 /// One member crate.
@@ -57,6 +87,57 @@ pub struct Package {
     pub name: String,
     /// The direct dependencies.
     pub dependencies: Vec<Dependency>,
+}
+
+/// A Cargo target that has tests.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TestTarget {
+    /// The directory of its crate.
+    pub directory: PathBuf,
+    /// The target's name.
+    pub name: String,
+    /// Where its tests are.
+    pub kind: TargetKind,
+}
+
+/// The kind of a [`TestTarget`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TargetKind {
+    /// The unit tests of a library.
+    Library,
+    /// The unit tests of a program.
+    Program,
+    /// A file or directory in the crate's `tests/`.
+    Integration,
+}
+
+impl TestTarget {
+    /// Reads a target as Cargo's metadata and messages describe it; `None` if it has no tests.
+    pub fn read(manifest_path: &Value, target: &Value) -> Option<Self> {
+        // An integration test with `test = false` is only too slow for plain `cargo test`.
+        let kind = match target["kind"][0].as_str()? {
+            "test" => TargetKind::Integration,
+            "lib" if target["test"] == true => TargetKind::Library,
+            "bin" if target["test"] == true => TargetKind::Program,
+            _ => return None,
+        };
+        if target["required-features"].is_array() {
+            return None;
+        }
+
+        Some(Self {
+            directory: Path::new(manifest_path.as_str()?).with_file_name(""),
+            name: target["name"].as_str()?.to_owned(),
+            kind,
+        })
+    }
+
+    /// Whether this is `DIRECTORY/tests/NAME`.
+    pub fn is(&self, directory: &str, name: &str) -> bool {
+        self.kind == TargetKind::Integration
+            && self.directory.ends_with(directory)
+            && self.name == name
+    }
 }
 
 /// A direct dependency.
@@ -118,12 +199,13 @@ impl Workspace {
                 .output()
                 .is_ok_and(|output| output.status.success())
         };
-        let is_linted = profile == Profile::Dev && has_clippy();
+        let is_linted = profile == Profile::Ci && has_clippy();
         let is_ci = env::var("CI").is_ok_and(|ci| ci == "true");
         Ok(Self {
             root,
             target,
             packages: packages.iter().map(package).collect(),
+            test_targets: packages.iter().flat_map(test_targets).collect(),
             profile,
             cross: None,
             is_linted,
@@ -146,7 +228,7 @@ impl Workspace {
             command.env("RUSTC_WORKSPACE_WRAPPER", CLIPPY);
         }
         // With the real commit in them, the programs would be compiled again after each commit.
-        if self.profile == Profile::Dev && !self.is_ci && env::var_os("MILLGRID_COMMIT").is_none() {
+        if !self.profile.is_shipped() && !self.is_ci && env::var_os("MILLGRID_COMMIT").is_none() {
             command.env("MILLGRID_COMMIT", "dev");
         }
         command
@@ -191,10 +273,7 @@ impl Workspace {
     pub fn programs(&self) -> PathBuf {
         self.target
             .join(self.cross.map(Target::triple).unwrap_or_default())
-            .join(match self.profile {
-                Profile::Dev => "debug",
-                Profile::Release => "release",
-            })
+            .join(self.profile.directory())
     }
 
     /// The path of a built program.
@@ -205,6 +284,28 @@ impl Workspace {
     /// Builds the programs of the product and nothing else.
     pub fn build_binaries(&self, interrupt: &Interrupt) -> anyhow::Result<()> {
         self.build(BINARIES, interrupt)
+    }
+
+    /// Builds the programs of the product without their optional features, which a local grid doesn't use.
+    pub fn build_local_binaries(&self, interrupt: &Interrupt) -> anyhow::Result<()> {
+        ensure!(!self.is_for_macos(), "a local grid needs Linux");
+
+        let mut build = self.cargo(["build", "--locked", "--no-default-features"]);
+        build.args(["--profile", self.profile.name()]);
+        // Each of these packages is named after its program.
+        for name in BINARIES {
+            build.args(["--package", name, "--bin", name]);
+        }
+        // Incremental compilation makes a first build slower.
+        if env::var_os("CARGO_INCREMENTAL").is_none() {
+            build.env("CARGO_INCREMENTAL", "0");
+        }
+
+        ensure!(
+            process::run_cargo(&mut build, interrupt)?,
+            "the build failed"
+        );
+        Ok(())
     }
 
     /// Builds one program; the command that starts it.
@@ -254,9 +355,7 @@ impl Workspace {
             // what they share with the rest would be compiled twice.
             build.arg("--workspace");
         }
-        build
-            .arg("--locked")
-            .args((self.profile == Profile::Release).then_some("--release"));
+        build.args(["--locked", "--profile", self.profile.name()]);
         Ok(build)
     }
 }
@@ -287,6 +386,11 @@ fn cargo_in(root: &Path, program: &Path) -> Command {
         }
     }
     command
+}
+
+fn test_targets(package: &Value) -> impl Iterator<Item = TestTarget> {
+    let targets = package["targets"].as_array().into_iter().flatten();
+    targets.filter_map(|target| TestTarget::read(&package["manifest_path"], target))
 }
 
 fn package(value: &Value) -> Package {

@@ -1,9 +1,10 @@
-//! Builds all programs and tests once. The steps start the test programs themselves, so none waits for cargo's lock.
+//! Builds the programs and tests of the selected steps, once. The steps start the test programs themselves, so none waits
+//! for cargo's lock.
 
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Command,
     time::Instant,
 };
@@ -11,14 +12,26 @@ use std::{
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::{StepContext, seconds};
-use crate::process;
+use super::{StepContext, seconds, steps::TestStep};
+use crate::{
+    process,
+    workspace::{TargetKind, TestTarget},
+};
+
+/// The programs that a step runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Programs {
+    /// The programs of these names.
+    Named(&'static [&'static str]),
+    /// Every program and example of the workspace.
+    All,
+}
 
 /// The result of a build.
 #[derive(Default)]
 pub struct Build {
     /// The test programs, by directory and name.
-    pub tests: Vec<TestProgram>,
+    pub tests: BTreeSet<TestProgram>,
     /// The warnings of rustc and clippy. Cargo repeats those of a crate that is up to date.
     pub warnings: BTreeSet<String>,
     errors: BTreeSet<String>,
@@ -27,41 +40,54 @@ pub struct Build {
 /// A compiled program of tests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TestProgram {
-    /// The directory of its crate.
-    pub directory: PathBuf,
-    /// The name of its Cargo target.
-    pub name: String,
-    /// Whether its source is in the crate's `tests/`.
-    pub is_integration: bool,
+    /// The target that it was compiled from.
+    pub target: TestTarget,
     /// The program.
     pub path: PathBuf,
 }
 
 impl Build {
-    /// Compiles everything, and prints the errors.
-    pub fn run(context: &StepContext) -> anyhow::Result<Self> {
+    /// Compiles what these steps run, and prints the errors.
+    pub fn run(context: &StepContext, steps: &[&TestStep]) -> anyhow::Result<Self> {
         context.say("started");
         let start = Instant::now();
-        let log = context.logs.join("build.json");
         let mut build = Self::default();
-        // `--tests` leaves out a test program with `test = false`, even if the same command names it.
-        for tests in ["--tests", "--test=soak"] {
-            // With the features of single packages, half of all crates would be compiled again.
-            let mut cargo =
-                context
-                    .workspace
-                    .cargo(["build", "--workspace", "--locked", "--keep-going"]);
-            cargo
-                .args(["--bins", "--examples", tests, "--message-format=json"])
-                .stdout(File::create(&log)?);
-            let has_succeeded = process::run_cargo_with_lines(&mut cargo, context.interrupt)?;
-            build.read(&fs::read_to_string(&log)?)?;
-            build.errors.iter().for_each(|error| context.say(error));
-            ensure!(has_succeeded, "the build failed");
-        }
-        build.tests.sort();
+
+        // The tests come first, because they keep all cores busy while the programs' libraries are compiled.
+        let tests = select_tests(&context.workspace.test_targets, steps);
+        build.compile(context, &["test", "--no-run"], &tests)?;
+        build.compile(context, &["build", "--keep-going"], &select_programs(steps))?;
+
         context.say(format!("finished in {}", seconds(start.elapsed())));
         Ok(build)
+    }
+
+    fn compile(
+        &mut self,
+        context: &StepContext,
+        verb: &[&str],
+        targets: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        // Without a selection, cargo would build its default targets.
+        if targets.is_empty() {
+            return Ok(());
+        }
+
+        let log = context.logs.join("build.json");
+        let mut cargo = context.workspace.cargo([]);
+        cargo.args(verb).args(targets);
+        // With the features of single packages, half of all crates would be compiled again.
+        cargo.args(["--workspace", "--locked", "--message-format=json"]);
+        cargo.args(["--profile", context.workspace.profile.name()]);
+        cargo.stdout(File::create(&log)?);
+        let has_succeeded = process::run_cargo_with_lines(&mut cargo, context.interrupt)?;
+
+        self.read(&fs::read_to_string(&log)?)?;
+        for error in &self.errors {
+            context.say(error);
+        }
+        ensure!(has_succeeded, "the build failed");
+        Ok(())
     }
 
     /// The program of `DIRECTORY/tests/NAME`.
@@ -69,7 +95,7 @@ impl Build {
         let found = self
             .tests
             .iter()
-            .find(|test| test.directory.ends_with(directory) && test.name == name);
+            .find(|test| test.target.is(directory, name));
         found.with_context(|| format!("cargo built no test program `{name}` in {directory}"))
     }
 
@@ -91,16 +117,42 @@ impl Build {
                 };
                 list.insert(text(&message["message"]["rendered"])?);
             } else if message["profile"]["test"] == true {
-                self.tests.push(TestProgram {
-                    directory: Path::new(&text(&message["manifest_path"])?).with_file_name(""),
-                    name: text(&message["target"]["name"])?,
-                    is_integration: message["target"]["kind"][0] == "test",
-                    path: text(&message["executable"])?.into(),
-                });
+                let target = TestTarget::read(&message["manifest_path"], &message["target"]);
+                if let Some(target) = target {
+                    let path = text(&message["executable"])?.into();
+                    self.tests.insert(TestProgram { target, path });
+                }
             }
         }
         Ok(())
     }
+}
+
+/// Cargo's options that select the steps' test programs.
+fn select_tests(targets: &[TestTarget], steps: &[&TestStep]) -> BTreeSet<String> {
+    let is_run = |target: &&TestTarget| steps.iter().any(|step| (step.tests)(target));
+    let option = |target: &TestTarget| match target.kind {
+        TargetKind::Library => "--lib".to_owned(),
+        TargetKind::Program => format!("--bin={}", target.name),
+        TargetKind::Integration => format!("--test={}", target.name),
+    };
+
+    targets.iter().filter(is_run).map(option).collect()
+}
+
+/// Cargo's options that select the steps' programs.
+fn select_programs(steps: &[&TestStep]) -> BTreeSet<String> {
+    let mut options = BTreeSet::new();
+    for step in steps {
+        match step.programs {
+            Programs::Named(names) => {
+                options.extend(names.iter().map(|name| format!("--bin={name}")))
+            }
+            Programs::All => return ["--bins", "--examples"].map(str::to_owned).into(),
+        }
+    }
+
+    options
 }
 
 impl TestProgram {
@@ -108,8 +160,8 @@ impl TestProgram {
     pub fn command(&self, filter: Option<&str>) -> Command {
         let mut command = Command::new(&self.path);
         command
-            .current_dir(&self.directory)
-            .env("CARGO_MANIFEST_DIR", &self.directory);
+            .current_dir(&self.target.directory)
+            .env("CARGO_MANIFEST_DIR", &self.target.directory);
         // A test reports a skip in its output, which libtest must therefore capture and show.
         command
             .env_remove("RUST_TEST_NOCAPTURE")
@@ -122,6 +174,39 @@ impl TestProgram {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        test::steps::{QUICK, STEPS},
+        workspace::{Profile, Workspace},
+    };
+
+    #[test]
+    fn only_what_the_steps_run_is_built() -> anyhow::Result<()> {
+        let targets = Workspace::open(Profile::Ci)?.test_targets;
+        let options = |steps: Vec<&TestStep>| {
+            let tests = select_tests(&targets, &steps);
+            Vec::from_iter(tests.into_iter().chain(select_programs(&steps)))
+        };
+        let only = |name: &str| options(STEPS.iter().filter(|step| step.name == name).collect());
+
+        assert!(only("tidy").is_empty());
+        assert_eq!(only("simulation"), ["--bin=simulation"]);
+        assert_eq!(
+            only("timed"),
+            [
+                "--test=timed",
+                "--bin=millgrid",
+                "--bin=millgrid-coordinator",
+                "--bin=millgrid-worker"
+            ]
+        );
+
+        let quick = options(QUICK.iter().collect());
+        assert!(quick.contains(&"--test=transcripts".to_owned()));
+        for heavy in ["--bins", "--bin=millgrid", "--test=grid", "--test=model"] {
+            assert!(!quick.contains(&heavy.to_owned()), "{heavy}");
+        }
+        Ok(())
+    }
 
     #[test]
     fn the_messages_of_cargo_yield_the_warnings_and_the_test_programs() -> anyhow::Result<()> {
@@ -158,7 +243,6 @@ mod tests {
                 build.errors
             );
             let test = build.test("planted", "outside")?;
-            assert!(test.is_integration);
             assert!(test.command(None).output()?.status.success());
         }
         Ok(())

@@ -2,8 +2,8 @@
 
 use std::{env, path::PathBuf, process::Command};
 
-use super::{StepContext, Tally, build::TestProgram, libtest, python};
-use crate::{python::Environment, tools};
+use super::{StepContext, Tally, libtest, python};
+use crate::{python::Environment, tools, workspace::TestTarget};
 
 const DIRECTORY: &str = "tests/e2e";
 
@@ -20,8 +20,23 @@ pub const POSTGRES: (&str, &str) = ("pg_ctlcluster", "postgresql");
 const MAX_CONCURRENT_TESTS: usize = 5;
 
 /// Whether one of this module's steps runs the program.
-pub fn runs(test: &TestProgram) -> bool {
-    test.directory.ends_with(DIRECTORY) && ["grid", "timed", "soak"].contains(&test.name.as_str())
+pub fn runs(target: &TestTarget) -> bool {
+    is_grid(target) || is_timed(target) || is_soak(target)
+}
+
+/// Whether a target has the tests that can share the machine.
+pub fn is_grid(target: &TestTarget) -> bool {
+    target.is(DIRECTORY, "grid")
+}
+
+/// Whether a target has the tests that measure times.
+pub fn is_timed(target: &TestTarget) -> bool {
+    target.is(DIRECTORY, "timed")
+}
+
+/// Whether a target has the slow and heavy tests.
+pub fn is_soak(target: &TestTarget) -> bool {
+    target.is(DIRECTORY, "soak")
 }
 
 /// Runs the tests that can share the machine.
@@ -81,7 +96,8 @@ fn command(context: &StepContext, program: &str, threads: usize) -> anyhow::Resu
         .test(DIRECTORY, program)?
         .command(context.filter);
     let path = env::var_os("PATH").unwrap_or_default();
-    let uv = uv(context)?;
+    // Without PyPI, the tests that need uv skip themselves.
+    let uv = context.optional(uv(context));
     let pixi = context.optional(tools::conda(
         context.workspace,
         "pixi",
@@ -89,7 +105,7 @@ fn command(context: &StepContext, program: &str, threads: usize) -> anyhow::Resu
         context.interrupt,
     ));
     let path = env::split_paths(&path)
-        .chain([uv])
+        .chain(uv)
         .chain(pixi.map(|prefix| prefix.join("bin")));
     command
         .arg(format!("--test-threads={threads}"))

@@ -70,14 +70,16 @@ pub fn doc(context: &StepContext) -> anyhow::Result<Tally> {
         "--locked",
         "--no-deps",
         "--keep-going",
+        "--profile=ci",
     ]);
     let warnings = judge(
         context,
         context.check("doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?,
     )?;
-    let mut examples = context
-        .workspace
-        .cargo(["test", "--workspace", "--locked", "--doc"]);
+    let mut examples =
+        context
+            .workspace
+            .cargo(["test", "--workspace", "--locked", "--doc", "--profile=ci"]);
     Ok(warnings + context.tests("doc-tests", &mut examples, super::libtest::read)?)
 }
 

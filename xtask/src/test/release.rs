@@ -1,4 +1,4 @@
-//! Packs a release from the programs of the `dev` profile, and unpacks it as its users would.
+//! Packs a release from the programs of the `ci` profile, and unpacks it as its users would.
 
 mod installs;
 mod platforms;
@@ -50,19 +50,6 @@ fn build_apart(context: &StepContext, cargo: &mut Command, name: &str) -> anyhow
         interrupt,
         ..
     } = context;
-    let manifest: toml::Table = fs::read_to_string(workspace.root.join("Cargo.toml"))?.parse()?;
-    // Level 1 is for tests with thousands of tasks. These builds run a few, so it would cost more time than it saves.
-    for (package, settings) in manifest["profile"]["dev"]["package"]
-        .as_table()
-        .context("the profile has no packages")?
-    {
-        if settings.get("opt-level") == Some(&1.into()) {
-            cargo.args([
-                "--config",
-                &format!("profile.dev.package.{package:?}.opt-level=0"),
-            ]);
-        }
-    }
     let directory = workspace.cache(name);
     cargo
         .env("CARGO_TARGET_DIR", &directory)

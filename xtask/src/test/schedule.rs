@@ -26,6 +26,13 @@ pub fn run(
     let start = Instant::now();
     let logs = workspace.cache("logs").join(command);
     fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
+    let packages: Vec<_> = steps
+        .iter()
+        .flat_map(|step| step.packages)
+        .copied()
+        .collect();
+    announce_downloads(workspace, &packages);
+
     let context = StepContext {
         workspace,
         interrupt,
@@ -57,11 +64,6 @@ pub fn run(
 
     let sources = || {
         let results = run_lane(Lane::Sources, None);
-        let packages: Vec<_> = steps
-            .iter()
-            .flat_map(|step| step.packages)
-            .copied()
-            .collect();
         StepContext {
             step: "tools",
             ..context
@@ -70,7 +72,7 @@ pub fn run(
         results
     };
     let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
-    let (build, mut results) = both(|| needs_build.then(|| Build::run(&context)), sources);
+    let (build, mut results) = both(|| needs_build.then(|| Build::run(&context, steps)), sources);
     match build {
         None => {}
         // The programs of an earlier build may still be there, and their tests would prove nothing.
@@ -113,6 +115,24 @@ pub fn run(
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Says what the steps are going to install, before they do.
+fn announce_downloads(workspace: &Workspace, packages: &[(&str, &str)]) {
+    println!(
+        "The steps download the tools that they lack from PyPI, npm, conda-forge and Debian into {}.",
+        workspace.cache("").display()
+    );
+
+    let missing = tools::missing_packages(packages).join(" ");
+    if missing.is_empty() {
+        return;
+    }
+    if tools::can_install_packages() {
+        println!("These system packages will be installed with apt-get: {missing}");
+    } else {
+        println!("Tests that need these system packages will be skipped: {missing}");
+    }
 }
 
 fn run_step(step: &TestStep, context: &StepContext) -> Tally {

@@ -135,6 +135,8 @@ impl StepContext<'_> {
             .env_remove("PYTHONPATH")
             .env("UV_PYTHON_DOWNLOADS", "never");
         command.env("AWS_EC2_METADATA_DISABLED", "true");
+        // Under plain `cargo test`, a test that would download a tool skips itself.
+        command.env("MILLGRID_TEST_DOWNLOADS", "1");
         let ran = self.logged(name, command);
         let left = leftovers::kill(root.path())?;
         let (ended, output) = ran?;

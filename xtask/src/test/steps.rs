@@ -1,9 +1,10 @@
 //! The steps of `cargo xtask test` and `cargo xtask soak`. `CONTRIBUTING.md` describes each.
 
 use super::{
-    StepContext, Tally, batch, cgroup2, compat, deny, docs, e2e, infrastructure, kubernetes, lints,
-    python, release, ruff, simulation, ui, units, workflows,
+    StepContext, Tally, batch, build::Programs, cgroup2, compat, deny, docs, e2e, infrastructure,
+    kubernetes, lints, python, release, ruff, simulation, ui, units, workflows,
 };
+use crate::workspace::{BINARIES, TestTarget};
 
 /// A step.
 pub struct TestStep {
@@ -17,13 +18,36 @@ pub struct TestStep {
     pub takes_filter: bool,
     /// Programs and their Debian packages, which are installed beside the build. A test that lacks one skips itself.
     pub packages: &'static [(&'static str, &'static str)],
+    /// The workspace's programs that the step runs, and that are therefore built for it.
+    pub programs: Programs,
+    /// Selects the test programs that are built for the step.
+    pub tests: fn(&TestTarget) -> bool,
 }
 
 impl TestStep {
     const fn needs(self, packages: &'static [(&'static str, &'static str)]) -> Self {
         Self { packages, ..self }
     }
+
+    const fn with_programs(self, programs: Programs) -> Self {
+        Self { programs, ..self }
+    }
+
+    const fn with_tests(self, tests: fn(&TestTarget) -> bool) -> Self {
+        Self { tests, ..self }
+    }
 }
+
+/// The programs of a local grid.
+const GRID: Programs = Programs::Named(&BINARIES);
+/// The programs of a release.
+const RELEASE: Programs = Programs::Named(&[
+    "millgrid",
+    "millgrid-coordinator",
+    "millgrid-worker",
+    "millgrid-machine",
+]);
+const SIMULATOR: Programs = Programs::Named(&["simulation"]);
 
 const IP: (&str, &str) = ("ip", "iproute2");
 const NPM: (&str, &str) = ("npm", "npm");
@@ -43,60 +67,102 @@ pub enum Lane {
     Alone,
 }
 
+const TIDY: TestStep = checks("tidy", Lane::Sources, lints::tidy);
+const FMT: TestStep = checks("fmt", Lane::Sources, lints::fmt);
+const RUFF: TestStep = checks("ruff", Lane::Sources, ruff::run);
+/// Clippy is the compiler, so this step checks whatever is built.
+const CLIPPY: TestStep = checks("clippy", Lane::Foreground, lints::clippy);
+const UNITS: TestStep = tests("units", Lane::Foreground, units::run)
+    .with_tests(units::is_unit)
+    .needs(&[IP, NPM]);
+
 /// The steps of `cargo xtask test`.
 pub const STEPS: &[TestStep] = &[
-    checks("tidy", Lane::Sources, lints::tidy),
-    checks("fmt", Lane::Sources, lints::fmt),
-    checks("ruff", Lane::Sources, ruff::run),
+    TIDY,
+    FMT,
+    RUFF,
     checks("deny", Lane::Sources, deny::run),
     checks("workflows", Lane::Sources, workflows::run),
     checks("python-types", Lane::Sources, python::types),
     checks("ui-sources", Lane::Sources, ui::check_sources),
-    checks("clippy", Lane::Foreground, lints::clippy),
-    tests("units", Lane::Foreground, units::run).needs(&[IP, NPM]),
-    checks("compat", Lane::Foreground, compat::run),
-    tests("integration", Lane::Foreground, units::integration).needs(&[IP, NPM]),
-    tests("e2e", Lane::Foreground, e2e::run).needs(&[
-        IP,
-        NPM,
-        PODMAN,
-        RUNC,
-        e2e::POSTGRES,
-        ("tmux", "tmux"),
-        ("curl", "curl"),
-    ]),
-    tests("ui", Lane::Foreground, ui::run).needs(ui::PACKAGES),
-    tests("python", Lane::Foreground, python::run).needs(&[("git", "git")]),
-    tests("batch", Lane::Foreground, batch::run),
-    tests("infrastructure", Lane::Foreground, infrastructure::run).needs(infrastructure::PACKAGES),
-    tests("kubernetes", Lane::Foreground, kubernetes::run).needs(&[IP]),
-    tests("docs", Lane::Background, docs::run).needs(&[("node", "nodejs")]),
-    tests("random", Lane::Background, units::random),
-    tests("simulation", Lane::Background, simulation::run),
-    checks("cgroup2", Lane::Background, cgroup2::run).needs(cgroup2::PACKAGES),
-    checks("release", Lane::Background, release::run),
-    tests("timed", Lane::Alone, e2e::timed),
+    CLIPPY.with_programs(Programs::All).with_tests(|_| true),
+    UNITS,
+    checks("compat", Lane::Foreground, compat::run).with_programs(RELEASE),
+    tests("integration", Lane::Foreground, units::integration)
+        .with_programs(GRID)
+        .with_tests(units::starts_processes)
+        .needs(&[IP, NPM]),
+    tests("e2e", Lane::Foreground, e2e::run)
+        .with_programs(GRID)
+        .with_tests(e2e::is_grid)
+        .needs(&[
+            IP,
+            NPM,
+            PODMAN,
+            RUNC,
+            e2e::POSTGRES,
+            ("tmux", "tmux"),
+            ("curl", "curl"),
+        ]),
+    tests("ui", Lane::Foreground, ui::run)
+        .with_programs(GRID)
+        .needs(ui::PACKAGES),
+    tests("python", Lane::Foreground, python::run)
+        .with_programs(RELEASE)
+        .needs(&[("git", "git")]),
+    tests("batch", Lane::Foreground, batch::run).with_programs(GRID),
+    tests("infrastructure", Lane::Foreground, infrastructure::run)
+        .with_programs(RELEASE)
+        .needs(infrastructure::PACKAGES),
+    tests("kubernetes", Lane::Foreground, kubernetes::run)
+        .with_programs(RELEASE)
+        .needs(&[IP]),
+    tests("docs", Lane::Background, docs::run)
+        .with_programs(GRID)
+        .needs(&[("node", "nodejs")]),
+    tests("random", Lane::Background, units::random).with_tests(units::is_random),
+    tests("simulation", Lane::Background, simulation::run).with_programs(SIMULATOR),
+    checks("cgroup2", Lane::Background, cgroup2::run)
+        .with_programs(GRID)
+        .with_tests(|target| target.is("worker/keeper", "keeper"))
+        .needs(cgroup2::PACKAGES),
+    checks("release", Lane::Background, release::run).with_programs(RELEASE),
+    tests("timed", Lane::Alone, e2e::timed)
+        .with_programs(GRID)
+        .with_tests(e2e::is_timed),
 ];
 
 /// The steps of `cargo xtask test --quick`.
-pub const QUICK: [&str; 5] = ["tidy", "fmt", "ruff", "clippy", "units"];
+pub const QUICK: &[TestStep] = &[TIDY, FMT, RUFF, CLIPPY, UNITS];
 
 /// The steps of `cargo xtask soak`.
 pub const SOAK: &[TestStep] = &[
-    tests("e2e", Lane::Foreground, e2e::soak).needs(&[
-        IP,
-        PODMAN,
-        RUNC,
-        e2e::POSTGRES,
-        ("Rscript", "r-cran-rslurm"),
-        ("mpicc", "libopenmpi-dev"),
-    ]),
-    tests("python", Lane::Foreground, python::soak).needs(&[("git", "git")]),
-    tests("batch", Lane::Foreground, batch::soak),
-    tests("infrastructure", Lane::Foreground, infrastructure::soak).needs(infrastructure::PACKAGES),
-    tests("kubernetes", Lane::Foreground, kubernetes::soak).needs(&[IP, PODMAN, RUNC]),
-    tests("release", Lane::Foreground, release::soak).needs(&[IP]),
-    tests("simulation", Lane::Background, simulation::soak),
+    tests("e2e", Lane::Foreground, e2e::soak)
+        .with_programs(RELEASE)
+        .with_tests(e2e::is_soak)
+        .needs(&[
+            IP,
+            PODMAN,
+            RUNC,
+            e2e::POSTGRES,
+            ("Rscript", "r-cran-rslurm"),
+            ("mpicc", "libopenmpi-dev"),
+        ]),
+    tests("python", Lane::Foreground, python::soak)
+        .with_programs(GRID)
+        .needs(&[("git", "git")]),
+    tests("batch", Lane::Foreground, batch::soak).with_programs(GRID),
+    tests("infrastructure", Lane::Foreground, infrastructure::soak)
+        .with_programs(RELEASE)
+        .needs(infrastructure::PACKAGES),
+    tests("kubernetes", Lane::Foreground, kubernetes::soak)
+        .with_programs(RELEASE)
+        .needs(&[IP, PODMAN, RUNC]),
+    tests("release", Lane::Foreground, release::soak)
+        .with_programs(RELEASE)
+        .with_tests(e2e::is_grid)
+        .needs(&[IP]),
+    tests("simulation", Lane::Background, simulation::soak).with_programs(SIMULATOR),
     tests("doc", Lane::Background, lints::doc),
 ];
 
@@ -111,6 +177,8 @@ const fn checks(
         run,
         takes_filter: false,
         packages: &[],
+        programs: Programs::Named(&[]),
+        tests: |_| false,
     }
 }
 
@@ -120,10 +188,7 @@ const fn tests(
     run: fn(&StepContext) -> anyhow::Result<Tally>,
 ) -> TestStep {
     TestStep {
-        name,
-        lane,
-        run,
         takes_filter: true,
-        packages: &[],
+        ..checks(name, lane, run)
     }
 }

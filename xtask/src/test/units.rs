@@ -2,10 +2,12 @@
 
 use std::env;
 
-use super::{StepContext, Tally, build::TestProgram, e2e, libtest, schedule::two_at_a_time};
+use super::{StepContext, Tally, e2e, libtest, schedule::two_at_a_time};
+use crate::workspace::{TargetKind, TestTarget};
 
 /// The crates whose integration tests start processes or servers.
-const WITH_PROCESSES: [&str; 7] = [
+const WITH_PROCESSES: [&str; 8] = [
+    "cli",
     "cli/dev-s3",
     "coordinator/server",
     "lib/client",
@@ -19,11 +21,9 @@ const WITH_PROCESSES: [&str; 7] = [
 /// forecasts and the fuzzers' targets.
 const RANDOM: [&str; 4] = ["model", "group", "forecasts", "smoke"];
 
-/// Runs the unit tests and the transcripts: all programs that no other step runs.
+/// Runs the unit tests and the transcripts.
 pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
-    run_programs(context, |test| {
-        !starts_processes(test) && !is_random(test) && !e2e::runs(test)
-    })
+    run_programs(context, is_unit)
 }
 
 /// Runs the tests that start one real program or server.
@@ -36,23 +36,32 @@ pub fn random(context: &StepContext) -> anyhow::Result<Tally> {
     run_programs(context, is_random)
 }
 
-fn is_random(test: &TestProgram) -> bool {
-    RANDOM.contains(&test.name.as_str())
+/// Whether the step `units` runs a target. It runs all that no other step does.
+pub fn is_unit(target: &TestTarget) -> bool {
+    !starts_processes(target) && !is_random(target) && !e2e::runs(target)
 }
 
-fn starts_processes(test: &TestProgram) -> bool {
-    test.is_integration
-        && WITH_PROCESSES
-            .iter()
-            .any(|directory| test.directory.ends_with(directory))
+/// Whether the step `random` runs a target.
+pub fn is_random(target: &TestTarget) -> bool {
+    RANDOM.contains(&target.name.as_str())
+}
+
+/// Whether the step `integration` runs a target.
+pub fn starts_processes(target: &TestTarget) -> bool {
+    let is_in = |directory| target.directory.ends_with(directory);
+    target.kind == TargetKind::Integration && WITH_PROCESSES.into_iter().any(is_in)
 }
 
 fn run_programs(
     context: &StepContext,
-    is_chosen: fn(&TestProgram) -> bool,
+    is_chosen: fn(&TestTarget) -> bool,
 ) -> anyhow::Result<Tally> {
     two_at_a_time(
-        context.build()?.tests.iter().filter(|test| is_chosen(test)),
+        context
+            .build()?
+            .tests
+            .iter()
+            .filter(|test| is_chosen(&test.target)),
         |test| {
             let mut command = test.command(context.filter);
             // This test needs the virtual machine of the step `cgroup2`, which runs it.
@@ -63,7 +72,9 @@ fn run_programs(
                 env::var_os("PROPTEST_RNG_SEED").unwrap_or_else(|| "20261122".into()),
             );
             // A library or a program needn't have tests of its own, and a filter allows an empty run.
-            let filter = context.filter.or((!test.is_integration).then_some(""));
+            let filter = context
+                .filter
+                .or((test.target.kind != TargetKind::Integration).then_some(""));
             StepContext { filter, ..*context }.tests(
                 &test.path.file_name().unwrap_or_default().to_string_lossy(),
                 &mut command,

@@ -149,6 +149,7 @@ const LAYERS: [Layer; 24] = [
             "millgrid-aws",
             "millgrid-config",
             "dev-s3",
+            "e2e",
         ],
         others: ExternalCrates::Not(&["raft"]),
     },

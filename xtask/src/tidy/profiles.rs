@@ -1,4 +1,4 @@
-//! The release profile optimises every crate alike.
+//! The profiles that ship optimise every crate alike.
 
 use anyhow::Context;
 use toml::{Table, Value};
@@ -7,6 +7,9 @@ use super::{Source, Violation};
 
 /// The files that can configure a profile or the compiler's flags.
 const FILES: [&str; 2] = ["Cargo.toml", ".cargo/config.toml"];
+
+/// The profiles whose programs users get.
+const SHIPPED: [&str; 2] = ["release", "dist"];
 
 /// The settings through which `cargo xtask package` could ship an unoptimised crate.
 pub fn unoptimised(sources: &[Source]) -> anyhow::Result<Vec<Violation>> {
@@ -19,29 +22,38 @@ pub fn unoptimised(sources: &[Source]) -> anyhow::Result<Vec<Violation>> {
             .text
             .parse()
             .with_context(|| format!("can't parse {}", source.path))?;
-        let release = |key: &str| table.get("profile")?.get("release")?.get(key);
-        let problems = [
-            (
-                release("opt-level").and_then(Value::as_integer) == Some(0),
-                "the release profile has `opt-level = 0`",
-            ),
-            (
-                release("package").is_some(),
-                "the release profile has per-package overrides",
-            ),
-            (
-                has_rustflags(&table),
-                "`rustflags` would override the release profile",
-            ),
-        ];
-        for (_, problem) in problems.into_iter().filter(|(found, _)| *found) {
-            broken.push(Violation {
-                place: source.path.clone(),
-                problem: problem.to_owned(),
-            });
-        }
+        broken.extend(problems(&table).into_iter().map(|problem| Violation {
+            place: source.path.clone(),
+            problem,
+        }));
     }
     Ok(broken)
+}
+
+fn problems(file: &Table) -> Vec<String> {
+    let mut problems = Vec::new();
+    if has_rustflags(file) {
+        problems.push("`rustflags` would override the profiles".to_owned());
+    }
+
+    for name in SHIPPED {
+        let setting = |key: &str| file.get("profile")?.get(name)?.get(key);
+        if setting("opt-level").is_some_and(|level| level.as_integer() != Some(3)) {
+            problems.push(format!(
+                "the profile `{name}` has another `opt-level` than 3"
+            ));
+        }
+        if setting("package").is_some() {
+            problems.push(format!("the profile `{name}` has per-package overrides"));
+        }
+        if setting("inherits").is_some_and(|parent| parent.as_str() != Some("release")) {
+            problems.push(format!(
+                "the profile `{name}` doesn't inherit from `release`"
+            ));
+        }
+    }
+
+    problems
 }
 
 fn has_rustflags(table: &Table) -> bool {
@@ -65,6 +77,18 @@ mod tests {
                 0,
             ),
             ("Cargo.toml", "[profile.release]\nopt-level = 0", 1),
+            (
+                "Cargo.toml",
+                "[profile.dist]\ninherits = 'release'\nopt-level = 3",
+                0,
+            ),
+            (
+                "Cargo.toml",
+                "[profile.dist]\ninherits = 'release'\nopt-level = 's'",
+                1,
+            ),
+            ("Cargo.toml", "[profile.dist]\ninherits = 'dev'", 1),
+            ("Cargo.toml", "[profile.dist.package.cli]\nopt-level = 1", 1),
             (
                 "Cargo.toml",
                 "[profile.release.package.cli]\nopt-level = 1",

@@ -10,7 +10,7 @@ use crate::{
     process,
     test::{StepContext, Tally},
     tools,
-    workspace::{BINARIES, Workspace},
+    workspace::{BINARIES, Profile, Workspace},
 };
 
 /// Debian 12's qemu-user lacks `openat2` and subreapers, which the worker needs.
@@ -40,6 +40,7 @@ pub fn arm64(context: &StepContext) -> anyhow::Result<Tally> {
     )?;
     let mut build = Workspace {
         cross: Some(Target::Arm64),
+        profile: Profile::Dev,
         ..workspace.clone()
     }
     .cargo_build(interrupt)?;
