@@ -5,6 +5,9 @@ use super::{Source, Violation};
 /// A longer file must be split.
 const MAX_LINES: usize = 800;
 
+/// The same limit for Rust, whose formatter spreads the same code over a third more lines.
+const MAX_RUST_LINES: usize = 1_100;
+
 /// Files that may be longer, each with its reason.
 const LONG_FILES: [(&str, &str); 0] = [];
 
@@ -17,7 +20,7 @@ const COMMANDS: [&str; 5] = [
     "millgrid submit",
 ];
 
-/// Source files with more than `MAX_LINES` lines.
+/// Source files with more lines than their language's limit.
 pub fn long(sources: &[Source]) -> Vec<Violation> {
     let code = |source: &&Source| {
         [".rs", ".py", ".proto", ".ts", ".tsx"]
@@ -31,8 +34,13 @@ pub fn long(sources: &[Source]) -> Vec<Violation> {
         .filter(|source| !excused(source))
         .filter_map(|source| {
             let lines = source.text.lines().count();
-            let problem = format!("{lines} lines, at most {MAX_LINES}: find the seam");
-            (lines > MAX_LINES).then(|| Violation {
+            let limit = if source.path.ends_with(".rs") {
+                MAX_RUST_LINES
+            } else {
+                MAX_LINES
+            };
+            let problem = format!("{lines} lines, at most {limit}: find the seam");
+            (lines > limit).then(|| Violation {
                 place: source.path.clone(),
                 problem,
             })
@@ -94,8 +102,11 @@ mod tests {
 
     #[test]
     fn a_long_file_is_found() {
-        assert!(long(&source("a.rs", &"\n".repeat(MAX_LINES))).is_empty());
-        assert_eq!(long(&source("a.rs", &"\n".repeat(MAX_LINES + 1))).len(), 1);
+        assert!(long(&source("a.rs", &"\n".repeat(MAX_RUST_LINES))).is_empty());
+        assert_eq!(
+            long(&source("a.rs", &"\n".repeat(MAX_RUST_LINES + 1))).len(),
+            1
+        );
         assert_eq!(long(&source("a.py", &"\n".repeat(MAX_LINES + 1))).len(), 1);
         assert!(long(&source("a.md", &"\n".repeat(MAX_LINES + 1))).is_empty());
     }
