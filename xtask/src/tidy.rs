@@ -6,6 +6,7 @@ mod files;
 mod layers;
 mod modules;
 mod profiles;
+mod purity;
 mod words;
 
 use std::{
@@ -52,7 +53,7 @@ pub struct Source {
 /// Checks every rule.
 pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
     let sources = sources(&workspace.root)?;
-    for directory in words::directories().chain(modules::DIRECTORIES) {
+    for directory in modules::DIRECTORIES {
         let exists = sources
             .iter()
             .any(|source| source.path.starts_with(directory));
@@ -67,12 +68,16 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
             broken: layers::check(&workspace.packages),
         },
         Finding {
-            rule: "pure crates touch no clock, thread, file or socket",
-            broken: words::impure(&sources),
+            rule: "clippy checks every pure crate",
+            broken: purity::unchecked(&sources),
         },
         Finding {
             rule: "the parts of the coordinator's core import in no circle",
             broken: modules::circles(&sources),
+        },
+        Finding {
+            rule: "the parts of the installer import in no circle",
+            broken: modules::installer_circles(&sources),
         },
         Finding {
             rule: "the parts of the coordinator's core own their fields",

@@ -1,5 +1,5 @@
 //! The files of the coordinator's core import one another in no circle and keep their state to themselves, so that each
-//! can be read and changed alone. The CLI's directories form layers.
+//! can be read and changed alone. The CLI's directories form layers, and its installer has no circle either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,9 @@ use super::{Source, Violation};
 
 const CORE: &str = "coordinator/core/src/";
 const CLI: &str = "cli/src/";
+const INSTALLER: &str = "cli/src/installer";
 /// The directories that this module checks.
-pub const DIRECTORIES: [&str; 2] = [CORE, CLI];
+pub const DIRECTORIES: [&str; 3] = [CORE, CLI, INSTALLER];
 
 /// The CLI's directories, lowest layer first. Each imports only from lower layers.
 const CLI_LAYERS: [&[&str]; 9] = [
@@ -56,13 +57,24 @@ struct Module<'a> {
 
 /// The files in an import cycle. Only a file and one of its own submodules may import each other.
 pub fn circles(sources: &[Source]) -> Vec<Violation> {
-    let modules = modules(sources, CORE);
+    circles_of(&modules(sources, CORE))
+}
+
+/// Like [`circles`], for `millgrid aws`. The CLI's layers keep the other directories out of its circles.
+pub fn installer_circles(sources: &[Source]) -> Vec<Violation> {
+    let mut broken = circles_of(&modules(sources, CLI));
+    broken.retain(|violation| violation.place.starts_with(INSTALLER));
+
+    broken
+}
+
+fn circles_of(modules: &BTreeMap<Name, Module>) -> Vec<Violation> {
     let reached: BTreeMap<&Name, BTreeSet<Name>> = modules
         .keys()
-        .map(|name| (name, reach(&modules, name)))
+        .map(|name| (name, reach(modules, name)))
         .collect();
     let mut broken = Vec::new();
-    for (name, module) in &modules {
+    for (name, module) in modules {
         let circle: Vec<&Name> = reached[&name]
             .iter()
             .filter(|other| reached[other].contains(name))
