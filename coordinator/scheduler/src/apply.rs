@@ -44,8 +44,8 @@ use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command
 
 use crate::{
     Event, Feature, Outcome, Rejection, State,
-    budgets::Scope,
     job::{OptionalTime, Span},
+    sharing::budgets::Scope,
 };
 
 /// The application of one entry.

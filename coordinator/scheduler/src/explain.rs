@@ -15,9 +15,9 @@ use self::feasibility::feasible;
 pub(crate) use self::summary::describe_end;
 use crate::{
     State,
-    indexes::turn_of,
     job::{Edge, Job, Phase, Record, TaskPhase},
-    requirements::Requirements,
+    resources::requirements::Requirements,
+    state::indexes::turn_of,
     view::state_of,
 };
 

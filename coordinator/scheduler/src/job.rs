@@ -9,6 +9,7 @@ mod array;
 mod attempt_records;
 mod failures;
 mod gang;
+mod gang_reads;
 mod jobs;
 mod optional_time;
 mod outputs;
@@ -46,7 +47,7 @@ pub(crate) use self::{
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
 };
-use crate::preemption::Losses;
+use crate::sharing::preemption::Losses;
 
 /// A plain job is an array with the index 0 alone.
 static PLAIN: [IndexRange; 1] = [IndexRange {

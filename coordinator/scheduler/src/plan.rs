@@ -50,14 +50,14 @@ use self::{
 };
 use crate::{
     State,
-    indexes::{Bucket, QueuePosition},
     job::{Job, TaskPhase},
     limits,
-    queue::{Load, Queue},
-    requirements::Requirements,
-    session::WorkerDescriptor,
-    shape::Shape,
-    usage::Usage,
+    resources::{requirements::Requirements, session::WorkerDescriptor, shape::Shape},
+    sharing::{
+        queue::{Load, Queue},
+        usage::Usage,
+    },
+    state::indexes::{Bucket, QueuePosition},
 };
 
 /// The position at which an unfinished plan is resumed.

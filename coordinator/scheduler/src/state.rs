@@ -1,4 +1,13 @@
 //! The state and the one way to change it.
+//!
+//! The directory holds the results of an entry (`outcome`, `rejection`), what is derived (`indexes`, `digest`), and the
+//! check of the invariants.
+
+pub(crate) mod check;
+mod digest;
+pub(crate) mod indexes;
+pub(crate) mod outcome;
+pub(crate) mod rejection;
 
 use std::sync::Arc;
 
@@ -8,27 +17,24 @@ use proto::{
     v1::Destination,
 };
 
+use self::indexes::Indexes;
 use crate::{
     Applied, Feature, GangReservation, Outcome, Rejection,
-    access::Access,
     apply::Step,
-    blobs::Blobs,
-    budgets::Budgets,
-    definitions::Definitions,
-    digest,
-    history::History,
-    indexes::Indexes,
     job::Jobs,
-    licenses::Licenses,
     limits,
-    outbox::Outbox,
-    pools::Pool,
-    queue::{self, Queue},
-    requests::Requests,
+    resources::{licenses::Licenses, pools::Pool, session::Session},
+    retention::{history::History, outbox::Outbox},
     rules::OLDEST_RULES,
-    schedules::Schedules,
-    session::Session,
-    streams::Streams,
+    sharing::{
+        access::Access,
+        budgets::Budgets,
+        queue::{self, Queue},
+    },
+    submission::{
+        blobs::Blobs, definitions::Definitions, requests::Requests, schedules::Schedules,
+        streams::Streams,
+    },
 };
 
 /// The grid's replicated state. A clone shares all that doesn't change afterwards, and costs microseconds.

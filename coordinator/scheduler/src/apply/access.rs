@@ -13,9 +13,8 @@ use proto::{
 
 use super::Step;
 use crate::{
-    Code, Feature, Outcome, Rejection, State,
-    access::{Revocation, TOKEN, Token, token_id},
-    limits,
+    Code, Feature, Outcome, Rejection, State, limits,
+    sharing::access::{Revocation, TOKEN, Token, token_id},
 };
 
 impl State {

@@ -8,10 +8,11 @@ use proto::{
 
 use super::{Step, queues::admit_name};
 use crate::{
-    Code, Outcome, Rejection, State,
-    budgets::{Budget, Scope, period_end_ms},
-    limits,
-    preemption::Eviction,
+    Code, Outcome, Rejection, State, limits,
+    sharing::{
+        budgets::{Budget, Scope, period_end_ms},
+        preemption::Eviction,
+    },
 };
 
 /// A clock that steps back by less than this, just after a reset, doesn't bring the same reset a second time.

@@ -10,8 +10,10 @@ use proto::internal::{DeclarePool, PoolDeclaration, SetPool};
 use super::{Step, submit::admit_labels};
 use crate::{
     Outcome, Rejection, State,
-    pools::{BACKLOG_MS, Pool, TYPE_LABEL},
-    shape::Shape,
+    resources::{
+        pools::{BACKLOG_MS, Pool, TYPE_LABEL},
+        shape::Shape,
+    },
 };
 
 impl State {

@@ -8,9 +8,8 @@ use proto::{
 
 use super::Step;
 use crate::{
-    Code, Outcome, Rejection, State,
-    definitions::{Definition, DefinitionKey, holdings_of, id_of, key_of},
-    limits,
+    Code, Outcome, Rejection, State, limits,
+    submission::definitions::{Definition, DefinitionKey, holdings_of, id_of, key_of},
 };
 
 impl State {

@@ -8,10 +8,9 @@ use proto::v1::{AttemptKey, Cause};
 use super::Step;
 use crate::{
     Event, State,
-    indexes::Indexes,
     job::{EndedAttempt, Job, Lease, Phase, Publication, Rule, Span, TaskPhase},
     limits,
-    outcome::End,
+    state::{indexes::Indexes, outcome::End},
 };
 
 /// An attempt that has no lease any more, and what is to be recorded of it.

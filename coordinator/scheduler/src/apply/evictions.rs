@@ -17,9 +17,11 @@ use crate::{
     Event, Feature, Outcome, Rejection, State,
     job::{EndedAttempt, Job, Kill, Phase},
     limits,
-    preemption::{Claim, Eviction, EvictionRight, RemainingLoad},
-    queue::{DEFAULT, Load},
-    shape::Shape,
+    resources::shape::Shape,
+    sharing::{
+        preemption::{Claim, Eviction, EvictionRight, RemainingLoad},
+        queue::{DEFAULT, Load},
+    },
 };
 
 /// A claim that was found valid.

@@ -15,7 +15,7 @@ use super::Step;
 use crate::{
     Event, Feature, GangReservation, Outcome, State,
     job::{Gang, Job},
-    session::Session,
+    resources::session::Session,
 };
 
 impl State {

@@ -8,14 +8,16 @@ use proto::{
 use super::Step;
 use crate::{
     Event, Feature, Outcome, Rejection, State,
-    indexes::Indexes,
     job::{Job, Lease, Phase, Record, TaskPhase},
-    licenses::Licenses,
     limits,
-    queue::Queue,
-    requirements::{Requirements, UnmetRequirement},
-    session::Session,
-    shape::Shape,
+    resources::{
+        licenses::Licenses,
+        requirements::{Requirements, UnmetRequirement},
+        session::Session,
+        shape::Shape,
+    },
+    sharing::queue::Queue,
+    state::indexes::Indexes,
 };
 
 impl State {

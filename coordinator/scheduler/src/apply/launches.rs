@@ -7,7 +7,7 @@ use proto::internal::{AbandonLaunch, RetireMachine};
 use super::{Step, cancel::cut};
 use crate::{
     Outcome, limits,
-    pools::{Machine, Shortage, pool_of},
+    resources::pools::{Machine, Shortage, pool_of},
 };
 
 /// Failed launches that a pool remembers; the one whose back-off ends first gives way.

@@ -9,9 +9,9 @@ use proto::internal::command::Command;
 use super::Step;
 use crate::{
     Feature, State,
-    budgets::Scope,
     job::{EndedAttempt, Job, Lease},
-    session::WorkerDescriptor,
+    resources::session::WorkerDescriptor,
+    sharing::budgets::Scope,
 };
 
 /// The time between two meterings while a budget or a cost limit applies to something that runs.

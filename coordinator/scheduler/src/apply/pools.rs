@@ -16,11 +16,13 @@ use proto::{
 use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
     Code, Event, Feature, Outcome, Rejection, State, limits,
-    outcome::SessionEnd,
-    pools::{Launch, MACHINE_LABEL, Machine, PURPOSE_JOBS, Pool, pool_of},
-    requirements::{POOL, QUEUE_LABEL},
-    session::WorkerDescriptor,
-    shape::Shape,
+    resources::{
+        pools::{Launch, MACHINE_LABEL, Machine, PURPOSE_JOBS, Pool, pool_of},
+        requirements::{POOL, QUEUE_LABEL},
+        session::WorkerDescriptor,
+        shape::Shape,
+    },
+    state::outcome::SessionEnd,
 };
 
 /// Whether a command sets what the first rules with pools don't know.

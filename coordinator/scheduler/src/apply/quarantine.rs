@@ -14,7 +14,7 @@ use crate::{
     Event, Feature, State,
     job::{EndedAttempt, TaskPhase},
     limits,
-    session::{Row, Session},
+    resources::session::{Row, Session},
 };
 
 /// Whether such an end may be its worker's fault.

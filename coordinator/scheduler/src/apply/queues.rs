@@ -13,9 +13,11 @@ use proto::{
 use super::Step;
 use crate::{
     Code, Outcome, Rejection, State, limits,
-    preemption::{self, admit_policy},
-    queue::{DEFAULT, Queue},
-    usage::Usage,
+    sharing::{
+        preemption::{self, admit_policy},
+        queue::{DEFAULT, Queue},
+        usage::Usage,
+    },
 };
 
 impl State {
@@ -321,7 +323,7 @@ impl Step<'_> {
         licenses.entry(set.name.as_str().into()).or_default().total = set.total;
         if licenses
             .get(set.name.as_str())
-            .is_some_and(|license| *license == crate::licenses::License::default())
+            .is_some_and(|license| *license == crate::resources::licenses::License::default())
         {
             licenses.remove(set.name.as_str());
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::{ErrorReason, internal::RemoveJob};
 
 use super::Step;
-use crate::{Outcome, Rejection, State, history::Cut};
+use crate::{Outcome, Rejection, State, retention::history::Cut};
 
 impl State {
     /// Whether a job of this number existed and was removed.

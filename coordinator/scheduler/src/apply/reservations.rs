@@ -5,7 +5,10 @@ use std::sync::Arc;
 use proto::internal::{ChangeReservations, Reservation, Reserve};
 
 use super::Step;
-use crate::{Feature, Outcome, State, job::Job, reservations::QueueReservation, session::Session};
+use crate::{
+    Feature, Outcome, State, job::Job, resources::session::Session,
+    sharing::reservations::QueueReservation,
+};
 
 impl State {
     /// Adds a reservation behind all others, in place of any that its job has.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use proto::v1::Cause;
 
 use super::Step;
-use crate::{Feature, State, outcome::SessionEnd};
+use crate::{Feature, State, state::outcome::SessionEnd};
 
 /// The minimum number of job ids to skip.
 const JOBS: u64 = 10_000_000;

@@ -12,7 +12,7 @@ use crate::{
     Feature, Outcome, Rejection, State,
     job::{DependencyState, EndedAttempt, Job, Span, TaskPhase},
     limits,
-    owners::Holdings,
+    retention::owners::Holdings,
 };
 
 impl State {

@@ -16,12 +16,11 @@ use super::{
 };
 use crate::{
     Feature, Rejection, State,
-    blobs::Hash,
     job::{Job, JobSettings, Record, Text, admit_time_limit},
     limits,
-    owners::{self, Holdings},
-    requirements::Requirements,
-    shape::Shape,
+    resources::{requirements::Requirements, shape::Shape},
+    retention::owners::{self, Holdings},
+    submission::blobs::Hash,
 };
 
 /// Whether a retry needs [`Feature::Revisions`].

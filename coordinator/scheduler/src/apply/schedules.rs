@@ -14,11 +14,9 @@ use proto::{
 
 use super::Step;
 use crate::{
-    Code, Outcome, Rejection, ScheduleOutcome, State,
-    blobs::Hash,
-    limits,
-    owners::{Holdings, share},
-    schedules::holdings_of,
+    Code, Outcome, Rejection, ScheduleOutcome, State, limits,
+    retention::owners::{Holdings, share},
+    submission::{blobs::Hash, schedules::holdings_of},
 };
 
 /// A last slot that lies this far ahead was recorded under a wrong clock: 1 hour.

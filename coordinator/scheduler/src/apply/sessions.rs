@@ -13,9 +13,11 @@ use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
     job::{Job, Phase},
     limits,
-    outcome::SessionEnd,
-    session::{Health, Session, SessionHoldings, WorkerDescriptor},
-    shape::Shape,
+    resources::{
+        session::{Health, Session, SessionHoldings, WorkerDescriptor},
+        shape::Shape,
+    },
+    state::outcome::SessionEnd,
 };
 
 impl State {

@@ -7,7 +7,7 @@ use crate::{
     Event, Outcome, Rejection, State,
     job::{JobSettings, Phase, admit_max_cost, admit_time_limit},
     limits,
-    requirements::Requirements,
+    resources::requirements::Requirements,
 };
 
 impl State {

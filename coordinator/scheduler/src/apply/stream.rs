@@ -9,7 +9,9 @@ use proto::{
 
 use super::{Step, cancel::cut};
 use crate::{
-    Feature, Outcome, Rejection, State, limits, owners::ONE_STREAM, requests, streams::StreamAnswer,
+    Feature, Outcome, Rejection, State, limits,
+    retention::owners::ONE_STREAM,
+    submission::{requests, streams::StreamAnswer},
 };
 
 impl State {

@@ -15,15 +15,17 @@ use proto::{
 use super::{Step, dependencies::state_word};
 use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
-    blobs::Hash,
     job::{
         Array, Counts, Edge, HasJobTerms, Indexed, Job, JobSettings, OptionalTime, RareFields,
         Runs, TaskPhase, Tasks, Text, backoff_of,
     },
     limits,
-    memory::footprint,
-    owners::{self, Holdings},
-    queue::DEFAULT,
+    retention::{
+        memory::footprint,
+        owners::{self, Holdings},
+    },
+    sharing::queue::DEFAULT,
+    submission::blobs::Hash,
 };
 
 impl State {

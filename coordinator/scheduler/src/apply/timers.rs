@@ -7,7 +7,7 @@ use crate::{
     Event, Feature, Outcome, State,
     job::Phase,
     limits,
-    owners::{Holdings, ONE_STREAM},
+    retention::owners::{Holdings, ONE_STREAM},
 };
 
 impl Step<'_> {

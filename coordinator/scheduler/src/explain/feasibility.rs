@@ -10,11 +10,13 @@ use crate::{
     State,
     job::HasJobTerms,
     plan::{Barriers, Claimant},
-    pools::avoided_pools,
-    queue::DEFAULT,
-    requirements::Requirements,
-    session::WorkerDescriptor,
-    shape::{Resource, Shape},
+    resources::{
+        pools::avoided_pools,
+        requirements::Requirements,
+        session::WorkerDescriptor,
+        shape::{Resource, Shape},
+    },
+    sharing::queue::DEFAULT,
 };
 
 /// The jobs of one dry run whose victims are counted.
@@ -99,7 +101,7 @@ impl State {
         let mut workers_that_fit = 0;
         let mut workers_free_now = 0;
         let mut startable = 0u64;
-        let willing = |session: &&crate::session::Session| {
+        let willing = |session: &&crate::resources::session::Session| {
             session.accepts() && ask.unmet(&session.about).is_none()
         };
         // The job would be last among its priority.

@@ -5,7 +5,12 @@ use std::collections::BTreeMap;
 use proto::v1::{Reason, WaitReason};
 
 use super::{Pool, reason};
-use crate::{State, job::Job, plan::Barriers, requirements::Requirements, session::Session};
+use crate::{
+    State,
+    job::Job,
+    plan::Barriers,
+    resources::{requirements::Requirements, session::Session},
+};
 
 /// The workers of one pool and zone that could run a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

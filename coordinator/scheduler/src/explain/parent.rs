@@ -8,8 +8,7 @@ use super::reason;
 use crate::{
     State,
     job::{Job, Lease},
-    requirements::Requirements,
-    shape::Shape,
+    resources::{requirements::Requirements, shape::Shape},
 };
 
 /// The most open jobs of the owner, newest first, that are searched for parent tasks.

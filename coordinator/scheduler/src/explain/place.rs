@@ -6,9 +6,9 @@ use proto::v1::{Reason, WaitReason};
 use super::reason;
 use crate::{
     State,
-    indexes::{Bucket, QueuePosition, turn_of},
     job::Job,
     plan::rank_of,
+    state::indexes::{Bucket, QueuePosition, turn_of},
 };
 
 /// Most jobs ahead that are counted for a position; with more, the position is unknown.

@@ -8,7 +8,7 @@ use crate::{
     job::Job,
     limits,
     plan::{Claimant, Forecast},
-    requirements::Requirements,
+    resources::requirements::Requirements,
 };
 
 impl State {

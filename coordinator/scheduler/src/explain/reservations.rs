@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::v1::{Reason, WaitReason};
 
 use super::{preemption::span, reason};
-use crate::{State, plan::Barrier, reservations::Precedence};
+use crate::{State, plan::Barrier, sharing::reservations::Precedence};
 
 /// No shorter time limit is advised: the moment would be over before the user has acted.
 const MIN_ADVISED_MS: u64 = 10_000;

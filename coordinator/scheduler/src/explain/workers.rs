@@ -8,9 +8,11 @@ use super::{Pool, feasible, reason};
 use crate::{
     State,
     plan::{Barrier, Barriers},
-    requirements::{Requirements, UnmetRequirement},
-    session::Session,
-    shape::Resource,
+    resources::{
+        requirements::{Requirements, UnmetRequirement},
+        session::Session,
+        shape::Resource,
+    },
 };
 
 /// The reason why one worker can't start a task.

@@ -10,7 +10,7 @@ use prost::{
 use proto::{internal::state_tasks, v1::Manifest};
 
 use super::small_map::SmallMap;
-use crate::memory::allocated;
+use crate::retention::memory::allocated;
 
 /// Tasks in a block. A publication copies its block.
 const BLOCK: u32 = 16;

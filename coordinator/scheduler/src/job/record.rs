@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proto::{image::Digest, v1::Cause};
 
 use super::{EndedAttempt, NodeEnd};
-use crate::{preemption::Eviction, shape::Shape};
+use crate::{resources::shape::Shape, sharing::preemption::Eviction};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Record {

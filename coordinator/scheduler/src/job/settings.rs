@@ -9,7 +9,10 @@ use proto::{
     v1::{self, Cause},
 };
 
-use crate::{Feature, Rejection, State, limits, requirements::Requirements, shape::Shape};
+use crate::{
+    Feature, Rejection, State, limits,
+    resources::{requirements::Requirements, shape::Shape},
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JobSettings {
@@ -130,7 +133,7 @@ macro_rules! asked {
                     time_limit_ms: self.time_limit_ms,
                     has_outputs: self.has_outputs,
                     nodes: self.nodes,
-                    queue: if self.queue.is_empty() { crate::queue::DEFAULT } else { &self.queue }.into(),
+                    queue: if self.queue.is_empty() { crate::sharing::queue::DEFAULT } else { &self.queue }.into(),
                 }
             }
 

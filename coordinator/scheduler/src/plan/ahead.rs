@@ -6,7 +6,7 @@
 //! job.
 
 use super::{Cursor, Planner, Worker, lanes::Head};
-use crate::{job::Job, limits, session::Session};
+use crate::{job::Job, limits, resources::session::Session};
 
 /// The number of ends from which the mean run time is trusted.
 const PROVEN_ENDS: u32 = 16;

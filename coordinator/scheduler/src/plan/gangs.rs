@@ -13,8 +13,10 @@ use proto::internal::GrantGang;
 use super::{Planner, WorkerLifetime, lanes::Head};
 use crate::{
     job::Job,
-    requirements::{Constraint, Requirements},
-    shape::Shape,
+    resources::{
+        requirements::{Constraint, Requirements},
+        shape::Shape,
+    },
 };
 
 /// A plan's state for multi-node jobs.

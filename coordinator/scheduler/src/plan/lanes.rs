@@ -11,10 +11,12 @@ use std::{
 use super::{Cursor, Planner};
 use crate::{
     State,
-    indexes::{Bucket, QueuePosition, turn_of},
-    queue::{Load, Queue},
-    shape::{Resource, Shape},
-    usage::Usage,
+    resources::shape::{Resource, Shape},
+    sharing::{
+        queue::{Load, Queue},
+        usage::Usage,
+    },
+    state::indexes::{Bucket, QueuePosition, turn_of},
 };
 
 /// Resources in use now count as this many milliseconds of usage.

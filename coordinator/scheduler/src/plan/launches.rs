@@ -11,12 +11,14 @@ use std::{
 use super::{Planner, lanes::Head, reservations::Contender};
 use crate::{
     State,
-    indexes::turn_of,
     job::Job,
-    pools::{Clearing, Group, Pool, Room, Size, ZONE_LABEL, avoided_pools},
-    requirements::Requirements,
-    session::WorkerDescriptor,
-    shape::Shape,
+    resources::{
+        pools::{Clearing, Group, Pool, Room, Size, ZONE_LABEL, avoided_pools},
+        requirements::Requirements,
+        session::WorkerDescriptor,
+        shape::Shape,
+    },
+    state::indexes::turn_of,
 };
 
 /// Waiting jobs that one survey considers.

@@ -8,8 +8,10 @@ use super::{Cursor, Planner, Worker};
 use crate::{
     State,
     job::Job,
-    pools::{Group, Machine, Pool, avoided_pools},
-    session::WorkerDescriptor,
+    resources::{
+        pools::{Group, Machine, Pool, avoided_pools},
+        session::WorkerDescriptor,
+    },
 };
 
 /// Steps of one such plan, beside one look at each worker.

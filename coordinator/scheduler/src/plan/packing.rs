@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::Worker;
-use crate::shape::Shape;
+use crate::resources::shape::Shape;
 
 /// The machines that have room for one shape.
 #[derive(Debug)]

@@ -18,8 +18,11 @@ use super::{
     worker::{ReservedCapacity, Worker},
 };
 use crate::{
-    State, job::Job, limits, preemption::EvictionRight, requirements::Requirements,
-    reservations::Precedence, shape::Shape,
+    State,
+    job::Job,
+    limits,
+    resources::{requirements::Requirements, shape::Shape},
+    sharing::{preemption::EvictionRight, reservations::Precedence},
 };
 
 /// The pause after a search, in milliseconds, is the number of leases divided by this. It bounds the cost of claimants

@@ -17,7 +17,7 @@ use self::{basket::Basket, waiting::Waiting};
 use super::{Cursor, Planner, lanes::Head};
 use crate::{
     State,
-    pools::{Clearing, Room, Size},
+    resources::pools::{Clearing, Room, Size},
 };
 
 /// The turns of jobs after which a walk through the queues ends.

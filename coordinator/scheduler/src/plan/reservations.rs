@@ -26,7 +26,7 @@ use self::{
     start::{Clock, Start},
 };
 use super::{Planner, lanes::Head, worker::ReservedCapacity};
-use crate::{limits, requirements::Requirements};
+use crate::{limits, resources::requirements::Requirements};
 
 /// A reservation as one plan sees it.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use super::{
     Worker, WorkerLifetime,
     packing::{FreeCapacity, Packing},
 };
-use crate::{requirements::Requirements, shape::Shape};
+use crate::resources::{requirements::Requirements, shape::Shape};
 
 /// A heap of the workers that one shape fits, the best first. An entry goes stale when other shapes are placed on its
 /// worker, and is reinserted when popped. (When packing, such a worker is found a little late, which only makes the

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::reservations::PlannedReservation;
-use crate::{
+use crate::resources::{
     requirements::Requirements,
     session::{Session, WorkerDescriptor},
     shape::Shape,

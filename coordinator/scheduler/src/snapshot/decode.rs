@@ -20,22 +20,28 @@ use super::{
 };
 use crate::{
     Feature, GangReservation, NEWEST_RULES, OLDEST_RULES, State,
-    access::Access,
-    budgets::Scope,
     job::{Job, JobSettings, Jobs, Phase, Record, Runs, Tombstone},
-    licenses::{License, Licenses},
-    owners::{Holdings, ONE_STREAM},
-    pools,
-    preemption::Losses,
-    queue::{Load, Queue},
-    quotas::Quotas,
-    requests::{CompactOutcome, Note, Stored},
-    requirements::Requirements,
-    reservations::QueueReservation,
-    session::{Evidence, Health, Row, Session, SessionHoldings, WorkerDescriptor},
-    shape::Shape,
-    streams::{self, Run, Stream},
-    usage::Usage,
+    resources::{
+        licenses::{License, Licenses},
+        pools,
+        requirements::Requirements,
+        session::{Evidence, Health, Row, Session, SessionHoldings, WorkerDescriptor},
+        shape::Shape,
+    },
+    retention::owners::{Holdings, ONE_STREAM},
+    sharing::{
+        access::Access,
+        budgets::Scope,
+        preemption::Losses,
+        queue::{Load, Queue},
+        quotas::Quotas,
+        reservations::QueueReservation,
+        usage::Usage,
+    },
+    submission::{
+        requests::{CompactOutcome, Note, Stored},
+        streams::{self, Run, Stream},
+    },
 };
 
 impl State {
@@ -102,7 +108,7 @@ impl Reader {
                         ..Holdings::default()
                     };
                     self.state.indexes.owners.add(&owner, bytes);
-                    let blob = crate::blobs::Blob {
+                    let blob = crate::submission::blobs::Blob {
                         data,
                         until_ms: blob.until_ms,
                         owner,

@@ -14,11 +14,11 @@ use super::{PIECE_BYTES, fact_bytes};
 use crate::{
     Feature, GangReservation, State,
     job::{Chunk, Gang, Job, JobSettings, Phase, Published, RareFields, Record},
-    licenses::License,
-    pools,
-    requests::{CompactOutcome, Key},
-    session::Row,
-    streams::{self, Run, Stream},
+    resources::{licenses::License, pools, session::Row},
+    submission::{
+        requests::{CompactOutcome, Key},
+        streams::{self, Run, Stream},
+    },
 };
 
 /// The number of small records in a piece.

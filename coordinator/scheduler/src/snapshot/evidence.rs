@@ -2,7 +2,7 @@
 
 use proto::internal::state_sessions;
 
-use crate::session::{Evidence, Suspicion};
+use crate::resources::session::{Evidence, Suspicion};
 
 impl Evidence {
     /// `None` if there is no evidence, so that a state under older rules is encoded as older releases encode it.

@@ -12,8 +12,8 @@ use proto::{
 use super::{SnapshotError, decode::Reader, records::hash_of};
 use crate::{
     State,
-    history::{Cut, History, NextPart, Part, Segment},
     job::Tombstone,
+    retention::history::{Cut, History, NextPart, Part, Segment},
 };
 
 /// The number of small records in a piece.

@@ -15,14 +15,14 @@ use proto::{
 
 use super::{SnapshotError, fact_from};
 use crate::{
-    blobs::Hash,
     job::{
         Array, AttemptRecords, Chunk, Counts, Edge, Failures, Gang, Group, HasJobTerms, Indexed,
         Job, JobSettings, Kill, Lease, NodeEnd, Phase, Publication, Published, RareFields, Record,
         Runs, TaskPhase, Tasks, Text,
     },
-    preemption::Losses,
-    shape::Shape,
+    resources::shape::Shape,
+    sharing::preemption::Losses,
+    submission::blobs::Hash,
 };
 
 /// Decodes a job's terms, without interning them.

@@ -8,13 +8,17 @@ use proto::v1::{self, AttemptKey, Manifest, WorkerState};
 use super::{Instruction, SessionView, timestamp};
 use crate::{
     Memory, State,
-    blobs::Hash,
     job::Phase,
-    licenses::License,
-    queue::{DEFAULT, Queue},
-    session::Session,
-    shape::{Resource, Shape},
-    usage::memory_ms,
+    resources::{
+        licenses::License,
+        session::Session,
+        shape::{Resource, Shape},
+    },
+    sharing::{
+        queue::{DEFAULT, Queue},
+        usage::memory_ms,
+    },
+    submission::blobs::Hash,
 };
 
 /// The outstanding work of the whole grid.

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use proto::{ErrorReason, internal::CreateToken};
 
 use crate::{
-    Code, Rejection, State,
-    access::{TOKEN, token_id},
-    limits,
+    Code, Rejection, State, limits,
+    sharing::access::{TOKEN, token_id},
 };
 
 impl State {

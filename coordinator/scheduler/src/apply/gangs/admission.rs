@@ -12,10 +12,8 @@ use crate::{
     Feature, Rejection, State,
     job::{Job, Span},
     limits,
-    pools::Pool,
-    queue::Load,
-    session::WorkerDescriptor,
-    shape::Shape,
+    resources::{pools::Pool, session::WorkerDescriptor, shape::Shape},
+    sharing::queue::Load,
 };
 
 impl State {

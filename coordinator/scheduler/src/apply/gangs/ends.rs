@@ -16,7 +16,7 @@ use crate::{
     explain::describe_end,
     job::{EndedAttempt, Job, JobSettings, Kill, NodeEnd, Phase, Record},
     limits,
-    outcome::End,
+    state::outcome::End,
 };
 
 impl State {

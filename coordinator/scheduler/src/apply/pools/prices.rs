@@ -2,7 +2,7 @@
 
 use proto::internal::NotePrices;
 
-use crate::{Outcome, Rejection, State, apply::Step, limits, pools::read_price};
+use crate::{Outcome, Rejection, State, apply::Step, limits, resources::pools::read_price};
 
 impl State {
     pub(crate) fn admit_prices(&self, note: &NotePrices) -> Result<(), Rejection> {

@@ -12,10 +12,10 @@ use super::wants_another_worker;
 use crate::{
     Event, State,
     apply::Step,
-    indexes::QueuePosition,
     job::EndedAttempt,
     limits,
-    session::{Evidence, Health, Session, Suspicion},
+    resources::session::{Evidence, Health, Session, Suspicion},
+    state::indexes::QueuePosition,
 };
 
 impl Evidence {

@@ -11,7 +11,7 @@ use crate::{
     Outcome, Rejection, ScheduleOutcome, State,
     apply::{Step, cancel::cut},
     limits,
-    schedules::{Admission, jobs_of},
+    submission::schedules::{Admission, jobs_of},
 };
 
 impl State {

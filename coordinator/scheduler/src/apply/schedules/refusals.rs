@@ -6,7 +6,7 @@ use proto::{
     internal::{FireSchedule, state_schedules::Schedule},
 };
 
-use crate::{Code, Feature, Rejection, State, apply::Step, schedules::Admission};
+use crate::{Code, Feature, Rejection, State, apply::Step, submission::schedules::Admission};
 
 impl Rejection {
     /// Whether a submit that was refused for this reason may be accepted later as it is.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use proto::internal::{Reservation, preempt::Release};
 
 use crate::{
-    indexes::Bucket,
     plan::{Planner, Worker, lanes::Head},
-    preemption::Claim,
-    shape::Shape,
+    resources::shape::Shape,
+    sharing::preemption::Claim,
+    state::indexes::Bucket,
 };
 
 /// A claim, and the session that it is on.

@@ -10,8 +10,8 @@ use proto::v1::AttemptKey;
 use crate::{
     State,
     plan::worker::Worker,
-    preemption::{EvictionRight, RemainingLoad, Victim},
-    shape::Shape,
+    resources::shape::Shape,
+    sharing::preemption::{EvictionRight, RemainingLoad, Victim},
 };
 
 /// The possible victims on all workers, and what earlier claims of this plan have taken.

@@ -8,7 +8,7 @@ use proto::internal::MachinePurpose;
 use super::waiting::{Batch, Kind};
 use crate::{
     State,
-    pools::{Clearing, PURPOSE_JOBS, Room, Size},
+    resources::pools::{Clearing, PURPOSE_JOBS, Room, Size},
 };
 
 /// A machine that does twice the work may cost 3.5% more for each task. Prices are almost linear in size, so this

@@ -3,9 +3,11 @@
 use super::{Supply, supply_of};
 use crate::{
     State,
-    pools::Size,
-    session::Session,
-    shape::{Resource, Shape},
+    resources::{
+        pools::Size,
+        session::Session,
+        shape::{Resource, Shape},
+    },
 };
 
 impl State {

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use crate::{
     job::Job,
     plan::{Planner, Worker, WorkerLifetime, lanes::Head},
-    requirements::Constraint,
-    shape::Shape,
+    resources::{requirements::Constraint, shape::Shape},
 };
 
 /// Jobs that agree in this need the same machines, so they keep their usual order on a new one.

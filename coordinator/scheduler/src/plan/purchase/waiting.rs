@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     job::Job,
     plan::{Planner, lanes::Head, machines::run_time},
-    pools::{Size, shapes_on},
-    requirements::Requirements,
-    shape::Shape,
+    resources::{
+        pools::{Size, shapes_on},
+        requirements::Requirements,
+        shape::Shape,
+    },
 };
 
 /// The kinds of task that one decision considers. Beyond as many batches, tasks join the last batch of their kind.

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{PlannedReservation, Start};
 use crate::{
     State,
-    indexes::{QueuePosition, turn_of},
     plan::{Planner, Worker, lanes::Head},
-    requirements::Requirements,
-    reservations::Precedence,
-    shape::Shape,
+    resources::{requirements::Requirements, shape::Shape},
+    sharing::reservations::Precedence,
+    state::indexes::{QueuePosition, turn_of},
 };
 
 /// A task that still runs this long after it submitted a job may be waiting for it. One that submits its successor and

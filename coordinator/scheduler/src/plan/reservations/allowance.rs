@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use super::{Clock, Contender, PlannedReservation, Start};
 use crate::{
-    indexes::Bucket,
     plan::{Planner, lanes::Head},
-    queue::Load,
-    requirements::Requirements,
-    shape::Shape,
+    resources::{requirements::Requirements, shape::Shape},
+    sharing::queue::Load,
+    state::indexes::Bucket,
 };
 
 /// What a job waits for. It reserves this and all that precedes it, so an owner at quota keeps nothing from other owners.

@@ -5,7 +5,7 @@ use proto::internal::Reservation;
 use super::{Clock, Contender, PlannedReservation, Start};
 use crate::{
     plan::{Planner, Worker, WorkerLifetime, gangs::Site},
-    shape::Shape,
+    resources::shape::Shape,
 };
 
 /// The spare workers that a search compares once it has found a near start, a far one, or none.

@@ -4,8 +4,7 @@ use super::Contender;
 use crate::{
     job::{Job, Lease},
     plan::{Planner, Worker},
-    session::Session,
-    shape::Shape,
+    resources::{session::Session, shape::Shape},
 };
 
 /// The longest time limit with which a task is backfilled beside one that may end at any moment.

@@ -9,9 +9,11 @@ use proto::{
 
 use crate::{
     State, limits,
-    pools::Pool,
-    session::Session,
-    shape::{Resource, Shape},
+    resources::{
+        pools::Pool,
+        session::Session,
+        shape::{Resource, Shape},
+    },
 };
 
 /// Hourly prices in millionths: of all machines, and of those without a task.

@@ -1,0 +1,125 @@
+//! Launches: the machines that a pool requests together for a multi-node job, and the zones that failed to deliver them.
+
+pub use proto::internal::state_header::{Launch, Shortage};
+
+use super::{Group, Machine, Pool, ZONE_LABEL};
+use crate::{
+    State,
+    resources::{requirements::Requirements, session::WorkerDescriptor},
+};
+
+impl Machine {
+    /// Whether the machine's worker has yet to join.
+    pub fn boots(&self) -> bool {
+        !self.joined && !self.retired
+    }
+
+    /// The zone that was asked for; empty if the fleet chose it.
+    pub fn zone(&self) -> &str {
+        self.launch.as_ref().map_or("", |launch| &launch.zone)
+    }
+}
+
+impl Pool {
+    /// Like [`Self::next_worker`], for a machine in a zone; empty if that is unknown.
+    pub fn next_worker_in(&self, name: &str, group: &Group, zone: &str) -> WorkerDescriptor {
+        let mut worker = self.next_worker(name, group);
+        if !zone.is_empty() {
+            worker
+                .labels
+                .entry(ZONE_LABEL.to_owned())
+                .or_insert_with(|| zone.to_owned());
+        }
+        worker
+    }
+
+    /// The failed launches that concern a zone. One without a zone concerns all.
+    pub fn shortages_in(&self, group: &str, zone: &str) -> impl Iterator<Item = &Shortage> {
+        self.shortages
+            .iter()
+            .filter(move |one| one.group == group && (one.zone == zone || one.zone.is_empty()))
+    }
+
+    /// The most machines that a group may be asked for together in a zone: fewer than it has just failed to deliver.
+    pub fn largest_launch(&self, group: &str, zone: &str, now_ms: u64) -> u32 {
+        let resting = self
+            .shortages_in(group, zone)
+            .filter(|shortage| now_ms < shortage.until_ms);
+        resting
+            .map(|shortage| shortage.count.saturating_sub(1))
+            .min()
+            .unwrap_or(u32::MAX)
+    }
+}
+
+impl State {
+    /// The number of further workers for nodes with these requirements that a pool can bring to a zone.
+    pub(crate) fn machines_to_come(&self, name: &str, zone: &str, ask: &Requirements) -> u32 {
+        let Some(pool) = self.pools.get(name) else {
+            return 0;
+        };
+        let suits = |group: &&Group| {
+            ask.shape_on(&pool.next_worker_in(name, group, zone))
+                .is_some()
+        };
+        let groups: Vec<&str> = pool
+            .groups
+            .iter()
+            .filter(suits)
+            .map(|group| &*group.name)
+            .collect();
+        let mut booting = 0;
+        let mut present = 0;
+        for (name, machine) in &pool.machines {
+            let is_asked = if machine.launch.is_some() {
+                [zone, ""].contains(&machine.zone())
+            } else {
+                pool.metrics
+            };
+            booting += u32::from(machine.boots() && is_asked && groups.contains(&&*machine.group));
+            let session = self
+                .session_on(name, machine)
+                .and_then(|id| self.sessions.get(&id));
+            present += u32::from(session.is_some_and(|one| {
+                one.accepts() && one.about.zone() == zone && ask.shape_on(&one.about).is_some()
+            }));
+        }
+        // A scaling policy never says that it can't deliver, so only the machines that it has started count.
+        let launches = groups.iter().filter(|_| !pool.metrics);
+        let largest = launches
+            .map(|group| pool.largest_launch(group, zone, self.time_ms))
+            .max()
+            .unwrap_or(0);
+        booting + largest.min(pool.most_machines().saturating_sub(present + booting))
+    }
+
+    /// The pool and zone of the newest launch for a job of which a machine is left.
+    pub(crate) fn launch_for(&self, job: u64) -> Option<(&str, &str)> {
+        let machines = self
+            .pools
+            .iter()
+            .flat_map(|(pool, of)| of.machines.iter().map(move |machine| (pool, machine)));
+        let launched = machines.filter_map(|(pool, (name, machine))| {
+            let launch = machine
+                .launch
+                .as_ref()
+                .filter(|launch| launch.job_id == job && !machine.retired)?;
+            // If the fleet has chosen the zone, only a worker can tell it.
+            let session = self
+                .session_on(name, machine)
+                .and_then(|id| self.sessions.get(&id));
+            Some((
+                launch.first,
+                session.is_some(),
+                &**pool,
+                session.map_or(&*launch.zone, |one| one.about.zone()),
+            ))
+        });
+        launched.max().map(|(_, _, pool, zone)| (pool, zone))
+    }
+
+    /// A pool's last failed launch in each group and zone.
+    pub fn shortages(&self, pool: &str) -> &[Shortage] {
+        self.pools.get(pool).map_or(&[], |pool| &pool.shortages)
+    }
+}

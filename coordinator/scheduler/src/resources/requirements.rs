@@ -1,0 +1,172 @@
+//! The requirements of a job's tasks, which decide where and when a task can start.
+
+use std::collections::BTreeMap;
+
+use proto::{
+    constraint::WORKER_LABEL,
+    legacy::{FIRST_BUILD_LABEL, WorkerRelease},
+    v1,
+};
+
+use crate::resources::{session::WorkerDescriptor, shape::Shape};
+
+/// A task's requirements. Jobs with equal requirements share one value, and the planner treats them alike.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Requirements {
+    /// The alternative resource requests, at least one, in the order in which they are tried.
+    pub shapes: Box<[Shape]>,
+    pub constraints: Box<[Constraint]>,
+    /// The licenses that each task holds.
+    pub licenses: BTreeMap<Box<str>, u32>,
+    /// The time limit of each attempt; 0 means none.
+    pub time_limit_ms: u64,
+    pub has_outputs: bool,
+    /// The number of nodes of a multi-node job, which start all at once; 0 for any other job.
+    pub nodes: u32,
+    /// The job's queue, which matters because some workers serve only one queue.
+    pub queue: Box<str>,
+}
+
+/// The reason why a worker is not eligible for a task.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum UnmetRequirement<'a> {
+    /// The first constraint that the worker doesn't meet.
+    Constraint(&'a Constraint),
+    /// The worker serves only another queue.
+    Queue,
+    /// The worker's release lacks a feature of the job. Only the planner obeys this, since older members don't know it.
+    OldWorker,
+}
+
+/// A requirement or a preference on a worker's label.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Constraint {
+    pub label: Box<str>,
+    /// The label must have one of these values; if empty, any value matches.
+    pub values: Box<[Box<str>]>,
+    pub negated: bool,
+    pub preferred: bool,
+    /// Labels that may match in place of `label`.
+    pub or_labels: Box<[Box<str>]>,
+}
+
+/// The label by which a pool is asked for.
+pub(crate) const POOL: &str = "pool";
+/// A worker with this label gets tasks of that queue and of no other.
+pub const QUEUE_LABEL: &str = "millgrid/queue";
+
+impl Requirements {
+    /// The first choice of resources for a task.
+    pub fn shape(&self) -> &Shape {
+        &self.shapes[0]
+    }
+
+    /// These requirements with every shape's memory raised to at least `memory_mib`.
+    pub fn grown(&self, memory_mib: u64) -> Self {
+        let grow = |shape: &Shape| Shape {
+            memory_mib: shape.memory_mib.max(memory_mib),
+            ..*shape
+        };
+        Self {
+            shapes: self.shapes.iter().map(grow).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// The reason why a worker is not eligible for these tasks, regardless of its capacity.
+    pub fn unmet(&self, about: &WorkerDescriptor) -> Option<UnmetRequirement<'_>> {
+        let constraint = self
+            .constraints
+            .iter()
+            .find(|one| !one.preferred && !one.holds(about));
+        let of_another = !about.serves(&self.queue);
+        let is_too_old = self
+            .constraints
+            .iter()
+            .any(|one| *one.label == *FIRST_BUILD_LABEL)
+            && WorkerRelease::of(&about.version, about.machine.is_some()) == WorkerRelease::First;
+        constraint
+            .map(UnmetRequirement::Constraint)
+            .or(of_another.then_some(UnmetRequirement::Queue))
+            .or(is_too_old.then_some(UnmetRequirement::OldWorker))
+    }
+
+    /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.
+    pub fn shape_on(&self, about: &WorkerDescriptor) -> Option<&Shape> {
+        self.shapes
+            .iter()
+            .find(|shape| shape.fits(&about.capacity))
+            .filter(|_| self.unmet(about).is_none())
+    }
+
+    /// The number of preferred constraints that a worker meets.
+    pub fn preference_score(&self, about: &WorkerDescriptor) -> usize {
+        self.constraints
+            .iter()
+            .filter(|one| one.preferred && one.holds(about))
+            .count()
+    }
+}
+
+impl WorkerDescriptor {
+    /// Whether the worker may have anything to do with the jobs of a queue.
+    pub fn serves(&self, queue: &str) -> bool {
+        self.labels
+            .get(QUEUE_LABEL)
+            .is_none_or(|only| only == queue)
+    }
+}
+
+impl Constraint {
+    fn holds(&self, about: &WorkerDescriptor) -> bool {
+        let value_of = |label: &str| match label {
+            POOL => Some(about.pool.as_str()),
+            WORKER_LABEL => Some(&*about.worker),
+            label => about.labels.get(label).map(String::as_str),
+        };
+        let is_accepted =
+            |value: &str| self.values.is_empty() || self.values.iter().any(|one| **one == *value);
+        let matches = |label: &str| {
+            value_of(label).is_some_and(is_accepted)
+                || (self.negated && about.will_have(label, &self.values))
+        };
+        (matches(&self.label) || self.or_labels.iter().any(|label| matches(label))) != self.negated
+    }
+
+    /// The constraint in the syntax of the command line.
+    pub fn describe(&self) -> String {
+        v1::Constraint::from(self).text()
+    }
+}
+
+impl From<&v1::Constraint> for Constraint {
+    fn from(asked: &v1::Constraint) -> Self {
+        Self {
+            label: asked.label.as_str().into(),
+            values: asked
+                .values
+                .iter()
+                .map(|value| value.as_str().into())
+                .collect(),
+            negated: asked.negated,
+            preferred: asked.preferred,
+            or_labels: asked
+                .or_labels
+                .iter()
+                .map(|label| label.as_str().into())
+                .collect(),
+        }
+    }
+}
+
+impl From<&Constraint> for v1::Constraint {
+    fn from(one: &Constraint) -> Self {
+        Self {
+            label: one.label.to_string(),
+            values: one.values.iter().map(ToString::to_string).collect(),
+            negated: one.negated,
+            preferred: one.preferred,
+            or_labels: one.or_labels.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
