@@ -741,7 +741,7 @@ impl Core {
     fn answer_ready(&mut self) {
         for reader in self.context.take_ready_readers() {
             match reader {
-                Reader::Query { asker, request } => self.parts().answer(asker, request),
+                Reader::Query { origin, request } => self.parts().answer(origin, request),
                 Reader::Renewal {
                     call,
                     session,

@@ -87,9 +87,9 @@ impl Purpose {
     /// The jobs that the call's answer shows, and in what detail.
     fn shows(&self, state: &State) -> (Vec<u64>, Detail) {
         match self {
-            Self::Query(asker, Asked::GetJob(v1::GetJobRequest { last: true, .. })) => (
+            Self::Query(origin, Asked::GetJob(v1::GetJobRequest { last: true, .. })) => (
                 state
-                    .newest_job_of(&asker.caller.name)
+                    .newest_job_of(&origin.caller.name)
                     .into_iter()
                     .collect(),
                 Detail::Record,

@@ -132,7 +132,7 @@ impl Schedules {
                     .learn(id, ticket, answer.pop().and_then(Result::ok))
             }
             Some(Purpose::Write(write)) => {
-                let call = write.asker.call;
+                let call = write.origin.call;
                 // The call may have been ended meanwhile, because its caller lost rights.
                 if let Some(slots) = answer.pop().filter(|_| context.calls().contains(call))
                     && let Err(refused) =

@@ -328,14 +328,14 @@ impl Watches {
         &mut self,
         context: &mut Context,
         history: &History,
-        asker: &CallOrigin,
+        origin: &CallOrigin,
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
-        let call = asker.call;
+        let call = origin.call;
         let wanted = wanted(
             request,
-            &asker.caller.name,
-            &Rights::of(context.state(), &asker.caller),
+            &origin.caller.name,
+            &Rights::of(context.state(), &origin.caller),
         )?;
         let patience_ms = patience_ms(request)?;
         let known = resume_index(context, &request.resume_token).map_err(|()| {

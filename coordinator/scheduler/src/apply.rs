@@ -403,15 +403,15 @@ impl<'s> Step<'s> {
             job.indexed.unended = counts.unended();
             job.indexed.publishing = counts.publishing;
             let now = job.indexed;
-            indexes.count_unended(&job.terms, before.unended, now.unended);
-            indexes.count_unpublished(&job.terms.owner, before.publishing, now.publishing);
+            indexes.count_unended(&job.settings, before.unended, now.unended);
+            indexes.count_unpublished(&job.settings.owner, before.publishing, now.publishing);
             if now.queued != before.queued {
                 let queue = queues
-                    .get_mut(&job.terms.queue)
+                    .get_mut(&job.settings.queue)
                     .expect("a job's queue exists");
                 let now = u64::from(now.queued);
                 let before = u64::from(before.queued);
-                queue.count(&job.terms.owner, |load| {
+                queue.count(&job.settings.owner, |load| {
                     load.queued = load.queued + now - before
                 });
             }

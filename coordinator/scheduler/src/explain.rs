@@ -56,7 +56,7 @@ impl State {
             Vec::new()
         };
         if !reasons.is_empty()
-            && let Some(reason) = self.reason_of_parent(job, &self.ask_of(job, ordinal))
+            && let Some(reason) = self.reason_of_parent(job, &self.requirements_of(job, ordinal))
         {
             reasons.insert(0, reason);
         }
@@ -69,7 +69,7 @@ impl State {
         if let Some(reason) = waits.then(|| self.reason_of_claims(id)).flatten() {
             reasons.insert(0, reason);
         } else if waits && !reasons.is_empty() && reasons.iter().all(is_about_workers) {
-            let reason = self.reason_of_preemption(id, job, &self.ask_of(job, ordinal));
+            let reason = self.reason_of_preemption(id, job, &self.requirements_of(job, ordinal));
             no_preemption = reason
                 .is_none()
                 .then(|| self.why_not_preempting(job))
@@ -196,14 +196,14 @@ impl State {
         }
         if job.room() == 0 {
             let active = job.counts.active();
-            let most = job.terms.max_running;
+            let most = job.settings.max_running;
             let detail = format!("{active} of its tasks are running, and its limit is {most}");
             let advice = format!("raise the limit with `millgrid job set {id} --max-running N`");
             reasons.push(reason(WaitReason::MaxRunning, 0, detail, advice));
         }
-        let ask = self.ask_of(job, ordinal);
-        if let Some(queue) = self.queues.get(&job.terms.queue) {
-            let name = &job.terms.queue;
+        let requirements = self.requirements_of(job, ordinal);
+        if let Some(queue) = self.queues.get(&job.settings.queue) {
+            let name = &job.settings.queue;
             if queue.paused {
                 let advice = format!("resume it with `millgrid queue resume {name}`");
                 reasons.push(reason(
@@ -213,7 +213,7 @@ impl State {
                     advice,
                 ));
             }
-            if ask
+            if requirements
                 .shapes
                 .iter()
                 .all(|shape| queue.room(&queue.load, shape) == 0)
@@ -223,9 +223,9 @@ impl State {
                 reasons.push(reason(WaitReason::QueueLimit, 0, detail, advice));
             }
         }
-        reasons.extend(self.reason_of_quota(job, &ask));
+        reasons.extend(self.reason_of_quota(job, &requirements));
         reasons.extend(self.reason_of_node_limits(job));
-        for (name, count) in &ask.licenses {
+        for (name, count) in &requirements.licenses {
             let free = self.licenses.free(name);
             if free < u64::from(*count) {
                 let total = self
@@ -242,8 +242,8 @@ impl State {
                 ));
             }
         }
-        if ask.has_outputs
-            && let Some(count) = self.too_many_unpublished(&job.terms.owner)
+        if requirements.has_outputs
+            && let Some(count) = self.too_many_unpublished(&job.settings.owner)
         {
             let detail = format!("{count} ended tasks wait for their outputs to be published");
             let advice = "it starts when more of them are published; check their workers' logs for the cause";
@@ -251,9 +251,9 @@ impl State {
         }
         reasons.extend(self.reasons_of_placement(
             id,
-            &ask,
+            &requirements,
             pools,
-            &self.barriers(id, turn_of(&job.terms, id), &ask),
+            &self.barriers(id, turn_of(&job.settings, id), &requirements),
         ));
         reasons.extend(self.reason_of_memory(job));
         let may_start = !job.held
@@ -276,22 +276,22 @@ impl State {
     }
 
     /// The reason to wait, if the owner's quota in the queue is used up.
-    fn reason_of_quota(&self, job: &Job, ask: &Requirements) -> Option<Reason> {
-        let name = &job.terms.queue;
-        let owner = &job.terms.owner;
+    fn reason_of_quota(&self, job: &Job, requirements: &Requirements) -> Option<Reason> {
+        let name = &job.settings.queue;
+        let owner = &job.settings.owner;
         let queue = self
             .queues
             .get(name)
             .filter(|queue| !queue.quotas.is_empty())?;
         let load = queue.load_of(owner);
-        if ask
+        if requirements
             .shapes
             .iter()
             .any(|shape| queue.quotas.room(owner, &load, shape) > 0)
         {
             return None;
         }
-        let why = queue.quotas.why_full(owner, &load, ask.shape());
+        let why = queue.quotas.why_full(owner, &load, requirements.shape());
         let detail = format!("`{owner}` has reached their quota in queue `{name}`: {why}");
         let advice = format!("an operator can raise it: `millgrid queue quota {name} {owner}`");
         Some(reason(WaitReason::Quota, 0, detail, advice))
@@ -335,7 +335,7 @@ impl State {
                 format!("see `millgrid explain {}`", edge.job),
             )
         };
-        let in_sequence = (blocked && job.terms.sequential).then(|| {
+        let in_sequence = (blocked && job.settings.sequential).then(|| {
             reason(
                 WaitReason::Dependency,
                 0,
@@ -347,7 +347,7 @@ impl State {
     }
 
     /// The effective requirements, with the grown memory of a task that ran out of memory.
-    fn ask_of(&self, job: &Job, ordinal: Option<u32>) -> Requirements {
+    fn requirements_of(&self, job: &Job, ordinal: Option<u32>) -> Requirements {
         let record = match ordinal {
             Some(ordinal) => job.records.get(&ordinal),
             // The job's only remaining tasks may be tasks whose memory has grown.
@@ -356,8 +356,8 @@ impl State {
             }
             None => None,
         };
-        job.terms
-            .ask
+        job.settings
+            .requirements
             .grown(record.map_or(0, |record| record.memory_mib))
     }
 

@@ -41,7 +41,8 @@ pub(crate) use self::{
     published_keys::PublishedKeys,
     record::{Kill, Lease, Phase, Publication, Record},
     settings::{
-        HasJobTerms, JobSettings, Rule, admit_max_cost, admit_terms, admit_time_limit, backoff_of,
+        HasJobTerms, JobSettings, Rule, admit_job_settings, admit_max_cost, admit_time_limit,
+        backoff_of,
     },
     span::Span,
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
@@ -60,7 +61,7 @@ static PLAIN: [IndexRange; 1] = [IndexRange {
 pub(crate) struct Job {
     pub text: Text,
     /// The job's settings, shared with all jobs that have the same.
-    pub terms: Arc<JobSettings>,
+    pub settings: Arc<JobSettings>,
     pub tasks: Tasks,
     /// A record for each task that is leased, running, publishing, backing off or requeued, by ordinal.
     pub records: OrdMap<u32, Record>,
@@ -333,7 +334,7 @@ impl Job {
 
     /// Starts the job's queue and total time limits, if it has any, at `now_ms`.
     pub fn start_limits(&mut self, now_ms: u64) {
-        if self.terms.queue_time_limit_ms > 0 || self.terms.total_time_limit_ms > 0 {
+        if self.settings.queue_time_limit_ms > 0 || self.settings.total_time_limit_ms > 0 {
             let extra = self.extra_mut();
             (extra.released_ms, extra.fired) = (Some(now_ms), [false; 2]);
         }
@@ -353,8 +354,8 @@ impl Job {
         };
         let barrier = extra.gang.as_deref().and_then(Gang::deadline);
         [
-            due(0, self.terms.queue_time_limit_ms),
-            due(1, self.terms.total_time_limit_ms),
+            due(0, self.settings.queue_time_limit_ms),
+            due(1, self.settings.total_time_limit_ms),
             barrier,
         ]
     }
@@ -369,7 +370,7 @@ impl Job {
 
     /// Whether single tasks wait for other tasks, and so start out blocked.
     pub fn waits_by_task(&self) -> bool {
-        self.terms.sequential || self.after().iter().any(Edge::is_by_task)
+        self.settings.sequential || self.after().iter().any(Edge::is_by_task)
     }
 
     pub fn former_revisions(&self) -> &[FormerRevision] {
@@ -429,7 +430,7 @@ impl Job {
 
     /// The number of further tasks that may run at once.
     pub fn room(&self) -> u32 {
-        match self.terms.max_running {
+        match self.settings.max_running {
             0 => u32::MAX,
             most => most.saturating_sub(self.counts.active()),
         }
@@ -442,7 +443,7 @@ impl Job {
 
     /// Whether the job belongs in the ready index. (Tasks whose memory has grown are indexed separately.)
     pub fn ready(&self) -> bool {
-        self.counts.pending >= self.terms.nodes().max(1) && self.startable()
+        self.counts.pending >= self.settings.nodes().max(1) && self.startable()
     }
 
     /// The number of a task's latest attempt; 0: none yet.
@@ -479,7 +480,7 @@ impl Job {
 
     /// The node whose end made a multi-node job fail.
     pub fn failed_node(&self) -> Option<u32> {
-        let has_failed = self.terms.nodes() > 0 && self.state() == JobState::Failed;
+        let has_failed = self.settings.nodes() > 0 && self.state() == JobState::Failed;
         let rank = *self
             .failures()
             .filter(|_| has_failed)?

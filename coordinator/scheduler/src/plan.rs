@@ -256,12 +256,12 @@ impl<'s> Planner<'s> {
         }
         let of_pools = workers
             .iter_mut()
-            .filter(|worker| state.pools.contains_key(&*worker.about.pool));
+            .filter(|worker| state.pools.contains_key(&*worker.descriptor.pool));
         of_pools.for_each(|worker| worker.tenure = WorkerLifetime::Pooled);
         let mut capacity = Shape::default();
         workers
             .iter()
-            .for_each(|worker| capacity.add(&worker.about.capacity));
+            .for_each(|worker| capacity.add(&worker.descriptor.capacity));
         let of = |queue: &Queue| {
             (
                 queue.load,
@@ -323,16 +323,16 @@ impl<'s> Planner<'s> {
     }
 
     fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
-        for (about, session) in joining.into_iter().zip(self.state.next_session()..) {
-            self.capacity.add(&about.capacity);
-            let tenure = if self.state.pools.contains_key(&*about.pool) {
+        for (descriptor, session) in joining.into_iter().zip(self.state.next_session()..) {
+            self.capacity.add(&descriptor.capacity);
+            let tenure = if self.state.pools.contains_key(&*descriptor.pool) {
                 WorkerLifetime::Expected
             } else {
                 WorkerLifetime::Fixed
             };
             self.workers.push(Worker {
                 tenure,
-                ..Worker::new(session, about)
+                ..Worker::new(session, descriptor)
             });
         }
     }
@@ -348,7 +348,10 @@ impl<'s> Planner<'s> {
                 ordinal: *ordinal,
                 attempt: job.records.get(ordinal)?.attempt,
             };
-            let needs = (&*job.terms.queue, self.state.needs_results_label(*job_id));
+            let needs = (
+                &*job.settings.queue,
+                self.state.needs_results_label(*job_id),
+            );
             let sessions = turns
                 .entry(needs)
                 .or_insert_with(|| self.publishers(needs, heard).into_iter().cycle());
@@ -371,8 +374,12 @@ impl<'s> Planner<'s> {
         // An older worker would fail a publication to the grid's place for results.
         let serves = |id: &u64| {
             self.state.sessions.get(id).is_some_and(|session| {
-                session.about.serves(queue)
-                    && (!needs_label || session.about.labels.contains_key(proto::results::LABEL))
+                session.descriptor.serves(queue)
+                    && (!needs_label
+                        || session
+                            .descriptor
+                            .labels
+                            .contains_key(proto::results::LABEL))
             })
         };
         let ready: Vec<u64> = self
@@ -449,7 +456,7 @@ impl<'s> Planner<'s> {
                 return QueueOutcome::OutOfBudget;
             }
             self.steps = self.steps.saturating_sub(1);
-            if head.bucket.ask.nodes > 0 {
+            if head.bucket.requirements.nodes > 0 {
                 let turn = self.serve_gang(&head);
                 if turn != GangOutcome::Blocked {
                     lane.push_next(self.state, &head);
@@ -463,16 +470,16 @@ impl<'s> Planner<'s> {
             let granted = self.place(&head, wanted);
             let spread = |at: usize| {
                 self.spreads
-                    .get(&(&*head.bucket.queue, &*head.bucket.ask, at))
+                    .get(&(&*head.bucket.queue, &*head.bucket.requirements, at))
             };
-            let full = (0..head.bucket.ask.shapes.len())
+            let full = (0..head.bucket.requirements.shapes.len())
                 .all(|at| spread(at).is_some_and(Spread::is_empty))
                 && self.reserved_room(&head, false).is_none();
             // Once all its tasks have claims, the next job of the bucket may claim room too.
             let has_claims = full && self.preempt(&head);
             let closed = head
                 .bucket
-                .ask
+                .requirements
                 .shapes
                 .iter()
                 .all(|shape| self.allowance(&head, shape) == 0);
@@ -482,7 +489,7 @@ impl<'s> Planner<'s> {
                 if granted < wanted {
                     self.reserve(&head);
                 } else if !closed {
-                    self.reserving.passed.push(&head.bucket.ask);
+                    self.reserving.passed.push(&head.bucket.requirements);
                 }
             }
             if !full && !closed {
@@ -502,13 +509,14 @@ impl<'s> Planner<'s> {
     /// Places up to `wanted` tasks of a head on workers; returns the number placed.
     fn place(&mut self, head: &Head<'s>, wanted: u64) -> u64 {
         let mut granted = self.use_reserved_room(head, wanted, true);
-        for alternative in 0..head.bucket.ask.shapes.len() {
-            let shape = head.bucket.ask.shapes[alternative];
-            let key = (&*head.bucket.queue, &*head.bucket.ask, alternative);
+        for alternative in 0..head.bucket.requirements.shapes.len() {
+            let shape = head.bucket.requirements.shapes[alternative];
+            let key = (&*head.bucket.queue, &*head.bucket.requirements, alternative);
             if !self.spreads.contains_key(&key) {
                 self.steps = self.steps.saturating_sub(self.workers.len());
                 let placement = self.queue(head.bucket).placement;
-                let spread = Spread::new(&self.workers, &head.bucket.ask, &shape, placement);
+                let spread =
+                    Spread::new(&self.workers, &head.bucket.requirements, &shape, placement);
                 self.spreads.insert(key, spread);
             }
             // Every plan makes progress, however small its budget.
@@ -525,7 +533,7 @@ impl<'s> Planner<'s> {
             let spread = self.spreads.get_mut(&key).expect("it was made");
             let shares = spread.take(
                 &mut self.workers,
-                &head.bucket.ask,
+                &head.bucket.requirements,
                 &shape,
                 (most - placed) as usize,
                 &[],
@@ -612,7 +620,7 @@ impl<'s> Planner<'s> {
             .loads
             .get_mut(&*head.bucket.queue)
             .expect("every queue has a load");
-        let shape = &head.bucket.ask.shapes[alternative];
+        let shape = &head.bucket.requirements.shapes[alternative];
         (0..total).for_each(|_| load.lease(shape, ahead));
         self.preempting.placed.extend(
             head.grown
@@ -631,7 +639,7 @@ impl<'s> Planner<'s> {
                 .or_insert_with(|| queue.load_of(owner));
             (0..total).for_each(|_| load.lease(shape, ahead));
         }
-        for (name, each) in &head.bucket.ask.licenses {
+        for (name, each) in &head.bucket.requirements.licenses {
             *self.licenses.entry(name).or_default() += u64::from(*each) * u64::from(total);
         }
     }

@@ -12,7 +12,7 @@ mod records;
 
 pub(crate) use self::{
     encode::{chunk_of, job_of, published_of},
-    records::{add_chunk, read_chunk, read_job, read_published, read_terms},
+    records::{add_chunk, read_chunk, read_job, read_published, read_settings},
 };
 use crate::job::{AttemptRecords, EndedAttempt};
 

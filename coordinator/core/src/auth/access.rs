@@ -27,8 +27,8 @@ use crate::{
 /// The default lifetime of a token: 30 days.
 const TOKEN_MS: u64 = 30 * 24 * 3_600_000;
 
-pub(crate) fn get_caller(context: &Context, asker: &CallOrigin) -> Response {
-    let caller = &asker.caller;
+pub(crate) fn get_caller(context: &Context, origin: &CallOrigin) -> Response {
+    let caller = &origin.caller;
     Response::Caller(v1::CallerInfo {
         name: caller.name.clone(),
         groups: caller
@@ -42,10 +42,10 @@ pub(crate) fn get_caller(context: &Context, asker: &CallOrigin) -> Response {
 }
 
 pub(crate) fn create_token(
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::CreateTokenRequest,
 ) -> Result<Command, Refusal> {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     let lifetime_ms = duration_ms(asked.lifetime.as_ref(), "lifetime")?.unwrap_or(TOKEN_MS);
     let v1::CreateTokenRequest {
         secret_hash,
@@ -98,7 +98,7 @@ pub(crate) fn allowed() -> Response {
 /// Decides whether a caller may have a certificate.
 pub(crate) fn admit(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: AdmitRequest,
 ) -> Result<(), Refusal> {
     if !context.state().has(Feature::AccessControl) {
@@ -116,14 +116,14 @@ pub(crate) fn admit(
         Some(Proof::Proven(caller)) => {
             let checked = check_welcome(context.state(), &caller);
             audit::note_login(context, &caller, checked.as_ref().err());
-            checked.map(|()| context.reply(asker.call, allowed()))
+            checked.map(|()| context.reply(origin.call, allowed()))
         }
         Some(Proof::Renewal(caller)) => {
             check_believed(context.state(), &caller)?;
-            context.reply(asker.call, allowed());
+            context.reply(origin.call, allowed());
             Ok(())
         }
-        Some(Proof::Token(secret_hash)) => use_token(context, asker, secret_hash, &asked.key_hash),
+        Some(Proof::Token(secret_hash)) => use_token(context, origin, secret_hash, &asked.key_hash),
     }
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn submitter(owner: &str, spec: &Bytes) -> Caller {
 /// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.
 fn use_token(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     secret_hash: Bytes,
     key_hash: &Bytes,
 ) -> Result<(), Refusal> {
@@ -187,7 +187,7 @@ fn use_token(
         owner,
         id,
         payload_hash,
-        from: asker.caller.address.clone(),
+        from: origin.caller.address.clone(),
     });
     let command = Command::UseToken(UseToken {
         request,
@@ -198,7 +198,7 @@ fn use_token(
     };
     context.state().check_command(&command)?;
     let command = command.command.expect("it was made above");
-    context.propose(command, Waiter::Write(asker.call))
+    context.propose(command, Waiter::Write(origin.call))
 }
 
 #[cfg(test)]

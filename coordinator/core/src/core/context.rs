@@ -528,8 +528,8 @@ impl Context {
 
     fn turn_away(&mut self, readers: Vec<Reader>) {
         for reader in readers {
-            if let Reader::Query { asker, .. } = reader {
-                self.finish(asker.call, Err(refusal::not_leader()));
+            if let Reader::Query { origin, .. } = reader {
+                self.finish(origin.call, Err(refusal::not_leader()));
             }
         }
     }

@@ -138,7 +138,7 @@ impl<T: HandlerResult> HandlerResult for Result<T, Refusal> {
 /// Reads rows of `Call(request) Audience Kind need => answer;`. The need may look at the request; an answer may use the parts of
 /// the core that are named in front, and who asks.
 macro_rules! calls {
-    (parts: $($part:ident)*; who asks: $asker:ident;
+    (parts: $($part:ident)*; who asks: $origin:ident;
      $($call:ident($request:pat) $audience:ident $kind:ident $need:expr => $answer:expr;)*) => {
         pub(crate) fn row(request: &Request) -> (Audience, Kind) {
             match request {
@@ -174,9 +174,9 @@ macro_rules! calls {
 
         impl Parts<'_> {
             /// Runs a call's handler, at the moment that its kind prescribes.
-            fn take_up(&mut self, $asker: CallOrigin, request: Request) {
-                let call = $asker.call;
-                if let Err(refused) = self.check_rights(&$asker, &request) {
+            fn take_up(&mut self, $origin: CallOrigin, request: Request) {
+                let call = $origin.call;
+                if let Err(refused) = self.check_rights(&$origin, &request) {
                     return self.context.finish(call, Err(refused));
                 }
                 $(let $part = &mut *self.$part;)*
@@ -193,137 +193,137 @@ macro_rules! calls {
 
 calls! {
     parts: context specs sessions history marks inputs execs logs watches streams paces pools progress schedules;
-    who asks: asker;
+    who asks: origin;
 
     SubmitJob(asked)      Submitters Write Permission::submit(asked.spec.as_deref()) =>
-        requests::alone(asked).and_then(|asked| requests::submit(context, (marks, paces), &asker, asked));
+        requests::alone(asked).and_then(|asked| requests::submit(context, (marks, paces), &origin, asked));
     SubmitJobs(asked)     Submitters Write Permission::submit(&asked.specs) =>
-        requests::submit(context, (marks, paces), &asker, asked)
-            .and_then(|submit| context.propose(submit, Waiter::Jobs(asker.call)));
-    StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(asker);
-    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, marks, &asker, asked);
+        requests::submit(context, (marks, paces), &origin, asked)
+            .and_then(|submit| context.propose(submit, Waiter::Jobs(origin.call)));
+    StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(origin);
+    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, marks, &origin, asked);
     // A front makes these two calls for its caller's `UploadArchive`.
-    FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &asker, &asked);
-    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &asker, &asked);
+    FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &origin, &asked);
+    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &origin, &asked);
     // A front makes these two for `ListResults` and `DeleteResults`.
-    FindResults(asked)    Owners Read Permission::read(asked.job_id) => results::find(context, history, &asker, &asked);
+    FindResults(asked)    Owners Read Permission::read(asked.job_id) => results::find(context, history, &origin, &asked);
     AllowDeleteResults(asked) Guests LeaderRead Permission::Jobs(Action::Clean, vec![asked.job_id]) =>
-        results::allow_delete(context, history, specs, &asker, asked.job_id);
-    PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, &asker, asked);
+        results::allow_delete(context, history, specs, &origin, asked.job_id);
+    PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, &origin, asked);
     GetJob(asked)         Viewers Read if asked.last { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
-        queries::get_job(context, history, &asker, &asked);
-    ListJobs(asked)       Clients Read Permission::AnyRole => queries::list_jobs(context, history, &asker, &asked);
+        queries::get_job(context, history, &origin, &asked);
+    ListJobs(asked)       Clients Read Permission::AnyRole => queries::list_jobs(context, history, &origin, &asked);
     ListTasks(asked)      Viewers Read Permission::see(asked.job_id) =>
-        queries::list_tasks(context, history, &asker, &asked);
+        queries::list_tasks(context, history, &origin, &asked);
     // A worker resolves `job:N/PATH` inputs by this call, as a call of the task that has them.
-    ListOutputs(asked)    Owners Read Permission::read(asked.job_id) => queries::list_outputs(context, history, &asker, &asked);
+    ListOutputs(asked)    Owners Read Permission::read(asked.job_id) => queries::list_outputs(context, history, &origin, &asked);
     // Only the leader has the workers' staging reports.
     ExplainJob(asked)     Viewers LeaderRead Permission::see(asked.job_id) =>
-        queries::explain(context, history, (sessions, pools.needs()), &asker, &asked).map(Response::Explanation);
+        queries::explain(context, history, (sessions, pools.needs()), &origin, &asked).map(Response::Explanation);
     // A job that the caller may not see is answered like a missing one.
     InspectJobs(asked)    Clients LeaderRead Permission::AnyRole =>
-        inspect::inspect(context, history, (sessions, pools.needs()), &asker, &asked.targets);
-    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(context, history, &asker, &asked);
-    ReadLogs(asked)       Owners LeaderRead Permission::read(asked.job_id) => logs.read(context, history, asker.call, &asked);
-    WriteInput(asked)     Editors Write Permission::change(asked.job_id) => inputs.write(context, specs, sessions, &asker, asked);
-    ExecTask(asked)       Guests Write Permission::Jobs(Action::Enter, vec![asked.job_id]) => execs.step(context, sessions, &asker, asked);
-    ReportProgress(asked) Clients Write Permission::AnyRole => progress.report(&asker, &asked);
+        inspect::inspect(context, history, (sessions, pools.needs()), &origin, &asked.targets);
+    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(context, history, &origin, &asked);
+    ReadLogs(asked)       Owners LeaderRead Permission::read(asked.job_id) => logs.read(context, history, origin.call, &asked);
+    WriteInput(asked)     Editors Write Permission::change(asked.job_id) => inputs.write(context, specs, sessions, &origin, asked);
+    ExecTask(asked)       Guests Write Permission::Jobs(Action::Enter, vec![asked.job_id]) => execs.step(context, sessions, &origin, asked);
+    ReportProgress(asked) Clients Write Permission::AnyRole => progress.report(&origin, &asked);
     // Jobs that the caller may not see are left out, as in any list.
-    ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &asker, &asked);
-    CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &asker, asked);
-    RetryJob(asked)       Editors Write Permission::change(asked.job_id) => revisions::retry(context, specs, &asker, asked);
-    RequeueJob(asked)     Editors Write Permission::change(asked.job_id) => requests::requeue(context, &asker, asked);
-    HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&asker, asked.request_id, asked.job_id, true);
+    ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &origin, &asked);
+    CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &origin, asked);
+    RetryJob(asked)       Editors Write Permission::change(asked.job_id) => revisions::retry(context, specs, &origin, asked);
+    RequeueJob(asked)     Editors Write Permission::change(asked.job_id) => requests::requeue(context, &origin, asked);
+    HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&origin, asked.request_id, asked.job_id, true);
     ReleaseJob(asked)     Editors Write Permission::change(asked.job_id) =>
-        requests::set_hold(&asker, asked.request_id, asked.job_id, false);
-    SetJob(asked)         Editors Write Permission::change(asked.job_id) => operations::set_job(&asker, asked);
-    RemoveJob(asked)      Editors Write Permission::change(asked.job_id) => requests::remove(context, &asker, asked);
+        requests::set_hold(&origin, asked.request_id, asked.job_id, false);
+    SetJob(asked)         Editors Write Permission::change(asked.job_id) => operations::set_job(&origin, asked);
+    RemoveJob(asked)      Editors Write Permission::change(asked.job_id) => requests::remove(context, &origin, asked);
 
-    CountJobs(asked)      Clients Read Permission::AnyRole => insights::count_jobs(context, &asker, asked);
-    GetTaskMap(asked)     Viewers Read Permission::see(asked.job_id) => insights::task_map(context, history, &asker, &asked);
+    CountJobs(asked)      Clients Read Permission::AnyRole => insights::count_jobs(context, &origin, asked);
+    GetTaskMap(asked)     Viewers Read Permission::see(asked.job_id) => insights::task_map(context, history, &origin, &asked);
     GetTimeline(asked)    Viewers Read if asked.job_id == 0 { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
-        insights::timeline(context, history, &asker, asked);
-    GetJobUsage(asked)    Viewers Read Permission::see(asked.job_id) => insights::job_usage(context, history, &asker, &asked);
-    GetFlow(asked)        Viewers Read Permission::see(asked.job_id) => insights::flow(context, history, &asker, &asked);
+        insights::timeline(context, history, &origin, asked);
+    GetJobUsage(asked)    Viewers Read Permission::see(asked.job_id) => insights::job_usage(context, history, &origin, &asked);
+    GetFlow(asked)        Viewers Read Permission::see(asked.job_id) => insights::flow(context, history, &origin, &asked);
     // Only the leader knows how many machines a pool needs.
-    GetSeries(asked)      Clients LeaderRead Permission::AnyRole => insights::series(context, pools.needs(), &asker, &asked);
+    GetSeries(asked)      Clients LeaderRead Permission::AnyRole => insights::series(context, pools.needs(), &origin, &asked);
 
     // `schedules::check_rights` keeps tasks out, and other owners who are not operators.
     SetSchedule(asked)    Submitters Write Permission::submit(&asked.specs) =>
-        schedules.handlers().set(context, marks, asker, asked);
-    GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.handlers().get(context, &asker, asked);
-    ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.handlers().list(context, &asker, &asked);
-    PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&asker, asked);
+        schedules.handlers().set(context, marks, origin, asked);
+    GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.handlers().get(context, &origin, asked);
+    ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.handlers().list(context, &origin, &asked);
+    PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&origin, asked);
     ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().resume(context, &asker, asked);
+        schedules.handlers().resume(context, &origin, asked);
     RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().run(context, (marks, paces), asker, asked);
+        schedules.handlers().run(context, (marks, paces), origin, asked);
     BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().backfill(context, marks, asker, asked);
-    DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &asker, asked);
+        schedules.handlers().backfill(context, marks, origin, asked);
+    DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &origin, asked);
 
-    GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &asker, &asked);
+    GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &origin, &asked);
     ListQueues(_)         Clients Read Permission::AnyRole => queries::list_queues(context);
-    CreateQueue(asked)    Operators Write Permission::all() => operations::create_queue(&asker, asked);
-    SetQueue(asked)       QueueOperators Write Permission::set_queue(asked) => operations::set_queue(&asker, asked);
-    DeleteQueue(asked)    Operators Write Permission::all() => operations::delete_queue(&asker, asked);
-    SetQuota(asked)       QueueOperators Write Permission::Operate(asked.queue.clone()) => operations::set_quota(&asker, asked);
+    CreateQueue(asked)    Operators Write Permission::all() => operations::create_queue(&origin, asked);
+    SetQueue(asked)       QueueOperators Write Permission::set_queue(asked) => operations::set_queue(&origin, asked);
+    DeleteQueue(asked)    Operators Write Permission::all() => operations::delete_queue(&origin, asked);
+    SetQuota(asked)       QueueOperators Write Permission::Operate(asked.queue.clone()) => operations::set_quota(&origin, asked);
     GetFairShare(_)       Clients Read Permission::AnyRole => operations::fair_share(context.state().half_life_ms());
-    SetFairShare(asked)   Operators Write Permission::all() => operations::set_fair_share(&asker, asked);
+    SetFairShare(asked)   Operators Write Permission::all() => operations::set_fair_share(&origin, asked);
     ListLicenses(_)       Clients Read Permission::AnyRole => queries::list_licenses(context);
-    SetLicense(asked)     Operators Write Permission::all() => operations::set_license(&asker, asked);
+    SetLicense(asked)     Operators Write Permission::all() => operations::set_license(&origin, asked);
     ListOwners(_)         Operators Read Permission::all() => queries::list_owners(context);
     GetHistory(_)         Clients Read Permission::AnyRole => history::view(context.state());
-    SetHistory(asked)     Operators Write Permission::all() => operations::set_history(&asker, asked);
+    SetHistory(asked)     Operators Write Permission::all() => operations::set_history(&origin, asked);
 
-    ListBudgets(_)        Clients Read Permission::AnyRole => spending::list(context.state(), &asker.caller);
-    SetBudget(asked)      Operators Write Permission::all() => spending::set(&asker, asked);
-    DeleteBudget(asked)   Operators Write Permission::all() => spending::delete(context, &asker, asked);
+    ListBudgets(_)        Clients Read Permission::AnyRole => spending::list(context.state(), &origin.caller);
+    SetBudget(asked)      Operators Write Permission::all() => spending::set(&origin, asked);
+    DeleteBudget(asked)   Operators Write Permission::all() => spending::delete(context, &origin, asked);
 
-    ListDefinitions(asked) Clients Read Permission::AnyRole => definitions::list(context.state(), &asker.caller, &asked);
+    ListDefinitions(asked) Clients Read Permission::AnyRole => definitions::list(context.state(), &origin.caller, &asked);
     RegisterDefinition(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        definitions::register(context, marks, &asker, asked);
+        definitions::register(context, marks, &origin, asked);
     // `definitions::check_owner` keeps out other owners who are not operators.
     DeregisterDefinition(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        definitions::deregister(context, &asker, asked);
-    ShareDefinition(asked) Operators Write Permission::all() => definitions::share(&asker, asked);
+        definitions::deregister(context, &origin, asked);
+    ShareDefinition(asked) Operators Write Permission::all() => definitions::share(&origin, asked);
 
-    GetCaller(_)          Clients Read Permission::Nothing => access::get_caller(context, &asker);
+    GetCaller(_)          Clients Read Permission::Nothing => access::get_caller(context, &origin);
     GetFolders(asked)     Submitters LeaderRead folders::need(asked) =>
-        folders::get(context.state(), &context.settings().folders, &asker.caller.name, &asked);
-    CreateToken(asked)    Admins Write Permission::Admin => access::create_token(&asker, asked);
+        folders::get(context.state(), &context.settings().folders, &origin.caller.name, &asked);
+    CreateToken(asked)    Admins Write Permission::Admin => access::create_token(&origin, asked);
     ListTokens(_)         Admins Read Permission::Admin =>
         Response::ListTokens(v1::ListTokensResponse { tokens: context.state().tokens() });
-    RevokeToken(asked)    Admins Write Permission::Admin => operations::revoke_token(&asker, asked);
+    RevokeToken(asked)    Admins Write Permission::Admin => operations::revoke_token(&origin, asked);
     ListRoles(_)          Admins Read Permission::Admin =>
         Response::ListRoles(v1::ListRolesResponse { roles: context.state().roles() });
-    SetRole(asked)        Admins Write Permission::Admin => operations::set_role(&asker, asked);
+    SetRole(asked)        Admins Write Permission::Admin => operations::set_role(&origin, asked);
     ListRevocations(_)    Admins Read Permission::Admin =>
         Response::ListRevocations(v1::ListRevocationsResponse { revocations: context.state().revoked() });
-    SetRevocation(asked)  Admins Write Permission::Admin => operations::set_revocation(&asker, asked);
+    SetRevocation(asked)  Admins Write Permission::Admin => operations::set_revocation(&origin, asked);
     ListSecrets(_)        Admins Read Permission::Admin =>
         Response::ListSecrets(v1::ListSecretsResponse { secrets: context.state().secrets() });
-    SetSecret(asked)      Admins Write Permission::Admin => operations::set_secret(&asker, asked);
+    SetSecret(asked)      Admins Write Permission::Admin => operations::set_secret(&origin, asked);
     // A front makes this call when it is asked for a certificate.
-    Admit(asked)          Coordinators Write Permission::Nothing => access::admit(context, &asker, asked);
+    Admit(asked)          Coordinators Write Permission::Nothing => access::admit(context, &origin, asked);
     // A front makes this call to authorize a request that it answers itself.
     CheckAdmin(_)         Admins Read Permission::Admin => access::allowed();
     Audit(asked)          Coordinators Write Permission::Nothing => audit::note_call(context, asked);
 
     GetWorker(asked)      Clients LeaderRead Permission::AnyRole => queries::get_worker(context, sessions, &asked);
     ListWorkers(asked)    Clients LeaderRead Permission::AnyRole => queries::list_workers(context, sessions, &asked);
-    DrainWorker(asked)    Operators Write Permission::all() => operations::drain_worker(&asker, asked);
-    CordonWorker(asked)   Operators Write Permission::all() => operations::cordon_worker(&asker, asked);
-    UncordonWorker(asked) Operators Write Permission::all() => operations::uncordon_worker(&asker, asked);
+    DrainWorker(asked)    Operators Write Permission::all() => operations::drain_worker(&origin, asked);
+    CordonWorker(asked)   Operators Write Permission::all() => operations::cordon_worker(&origin, asked);
+    UncordonWorker(asked) Operators Write Permission::all() => operations::uncordon_worker(&origin, asked);
 
     GetPool(asked)        Clients LeaderRead Permission::AnyRole => queries::get_pool(context, pools.needs(), &asked);
     ListPools(_)          Clients LeaderRead Permission::AnyRole => queries::list_pools(context, pools.needs());
-    SetPool(asked)        Operators Write Permission::all() => operations::set_pool(&asker, asked);
-    DeletePool(asked)     Operators Write Permission::all() => operations::delete_pool(&asker, asked);
+    SetPool(asked)        Operators Write Permission::all() => operations::set_pool(&origin, asked);
+    DeletePool(asked)     Operators Write Permission::all() => operations::delete_pool(&origin, asked);
 
-    WorkerConnect(asked)  Workers Write Permission::Nothing => sessions.connected(asker, asked.certificate_expire_s);
-    FetchBlob(asked)      Workers LeaderRead Permission::Nothing => worker_calls::fetch_blob(context, &asker, &asked);
-    CheckSecrets(asked)   Workers LeaderRead Permission::Nothing => worker_calls::check_secrets(context, &asker, &asked);
+    WorkerConnect(asked)  Workers Write Permission::Nothing => sessions.connected(origin, asked.certificate_expire_s);
+    FetchBlob(asked)      Workers LeaderRead Permission::Nothing => worker_calls::fetch_blob(context, &origin, &asked);
+    CheckSecrets(asked)   Workers LeaderRead Permission::Nothing => worker_calls::check_secrets(context, &origin, &asked);
     // A task's call is unwrapped into a call of its owner before this table is consulted.
     TaskCall(_)           Workers Write Permission::Nothing => not_here();
 
@@ -331,7 +331,7 @@ calls! {
     TransferLeader(_)     Admins Write Permission::Admin => not_here();
     // A front makes this call when a client asks for the cluster's status.
     Mark(_)               Coordinators Write Permission::Nothing =>
-        context.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(asker.call));
+        context.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(origin.call));
 }
 
 /// The request itself, or the task's request that a worker has wrapped in it.
@@ -379,7 +379,7 @@ impl Parts<'_> {
         if !self.is_allowed(call, &caller, &request) {
             return;
         }
-        let (asker, request) = match self.unfold(
+        let (origin, request) = match self.unfold(
             CallOrigin {
                 call,
                 caller,
@@ -390,10 +390,10 @@ impl Parts<'_> {
             Ok(asked) => asked,
             Err(refused) => return self.context.finish(call, Err(refused)),
         };
-        if row(&request).1 == Kind::Write && !self.needs_read(&asker.caller, &request) {
-            self.take_up(asker, request);
+        if row(&request).1 == Kind::Write && !self.needs_read(&origin.caller, &request) {
+            self.take_up(origin, request);
         } else {
-            self.context.read(Reader::Query { asker, request });
+            self.context.read(Reader::Query { origin, request });
         }
     }
 
@@ -404,7 +404,7 @@ impl Parts<'_> {
         }
         if self.context.is_led() && answered_anywhere(&request) {
             self.context.read(Reader::Query {
-                asker: CallOrigin {
+                origin: CallOrigin {
                     call,
                     caller,
                     parent: None,
@@ -435,26 +435,26 @@ impl Parts<'_> {
     }
 
     /// Answers a read from the state as it is now.
-    pub(super) fn answer(&mut self, asker: CallOrigin, request: Request) {
-        let call = asker.call;
+    pub(super) fn answer(&mut self, origin: CallOrigin, request: Request) {
+        let call = origin.call;
         if !self.context.calls().contains(call) {
             return;
         }
         self.context.begin(Work::Call(call));
         // At a follower, a task's call arrives here still wrapped in its worker's call.
-        match self.unfold(asker, request) {
-            Ok((asker, request)) => {
-                let asked = if asker.caller.grant.is_some() {
+        match self.unfold(origin, request) {
+            Ok((origin, request)) => {
+                let asked = if origin.caller.grant.is_some() {
                     need_of(&request).jobs()
                 } else {
                     Vec::new()
                 };
-                let purpose = Purpose::Query(asker, request);
+                let purpose = Purpose::Query(origin, request);
                 let purpose = self
                     .history
                     .fetch_first(self.context, call, purpose, &asked);
-                if let Some(Purpose::Query(asker, request)) = purpose {
-                    self.take_up(asker, request);
+                if let Some(Purpose::Query(origin, request)) = purpose {
+                    self.take_up(origin, request);
                 }
             }
             Err(refused) => self.context.finish(call, Err(refused)),
@@ -464,46 +464,46 @@ impl Parts<'_> {
     /// Unwraps a task's call into a call of the task's owner.
     fn unfold(
         &mut self,
-        asker: CallOrigin,
+        origin: CallOrigin,
         request: Request,
     ) -> Result<(CallOrigin, Request), Refusal> {
         match request {
             Request::TaskCall(asked) => task_calls::unfold(
                 (self.context.state(), &mut *self.specs),
-                asker.call,
-                &asker.caller,
+                origin.call,
+                &origin.caller,
                 *asked,
             ),
-            Request::ListOutputs(asked) if asker.caller.role() == Role::Worker => {
+            Request::ListOutputs(asked) if origin.caller.role() == Role::Worker => {
                 let call = task_calls::of_input(
                     (self.context.state(), &mut *self.specs),
-                    &asker.caller,
+                    &origin.caller,
                     asked,
                 )?;
-                self.unfold(asker, Request::TaskCall(Box::new(call)))
+                self.unfold(origin, Request::TaskCall(Box::new(call)))
             }
-            request => Ok((asker, request)),
+            request => Ok((origin, request)),
         }
     }
 
     /// Resumes a call whose history segments have been read.
     pub(super) fn go_on(&mut self, call: CallId, purpose: Purpose) {
         match purpose {
-            Purpose::Query(asker, request) => self.answer(asker, request),
+            Purpose::Query(origin, request) => self.answer(origin, request),
             Purpose::Write(waiter, outcome) => self.answer_write(call, waiter, outcome),
             Purpose::Feed => self.logs.stir(call),
         }
     }
 
     /// Refuses what the caller may not do, and notes the refusal in the log.
-    fn check_rights(&mut self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
+    fn check_rights(&mut self, origin: &CallOrigin, request: &Request) -> Result<(), Refusal> {
         let checked = self
-            .check_roles(asker, request)
-            .and_then(|()| self.check_jobs(asker, request));
+            .check_roles(origin, request)
+            .and_then(|()| self.check_jobs(origin, request));
         let Err(refused) =
-            checked.and_then(|()| schedules::check_rights(self.context.state(), asker, request))
+            checked.and_then(|()| schedules::check_rights(self.context.state(), origin, request))
         else {
-            return last_admin::check(self.context.state(), &asker.caller, request);
+            return last_admin::check(self.context.state(), &origin.caller, request);
         };
         if refused.code == Code::PermissionDenied as i32 {
             if !self.context.leads() {
@@ -513,7 +513,7 @@ impl Parts<'_> {
             let jobs = need_of(request).jobs();
             audit::note_refusal(
                 self.context,
-                &asker.caller,
+                &origin.caller,
                 (call_name(request), request),
                 &jobs,
                 &refused,
@@ -522,18 +522,18 @@ impl Parts<'_> {
         Err(refused)
     }
 
-    fn check_roles(&self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
-        let caller = &asker.caller;
+    fn check_roles(&self, origin: &CallOrigin, request: &Request) -> Result<(), Refusal> {
+        let caller = &origin.caller;
         if caller.grant.is_none() || caller.role() != Role::Client {
             return Ok(());
         }
-        if task_calls::enters_own_job(self.context.state(), asker, request) {
+        if task_calls::enters_own_job(self.context.state(), origin, request) {
             return Ok(());
         }
         let need = need_of(request);
         let whose = |job: u64| {
             self.history
-                .state_for(self.context, asker.call, job)
+                .state_for(self.context, origin.call, job)
                 .whose(job)
         };
         Rights::of(self.context.state(), caller).check(&need, whose)?;
@@ -541,7 +541,7 @@ impl Parts<'_> {
             .map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
 
-    fn check_jobs(&self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
+    fn check_jobs(&self, origin: &CallOrigin, request: &Request) -> Result<(), Refusal> {
         let specs = match request {
             Request::SubmitJob(asked) => {
                 asked.spec.as_deref().map_or(&[][..], std::slice::from_ref)
@@ -550,14 +550,20 @@ impl Parts<'_> {
             Request::PlanJobs(asked) => &asked.specs,
             Request::SetSchedule(asked) => &asked.specs,
             Request::DeregisterDefinition(asked) => {
-                return definitions::check_owner(self.context.state(), &asker.caller, &asked.owner);
+                return definitions::check_owner(
+                    self.context.state(),
+                    &origin.caller,
+                    &asked.owner,
+                );
             }
-            Request::RetryJob(asked) => return revisions::check_rights(self.context, asker, asked),
+            Request::RetryJob(asked) => {
+                return revisions::check_rights(self.context, origin, asked);
+            }
             _ => &[],
         };
         // A request with more jobs is refused for their number.
         let mut specs = specs.iter().take(limits::JOBS_IN_A_SUBMIT);
-        specs.try_for_each(|spec| access::check_job(self.context, &asker.caller, spec))
+        specs.try_for_each(|spec| access::check_job(self.context, &origin.caller, spec))
     }
 
     /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land

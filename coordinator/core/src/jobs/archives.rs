@@ -35,10 +35,10 @@ pub fn is_pinned(state: &State, key: &str) -> bool {
 
 pub(crate) fn find(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: &FindArchiveRequest,
 ) -> Result<Response, Refusal> {
-    let key = checked_key(context, asker, &asked.hash, asked.size)?;
+    let key = checked_key(context, origin, &asked.hash, asked.size)?;
     Ok(Response::FindArchive(FindArchiveResponse {
         pinned: is_pinned(context.state(), &key),
         key,
@@ -48,14 +48,14 @@ pub(crate) fn find(
 pub(crate) fn pin(
     context: &Context,
     marks: &ConsistencyChecker,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: &PinArchiveRequest,
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
-    let key = checked_key(context, asker, &asked.hash, asked.size)?;
+    let key = checked_key(context, origin, &asked.hash, asked.size)?;
     Ok(Command::PutBlob(PutBlob {
         data: pin_of(&key),
-        owner: asker.caller.name.clone(),
+        owner: origin.caller.name.clone(),
     }))
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn check_content(field: &str, hash: &[u8], size: u64) -> Result<(), R
 
 fn checked_key(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     hash: &[u8],
     size: u64,
 ) -> Result<String, Refusal> {
@@ -149,7 +149,7 @@ fn checked_key(
     }
     check_store(&context.settings().grid_prefix)?;
     check_content("", hash, size)?;
-    Ok(archives::key(&asker.caller.name, hash, size))
+    Ok(archives::key(&origin.caller.name, hash, size))
 }
 
 fn pin_of(key: &str) -> Bytes {

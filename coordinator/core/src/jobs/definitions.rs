@@ -20,11 +20,11 @@ use crate::{
 pub(crate) fn register(
     context: &Context,
     marks: &ConsistencyChecker,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::RegisterDefinitionRequest,
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     Ok(Command::RegisterDefinition(RegisterDefinition {
         request,
         name: asked.name,
@@ -52,24 +52,24 @@ pub(crate) fn check_owner(state: &State, caller: &Caller, owner: &str) -> Result
 
 pub(crate) fn deregister(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::DeregisterDefinitionRequest,
 ) -> Result<(), Refusal> {
     let command = DeregisterDefinition {
-        request: stamp(asker, &mut asked, |asked| &mut asked.request_id),
-        owner: owner_or_caller(asked.owner, asker),
+        request: stamp(origin, &mut asked, |asked| &mut asked.request_id),
+        owner: owner_or_caller(asked.owner, origin),
         name: asked.name,
         revision: asked.revision,
-        by_operator: Rights::of(context.state(), &asker.caller).operates_grid(),
+        by_operator: Rights::of(context.state(), &origin.caller).operates_grid(),
     };
     context.propose(
         Command::DeregisterDefinition(command),
-        Waiter::Removal(asker.call),
+        Waiter::Removal(origin.call),
     )
 }
 
-pub(crate) fn share(asker: &CallOrigin, mut asked: v1::ShareDefinitionRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+pub(crate) fn share(origin: &CallOrigin, mut asked: v1::ShareDefinitionRequest) -> Command {
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     let v1::ShareDefinitionRequest {
         name,
         revision,
@@ -79,16 +79,16 @@ pub(crate) fn share(asker: &CallOrigin, mut asked: v1::ShareDefinitionRequest) -
     } = asked;
     Command::ShareDefinition(ShareDefinition {
         request,
-        owner: owner_or_caller(owner, asker),
+        owner: owner_or_caller(owner, origin),
         name,
         revision,
         shared,
     })
 }
 
-fn owner_or_caller(owner: String, asker: &CallOrigin) -> String {
+fn owner_or_caller(owner: String, origin: &CallOrigin) -> String {
     if owner.is_empty() {
-        asker.caller.name.clone()
+        origin.caller.name.clone()
     } else {
         owner
     }

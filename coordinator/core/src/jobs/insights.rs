@@ -24,7 +24,7 @@ use crate::{
 
 pub(crate) fn count_jobs(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: v1::CountJobsRequest,
 ) -> Result<(), Refusal> {
     let grouping = match GroupBy::try_from(request.group_by) {
@@ -51,18 +51,18 @@ pub(crate) fn count_jobs(
         }
     };
     let filter = queries::job_filter(
-        &asker.caller,
-        sight(context, &asker.caller),
+        &origin.caller,
+        sight(context, &origin.caller),
         &request.filter.unwrap_or_default(),
     )?;
-    summarize(context, asker, Question::Counts { filter, grouping }, None);
+    summarize(context, origin, Question::Counts { filter, grouping }, None);
     Ok(())
 }
 
 pub(crate) fn task_map(
     context: &mut Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::GetTaskMapRequest,
 ) {
     let cells = bounded(request.cells, 4_096, limits::TASK_MAP_CELLS);
@@ -74,16 +74,16 @@ pub(crate) fn task_map(
     };
     summarize(
         context,
-        asker,
+        origin,
         question,
-        history.moved(asker.call, request.job_id),
+        history.moved(origin.call, request.job_id),
     );
 }
 
 pub(crate) fn timeline(
     context: &mut Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: v1::GetTimelineRequest,
 ) -> Result<(), Refusal> {
     if request.job_id == 0 && request.worker.is_empty() {
@@ -108,7 +108,7 @@ pub(crate) fn timeline(
     let query = TimelineQuery {
         job: (request.job_id != 0).then_some(request.job_id),
         worker: queries::filter_text("worker", &request.worker)?,
-        sight: sight(context, &asker.caller),
+        sight: sight(context, &origin.caller),
         start_ms,
         end_ms,
         max_attempts: bounded(
@@ -120,9 +120,9 @@ pub(crate) fn timeline(
     };
     summarize(
         context,
-        asker,
+        origin,
         Question::Timeline(query),
-        history.moved(asker.call, request.job_id),
+        history.moved(origin.call, request.job_id),
     );
     Ok(())
 }
@@ -130,43 +130,43 @@ pub(crate) fn timeline(
 pub(crate) fn job_usage(
     context: &mut Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::GetJobUsageRequest,
 ) {
     summarize(
         context,
-        asker,
+        origin,
         Question::Usage {
             job: request.job_id,
         },
-        history.moved(asker.call, request.job_id),
+        history.moved(origin.call, request.job_id),
     );
 }
 
 pub(crate) fn flow(
     context: &mut Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::GetFlowRequest,
 ) {
     let max_jobs = bounded(request.max_jobs, 1_000, limits::FLOW_JOBS);
     let question = Question::Flow {
         job: request.job_id,
-        sight: sight(context, &asker.caller),
+        sight: sight(context, &origin.caller),
         max_jobs,
     };
     summarize(
         context,
-        asker,
+        origin,
         question,
-        history.moved(asker.call, request.job_id),
+        history.moved(origin.call, request.job_id),
     );
 }
 
 pub(crate) fn series(
     context: &mut Context,
     needs: &Needs,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::GetSeriesRequest,
 ) -> Result<(), Refusal> {
     let state = context.state();
@@ -212,7 +212,7 @@ pub(crate) fn series(
         max_points,
         needed: needed(context, needs),
     };
-    summarize(context, asker, question, None);
+    summarize(context, origin, question, None);
     Ok(())
 }
 
@@ -243,11 +243,11 @@ fn needed(context: &Context, needs: &Needs) -> BTreeMap<String, u32> {
 
 fn summarize(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     question: Question,
     archived: Option<&scheduler::State>,
 ) {
-    let caller = asker.caller.name.clone();
+    let caller = origin.caller.name.clone();
     let state = context.state().clone();
     let summary = Box::new(Summary::new(
         caller,
@@ -257,7 +257,7 @@ fn summarize(
         context.wall_ms(),
     ));
     context.emit(Effect::Summarize {
-        call: asker.call,
+        call: origin.call,
         summary,
     });
 }

@@ -26,7 +26,7 @@ pub(crate) fn inspect(
     context: &Context,
     history: &History,
     leader: (&Sessions, &Needs),
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     targets: &[Target],
 ) -> Result<Response, Refusal> {
     if targets.len() > INSPECTED_JOBS {
@@ -37,7 +37,7 @@ pub(crate) fn inspect(
     let mut bytes = 0;
     let mut steps = 0;
     for target in history::inspectable(context.state(), targets) {
-        let inspection = inspect_one(context, history, leader, asker, target).unwrap_or_default();
+        let inspection = inspect_one(context, history, leader, origin, target).unwrap_or_default();
         bytes += inspection.encoded_len();
         steps += inspection
             .explanation
@@ -58,17 +58,17 @@ fn inspect_one(
     context: &Context,
     history: &History,
     leader: (&Sessions, &Needs),
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     &Target { job_id, index }: &Target,
 ) -> Option<Inspection> {
-    let state = history.state_for(context, asker.call, job_id);
+    let state = history.state_for(context, origin.call, job_id);
     state
         .whose(job_id)
-        .filter(|place| Rights::of(context.state(), &asker.caller).may(Action::See, *place))?;
+        .filter(|place| Rights::of(context.state(), &origin.caller).may(Action::See, *place))?;
     let ranges = state.ranges(job_id)?;
     let ordinal = index.map_or(Some(0), |index| proto::ranges::ordinal_of(ranges, index))?;
     let task = state.task(job_id, ordinal, true)?;
-    let job = queries::job_with_spec(context, history, asker, job_id)?;
+    let job = queries::job_with_spec(context, history, origin, job_id)?;
     let waits = match index {
         Some(_) => matches!(task.state(), TaskState::Waiting | TaskState::Queued),
         None => matches!(job.state(), JobState::Waiting | JobState::Queued),
@@ -78,7 +78,7 @@ fn inspect_one(
             context,
             history,
             leader,
-            asker,
+            origin,
             &v1::ExplainJobRequest { job_id, index },
         )
         .ok()

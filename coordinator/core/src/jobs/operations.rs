@@ -18,8 +18,8 @@ use crate::{
 /// Reads rows of `function(Request { fields }) => Command { fields };`, for requests that the rules alone check.
 macro_rules! commands {
     ($($function:ident($asked:ident { $($field:ident),* }) => $command:ident { $($given:tt)* };)*) => {$(
-        pub(crate) fn $function(asker: &CallOrigin, mut asked: v1::$asked) -> Command {
-            let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+        pub(crate) fn $function(origin: &CallOrigin, mut asked: v1::$asked) -> Command {
+            let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
             let v1::$asked { $($field,)* .. } = asked;
             Command::$command($command { request, $($given)* })
         }
@@ -43,11 +43,11 @@ commands! {
 }
 
 pub(crate) fn set_job(
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::SetJobRequest,
 ) -> Result<Command, Refusal> {
     Ok(Command::SetJob(SetJob {
-        request: stamp(asker, &mut asked, |asked| &mut asked.request_id),
+        request: stamp(origin, &mut asked, |asked| &mut asked.request_id),
         job_id: asked.job_id,
         priority: asked.priority,
         time_limit_ms: duration_ms(asked.time_limit.as_ref(), "time_limit")?,
@@ -60,10 +60,10 @@ pub(crate) fn set_job(
 }
 
 pub(crate) fn set_fair_share(
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::SetFairShareRequest,
 ) -> Result<Command, Refusal> {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     let half_life_ms = duration_ms(asked.half_life.as_ref(), "half_life")?.unwrap_or_default();
     Ok(Command::SetFairShare(SetFairShare {
         request,
@@ -72,10 +72,10 @@ pub(crate) fn set_fair_share(
 }
 
 pub(crate) fn set_pool(
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::SetPoolRequest,
 ) -> Result<Command, Refusal> {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     let v1::SetPoolRequest {
         name,
         settings,
@@ -122,10 +122,10 @@ pub(crate) fn set_pool(
 }
 
 pub(crate) fn set_history(
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::SetHistoryRequest,
 ) -> Result<Command, Refusal> {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     let keep_ms = duration_ms(asked.keep.as_ref(), "keep")?;
     Ok(Command::SetHistory(SetHistory {
         request,

@@ -58,10 +58,10 @@ impl Progress {
     /// Takes a task's report. Its worker was found to hold the attempt in this same step.
     pub(crate) fn report(
         &mut self,
-        asker: &CallOrigin,
+        origin: &CallOrigin,
         request: &ReportProgressRequest,
     ) -> Result<Response, Refusal> {
-        let Some(task) = asker.parent else {
+        let Some(task) = origin.parent else {
             let message = "only a task has progress to report";
             let hint = "call this from inside a task";
             return Err(refusal::refusal(
@@ -102,7 +102,7 @@ impl Progress {
         &self,
         state: &State,
         sessions: &Sessions,
-        asker: &CallOrigin,
+        origin: &CallOrigin,
         request: &ListProgressRequest,
     ) -> Result<Response, Refusal> {
         if request.job_ids.len() > limits::MAX_PAGE_SIZE {
@@ -113,7 +113,7 @@ impl Progress {
             );
             return Err(invalid("job_ids", message, "ask in several calls"));
         }
-        let rights = Rights::of(state, &asker.caller);
+        let rights = Rights::of(state, &origin.caller);
         let silent = Reports::default();
         let of_job = |job_id: &u64| {
             let reports = self.0.get(job_id).unwrap_or(&silent);

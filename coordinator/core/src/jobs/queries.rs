@@ -27,7 +27,7 @@ use crate::{
 
 pub(crate) fn get_queue(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::GetQueueRequest,
 ) -> Result<Response, Refusal> {
     let hint = "see the queues with `millgrid queue ls`";
@@ -39,7 +39,7 @@ pub(crate) fn get_queue(
         )
     };
     let mut queue = context.state().queue(&request.name).ok_or_else(missing)?;
-    let rights = Rights::of(context.state(), &asker.caller);
+    let rights = Rights::of(context.state(), &origin.caller);
     let uses = context.state().uses_of(&queue.name);
     queue.uses = uses
         .filter(|one| rights.may(Action::Read, (&one.owner, &queue.name)))
@@ -129,7 +129,7 @@ fn with_certificate(sessions: &Sessions, mut worker: v1::Worker) -> v1::Worker {
 pub(crate) fn get_job(
     context: &Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::GetJobRequest,
 ) -> Result<Response, Refusal> {
     let id = if request.last {
@@ -142,12 +142,12 @@ pub(crate) fn get_job(
         };
         context
             .state()
-            .newest_job_of(&asker.caller.name)
+            .newest_job_of(&origin.caller.name)
             .ok_or_else(missing)?
     } else {
         request.job_id
     };
-    job_with_spec(context, history, asker, id)
+    job_with_spec(context, history, origin, id)
         .map(Response::Job)
         .ok_or_else(|| refusal::job_not_found(id))
 }
@@ -156,11 +156,11 @@ pub(crate) fn get_job(
 pub(crate) fn job_with_spec(
     context: &Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     id: u64,
 ) -> Option<v1::Job> {
-    let state = history.state_for(context, asker.call, id);
-    let rights = Rights::of(context.state(), &asker.caller);
+    let state = history.state_for(context, origin.call, id);
+    let rights = Rights::of(context.state(), &origin.caller);
     let mut job = state.job(id)?;
     if job.end_time.is_none() {
         job.budget_warnings = spending::warnings(context.state(), &job.owner, &job.queue);
@@ -216,10 +216,10 @@ pub(crate) fn explain(
     context: &Context,
     history: &History,
     (sessions, needs): (&Sessions, &Needs),
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::ExplainJobRequest,
 ) -> Result<v1::Explanation, Refusal> {
-    let state = history.state_for(context, asker.call, request.job_id);
+    let state = history.state_for(context, origin.call, request.job_id);
     let ranges = state
         .ranges(request.job_id)
         .ok_or_else(|| refusal::job_not_found(request.job_id))?;
@@ -235,7 +235,7 @@ pub(crate) fn explain(
         .as_of(context.log_ms())
         .explain(request.job_id, ordinal, &ceilings);
     let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
-    let rights = Rights::of(context.state(), &asker.caller);
+    let rights = Rights::of(context.state(), &origin.caller);
     let may_see = |job: &u64| {
         context
             .state()
@@ -256,7 +256,7 @@ pub(crate) fn explain(
 /// A dry run of a submit, with the same checks. Blobs and archives need not be stored.
 pub(crate) fn plan_jobs(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: v1::PlanJobsRequest,
 ) -> Result<Response, Refusal> {
     // The fixed cost of a job equals that of checking 500 workers.
@@ -270,7 +270,7 @@ pub(crate) fn plan_jobs(
     }
     steps::check(&request.specs)?;
     let mut effort = Effort::of_a_request();
-    let admit = |spec| submission::admit_any_size(spec, context, Some(asker), &mut effort);
+    let admit = |spec| submission::admit_any_size(spec, context, Some(origin), &mut effort);
     let mut jobs = request
         .specs
         .into_iter()
@@ -280,7 +280,7 @@ pub(crate) fn plan_jobs(
     if !jobs.is_empty() {
         context
             .state()
-            .check_submit(&asker.caller.name, &mut jobs)?;
+            .check_submit(&origin.caller.name, &mut jobs)?;
     }
     let ceilings = context.state().ceilings(&context.settings().pools);
     let mut plans = context
@@ -295,16 +295,16 @@ pub(crate) fn plan_jobs(
     for (job, plan) in jobs
         .iter()
         .zip(&mut plans)
-        .filter(|_| asker.parent.is_none())
+        .filter(|_| origin.parent.is_none())
     {
         context
             .state()
-            .limit_plan_by_budgets(&asker.caller.name, &job.queue, plan);
+            .limit_plan_by_budgets(&origin.caller.name, &job.queue, plan);
     }
     let warnings = jobs
         .iter()
         .zip(&mut plans)
-        .map(|(job, plan)| (&*asker.caller.name, &*job.queue, &mut plan.budget_warnings));
+        .map(|(job, plan)| (&*origin.caller.name, &*job.queue, &mut plan.budget_warnings));
     spending::add_warnings(context.state(), warnings);
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
 }
@@ -381,18 +381,18 @@ pub(crate) fn list_owners(context: &Context) -> Response {
 pub(crate) fn list_jobs(
     context: &mut Context,
     history: &mut History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::ListJobsRequest,
 ) -> Result<(), Refusal> {
-    let sight = Rights::of(context.state(), &asker.caller).sight(Action::See);
+    let sight = Rights::of(context.state(), &origin.caller).sight(Action::See);
     let (response, missing) = page_of_jobs(
-        history.state_for_page(context, asker.call),
-        &asker.caller,
+        history.state_for_page(context, origin.call),
+        &origin.caller,
         sight,
         request,
     )?;
-    if !missing.is_some_and(|missing| history.fetch_page(context, asker, missing, request)) {
-        context.reply(asker.call, Response::ListJobs(response));
+    if !missing.is_some_and(|missing| history.fetch_page(context, origin, missing, request)) {
+        context.reply(origin.call, Response::ListJobs(response));
     }
     Ok(())
 }
@@ -461,10 +461,10 @@ pub(crate) fn wall_ms(time: &proto::Timestamp) -> i64 {
 pub(crate) fn list_tasks(
     context: &Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::ListTasksRequest,
 ) -> Result<Response, Refusal> {
-    let state = history.state_for(context, asker.call, request.job_id);
+    let state = history.state_for(context, origin.call, request.job_id);
     let missing = || refusal::job_not_found(request.job_id);
     let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
     let selection = select(request.job_id, ranges, &request.ranges)?;
@@ -483,7 +483,7 @@ pub(crate) fn list_tasks(
         .ok_or_else(missing)?;
     // Rows are as private as the job's environment.
     let may_read = |job: v1::Job| {
-        Rights::of(context.state(), &asker.caller).may(Action::Read, (&job.owner, &job.queue))
+        Rights::of(context.state(), &origin.caller).may(Action::Read, (&job.owner, &job.queue))
     };
     if request.rows && state.job(request.job_id).is_some_and(may_read) {
         let spec = state
@@ -502,10 +502,10 @@ pub(crate) fn list_tasks(
 pub(crate) fn list_outputs(
     context: &Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &v1::ListOutputsRequest,
 ) -> Result<Response, Refusal> {
-    let state = history.state_for(context, asker.call, request.job_id);
+    let state = history.state_for(context, origin.call, request.job_id);
     let missing = || refusal::job_not_found(request.job_id);
     let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
     let selection = select(request.job_id, ranges, &request.ranges)?;

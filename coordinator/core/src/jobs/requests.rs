@@ -37,11 +37,11 @@ pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsReque
 pub(crate) fn submit(
     context: &mut Context,
     (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: v1::SubmitJobsRequest,
 ) -> Result<Command, Refusal> {
-    let mut command = submission(context, (marks, paces), asker, request)?;
-    store_parts(context, &asker.caller.name, &mut command)?;
+    let mut command = submission(context, (marks, paces), origin, request)?;
+    store_parts(context, &origin.caller.name, &mut command)?;
     Ok(Command::SubmitJobs(command))
 }
 
@@ -90,7 +90,7 @@ fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> R
 fn submission(
     context: &Context,
     (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut request: v1::SubmitJobsRequest,
 ) -> Result<SubmitJobs, Refusal> {
     let mut effort = Effort::of_a_request();
@@ -102,11 +102,11 @@ fn submission(
         );
         return Err(invalid("specs", message, "split them into several submits"));
     }
-    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let stamp = stamp(origin, &mut request, |request| &mut request.request_id);
     steps::check(&request.specs)?;
     let mut jobs = Vec::with_capacity(request.specs.len());
     for spec in request.specs {
-        jobs.push(submission::admit(spec, context, Some(asker), &mut effort)?);
+        jobs.push(submission::admit(spec, context, Some(origin), &mut effort)?);
     }
     add_edges(&mut jobs, request.edges)?;
     let command = SubmitJobs {
@@ -153,7 +153,7 @@ fn submission(
         marks.check_new_work(context)?;
         paces.take(
             context,
-            &asker.caller.name,
+            &origin.caller.name,
             command.jobs.iter().map(|job| &*job.queue).collect(),
         )?;
     }
@@ -207,7 +207,7 @@ fn put_blob(state: &State, owner: &str, data: Bytes) -> Command {
 pub(crate) fn upload_blob(
     context: &Context,
     marks: &ConsistencyChecker,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: v1::UploadBlobRequest,
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
@@ -222,12 +222,12 @@ pub(crate) fn upload_blob(
             "upload it as an archive",
         ));
     }
-    Ok(put_blob(context.state(), &asker.caller.name, request.data))
+    Ok(put_blob(context.state(), &origin.caller.name, request.data))
 }
 
 pub(crate) fn cancel(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut request: v1::CancelJobRequest,
 ) -> Result<Command, Refusal> {
     if request.reason.len() > proto::limits::REASON_BYTES {
@@ -237,7 +237,7 @@ pub(crate) fn cancel(
         );
         return Err(invalid("reason", message, "shorten it"));
     }
-    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let stamp = stamp(origin, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;
     if request.cascade && !tasks.is_empty() {
         let message = "`cascade` can't be used when cancelling single tasks";
@@ -247,10 +247,10 @@ pub(crate) fn cancel(
             "cancel the whole job, or leave `cascade` out",
         ));
     }
-    if request.cascade && asker.caller.grant.is_some() {
+    if request.cascade && origin.caller.grant.is_some() {
         let state = context.state();
         let need = Permission::Jobs(Action::Stop, state.waiting_for(request.job_id));
-        Rights::of(state, &asker.caller).check(&need, |job| state.whose(job))?;
+        Rights::of(state, &origin.caller).check(&need, |job| state.whose(job))?;
     }
     let max_grace_ms = submission::duration_ms(request.grace.as_ref(), "grace")?;
     let v1::CancelJobRequest {
@@ -273,7 +273,7 @@ pub(crate) fn cancel(
 
 pub(crate) fn requeue(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: v1::RequeueJobRequest,
 ) -> Result<Command, Refusal> {
     let tasks = selected(context.state(), asked.job_id, &asked.ranges)?;
@@ -282,7 +282,7 @@ pub(crate) fn requeue(
         request_id: "requeue".to_owned(),
         ..asked
     };
-    let request = Some(stamp_as(asker, asked.request_id, &content));
+    let request = Some(stamp_as(origin, asked.request_id, &content));
     Ok(Command::RequeueTasks(RequeueTasks {
         request,
         job_id: content.job_id,
@@ -322,13 +322,18 @@ pub(crate) fn selected(
     })
 }
 
-pub(crate) fn set_hold(asker: &CallOrigin, request_id: String, job_id: u64, hold: bool) -> Command {
+pub(crate) fn set_hold(
+    origin: &CallOrigin,
+    request_id: String,
+    job_id: u64,
+    hold: bool,
+) -> Command {
     let content = v1::HoldJobRequest {
         request_id: hold.to_string(),
         job_id,
     };
     Command::SetHold(SetHold {
-        request: Some(stamp_as(asker, request_id, &content)),
+        request: Some(stamp_as(origin, request_id, &content)),
         job_id,
         hold,
     })
@@ -336,7 +341,7 @@ pub(crate) fn set_hold(asker: &CallOrigin, request_id: String, job_id: u64, hold
 
 pub(crate) fn remove(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: v1::RemoveJobRequest,
 ) -> Result<(), Refusal> {
     let job_id = asked.job_id;
@@ -345,10 +350,10 @@ pub(crate) fn remove(
         request_id: "remove".to_owned(),
         job_id,
     };
-    let request = Some(stamp_as(asker, asked.request_id, &content));
+    let request = Some(stamp_as(origin, asked.request_id, &content));
     context.propose(
         Command::RemoveJob(RemoveJob { request, job_id }),
-        Waiter::Removal(asker.call),
+        Waiter::Removal(origin.call),
     )
 }
 
@@ -373,17 +378,17 @@ pub(crate) fn select(
 
 /// The caller, request id and payload hash by which a repeat is recognized. The id is taken out of the request.
 pub(crate) fn stamp<M: Wire>(
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: &mut M,
     id: fn(&mut M) -> &mut String,
 ) -> Option<Request> {
     let id = std::mem::take(id(asked));
-    Some(stamp_as(asker, id, asked))
+    Some(stamp_as(origin, id, asked))
 }
 
-fn stamp_as(asker: &CallOrigin, id: String, content: &impl Wire) -> Request {
+fn stamp_as(origin: &CallOrigin, id: String, content: &impl Wire) -> Request {
     let hash = blake3::hash(&content.encode_to_vec());
-    let Caller { name, address, .. } = &asker.caller;
+    let Caller { name, address, .. } = &origin.caller;
     Request {
         owner: name.clone(),
         id,

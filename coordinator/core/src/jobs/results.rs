@@ -24,11 +24,11 @@ use crate::{
 pub(crate) fn find(
     context: &Context,
     history: &History,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: &FindResultsRequest,
 ) -> Result<Response, Refusal> {
     let job = asked.job_id;
-    let state = history.state_for(context, asker.call, asked.job_id);
+    let state = history.state_for(context, origin.call, asked.job_id);
     select(
         job,
         state
@@ -44,12 +44,12 @@ pub(crate) fn allow_delete(
     context: &mut Context,
     history: &History,
     specs: &mut Specs,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     job: u64,
 ) -> Result<Response, Refusal> {
     let place = place_of(
         context.settings(),
-        history.state_for(context, asker.call, job),
+        history.state_for(context, origin.call, job),
         job,
     )?;
     let state = context.state();
@@ -84,7 +84,7 @@ pub(crate) fn allow_delete(
     }
     audit::note(
         context,
-        &asker.caller,
+        &origin.caller,
         "",
         "DeleteResults",
         &format!("job {job}"),

@@ -34,7 +34,7 @@ const MAX_SHOWN_VARIABLES: usize = 64;
 pub(crate) fn retry(
     context: &Context,
     specs: &mut Specs,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut request: RetryJobRequest,
 ) -> Result<Command, Refusal> {
     if let Some(changed) = &request.resources {
@@ -66,12 +66,12 @@ pub(crate) fn retry(
             hint,
         ));
     }
-    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let stamp = stamp(origin, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;
     let change = match request.change {
         // The rules refuse the retry of a job in the history.
         Some(change) if context.state().gone(request.job_id).is_none() => {
-            admit(context, asker, request.job_id, change)?
+            admit(context, origin, request.job_id, change)?
         }
         _ => None,
     };
@@ -90,7 +90,7 @@ pub(crate) fn retry(
 /// another's job, because the new code runs in the owner's name and with the owner's secrets.
 pub(crate) fn check_rights(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: &RetryJobRequest,
 ) -> Result<(), Refusal> {
     let state = context.state();
@@ -100,7 +100,7 @@ pub(crate) fn check_rights(
     };
     let spec = changed(current_spec(state, job)?, change.clone());
     // A job that a task has submitted has fewer rights than one that a person has.
-    if owner != asker.caller.name || (asker.parent.is_some() && spec.parent.is_none()) {
+    if owner != origin.caller.name || (origin.parent.is_some() && spec.parent.is_none()) {
         let message = format!(
             "only `{owner}` in person may change the project, image or environment of job {job}"
         );
@@ -112,14 +112,15 @@ pub(crate) fn check_rights(
             hint,
         ));
     }
-    Rights::of(state, &asker.caller).check(&Permission::submit([&spec]), |job| state.whose(job))?;
-    access::check_job(context, &asker.caller, &spec)
+    Rights::of(state, &origin.caller)
+        .check(&Permission::submit([&spec]), |job| state.whose(job))?;
+    access::check_job(context, &origin.caller, &spec)
 }
 
 /// The job's new spec, validated like a submit; `None` if nothing changes.
 fn admit(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     job: u64,
     change: JobChange,
 ) -> Result<Option<SpecChange>, Refusal> {
@@ -132,7 +133,7 @@ fn admit(
         return Ok(None);
     }
     check_additions(job, &before, &spec)?;
-    spec.grant = authorization::encoded_grant(&asker.caller);
+    spec.grant = authorization::encoded_grant(&origin.caller);
     let mut encoded = spec.encode_to_vec();
     if state.has_legacy_syntax(job, &encoded) {
         legacy::mark_current(&mut encoded);
@@ -144,7 +145,7 @@ fn admit(
         .and_then(|view| submission::write(&spec, &view))
         .unwrap_or_default();
     let mut checked =
-        submission::admit_any_size(whole, context, Some(asker), &mut Effort::of_a_request())?;
+        submission::admit_any_size(whole, context, Some(origin), &mut Effort::of_a_request())?;
     submission::require_label(&mut checked, proto::results::LABEL);
     let base_revision = state.current_revision(job);
     Ok(Some(SpecChange {

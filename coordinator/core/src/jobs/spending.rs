@@ -15,8 +15,8 @@ use crate::{
     limits, raft::proposals::Waiter,
 };
 
-pub(crate) fn set(asker: &CallOrigin, mut asked: v1::SetBudgetRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+pub(crate) fn set(origin: &CallOrigin, mut asked: v1::SetBudgetRequest) -> Command {
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     let v1::SetBudgetRequest {
         name,
         owner,
@@ -37,16 +37,16 @@ pub(crate) fn set(asker: &CallOrigin, mut asked: v1::SetBudgetRequest) -> Comman
 
 pub(crate) fn delete(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::DeleteBudgetRequest,
 ) -> Result<(), Refusal> {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     context.propose(
         Command::DeleteBudget(DeleteBudget {
             request,
             name: asked.name,
         }),
-        Waiter::Removal(asker.call),
+        Waiter::Removal(origin.call),
     )
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Streams(BTreeMap<CallId, Connection>);
 /// One connection of a stream. It lives as long as its call.
 #[derive(Debug)]
 struct Connection {
-    asker: CallOrigin,
+    origin: CallOrigin,
     /// The stream's id; empty until the first message.
     id: String,
     /// Number of the next job.
@@ -53,11 +53,11 @@ impl Streams {
     }
 
     /// A stream has begun; its first message says which one it is.
-    pub(crate) fn connected(&mut self, asker: CallOrigin) {
+    pub(crate) fn connected(&mut self, origin: CallOrigin) {
         self.0.insert(
-            asker.call,
+            origin.call,
             Connection {
-                asker,
+                origin,
                 id: String::new(),
                 next: 0,
             },
@@ -130,12 +130,12 @@ impl Streams {
             );
         };
         connection.next = next;
-        let asker = &connection.asker;
+        let origin = &connection.origin;
         let request = Request {
-            owner: asker.caller.name.clone(),
+            owner: origin.caller.name.clone(),
             id: connection.id.clone(),
             payload_hash: Bytes::new(),
-            from: asker.caller.address.clone(),
+            from: origin.caller.address.clone(),
         };
         if !message.specs.is_empty()
             && let Err(refused) = marks.check_new_work(context)
@@ -154,9 +154,9 @@ impl Streams {
         // A message counts once in each of its queues, as a call of `SubmitJobs` does.
         let mut counted = BTreeMap::new();
         for spec in message.specs {
-            let mut item = item(context, spec, asker, &mut effort);
+            let mut item = item(context, spec, origin, &mut effort);
             if let Some(stream_jobs::item::Item::Job(job)) = &item.item {
-                let take = || paces.take(context, &asker.caller.name, [&*job.queue].into());
+                let take = || paces.take(context, &origin.caller.name, [&*job.queue].into());
                 if let Err(why) = counted.entry(job.queue.clone()).or_insert_with(take) {
                     item = refused(why.clone());
                 }
@@ -192,12 +192,12 @@ impl Streams {
 fn item(
     context: &Context,
     spec: JobSpec,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     effort: &mut Effort,
 ) -> stream_jobs::Item {
-    let checked = check_rights(context, asker, &spec)
+    let checked = check_rights(context, origin, &spec)
         .and_then(|()| steps::check(std::slice::from_ref(&spec)));
-    match checked.and_then(|()| submission::admit(spec, context, Some(asker), effort)) {
+    match checked.and_then(|()| submission::admit(spec, context, Some(origin), effort)) {
         Ok(job) => stream_jobs::Item {
             item: Some(stream_jobs::item::Item::Job(job)),
         },
@@ -206,9 +206,9 @@ fn item(
 }
 
 /// Rights may have changed since the stream began.
-fn check_rights(context: &Context, asker: &CallOrigin, spec: &JobSpec) -> Result<(), Refusal> {
-    access::check_job(context, &asker.caller, spec)?;
-    if asker.caller.grant.is_none() {
+fn check_rights(context: &Context, origin: &CallOrigin, spec: &JobSpec) -> Result<(), Refusal> {
+    access::check_job(context, &origin.caller, spec)?;
+    if origin.caller.grant.is_none() {
         return Ok(());
     }
     let need = Permission::submit([spec]);
@@ -220,7 +220,7 @@ fn check_rights(context: &Context, asker: &CallOrigin, spec: &JobSpec) -> Result
         let message = "a job that it names is in the history, which a stream can't read";
         return Err(invalid("after", message, "submit this one by itself"));
     }
-    Rights::of(context.state(), &asker.caller).check(&need, |job| context.state().whose(job))
+    Rights::of(context.state(), &origin.caller).check(&need, |job| context.state().whose(job))
 }
 
 fn propose(context: &mut Context, call: CallId, command: StreamJobs) -> bool {

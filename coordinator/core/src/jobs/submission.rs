@@ -36,10 +36,10 @@ use crate::{
 pub(crate) fn admit(
     spec: JobSpec,
     context: &Context,
-    asker: Option<&CallOrigin>,
+    origin: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
-    let job = admit_any_size(spec, context, asker, effort)?;
+    let job = admit_any_size(spec, context, origin, effort)?;
     check_feasible(context, job.resources.as_ref(), &job.alternatives)?;
     Ok(job)
 }
@@ -48,7 +48,7 @@ pub(crate) fn admit(
 pub(crate) fn admit_any_size(
     mut spec: JobSpec,
     context: &Context,
-    asker: Option<&CallOrigin>,
+    origin: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     if let Some(message) =
@@ -84,7 +84,7 @@ pub(crate) fn admit_any_size(
         && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
     let needs_marker =
         !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
-    let owner = asker.map_or("", |asker| &asker.caller.name);
+    let owner = origin.map_or("", |origin| &origin.caller.name);
     let pins = archives::pins(owner, &spec);
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
     let needs_current_worker = results::needs_current_worker(context.state(), &spec)
@@ -92,7 +92,7 @@ pub(crate) fn admit_any_size(
         || image::needs_current_worker(&spec)
         || gang::needs_current_worker(&spec);
     let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
-    let mut job = read(spec, &context.settings().grid_prefix, asker, effort)?;
+    let mut job = read(spec, &context.settings().grid_prefix, origin, effort)?;
     job.not_before_ms = not_before_ms;
     archives::hide_pins(context.state(), &mut job.blobs);
     job.blobs.extend(pins);
@@ -132,13 +132,13 @@ pub(crate) fn check_feasible(
 pub(crate) fn read(
     mut spec: JobSpec,
     grid_prefix: &str,
-    asker: Option<&CallOrigin>,
+    origin: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     // These two fields are always overwritten, so that a submitter can't forge them.
-    spec.parent = asker.and_then(|asker| asker.parent);
-    spec.grant = asker
-        .map(|asker| authorization::encoded_grant(&asker.caller))
+    spec.parent = origin.and_then(|origin| origin.parent);
+    spec.grant = origin
+        .map(|origin| authorization::encoded_grant(&origin.caller))
         .unwrap_or_default();
     if spec.takes_input && spec.array.is_some() {
         let message = "the tasks of an array can't share one standard input";
@@ -316,7 +316,7 @@ pub(crate) fn read(
         retry_rules: retry.rules,
         ..JobSubmission::default()
     };
-    gang::add_terms(
+    gang::add_settings(
         &spec,
         duration_ms(spec.ready_time.as_ref(), "ready_time")?,
         &mut submission,

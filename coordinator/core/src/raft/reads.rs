@@ -9,7 +9,7 @@ use crate::{calls::CallOrigin, messages::CallId};
 #[derive(Debug)]
 pub(crate) enum Reader {
     Query {
-        asker: CallOrigin,
+        origin: CallOrigin,
         request: call_request::Request,
     },
     Renewal {

@@ -44,7 +44,7 @@ use crate::{
 /// Refuses what the routing table can't: a task's write, and a change of another owner's schedule.
 pub(crate) fn check_rights(
     state: &State,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &Asked,
 ) -> Result<(), Refusal> {
     let (owner, name) = match request {
@@ -64,22 +64,22 @@ pub(crate) fn check_rights(
             hint,
         )
     };
-    if asker.caller.grant.as_ref().is_some_and(|grant| grant.task) {
+    if origin.caller.grant.as_ref().is_some_and(|grant| grant.task) {
         let hint = "call it from outside, with a certificate of your own";
         return Err(denied("a task may not change schedules".to_owned(), hint));
     }
     // The name goes into the audit log even if the rules refuse it.
     scheduler::check_schedule_name(name)?;
-    if owner.is_empty() || owner == asker.caller.name {
+    if owner.is_empty() || owner == origin.caller.name {
         return Ok(());
     }
-    let rights = Rights::of(state, &asker.caller);
+    let rights = Rights::of(state, &origin.caller);
     if may(&rights, Action::Stop, visible(state, &rights, owner, name)?) {
         return Ok(());
     }
     let message = format!(
         "`{}` may not change schedule `{name}`, which is `{owner}`'s",
-        asker.caller.name
+        origin.caller.name
     );
     Err(denied(
         message,
@@ -109,9 +109,9 @@ fn visible<'s>(
     schedule.ok_or_else(|| Rejection::schedule_not_found(owner, name))
 }
 
-fn owner_or_caller(owner: String, asker: &CallOrigin) -> String {
+fn owner_or_caller(owner: String, origin: &CallOrigin) -> String {
     if owner.is_empty() {
-        asker.caller.name.clone()
+        origin.caller.name.clone()
     } else {
         owner
     }
@@ -120,11 +120,11 @@ fn owner_or_caller(owner: String, asker: &CallOrigin) -> String {
 /// Like [`requests::stamp`]. Several requests have the same fields, so the method is part of the content.
 fn stamp<M: Wire>(
     method: &str,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     asked: &mut M,
     id: fn(&mut M) -> &mut String,
 ) -> Option<Request> {
-    let request = requests::stamp(asker, asked, id)?;
+    let request = requests::stamp(origin, asked, id)?;
     let hash = blake3::hash(&[method.as_bytes(), &request.payload_hash].concat());
     Some(Request {
         payload_hash: Bytes::copy_from_slice(hash.as_bytes()),
@@ -132,27 +132,30 @@ fn stamp<M: Wire>(
     })
 }
 
-pub(crate) fn pause(asker: &CallOrigin, mut asked: v1::PauseScheduleRequest) -> Command {
-    let request = stamp("pause", asker, &mut asked, |asked| &mut asked.request_id);
+pub(crate) fn pause(origin: &CallOrigin, mut asked: v1::PauseScheduleRequest) -> Command {
+    let request = stamp("pause", origin, &mut asked, |asked| &mut asked.request_id);
     Command::PauseSchedule(PauseSchedule {
         request,
-        owner: owner_or_caller(asked.owner, asker),
+        owner: owner_or_caller(asked.owner, origin),
         name: asked.name,
     })
 }
 
 pub(crate) fn delete(
     context: &mut Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     mut asked: v1::DeleteScheduleRequest,
 ) -> Result<(), Refusal> {
-    let request = stamp("delete", asker, &mut asked, |asked| &mut asked.request_id);
+    let request = stamp("delete", origin, &mut asked, |asked| &mut asked.request_id);
     let delete = DeleteSchedule {
         request,
-        owner: owner_or_caller(asked.owner, asker),
+        owner: owner_or_caller(asked.owner, origin),
         name: asked.name,
     };
-    context.propose(Command::DeleteSchedule(delete), Waiter::Removal(asker.call))
+    context.propose(
+        Command::DeleteSchedule(delete),
+        Waiter::Removal(origin.call),
+    )
 }
 
 /// The handlers that ask the calendar before they answer or propose.
@@ -180,21 +183,21 @@ impl<'s> Handlers<'s> {
         &mut self,
         context: &mut Context,
         marks: &ConsistencyChecker,
-        asker: CallOrigin,
+        origin: CallOrigin,
         mut asked: v1::SetScheduleRequest,
     ) -> Result<(), Refusal> {
         context
             .state()
             .admit_kind(&Command::SetSchedule(SetSchedule::default()))?;
         marks.check_new_work(context)?;
-        let request = stamp("set", &asker, &mut asked, |asked| &mut asked.request_id);
+        let request = stamp("set", &origin, &mut asked, |asked| &mut asked.request_id);
         let name = std::mem::take(&mut asked.name);
         let dry_run = asked.dry_run;
         let (mut definition, jobs) = definition_of(asked)?;
         // An expression that an earlier release stored keeps its slots when it is set again.
         let stored = context
             .state()
-            .find_schedule(&asker.caller.name, &name)
+            .find_schedule(&origin.caller.name, &name)
             .map(expression_of);
         if !stored.is_ok_and(|stored| stored.cron == definition.cron && stored.tz == definition.tz)
         {
@@ -212,7 +215,7 @@ impl<'s> Handlers<'s> {
             context,
             question,
             PendingWrite {
-                asker,
+                origin,
                 request,
                 name,
                 kind: Kind::Set {
@@ -228,17 +231,17 @@ impl<'s> Handlers<'s> {
     pub(crate) fn resume(
         &self,
         context: &mut Context,
-        asker: &CallOrigin,
+        origin: &CallOrigin,
         mut asked: v1::ResumeScheduleRequest,
     ) -> Result<(), Refusal> {
-        self.check_reset(context, &asker.caller.name, &asked.name)?;
-        let request = stamp("resume", asker, &mut asked, |asked| &mut asked.request_id);
+        self.check_reset(context, &origin.caller.name, &asked.name)?;
+        let request = stamp("resume", origin, &mut asked, |asked| &mut asked.request_id);
         let resume = ResumeSchedule {
             request,
             name: asked.name,
-            caller: Some(asker.caller.clone()),
+            caller: Some(origin.caller.clone()),
         };
-        context.propose(Command::ResumeSchedule(resume), Waiter::Write(asker.call))
+        context.propose(Command::ResumeSchedule(resume), Waiter::Write(origin.call))
     }
 
     /// `set` and `resume` reset a last slot that lies far ahead of their entry's time. One wrong clock can decide that
@@ -268,13 +271,13 @@ impl<'s> Handlers<'s> {
         &mut self,
         context: &mut Context,
         (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
-        asker: CallOrigin,
+        origin: CallOrigin,
         mut asked: v1::RunScheduleRequest,
     ) -> Result<(), Refusal> {
-        let request = stamp("run", &asker, &mut asked, |asked| &mut asked.request_id);
+        let request = stamp("run", &origin, &mut asked, |asked| &mut asked.request_id);
         let schedule = context
             .state()
-            .find_schedule(&asker.caller.name, &asked.name)?;
+            .find_schedule(&origin.caller.name, &asked.name)?;
         let fire = Command::FireSchedule(FireSchedule {
             request: request.clone(),
             ..FireSchedule::default()
@@ -287,7 +290,7 @@ impl<'s> Handlers<'s> {
                 .flat_map(|definition| &definition.queues);
             paces.take(
                 context,
-                &asker.caller.name,
+                &origin.caller.name,
                 queues.map(String::as_str).collect(),
             )?;
         }
@@ -302,7 +305,7 @@ impl<'s> Handlers<'s> {
             context,
             question,
             PendingWrite {
-                asker,
+                origin,
                 request,
                 name: asked.name,
                 kind,
@@ -315,16 +318,16 @@ impl<'s> Handlers<'s> {
         &mut self,
         context: &mut Context,
         marks: &ConsistencyChecker,
-        asker: CallOrigin,
+        origin: CallOrigin,
         mut asked: v1::BackfillScheduleRequest,
     ) -> Result<(), Refusal> {
         marks.check_new_work(context)?;
-        let request = stamp("backfill", &asker, &mut asked, |asked| {
+        let request = stamp("backfill", &origin, &mut asked, |asked| {
             &mut asked.request_id
         });
         let schedule = context
             .state()
-            .find_schedule(&asker.caller.name, &asked.name)?;
+            .find_schedule(&origin.caller.name, &asked.name)?;
         let required = |time: Option<proto::Timestamp>, field: &str| {
             time_ms(
                 &time.ok_or_else(|| {
@@ -353,7 +356,7 @@ impl<'s> Handlers<'s> {
             ));
         }
         let write = PendingWrite {
-            asker,
+            origin,
             request,
             name: asked.name,
             kind: Kind::Backfill,
@@ -383,7 +386,7 @@ impl<'s> Handlers<'s> {
         slots: Vec<Slot>,
     ) -> Result<(), Refusal> {
         let PendingWrite {
-            asker: CallOrigin { call, caller, .. },
+            origin: CallOrigin { call, caller, .. },
             request,
             name,
             kind,
@@ -473,14 +476,14 @@ impl<'s> Handlers<'s> {
     pub(crate) fn get(
         &mut self,
         context: &mut Context,
-        asker: &CallOrigin,
+        origin: &CallOrigin,
         asked: v1::GetScheduleRequest,
     ) -> Result<(), Refusal> {
-        let rights = Rights::of(context.state(), &asker.caller);
+        let rights = Rights::of(context.state(), &origin.caller);
         let schedule = visible(
             context.state(),
             &rights,
-            &owner_or_caller(asked.owner, asker),
+            &owner_or_caller(asked.owner, origin),
             &asked.name,
         )?;
         let mut view = self.view(context, schedule, |_| true);
@@ -488,19 +491,19 @@ impl<'s> Handlers<'s> {
             let jobs = jobs::specs_of(schedule)?;
             (view.specs, view.edges) = (jobs.specs, jobs.edges);
         }
-        self.reply(context, asker.call, Response::Schedule(view));
+        self.reply(context, origin.call, Response::Schedule(view));
         Ok(())
     }
 
     pub(crate) fn list(
         &mut self,
         context: &mut Context,
-        asker: &CallOrigin,
+        origin: &CallOrigin,
         asked: &v1::ListSchedulesRequest,
     ) {
         let state = context.state();
-        let caller = &*asker.caller.name;
-        let rights = Rights::of(state, &asker.caller);
+        let caller = &*origin.caller.name;
+        let rights = Rights::of(state, &origin.caller);
         let size = if asked.page_size == 0 {
             limits::MAX_PAGE_SIZE
         } else {
@@ -526,7 +529,7 @@ impl<'s> Handlers<'s> {
                     .sum::<usize>();
             page.schedules.push(view);
         }
-        self.reply(context, asker.call, Response::ListSchedules(page));
+        self.reply(context, origin.call, Response::ListSchedules(page));
     }
 
     /// Answers a write that was applied.

@@ -66,7 +66,7 @@ pub(super) fn for_slot(
     steps::check(&specs)?;
     access::check_believed(state, &caller)?;
     Rights::of(state, &caller).check(&Permission::submit(&specs), |job| state.whose(job))?;
-    let asker = CallOrigin {
+    let origin = CallOrigin {
         call: CallId(0),
         caller,
         parent: None,
@@ -75,8 +75,13 @@ pub(super) fn for_slot(
     let mut jobs = Vec::with_capacity(specs.len());
     let mut bytes = 0;
     for spec in specs {
-        access::check_job(context, &asker.caller, &spec)?;
-        jobs.push(submission::admit(spec, context, Some(&asker), &mut effort)?);
+        access::check_job(context, &origin.caller, &spec)?;
+        jobs.push(submission::admit(
+            spec,
+            context,
+            Some(&origin),
+            &mut effort,
+        )?);
     }
     requests::add_edges(&mut jobs, edges)?;
     for job in &jobs {

@@ -34,7 +34,7 @@ pub(super) enum Purpose {
 /// A write that waits for the calendar.
 #[derive(Debug)]
 pub(super) struct PendingWrite {
-    pub asker: CallOrigin,
+    pub origin: CallOrigin,
     pub request: Option<Request>,
     pub name: String,
     pub kind: Kind,

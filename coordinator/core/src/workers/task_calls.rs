@@ -149,8 +149,8 @@ pub(crate) fn submitter_of(
 
 /// Whether a node of a multi-node job asks to run a command beside a node of its own attempt, as `mpirun` and `srun`
 /// do. This is the only command that a task may run in a task.
-pub(crate) fn enters_own_job(state: &State, asker: &CallOrigin, request: &Request) -> bool {
-    let (Some(node), Request::ExecTask(asked)) = (asker.parent, request) else {
+pub(crate) fn enters_own_job(state: &State, origin: &CallOrigin, request: &Request) -> bool {
+    let (Some(node), Request::ExecTask(asked)) = (origin.parent, request) else {
         return false;
     };
     // The caller holds its lease, so its attempt is the latest of all nodes.

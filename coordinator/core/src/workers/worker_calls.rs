@@ -16,11 +16,11 @@ use crate::{
 /// A worker asks for a blob of a job.
 pub(crate) fn fetch_blob(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &FetchBlobRequest,
 ) -> Result<Response, Refusal> {
-    let held = context.state().jobs_held_by(&asker.caller.name);
-    let needed = certified::session_of(context.state(), &asker.caller).is_some()
+    let held = context.state().jobs_held_by(&origin.caller.name);
+    let needed = certified::session_of(context.state(), &origin.caller).is_some()
         && held
             .into_iter()
             .any(|job| context.state().refers_to(job, &request.hash));
@@ -42,13 +42,13 @@ pub(crate) fn fetch_blob(
 /// A worker asks whether a task may have the secrets that its job names: they may have been taken back since the submit.
 pub(crate) fn check_secrets(
     context: &Context,
-    asker: &CallOrigin,
+    origin: &CallOrigin,
     request: &CheckSecretsRequest,
 ) -> Result<Response, Refusal> {
     let key = request
         .attempt
         .ok_or_else(|| refusal::invalid("attempt", "no attempt is named", "name one"))?;
-    let submitter = task_calls::submitter_of(context.state(), &asker.caller, &key)?;
+    let submitter = task_calls::submitter_of(context.state(), &origin.caller, &key)?;
     let spec = context
         .state()
         .spec(key.job_id)

@@ -54,7 +54,7 @@ impl Step<'_> {
 
     /// Tasks that never had an attempt fail.
     fn end_waiting(&mut self, id: u64) {
-        let limit_ms = self.job(id).terms.queue_time_limit_ms;
+        let limit_ms = self.job(id).settings.queue_time_limit_ms;
         self.fail_untried(
             id,
             Cause::QueueTimeLimit,
@@ -64,7 +64,7 @@ impl Step<'_> {
 
     /// Fails the rest of a job whose total time limit has expired.
     fn end_all(&mut self, id: u64) {
-        let limit_ms = self.job(id).terms.total_time_limit_ms;
+        let limit_ms = self.job(id).settings.total_time_limit_ms;
         self.fail_rest(
             id,
             Cause::TimeLimit,

@@ -29,7 +29,7 @@ impl State {
     }
 
     pub(super) fn is_sequential(&self, id: u64) -> bool {
-        self.jobs.get(id).is_some_and(|job| job.terms.sequential)
+        self.jobs.get(id).is_some_and(|job| job.settings.sequential)
     }
 
     /// Evaluates a task's twins (the tasks at the same ordinal in the arrays that it waits for). Returns the result,
@@ -265,7 +265,7 @@ impl Step<'_> {
 
 /// The state of a task's dependency on the task before it; `None` unless the array is sequential.
 fn predecessor_of(job: &Job, ordinal: u32) -> Option<DependencyState> {
-    job.terms.sequential.then(|| {
+    job.settings.sequential.then(|| {
         match ordinal.checked_sub(1).map(|before| job.tasks.place(before)) {
             None | Some(TaskPhase::Succeeded) => DependencyState::Met,
             Some(TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked) => {

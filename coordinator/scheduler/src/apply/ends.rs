@@ -71,10 +71,10 @@ fn backs_off(cause: Cause) -> bool {
 fn backoff_ms(job: &Job, key: &AttemptKey, number: u16) -> u64 {
     let doublings = u32::from(number.saturating_sub(1)).min(40);
     let longest = job
-        .terms
+        .settings
         .min_backoff_ms
         .saturating_mul(1 << doublings)
-        .min(job.terms.max_backoff_ms);
+        .min(job.settings.max_backoff_ms);
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&key.job_id.to_le_bytes());
     bytes[8..12].copy_from_slice(&key.ordinal.to_le_bytes());
@@ -115,13 +115,13 @@ impl Step<'_> {
             Some(_) => job.counts.running -= 1,
             None => job.counts.leased -= 1,
         }
-        let shape = lease.shape(job.terms.shape());
+        let shape = lease.shape(job.settings.shape());
         let queue = queues
-            .get_mut(&job.terms.queue)
+            .get_mut(&job.settings.queue)
             .expect("a job's queue exists");
         queue.count_usage(*time_ms, *half_life_ms);
-        queue.count(&job.terms.owner, |load| load.end(&shape, lease.ahead));
-        licenses.give_back(&job.terms.ask.licenses);
+        queue.count(&job.settings.owner, |load| load.end(&shape, lease.ahead));
+        licenses.give_back(&job.settings.requirements.licenses);
         // The session is absent while it is itself being ended.
         if let Some(session) = sessions.get_mut(&session_id) {
             session.holds.leases.remove(&(key.job_id, key.ordinal));
@@ -160,7 +160,7 @@ impl Step<'_> {
                 .get(&ordinal)
                 .and_then(|record| record.lease())
                 .expect("a lease has a record");
-            let shape = lease.shape(job.terms.shape());
+            let shape = lease.shape(job.settings.shape());
             if !shape.fits(&session.free()) {
                 return;
             }
@@ -168,10 +168,10 @@ impl Step<'_> {
             session.holds.used.add(&shape);
             let job = jobs.get_mut(job_id).expect("a lease is of a job");
             let queue = queues
-                .get_mut(&job.terms.queue)
+                .get_mut(&job.settings.queue)
                 .expect("a job's queue exists");
             queue.count_usage(*time_ms, *half_life_ms);
-            queue.count(&job.terms.owner, |load| load.used.add(&shape));
+            queue.count(&job.settings.owner, |load| load.used.add(&shape));
             job.records
                 .get_mut(&ordinal)
                 .and_then(|record| record.lease_mut())
@@ -217,14 +217,14 @@ impl Step<'_> {
             End::Retried {
                 not_before_ms: *time_ms,
             }
-        } else if job.terms.at_most_once || !retryable || killed.is_some() {
+        } else if job.settings.at_most_once || !retryable || killed.is_some() {
             End::Failed
-        } else if job.terms.requeues(cause, exit_code) {
+        } else if job.settings.requeues(cause, exit_code) {
             if record.requeues < limits::REQUEUES {
                 record.requeues += 1;
                 // Starts are the shortest back-off apart, so that a task which asks at once can't spin.
                 let wait = if backs_off(cause) {
-                    job.terms.min_backoff_ms.saturating_sub(ran)
+                    job.settings.min_backoff_ms.saturating_sub(ran)
                 } else {
                     0
                 };
@@ -242,14 +242,14 @@ impl Step<'_> {
             } else {
                 exit_code
             };
-            match budget_of(&job.terms.rules, cause, code) {
-                Budget::Own if u32::from(record.failures) < job.terms.retries => {
+            match budget_of(&job.settings.rules, cause, code) {
+                Budget::Own if u32::from(record.failures) < job.settings.retries => {
                     record.failures = record.failures.saturating_add(1);
                     let number = record.failures;
                     if cause == Cause::OutOfMemory {
-                        let memory_mib = record.memory_mib.max(job.terms.shape().memory_mib);
+                        let memory_mib = record.memory_mib.max(job.settings.shape().memory_mib);
                         let grown = job
-                            .terms
+                            .settings
                             .rules
                             .iter()
                             .map(|rule| rule.next_memory_after(cause, memory_mib))
@@ -281,7 +281,7 @@ impl Step<'_> {
             job.runs.note(ran);
         }
         if fact.start_ms.is_some()
-            && let Some(queue) = queues.get_mut(&job.terms.queue)
+            && let Some(queue) = queues.get_mut(&job.settings.queue)
         {
             queue.recent.note(ran);
         }
@@ -380,8 +380,8 @@ impl Step<'_> {
             }
         }
         let broken = end == End::Failed
-            && job.terms.max_failures > 0
-            && job.counts.failed >= job.terms.max_failures;
+            && job.settings.max_failures > 0
+            && job.counts.failed >= job.settings.max_failures;
         self.events.push(Event::AttemptEnded {
             session,
             key,

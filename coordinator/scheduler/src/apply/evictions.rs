@@ -112,7 +112,7 @@ impl State {
             });
         };
         admit_selection(job, &requeue.tasks)?;
-        if job.terms.at_most_once {
+        if job.settings.at_most_once {
             let message = format!("job {id} may run at most once, so it can't be requeued");
             return Err(Rejection::conflict(ErrorReason::AtMostOnce, message)
                 .hint("cancel it, and submit it again"));
@@ -161,7 +161,7 @@ impl<'s> Review<'s> {
                 continue;
             };
             claimed
-                .entry(&job.terms.queue)
+                .entry(&job.settings.queue)
                 .or_default()
                 .lease(&claim.shape, false);
             *claims.entry((claim.job, claim.grown)).or_default() += 1;
@@ -180,7 +180,7 @@ impl<'s> Review<'s> {
     fn approve(&mut self, asked: &preempt::Claim) -> Option<ValidClaim> {
         let state = self.state;
         let job = state.jobs.get(asked.job_id)?;
-        let name = &*job.terms.queue;
+        let name = &*job.settings.queue;
         let count = asked.sessions.len() as u32;
         let shape = self.shape_of(job, asked)?;
         let queue = state
@@ -193,12 +193,12 @@ impl<'s> Review<'s> {
         load.used.add(&claimed.used);
         let allowed = queue
             .room(&load, &shape)
-            .min(
-                queue
-                    .quotas
-                    .room(&job.terms.owner, &queue.load_of(&job.terms.owner), &shape),
-            )
-            .min(state.licenses.room(&job.terms.ask.licenses))
+            .min(queue.quotas.room(
+                &job.settings.owner,
+                &queue.load_of(&job.settings.owner),
+                &shape,
+            ))
+            .min(state.licenses.room(&job.settings.requirements.licenses))
             .min((limits::CLAIMS_OF_A_QUEUE as u64).saturating_sub(claimed.running));
         if u64::from(count) > allowed {
             return None;
@@ -220,7 +220,7 @@ impl<'s> Review<'s> {
             if self.taken.contains(&task) || !taken.insert(task) {
                 continue;
             }
-            let allowed = grounds.hold_against(&victim.job.terms.queue, victim.queue)
+            let allowed = grounds.hold_against(&victim.job.settings.queue, victim.queue)
                 && victim.safe_until_ms <= state.time_ms
                 && !victim.is_among(&ancestors);
             if !allowed || !staying.remove(&victim) {
@@ -236,7 +236,12 @@ impl<'s> Review<'s> {
         }
         for id in &asked.sessions {
             state.sessions.get(id).filter(|session| {
-                session.accepts() && job.terms.ask.unmet(&session.about).is_none()
+                session.accepts()
+                    && job
+                        .settings
+                        .requirements
+                        .unmet(&session.descriptor)
+                        .is_none()
             })?;
             let (room, claimed) = self.room(&mut rooms, *id)?;
             claimed.add(&shape);
@@ -271,9 +276,13 @@ impl<'s> Review<'s> {
             .copied()
             .unwrap_or_default();
         let count = asked.sessions.len() as u32;
-        let nodes = job.terms.nodes();
+        let nodes = job.settings.nodes();
         let waits = job.startable() && count > 0 && claims + count <= waiting.min(job.room());
-        let shape = job.terms.ask.shapes.get(asked.alternative as usize)?;
+        let shape = job
+            .settings
+            .requirements
+            .shapes
+            .get(asked.alternative as usize)?;
         let shape = Shape {
             memory_mib: shape.memory_mib.max(memory_mib),
             ..*shape
@@ -364,12 +373,12 @@ impl Step<'_> {
         let by = jobs
             .get(claimant)
             .expect("it was looked up")
-            .terms
+            .settings
             .queue
             .clone();
         let job = jobs.get_mut(id).expect("it was looked up");
         let queue = queues
-            .get_mut(&job.terms.queue)
+            .get_mut(&job.settings.queue)
             .expect("a job's queue exists");
         // An attempt that is stopping anyway only loses some of its grace.
         if ordinals.iter().any(|ordinal| {
@@ -543,11 +552,11 @@ impl Step<'_> {
             .jobs
             .get_mut(key.job_id)
             .expect("an attempt is of a job");
-        if !job.terms.has_checkpoint {
+        if !job.settings.has_checkpoint {
             let queue = self
                 .state
                 .queues
-                .get_mut(&job.terms.queue)
+                .get_mut(&job.settings.queue)
                 .expect("a job's queue exists");
             for losses in [&mut queue.losses, &mut job.extra_mut().losses] {
                 losses.cpu_ms = losses.cpu_ms.saturating_add(cpu_ms);

@@ -21,16 +21,16 @@ use crate::{
 impl State {
     /// The number of nodes of a job that its queue's limits, its owner's quota and the licenses allow now.
     pub(crate) fn room_for_nodes(&self, job: &Job) -> u64 {
-        let Some(queue) = self.queues.get(&job.terms.queue) else {
+        let Some(queue) = self.queues.get(&job.settings.queue) else {
             return 0;
         };
-        let owner = &job.terms.owner;
-        let shape = job.terms.shape();
+        let owner = &job.settings.owner;
+        let shape = job.settings.shape();
         let by_quota = queue.quotas.room(owner, &queue.load_of(owner), shape);
         queue
             .room(&queue.load, shape)
             .min(by_quota)
-            .min(self.licenses.room(&job.terms.ask.licenses))
+            .min(self.licenses.room(&job.settings.requirements.licenses))
     }
 
     /// Whether every node of a job can start on its session. This covers all that the grant of a single task checks.
@@ -41,14 +41,14 @@ impl State {
         let Some(first) = grant.sessions.first().and_then(|id| self.sessions.get(id)) else {
             return false;
         };
-        let ask = &job.terms.ask;
-        let nodes = job.terms.nodes() as usize;
+        let requirements = &job.settings.requirements;
+        let nodes = job.settings.nodes() as usize;
         let has_room = |session: &Session| {
             session.accepts()
-                && (&session.about.pool, session.about.zone())
-                    == (&first.about.pool, first.about.zone())
-                && ask.unmet(&session.about).is_none()
-                && ask.shape().fits(&session.room_for(grant.job_id))
+                && (&session.descriptor.pool, session.descriptor.zone())
+                    == (&first.descriptor.pool, first.descriptor.zone())
+                && requirements.unmet(&session.descriptor).is_none()
+                && requirements.shape().fits(&session.room_for(grant.job_id))
         };
         grant.sessions.len() == nodes
             && grant.sessions.iter().collect::<BTreeSet<_>>().len() == nodes
@@ -58,10 +58,10 @@ impl State {
                 .all(|id| self.sessions.get(id).is_some_and(has_room))
             && self
                 .queues
-                .get(&job.terms.queue)
+                .get(&job.settings.queue)
                 .is_some_and(|queue| !queue.paused)
             && self.room_for_nodes(job) >= nodes as u64
-            && !(ask.has_outputs && self.holds_up_outputs(&job.terms.owner))
+            && !(requirements.has_outputs && self.holds_up_outputs(&job.settings.owner))
     }
 
     fn release_gang_reservation(&mut self, job: u64) {
@@ -101,12 +101,12 @@ impl Step<'_> {
         let gang = Gang {
             addresses: vec![String::new(); grant.sessions.len()],
             port: 0,
-            ready_by_ms: now_ms + job.terms.ready_time_ms,
+            ready_by_ms: now_ms + job.settings.ready_time_ms,
             first_failure: None,
             stopped: None,
         };
         job.extra_mut().gang = Some(Arc::new(gang));
-        Outcome::Count(job.terms.nodes())
+        Outcome::Count(job.settings.nodes())
     }
 
     pub fn reserve_gang(&mut self, reserve: &ReserveGang) -> Outcome {
@@ -121,10 +121,11 @@ impl Step<'_> {
             );
         }
         let is_there = |session: &Session| {
-            session.about.pool == reserve.pool && session.about.zone() == reserve.zone
+            session.descriptor.pool == reserve.pool && session.descriptor.zone() == reserve.zone
         };
-        let waits =
-            |job: &Job| job.awaits_nodes() && reserve.sessions.len() <= job.terms.nodes() as usize;
+        let waits = |job: &Job| {
+            job.awaits_nodes() && reserve.sessions.len() <= job.settings.nodes() as usize
+        };
         if !state.jobs.get(reserve.job_id).is_some_and(waits)
             || !reserve
                 .sessions

@@ -54,8 +54,10 @@ impl Step<'_> {
 
     pub(super) fn grant_run(&mut self, run: &GrantRun) -> u32 {
         let Some(range) = &run.tasks else { return 0 };
-        let held_up =
-            |job: &Job| job.terms.ask.has_outputs && self.state.holds_up_outputs(&job.terms.owner);
+        let held_up = |job: &Job| {
+            job.settings.requirements.has_outputs
+                && self.state.holds_up_outputs(&job.settings.owner)
+        };
         if self
             .state
             .jobs
@@ -85,15 +87,17 @@ impl Step<'_> {
         };
         let job = jobs.get_mut(run.job_id).expect("it was found");
         let queue = queues
-            .get_mut(&job.terms.queue)
+            .get_mut(&job.settings.queue)
             .expect("a job's queue exists");
-        let ask = job.terms.ask.clone();
-        let unmet = ask.unmet(&session.about).filter(|unmet| match unmet {
-            UnmetRequirement::Constraint(_) => true,
-            UnmetRequirement::Queue => binds_queues,
-            UnmetRequirement::OldWorker => false,
-        });
-        if unmet.is_some() || run.alternative as usize >= ask.shapes.len() {
+        let requirements = job.settings.requirements.clone();
+        let unmet = requirements
+            .unmet(&session.descriptor)
+            .filter(|unmet| match unmet {
+                UnmetRequirement::Constraint(_) => true,
+                UnmetRequirement::Queue => binds_queues,
+                UnmetRequirement::OldWorker => false,
+            });
+        if unmet.is_some() || run.alternative as usize >= requirements.shapes.len() {
             return 0;
         }
         if queue.paused {
@@ -102,7 +106,7 @@ impl Step<'_> {
         queue.count_usage(*time_ms, *half_life_ms);
         let mut granting = Granting {
             id: run.job_id,
-            ask: &ask,
+            requirements: &requirements,
             alternative: run.alternative as usize,
             licenses,
             indexes,
@@ -129,7 +133,7 @@ impl Step<'_> {
 /// The state that one run of grants looks at or changes.
 struct Granting<'a> {
     id: u64,
-    ask: &'a Requirements,
+    requirements: &'a Requirements,
     alternative: usize,
     licenses: &'a mut Licenses,
     indexes: &'a mut Indexes,
@@ -148,7 +152,7 @@ impl Granting<'_> {
     /// Grants the queued tasks of `first..end` while there is room; returns the granted runs as (first, count).
     fn grant(&mut self, first: u32, end: u32) -> Vec<(u32, u32)> {
         let end = end.min(self.job.tasks.count());
-        let shape = self.ask.shapes[self.alternative];
+        let shape = self.requirements.shapes[self.alternative];
         let mut granted = Vec::new();
         if let Some(memory_mib) = self.grown_at(first) {
             let shape = Shape {
@@ -199,20 +203,21 @@ impl Granting<'_> {
         let job = &mut *self.job;
         let session = &mut *self.session;
         let queue = &mut *self.queue;
-        let owner = &job.terms.owner;
+        let owner = &job.settings.owner;
         if job.room() == 0 || queue.room(&queue.load, shape) == 0 {
             return false;
         }
         if !queue.quotas.is_empty() && queue.quotas.room(owner, &queue.load_of(owner), shape) == 0 {
             return false;
         }
-        if self.licenses.room(&self.ask.licenses) == 0 {
+        if self.licenses.room(&self.requirements.licenses) == 0 {
             return false;
         }
         let fits = shape.fits(&session.room_for(self.id));
         // A task that needs a license isn't granted ahead: it would hold the license without running.
-        let may_wait =
-            !job.terms.at_most_once && self.ask.licenses.is_empty() && session.claims.is_empty();
+        let may_wait = !job.settings.at_most_once
+            && self.requirements.licenses.is_empty()
+            && session.claims.is_empty();
         let ahead_allowed =
             self.may_be_ahead && may_wait && session.holds.ahead.len() < limits::AHEAD;
         if !fits && !ahead_allowed {
@@ -230,7 +235,7 @@ impl Granting<'_> {
             start_ms: None,
             image: None,
             ahead: !fits,
-            pinned: (shape != self.ask.shape()).then(|| Box::new(*shape)),
+            pinned: (shape != self.requirements.shape()).then(|| Box::new(*shape)),
         };
         let resources = lease.pinned.as_deref().map(|shape| (*shape).into());
         let grown = job
@@ -259,14 +264,14 @@ impl Granting<'_> {
             &mut job.counts.pending
         }) -= 1;
         job.counts.leased += 1;
-        self.licenses.take(&self.ask.licenses);
+        self.licenses.take(&self.requirements.licenses);
         self.queue
             .reservation
             .take_if(|kept| kept.job == self.id && kept.sessions.contains(&self.session_id));
         job.highest_attempt = job.highest_attempt.max(attempt);
         session.holds.leases.insert((self.id, ordinal));
         self.queue
-            .count(&job.terms.owner, |load| load.lease(shape, !fits));
+            .count(&job.settings.owner, |load| load.lease(shape, !fits));
         if fits {
             session.holds.used.add(shape);
             session.use_claim(self.id, shape);

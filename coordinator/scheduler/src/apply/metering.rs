@@ -40,10 +40,10 @@ impl State {
     }
 
     fn metering_interval_ms(&self, job: &Job) -> u64 {
-        let has_budget = Scope::paying_for(&job.terms)
+        let has_budget = Scope::paying_for(&job.settings)
             .iter()
             .any(|scope| !self.budgets.of(scope).is_empty());
-        if has_budget || job.terms.max_cost_nanos > 0 {
+        if has_budget || job.settings.max_cost_nanos > 0 {
             LIMITED_INTERVAL_MS
         } else {
             UNLIMITED_INTERVAL_MS
@@ -54,7 +54,7 @@ impl State {
     pub(super) fn meter_attempt(&mut self, session: u64, job: u64) {
         if self.has(Feature::Budgets)
             && !self.pools.is_empty()
-            && self.price_of(&self.sessions[&session].about).is_some()
+            && self.price_of(&self.sessions[&session].descriptor).is_some()
             && let Some(job) = self.jobs.get(job)
         {
             self.meter_within(self.metering_interval_ms(job));
@@ -66,7 +66,7 @@ impl State {
         let workers = self
             .sessions
             .values()
-            .filter_map(|session| self.price_of(&session.about));
+            .filter_map(|session| self.price_of(&session.descriptor));
         let others = self.pools.values().flat_map(|pool| {
             let alone = pool
                 .machines
@@ -145,7 +145,7 @@ impl Step<'_> {
         let since_ms = std::mem::replace(&mut self.state.meter.attempts_ms, now_ms);
         let mut costs = BTreeMap::<u64, u64>::new();
         for session in self.state.sessions.values() {
-            let Some(price) = self.state.price_of(&session.about) else {
+            let Some(price) = self.state.price_of(&session.descriptor) else {
                 continue;
             };
             for (id, ordinal) in &session.holds.leases {
@@ -160,7 +160,7 @@ impl Step<'_> {
                 let sum = costs.entry(*id).or_default();
                 *sum = sum.saturating_add(cost_nanos(
                     price,
-                    share(job, lease, &session.about),
+                    share(job, lease, &session.descriptor),
                     span_ms,
                 ));
             }
@@ -177,13 +177,13 @@ impl Step<'_> {
     /// Charges the part of an ended attempt's run time that no metering has charged.
     pub(super) fn charge(
         &mut self,
-        about: &WorkerDescriptor,
+        descriptor: &WorkerDescriptor,
         id: u64,
         lease: &Lease,
         fact: &EndedAttempt,
     ) {
         let state = &*self.state;
-        let Some(price) = state.price_of(about) else {
+        let Some(price) = state.price_of(descriptor) else {
             return;
         };
         let (Some(start_ms), Some(job)) = (fact.start_ms, state.jobs.get(id)) else {
@@ -202,7 +202,10 @@ impl Step<'_> {
         }
         let span_ms =
             run_ms_at(lease, state.meter.attempts_ms)..between(start_ms, fact.end_ms).min(age_ms);
-        self.charge_job(id, cost_nanos(price, share(job, lease, about), span_ms));
+        self.charge_job(
+            id,
+            cost_nanos(price, share(job, lease, descriptor), span_ms),
+        );
     }
 
     fn charge_job(&mut self, id: u64, nanos: u64) {
@@ -215,7 +218,7 @@ impl Step<'_> {
         if job.is_at_max_cost() && !was_at_limit {
             self.costly_jobs.push(id);
         }
-        for scope in Scope::paying_for(&job.terms) {
+        for scope in Scope::paying_for(&job.settings) {
             self.spend(scope, nanos);
         }
     }
@@ -236,10 +239,10 @@ fn run_ms_at(lease: &Lease, time_ms: u64) -> u64 {
 }
 
 /// An attempt's share of its machine, in millionths.
-fn share(job: &Job, lease: &Lease, about: &WorkerDescriptor) -> u64 {
+fn share(job: &Job, lease: &Lease, descriptor: &WorkerDescriptor) -> u64 {
     lease
-        .shape(job.terms.shape())
-        .millionths_of(&about.capacity)
+        .shape(job.settings.shape())
+        .millionths_of(&descriptor.capacity)
 }
 
 /// The cost of a share of an hourly price, both in millionths. The costs of adjacent spans add up without rounding error.

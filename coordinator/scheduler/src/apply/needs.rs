@@ -8,7 +8,7 @@ use proto::{
     v1::{Constraint, Resources},
 };
 
-use crate::{Code, Rejection, State, job::admit_terms, limits};
+use crate::{Code, Rejection, State, job::admit_job_settings, limits};
 
 impl State {
     pub(super) fn admit_needs(&self, job: &JobSubmission) -> Result<(), Rejection> {
@@ -25,7 +25,7 @@ impl State {
         job.alternatives.iter().try_for_each(admit_resources)?;
         admit_constraints(&job.constraints)?;
         self.admit_licenses(&job.licenses)?;
-        admit_terms(job, self.most_retries())
+        admit_job_settings(job, self.most_retries())
     }
 
     fn admit_licenses(&self, needed: &BTreeMap<String, u32>) -> Result<(), Rejection> {

@@ -153,11 +153,11 @@ impl State {
 
     /// Adds the pool's labels to a joining worker. They override the worker's own, because the decision to start the
     /// machine relied on them.
-    pub(super) fn with_pool_labels(&self, mut about: WorkerDescriptor) -> WorkerDescriptor {
-        if let Some(pool) = self.pools.get(&*about.pool) {
-            about.labels.extend((*pool.labels).clone());
+    pub(super) fn with_pool_labels(&self, mut descriptor: WorkerDescriptor) -> WorkerDescriptor {
+        if let Some(pool) = self.pools.get(&*descriptor.pool) {
+            descriptor.labels.extend((*pool.labels).clone());
         }
-        about
+        descriptor
     }
 
     fn admit_groups(&self, set: &SetPool) -> Result<(), Rejection> {
@@ -392,9 +392,9 @@ impl Step<'_> {
     }
 
     /// Links a joining worker to its pool's machine, if any. Returns whether that machine is retired.
-    pub(super) fn join_machine(&mut self, about: &WorkerDescriptor) -> bool {
-        if let Some(deleted) = self.state.deleted_pools.get(&*about.pool) {
-            return deleted.stopped.contains_key(about.pool_machine());
+    pub(super) fn join_machine(&mut self, descriptor: &WorkerDescriptor) -> bool {
+        if let Some(deleted) = self.state.deleted_pools.get(&*descriptor.pool) {
+            return deleted.stopped.contains_key(descriptor.pool_machine());
         }
         let State {
             pools,
@@ -405,17 +405,17 @@ impl Step<'_> {
             rules,
             ..
         } = &mut *self.state;
-        let Some(pool) = pools.get_mut(&*about.pool) else {
+        let Some(pool) = pools.get_mut(&*descriptor.pool) else {
             return false;
         };
-        let known = pool.machine_of(about);
-        let name = known.as_deref().unwrap_or(about.pool_machine());
+        let known = pool.machine_of(descriptor);
+        let name = known.as_deref().unwrap_or(descriptor.pool_machine());
         let number = name
             .rsplit_once('-')
-            .filter(|(of, _)| *of == about.pool)
+            .filter(|(of, _)| *of == descriptor.pool)
             .and_then(|(_, number)| number.parse().ok());
         let is_late =
-            about.names_machine() && number.is_some_and(|number: u64| number < *next_machine);
+            descriptor.names_machine() && number.is_some_and(|number: u64| number < *next_machine);
         if is_late && !pool.machines.contains_key(name) {
             // The machine came up after it was stopped and forgotten, so it must be stopped again.
             pool.stopped.remove(name);
@@ -434,13 +434,13 @@ impl Step<'_> {
         let holder = machine
             .worker
             .as_ref()
-            .filter(|holder| **holder != about.worker);
+            .filter(|holder| **holder != descriptor.worker);
         let holder = holder.and_then(|holder| sessions.get(indexes.workers.get(holder)?));
         let is_retired = machine.retired;
         // If two workers claim one machine, the first keeps it.
-        if holder.is_none_or(|holder| !machine.has(name, &holder.about)) {
-            machine.worker = Some(about.worker.clone());
-            pool.learn(name, about, *time_ms, *rules);
+        if holder.is_none_or(|holder| !machine.has(name, &holder.descriptor)) {
+            machine.worker = Some(descriptor.worker.clone());
+            pool.learn(name, descriptor, *time_ms, *rules);
         }
         is_retired
     }
@@ -499,11 +499,11 @@ impl Step<'_> {
         machine.joined |= found.joined;
         machine.retired |= found.retired;
         let session = indexes.workers.get(&worker).and_then(|id| sessions.get(id));
-        if let Some(about) = session
-            .map(|session| session.about.clone())
-            .filter(|about| about.pool == named.pool)
+        if let Some(descriptor) = session
+            .map(|session| session.descriptor.clone())
+            .filter(|descriptor| descriptor.pool == named.pool)
         {
-            pool.learn(&name, &about, *time_ms, *rules);
+            pool.learn(&name, &descriptor, *time_ms, *rules);
         }
         Outcome::Count(1)
     }

@@ -132,7 +132,7 @@ impl State {
         let in_it = |(_, id): &(i32, u64)| {
             self.jobs
                 .get(*id)
-                .is_some_and(|job| *job.terms.queue == *queue)
+                .is_some_and(|job| *job.settings.queue == *queue)
         };
         self.indexes
             .open

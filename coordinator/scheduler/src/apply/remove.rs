@@ -95,9 +95,9 @@ impl Step<'_> {
             Some(job) => {
                 history.void(id, job);
                 history.set_free(*rules, id, job, false);
-                let terms = Arc::clone(&job.terms);
+                let settings = Arc::clone(&job.settings);
                 self.leave(id, Cut::NOWHERE);
-                self.state.indexes.drop_if_unused(terms);
+                self.state.indexes.drop_if_unused(settings);
             }
             None => jobs.remove_from_history(id),
         }

@@ -234,12 +234,12 @@ impl Step<'_> {
         let place = |jobs: &crate::job::Jobs, at: (u64, u32)| {
             let job = jobs.get(at.0)?;
             let lease = job.records.get(&at.1)?.lease()?;
-            let idle = !lease.ahead && lease.start_ms.is_none() && !job.terms.at_most_once;
+            let idle = !lease.ahead && lease.start_ms.is_none() && !job.settings.at_most_once;
             Some((
                 lease.ahead,
                 idle,
                 lease.granted_index,
-                lease.shape(job.terms.shape()),
+                lease.shape(job.settings.shape()),
             ))
         };
         let me = (key.job_id, key.ordinal);
@@ -268,10 +268,10 @@ impl Step<'_> {
                 .expect("it was found");
             lease.ahead = ahead;
             let queue = queues
-                .get_mut(&job.terms.queue)
+                .get_mut(&job.settings.queue)
                 .expect("a job's queue exists");
             queue.count_usage(*time_ms, *half_life_ms);
-            queue.count(&job.terms.owner, |load| {
+            queue.count(&job.settings.owner, |load| {
                 if ahead {
                     load.used.subtract(&shape)
                 } else {
@@ -327,13 +327,13 @@ impl Step<'_> {
             session.sated = false;
         }
         let fact = fact_of(&lease, key, ended, self.state.wall_ms);
-        if let Some(about) = self
+        if let Some(descriptor) = self
             .state
             .sessions
             .get(&session_id)
-            .map(|session| session.about.clone())
+            .map(|session| session.descriptor.clone())
         {
-            self.charge(&about, key.job_id, &lease, &fact);
+            self.charge(&descriptor, key.job_id, &lease, &fact);
         }
         if let Some(start_ms) = fact.start_ms {
             let job = self.state.jobs.get_mut(key.job_id).expect("it was found");
@@ -351,7 +351,7 @@ impl Step<'_> {
             .state
             .jobs
             .get(key.job_id)
-            .is_some_and(|job| job.terms.requeues(fact.cause, fact.exit_code));
+            .is_some_and(|job| job.settings.requeues(fact.cause, fact.exit_code));
         // A node's failure says nothing about its worker, since any other node may have caused it.
         if killed.is_none() && !requeues && self.state.nodes_of(key.job_id) == 0 {
             self.note_health(session_id, key, &fact, good);

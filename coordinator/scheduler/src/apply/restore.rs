@@ -64,11 +64,14 @@ impl State {
         let may_repeat = |job: &u64| {
             self.jobs
                 .get(*job)
-                .is_some_and(|job| !job.terms.at_most_once)
+                .is_some_and(|job| !job.settings.at_most_once)
         };
         let again = leased.filter(|(job, _)| may_repeat(job)).count() as u64;
         let once = |state: &Self| -> u64 {
-            let jobs = state.jobs.iter().filter(|(_, job)| job.terms.at_most_once);
+            let jobs = state
+                .jobs
+                .iter()
+                .filter(|(_, job)| job.settings.at_most_once);
             jobs.map(|(_, job)| u64::from(job.counts.failed)).sum()
         };
         let failed = once(self);
@@ -89,7 +92,7 @@ impl State {
             .state
             .jobs
             .iter()
-            .filter(|(_, job)| job.terms.at_most_once && !job.ended());
+            .filter(|(_, job)| job.settings.at_most_once && !job.ended());
         for id in unended.map(|(id, _)| id).collect::<Vec<_>>() {
             // A task that is queued here may have run after the last known entry.
             let reason = "the grid was lost: it may have started, and must not start twice";

@@ -56,19 +56,19 @@ impl State {
                 format!("job {id} has no matching task that has {kind}"),
             ));
         }
-        if !self.queues.contains_key(&job.terms.queue) {
-            let message = format!("the queue `{}` of job {id} was deleted", job.terms.queue);
+        if !self.queues.contains_key(&job.settings.queue) {
+            let message = format!("the queue `{}` of job {id} was deleted", job.settings.queue);
             return Err(
                 Rejection::conflict(ErrorReason::QueueNotFound, message).hint(format!(
                     "create it again with `millgrid queue create {}`",
-                    job.terms.queue
+                    job.settings.queue
                 )),
             );
         }
         if self.has(Feature::Quotas) {
-            self.admit_waiting(&job.terms.owner, &job.terms.queue, count)?;
+            self.admit_waiting(&job.settings.owner, &job.settings.queue, count)?;
         }
-        if job.terms.at_most_once && self.started_once(job, &spans, retry.failed_only) {
+        if job.settings.at_most_once && self.started_once(job, &spans, retry.failed_only) {
             let message =
                 format!("job {id} may run at most once, and these tasks may have started");
             return Err(Rejection::conflict(ErrorReason::AtMostOnce, message)
@@ -76,8 +76,8 @@ impl State {
         }
         if self.has(Feature::OwnerShares) {
             self.admit_share(
-                &job.terms.owner,
-                Holdings::of_tasks(count, job.terms.ask.has_outputs),
+                &job.settings.owner,
+                Holdings::of_tasks(count, job.settings.requirements.has_outputs),
             )?;
         } else if self.indexes.owners.all.tasks + count > limits::UNENDED_TASKS {
             return Err(Rejection::exhausted(
@@ -135,13 +135,13 @@ impl State {
 
 /// Whether a retry leaves out the tasks that didn't fail. A multi-node job with a failed node needs all its nodes again.
 fn is_failed_only(job: &Job, retry: &RetryTasks) -> bool {
-    retry.failed_only && (job.terms.nodes() == 0 || job.counts.failed == 0)
+    retry.failed_only && (job.settings.nodes() == 0 || job.counts.failed == 0)
 }
 
 fn places(job: &Job, failed_only: bool) -> &'static [TaskPhase] {
     match failed_only {
         // The tasks behind a failed one were skipped because of it.
-        true if job.terms.sequential && job.counts.failed > 0 => {
+        true if job.settings.sequential && job.counts.failed > 0 => {
             &[TaskPhase::Failed, TaskPhase::Skipped]
         }
         true => &[TaskPhase::Failed],

@@ -31,7 +31,7 @@ pub(super) fn has_newer_fields(retry: &RetryTasks) -> bool {
 impl State {
     pub(super) fn admit_revision(&self, job: &Job, retry: &RetryTasks) -> Result<(), Rejection> {
         if let Some(asked) = &retry.resources {
-            admit_resources(&Resources::from(replaced(job.terms.shape(), asked)))?;
+            admit_resources(&Resources::from(replaced(job.settings.shape(), asked)))?;
         }
         admit_time_limit("time_limit", retry.time_limit_ms.unwrap_or_default())?;
         let (id, Some(change)) = (retry.job_id, &retry.change) else {
@@ -74,7 +74,7 @@ impl State {
         )?;
         let bytes = change.spec.len() as u64;
         self.admit_share(
-            &job.terms.owner,
+            &job.settings.owner,
             Holdings {
                 job_bytes: bytes,
                 memory_bytes: bytes,
@@ -98,8 +98,8 @@ impl Step<'_> {
             ..
         } = &mut *self.state;
         let job = jobs.get_mut(retry.job_id).expect("it was looked up");
-        let before = &*job.terms.ask;
-        let mut ask = Requirements {
+        let before = &*job.settings.requirements;
+        let mut requirements = Requirements {
             shapes: before
                 .shapes
                 .iter()
@@ -108,7 +108,7 @@ impl Step<'_> {
             time_limit_ms: retry.time_limit_ms.unwrap_or(before.time_limit_ms),
             ..before.clone()
         };
-        if ask == *before && retry.change.is_none() {
+        if requirements == *before && retry.change.is_none() {
             return;
         }
         let mut former = FormerRevision {
@@ -125,7 +125,7 @@ impl Step<'_> {
         };
         let held = holdings(job);
         if let Some(change) = &retry.change {
-            ask.constraints = change.constraints.iter().map(Into::into).collect();
+            requirements.constraints = change.constraints.iter().map(Into::into).collect();
             former.spec = Bytes::copy_from_slice(job.text.spec());
             job.text = Text::new(job.text.name(), &change.spec);
             indexes.spec_bytes =
@@ -140,12 +140,14 @@ impl Step<'_> {
         if has_revisions && job.former_revisions().len() < limits::REVISIONS {
             Arc::make_mut(job.extra_mut().revisions.get_or_insert_default()).push(former);
         }
-        indexes.owners.change(&job.terms.owner, held, holdings(job));
-        let terms = JobSettings {
-            ask: indexes.intern_ask(ask),
-            ..JobSettings::clone(&job.terms)
+        indexes
+            .owners
+            .change(&job.settings.owner, held, holdings(job));
+        let settings = JobSettings {
+            requirements: indexes.intern_requirements(requirements),
+            ..JobSettings::clone(&job.settings)
         };
-        self.replace_terms(retry.job_id, terms);
+        self.replace_settings(retry.job_id, settings);
         self.touch(retry.job_id);
     }
 }

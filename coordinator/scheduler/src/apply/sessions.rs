@@ -118,14 +118,14 @@ impl State {
         let id = *self.indexes.workers.get(worker)?;
         self.sessions
             .get(&id)
-            .map(|session| (id, session.about.machine.as_ref()))
+            .map(|session| (id, session.descriptor.machine.as_ref()))
     }
 
     /// The hash of the certificate's terms that a living session was opened with, if it was recorded.
     pub fn certified(&self, session: u64) -> Option<&[u8]> {
         self.sessions
             .get(&session)
-            .map(|session| &session.about.certified[..])
+            .map(|session| &session.descriptor.certified[..])
             .filter(|hash| !hash.is_empty())
     }
 
@@ -219,14 +219,14 @@ impl Step<'_> {
         {
             self.end_session(old, SessionEnd::Replaced(id));
         }
-        let about = self
+        let descriptor = self
             .state
             .with_pool_labels(WorkerDescriptor::of(open, self.state.wall_ms));
-        let worker = about.worker.clone();
+        let worker = descriptor.worker.clone();
         // The worker of a retired machine may join again, but gets no tasks.
-        let retired = self.join_machine(&about);
+        let retired = self.join_machine(&descriptor);
         let session = Session {
-            about: Arc::new(about),
+            descriptor: Arc::new(descriptor),
             silent_since_ms: None,
             draining: retired.then(|| "its machine goes".into()),
             cordoned: None,
@@ -258,7 +258,7 @@ impl Step<'_> {
         let Some(session) = self.state.sessions.remove(&id) else {
             return;
         };
-        let worker = session.about.worker.clone();
+        let worker = session.descriptor.worker.clone();
         self.state.indexes.workers.remove(&worker);
         self.state
             .indexes
@@ -294,7 +294,7 @@ impl Step<'_> {
             };
             let mut fact = fact_of(&lease, &key, &lost, self.state.wall_ms);
             fact.detail = detail.clone();
-            self.charge(&session.about, job_id, &lease, &fact);
+            self.charge(&session.descriptor, job_id, &lease, &fact);
             self.end_attempt(Ending {
                 key,
                 fact,
@@ -345,15 +345,15 @@ impl Step<'_> {
             .sessions
             .get_mut(&note.session)
             .expect("it was looked up");
-        if let (None, Some(machine)) = (&session.about.machine, &note.machine) {
-            Arc::make_mut(&mut session.about).machine = Some(machine.clone());
+        if let (None, Some(machine)) = (&session.descriptor.machine, &note.machine) {
+            Arc::make_mut(&mut session.descriptor).machine = Some(machine.clone());
         }
         for (label, supported) in [
             (proto::archives::LABEL, note.archives),
             (proto::results::LABEL, note.results),
         ] {
             let Some(supported) = supported else { continue };
-            let labels = &mut Arc::make_mut(&mut session.about).labels;
+            let labels = &mut Arc::make_mut(&mut session.descriptor).labels;
             labels.remove(label);
             labels.extend(supported.then(|| (label.to_owned(), "on".to_owned())));
         }

@@ -31,7 +31,7 @@ impl State {
             admit_max_cost(
                 self.jobs
                     .get(set.job_id)
-                    .is_some_and(|job| job.terms.at_most_once),
+                    .is_some_and(|job| job.settings.at_most_once),
             )?;
         }
         set.priority.map_or(Ok(()), |priority| {
@@ -56,15 +56,17 @@ impl Step<'_> {
             .jobs
             .get(id)
             .expect("it was looked up")
-            .terms
+            .settings
             .clone();
-        let time_limit_ms = set.time_limit_ms.unwrap_or(before.ask.time_limit_ms);
-        let ask = self.state.indexes.intern_ask(Requirements {
+        let time_limit_ms = set
+            .time_limit_ms
+            .unwrap_or(before.requirements.time_limit_ms);
+        let requirements = self.state.indexes.intern_requirements(Requirements {
             time_limit_ms,
-            ..Requirements::clone(&before.ask)
+            ..Requirements::clone(&before.requirements)
         });
-        let terms = JobSettings {
-            ask,
+        let settings = JobSettings {
+            requirements,
             priority: set.priority.unwrap_or(before.priority),
             max_running: set.max_running.unwrap_or(before.max_running),
             max_failures: set.max_failures.unwrap_or(before.max_failures),
@@ -77,9 +79,9 @@ impl Step<'_> {
             max_cost_nanos: set.max_cost_nanos.unwrap_or(before.max_cost_nanos),
             ..JobSettings::clone(&before)
         };
-        let limits_changed = (terms.queue_time_limit_ms, terms.total_time_limit_ms)
+        let limits_changed = (settings.queue_time_limit_ms, settings.total_time_limit_ms)
             != (before.queue_time_limit_ms, before.total_time_limit_ms);
-        self.replace_terms(id, terms);
+        self.replace_settings(id, settings);
         self.costly_jobs.extend(set.max_cost_nanos.map(|_| id));
         let now_ms = self.state.time_ms;
         let job = self.state.jobs.get_mut(id).expect("it was looked up");
@@ -91,7 +93,7 @@ impl Step<'_> {
         let reaches_former = set
             .time_limit_ms
             .is_some_and(|limit_ms| limit_running_revisions(job, limit_ms));
-        if time_limit_ms != before.ask.time_limit_ms || reaches_former {
+        if time_limit_ms != before.requirements.time_limit_ms || reaches_former {
             self.events.push(Event::TimeLimitChanged {
                 job: id,
                 time_limit_ms,
@@ -101,11 +103,11 @@ impl Step<'_> {
         Outcome::Job(id)
     }
 
-    /// Replaces a job's terms, and moves its queued tasks to the matching buckets.
-    pub(super) fn replace_terms(&mut self, id: u64, terms: JobSettings) {
+    /// Replaces a job's settings, and moves its queued tasks to the matching buckets.
+    pub(super) fn replace_settings(&mut self, id: u64, settings: JobSettings) {
         let State { jobs, indexes, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
-        if *job.terms == terms {
+        if *job.settings == settings {
             return;
         }
         let grown: Vec<(u32, u64)> = job
@@ -118,8 +120,8 @@ impl Step<'_> {
         for (ordinal, memory_mib) in &grown {
             indexes.set_grown(id, job, *ordinal, *memory_mib, false);
         }
-        let before = *job.terms.shape();
-        if *terms.shape() != before {
+        let before = *job.settings.shape();
+        if *settings.shape() != before {
             let leased: Vec<u32> = job
                 .records
                 .iter()
@@ -137,10 +139,10 @@ impl Step<'_> {
                 }
             }
         }
-        indexes.release_settings(&job.terms);
-        job.terms = indexes.intern(terms);
-        indexes.use_settings(&job.terms);
-        indexes.note_replaced_terms();
+        indexes.release_settings(&job.settings);
+        job.settings = indexes.intern(settings);
+        indexes.use_settings(&job.settings);
+        indexes.note_replaced_settings();
         for (ordinal, memory_mib) in grown {
             indexes.set_grown(id, job, ordinal, memory_mib, true);
         }

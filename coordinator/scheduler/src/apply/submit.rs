@@ -222,7 +222,7 @@ impl State {
         admit_labels(&job.labels)?;
         Rejection::within("priority", job.priority, limits::PRIORITY)?;
         self.admit_needs(job)?;
-        self.admit_newer_terms(job)?;
+        self.admit_newer_settings(job)?;
         self.admit_gang(owner, queue_of(job), job)?;
         // The effort of comparing the ranges was bounded before the command was proposed.
         let tasks = ranges::validate_within(&mut Effort::unbounded(), &job.ranges)
@@ -505,13 +505,13 @@ impl Step<'_> {
             .0
             .clone();
         let (min_backoff_ms, max_backoff_ms) = backoff_of(asked);
-        let ask = state.indexes.intern_ask(asked.ask());
-        let terms = JobSettings {
+        let requirements = state.indexes.intern_requirements(asked.requirements());
+        let settings = JobSettings {
             min_backoff_ms,
             max_backoff_ms,
-            ..asked.terms(owner, queue, ask)
+            ..asked.settings(owner, queue, requirements)
         };
-        let terms = state.indexes.intern(terms);
+        let settings = state.indexes.intern(settings);
         let count: u64 = asked.ranges.iter().map(proto::v1::IndexRange::count).sum();
         let count = u32::try_from(count).expect("an array's size was looked at");
         let edges: Vec<Edge> = asked
@@ -571,7 +571,7 @@ impl Step<'_> {
         let mut job = Job {
             // The spec is copied: a slice would keep the whole entry in memory.
             text: Text::new(&name_of(&asked.name, id, state.rules), &asked.spec),
-            terms,
+            settings,
             tasks: Tasks::new(count, place),
             records: OrdMap::new(),
             counts,
@@ -589,7 +589,7 @@ impl Step<'_> {
         if job.released {
             job.start_limits(state.time_ms);
         }
-        let newest_before = state.indexes.newest.get(&job.terms.owner).copied();
+        let newest_before = state.indexes.newest.get(&job.settings.owner).copied();
         let twins: Vec<u64> = job
             .after()
             .iter()

@@ -87,11 +87,11 @@ impl State {
 
     fn dry_run(&self, job: &JobSubmission, pools: &[Pool], counts_victims: bool) -> JobPlan {
         let resources = job.resources.unwrap_or_default();
-        let ask = JobSubmission {
+        let requirements = JobSubmission {
             resources: Some(resources),
             ..job.clone()
         }
-        .ask();
+        .requirements();
         let task_count: u64 = job.ranges.iter().map(IndexRange::count).sum();
         let most = if job.max_running == 0 {
             task_count
@@ -102,12 +102,12 @@ impl State {
         let mut workers_free_now = 0;
         let mut startable = 0u64;
         let willing = |session: &&crate::resources::session::Session| {
-            session.accepts() && ask.unmet(&session.about).is_none()
+            session.accepts() && requirements.unmet(&session.descriptor).is_none()
         };
         // The job would be last among its priority.
         let turn = (-job.priority, u64::MAX);
         let barriers = if counts_victims {
-            self.barriers(0, turn, &ask)
+            self.barriers(0, turn, &requirements)
         } else {
             Barriers::default()
         };
@@ -118,23 +118,28 @@ impl State {
                 session.room_for(0)
             };
             workers_that_fit += u32::from(
-                ask.shapes
+                requirements
+                    .shapes
                     .iter()
-                    .any(|shape| shape.fits(&session.about.capacity)),
+                    .any(|shape| shape.fits(&session.descriptor.capacity)),
             );
-            workers_free_now += u32::from(ask.shapes.iter().any(|shape| shape.fits(&free)));
+            workers_free_now +=
+                u32::from(requirements.shapes.iter().any(|shape| shape.fits(&free)));
             startable = startable.saturating_add(
-                ask.shapes
+                requirements
+                    .shapes
                     .iter()
                     .map(|shape| shape.times(&free))
                     .max()
                     .unwrap_or(0),
             );
         }
-        if ask.nodes > 0 && !self.has_room_for_gang(&ask, &barriers) {
+        if requirements.nodes > 0 && !self.has_room_for_gang(&requirements, &barriers) {
             startable = 0;
         }
-        let tasks_startable_now = startable.min(most).min(self.licenses.room(&ask.licenses));
+        let tasks_startable_now = startable
+            .min(most)
+            .min(self.licenses.room(&requirements.licenses));
         // If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
 
@@ -146,16 +151,16 @@ impl State {
         let claimant = Claimant {
             id: 0,
             queue,
-            ask: &ask,
+            requirements: &requirements,
             nodes: job.nodes,
             spec: &job.spec,
         };
-        let unplaced = most.min(self.licenses.room(&ask.licenses)) - tasks_startable_now;
+        let unplaced = most.min(self.licenses.room(&requirements.licenses)) - tasks_startable_now;
         let (victims, protection) =
             self.plan_evictions(&claimant, if counts_victims { unplaced } else { 0 });
-        let mut reasons = self.reasons_of_placement(0, &ask, pools, &barriers);
+        let mut reasons = self.reasons_of_placement(0, &requirements, pools, &barriers);
         if workers_that_fit == 0
-            && let Some(growth) = self.growth_for(&ask)
+            && let Some(growth) = self.growth_for(&requirements)
         {
             reasons = vec![growth];
         }
@@ -167,24 +172,30 @@ impl State {
             tasks_startable_now,
             reasons: protection.into_iter().chain(reasons).collect(),
             victims,
-            infeasible: feasible(&ask.shapes, pools).err().unwrap_or_default(),
+            infeasible: feasible(&requirements.shapes, pools)
+                .err()
+                .unwrap_or_default(),
             estimated_start_time: if waits {
                 self.start_of_turn(&job.queue, turn)
             } else {
                 None
             },
-            task_hour_cost_nanos: self.task_hour_cost_nanos(&ask),
+            task_hour_cost_nanos: self.task_hour_cost_nanos(&requirements),
             currency: self.currency().to_owned(),
             budget_warnings: Vec::new(),
         }
     }
 
     /// What the cheapest suitable pool would do for a job that no present worker can run.
-    fn growth_for(&self, ask: &Requirements) -> Option<Reason> {
-        let avoided = avoided_pools(&self.sizes(), ask);
-        let nodes = ask.nodes.max(1);
+    fn growth_for(&self, requirements: &Requirements) -> Option<Reason> {
+        let avoided = avoided_pools(&self.sizes(), requirements);
+        let nodes = requirements.nodes.max(1);
         let suited = self.pools.iter().filter(|(name, pool)| {
-            let suits = |group| ask.shape_on(&pool.next_worker(name, group)).is_some();
+            let suits = |group| {
+                requirements
+                    .shape_on(&pool.next_worker(name, group))
+                    .is_some()
+            };
             pool.max >= nodes && !avoided.contains(&&***name) && pool.groups.iter().any(suits)
         });
         let (name, pool) = suited.min_by_key(|(_, pool)| {
@@ -223,19 +234,19 @@ impl State {
 
     /// A task's hourly cost on the most expensive machine that exists or could be started for it. Machines with GPUs that it
     /// doesn't ask for count only if there are no others.
-    fn task_hour_cost_nanos(&self, ask: &Requirements) -> Option<u64> {
-        let cost = |about: &WorkerDescriptor, micros: u64| {
-            let shape = ask.shape_on(about)?;
-            let is_suited = shape.gpus > 0 || about.capacity.gpus == 0;
+    fn task_hour_cost_nanos(&self, requirements: &Requirements) -> Option<u64> {
+        let cost = |descriptor: &WorkerDescriptor, micros: u64| {
+            let shape = requirements.shape_on(descriptor)?;
+            let is_suited = shape.gpus > 0 || descriptor.capacity.gpus == 0;
             Some((
                 is_suited,
-                micros.saturating_mul(shape.millionths_of(&about.capacity)) / 1_000,
+                micros.saturating_mul(shape.millionths_of(&descriptor.capacity)) / 1_000,
             ))
         };
         let present = self
             .sessions
             .values()
-            .filter_map(|session| cost(&session.about, self.price_of(&session.about)?));
+            .filter_map(|session| cost(&session.descriptor, self.price_of(&session.descriptor)?));
         let startable = self.pools.iter().flat_map(|(name, pool)| {
             let groups = pool
                 .groups

@@ -25,14 +25,14 @@ impl State {
     pub(super) fn reasons_of_placement(
         &self,
         id: u64,
-        ask: &Requirements,
+        requirements: &Requirements,
         pools: &[Pool],
         barriers: &Barriers,
     ) -> Vec<Reason> {
-        let barriers = &self.for_all_nodes(id, ask, barriers.clone());
-        let mut reasons = self.reasons_of_workers(id, ask, pools, barriers);
-        if ask.nodes > 0 {
-            reasons.splice(0..0, self.reason_of_sites(id, ask, barriers));
+        let barriers = &self.for_all_nodes(id, requirements, barriers.clone());
+        let mut reasons = self.reasons_of_workers(id, requirements, pools, barriers);
+        if requirements.nodes > 0 {
+            reasons.splice(0..0, self.reason_of_sites(id, requirements, barriers));
             // Some workers may have room, while the reserved ones would make up the rest.
             if reasons.len() == 1 && !barriers.by_session.is_empty() {
                 reasons.extend(
@@ -55,18 +55,23 @@ impl State {
     }
 
     /// A time limit helps a multi-node job only if it opens enough workers of one zone.
-    fn for_all_nodes(&self, id: u64, ask: &Requirements, mut barriers: Barriers) -> Barriers {
+    fn for_all_nodes(
+        &self,
+        id: u64,
+        requirements: &Requirements,
+        mut barriers: Barriers,
+    ) -> Barriers {
         if let Some(least_ms) = barriers
             .by_session
             .values()
             .map(|one| one.backfill_ms)
             .min()
-            .filter(|_| ask.nodes > 1)
+            .filter(|_| requirements.nodes > 1)
         {
             let helps = self
-                .sites(id, ask, &Barriers::default())
+                .sites(id, requirements, &Barriers::default())
                 .values()
-                .any(|count| count.free >= ask.nodes);
+                .any(|count| count.free >= requirements.nodes);
             barriers
                 .by_session
                 .values_mut()
@@ -77,9 +82,9 @@ impl State {
 
     /// The reason to wait if limits allow some nodes of a job, but not all.
     pub(super) fn reason_of_node_limits(&self, job: &Job) -> Option<Reason> {
-        let nodes = job.terms.nodes();
+        let nodes = job.settings.nodes();
         let room = self.room_for_nodes(job);
-        let name = &job.terms.queue;
+        let name = &job.settings.queue;
         (1..u64::from(nodes)).contains(&room).then(|| {
             let detail = format!("the limits of queue `{name}`, quotas and licenses allow {room} of {nodes} nodes now");
             reason(WaitReason::Gang, 0, detail, format!("see `millgrid queue show {name}`"))
@@ -87,15 +92,24 @@ impl State {
     }
 
     /// Whether some pool and zone has room for all nodes now.
-    pub(super) fn has_room_for_gang(&self, ask: &Requirements, barriers: &Barriers) -> bool {
-        self.sites(0, ask, barriers)
+    pub(super) fn has_room_for_gang(
+        &self,
+        requirements: &Requirements,
+        barriers: &Barriers,
+    ) -> bool {
+        self.sites(0, requirements, barriers)
             .values()
-            .any(|count| count.free >= ask.nodes)
+            .any(|count| count.free >= requirements.nodes)
     }
 
-    fn reason_of_sites(&self, id: u64, ask: &Requirements, barriers: &Barriers) -> Option<Reason> {
-        let nodes = ask.nodes;
-        let sites = self.sites(id, ask, barriers);
+    fn reason_of_sites(
+        &self,
+        id: u64,
+        requirements: &Requirements,
+        barriers: &Barriers,
+    ) -> Option<Reason> {
+        let nodes = requirements.nodes;
+        let sites = self.sites(id, requirements, barriers);
         if sites.values().any(|count| count.free >= nodes) {
             return None;
         }
@@ -127,7 +141,7 @@ impl State {
 
         let advice = match nodes.saturating_sub(usable) {
             0 => "it starts when running tasks end",
-            missing if missing <= self.machines_to_come(pool, zone, ask) => "",
+            missing if missing <= self.machines_to_come(pool, zone, requirements) => "",
             _ => {
                 "all nodes must be in one pool and zone: add workers there, or ask for fewer nodes"
             }
@@ -139,20 +153,21 @@ impl State {
     fn sites(
         &self,
         id: u64,
-        ask: &Requirements,
+        requirements: &Requirements,
         barriers: &Barriers,
     ) -> BTreeMap<(&str, &str), Count> {
         let has_room = |number: &u64, session: &Session| {
-            ask.shape().fits(&session.room_for(id)) && !barriers.by_session.contains_key(number)
+            requirements.shape().fits(&session.room_for(id))
+                && !barriers.by_session.contains_key(number)
         };
         let mut sites: BTreeMap<_, Count> = BTreeMap::new();
         for (number, session) in self
             .sessions
             .iter()
-            .filter(|(_, session)| session.could_run_node(ask))
+            .filter(|(_, session)| session.could_run_node(requirements))
         {
             let count = sites
-                .entry((session.about.pool.as_str(), session.about.zone()))
+                .entry((session.descriptor.pool.as_str(), session.descriptor.zone()))
                 .or_default();
             count.usable += 1;
             count.free += u32::from(has_room(number, session));
@@ -171,7 +186,7 @@ impl State {
             ));
         }
         let gang = job.gang()?;
-        let nodes = job.terms.nodes();
+        let nodes = job.settings.nodes();
         let left = job
             .records
             .values()

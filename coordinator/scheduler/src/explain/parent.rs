@@ -19,13 +19,17 @@ const MAX_SEARCHED_BYTES: usize = 16 << 20;
 impl State {
     /// The reason to wait, if a job needs capacity that is held by tasks that submitted jobs. If these tasks wait for
     /// their jobs, that is a deadlock.
-    pub(super) fn reason_of_parent(&self, job: &Job, ask: &Requirements) -> Option<Reason> {
+    pub(super) fn reason_of_parent(
+        &self,
+        job: &Job,
+        requirements: &Requirements,
+    ) -> Option<Reason> {
         let parent = proto::parent::of(job.text.spec())?;
         self.lease_of(&parent)?;
         // The capacity that parent tasks hold, by session. A task counts once, however many jobs it has submitted.
         let mut held: BTreeMap<u64, Shape> = BTreeMap::new();
         let mut parents: Vec<ParentTask> = self
-            .open_jobs_of(&job.terms.owner)
+            .open_jobs_of(&job.settings.owner)
             .filter_map(parent_of)
             .collect();
         parents.sort_unstable_by_key(|one| (one.job_id, one.index));
@@ -38,15 +42,15 @@ impl State {
         let none = Shape::default();
         let mut large_enough = false;
         for (number, session) in &self.sessions {
-            if !session.in_service() || ask.unmet(&session.about).is_some() {
+            if !session.in_service() || requirements.unmet(&session.descriptor).is_some() {
                 continue;
             }
-            let capacity = &session.about.capacity;
+            let capacity = &session.descriptor.capacity;
             let left = capacity.less(held.get(number).unwrap_or(&none));
-            if ask.shapes.iter().any(|shape| shape.fits(&left)) {
+            if requirements.shapes.iter().any(|shape| shape.fits(&left)) {
                 return None;
             }
-            large_enough |= ask.shapes.iter().any(|shape| shape.fits(capacity));
+            large_enough |= requirements.shapes.iter().any(|shape| shape.fits(capacity));
         }
         if !large_enough {
             return None;
@@ -85,7 +89,7 @@ impl State {
         let (job, lease) = self
             .attempt_of_parent(parent)
             .filter(|(_, lease)| !lease.ahead)?;
-        Some((lease, lease.shape(job.terms.shape())))
+        Some((lease, lease.shape(job.settings.shape())))
     }
 
     /// The job and the lease of the attempt that has submitted a job, unless that attempt has ended.

@@ -27,12 +27,12 @@ impl State {
         if !job.ready() {
             return (None, None);
         }
-        let turn = turn_of(&job.terms, id);
+        let turn = turn_of(&job.settings, id);
         let lines = self
             .indexes
             .ready
             .iter()
-            .filter(|(bucket, _): &(&Bucket, _)| bucket.queue == job.terms.queue);
+            .filter(|(bucket, _): &(&Bucket, _)| bucket.queue == job.settings.queue);
         let mut before = 0usize;
         let mut ahead = None;
         for (_, line) in lines {
@@ -48,7 +48,7 @@ impl State {
 
     /// Whether another queue is served before this job's, and why.
     pub(super) fn reason_of_share(&self, job: &Job) -> Option<Reason> {
-        let name = &job.terms.queue;
+        let name = &job.settings.queue;
         let capacity = self.capacity();
         let mine = rank_of(self, self.queues.get(name)?, &capacity);
         let served = |bucket: &&Bucket| {
@@ -56,12 +56,13 @@ impl State {
                 && !self.awaits_publications(bucket)
                 && self.queues.get(&bucket.queue).is_some_and(|queue| {
                     !queue.paused
-                        && queue.room(&queue.load, bucket.ask.shape()) > 0
+                        && queue.room(&queue.load, bucket.requirements.shape()) > 0
                         && bucket.owner.as_deref().is_none_or(|owner| {
-                            queue
-                                .quotas
-                                .room(owner, &queue.load_of(owner), bucket.ask.shape())
-                                > 0
+                            queue.quotas.room(
+                                owner,
+                                &queue.load_of(owner),
+                                bucket.requirements.shape(),
+                            ) > 0
                         })
                         && rank_of(self, queue, &capacity) < mine
                 })
@@ -104,7 +105,7 @@ impl State {
     /// rate at which its queue's tasks end. `None` if no task has ended yet, or running tasks take much longer.
     pub(super) fn estimated_start(&self, id: u64, job: &Job) -> Option<Timestamp> {
         if job.ready() {
-            self.start_of_turn(&job.terms.queue, turn_of(&job.terms, id))
+            self.start_of_turn(&job.settings.queue, turn_of(&job.settings, id))
         } else {
             None
         }
@@ -156,7 +157,7 @@ impl State {
             let job = self
                 .jobs
                 .get(*id)
-                .filter(|job| *job.terms.queue == *queue)?;
+                .filter(|job| *job.settings.queue == *queue)?;
             let lease = job
                 .records
                 .get(ordinal)?

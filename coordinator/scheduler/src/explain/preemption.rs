@@ -54,16 +54,18 @@ impl State {
         &self,
         id: u64,
         job: &Job,
-        ask: &Requirements,
+        requirements: &Requirements,
     ) -> Option<Reason> {
         if !self.has_eviction_right(job) {
             return None;
         }
-        let forecast =
-            self.forecast_evictions(&Claimant::of(id, job, ask), job.terms.nodes().max(1).into());
+        let forecast = self.forecast_evictions(
+            &Claimant::of(id, job, requirements),
+            job.settings.nodes().max(1).into(),
+        );
         let (from_ms, pool) = self.evicts_from(job);
         let wait = span(from_ms.saturating_sub(self.time_ms));
-        let name = &job.terms.queue;
+        let name = &job.settings.queue;
         let (detail, advice) = match (forecast, pool) {
             (
                 Forecast {
@@ -105,11 +107,11 @@ impl State {
 
     /// Says why a job that has grounds can't preempt, as a clause of its summary.
     pub(super) fn why_not_preempting(&self, job: &Job) -> Option<String> {
-        let name = &job.terms.queue;
+        let name = &job.settings.queue;
         let of_queue = |id: u64| {
             self.jobs
                 .get(id)
-                .is_some_and(|job| job.terms.queue == *name)
+                .is_some_and(|job| job.settings.queue == *name)
         };
         let claims = self
             .sessions
@@ -117,7 +119,7 @@ impl State {
             .flat_map(|session| &session.claims)
             .filter(|claim| of_queue(claim.job));
         self.has_eviction_right(job).then(|| {
-            match claims.count() + job.terms.nodes().max(1) as usize {
+            match claims.count() + job.settings.nodes().max(1) as usize {
                 wanted if wanted > limits::CLAIMS_OF_A_QUEUE => {
                     format!("it may preempt once other tasks of queue `{name}` have got their room")
                 }

@@ -82,7 +82,7 @@ impl State {
         let cause = Cause::try_from(task.cause).unwrap_or_default();
         match state_of(job, ordinal) {
             TaskState::Unspecified => String::new(),
-            TaskState::Waiting if job.not_before_ms().is_some() || job.terms.sequential => {
+            TaskState::Waiting if job.not_before_ms().is_some() || job.settings.sequential => {
                 format!("{name} waits{}", because(reasons))
             }
             TaskState::Waiting => format!("{name} waits for other jobs{}", because(reasons)),

@@ -46,7 +46,7 @@ impl State {
         id: u64,
         session: &Session,
         kept: Option<Barrier>,
-        ask: &Requirements,
+        requirements: &Requirements,
     ) -> Obstacle {
         if session.draining.is_some() {
             return Obstacle::Draining;
@@ -67,7 +67,7 @@ impl State {
         if session.silent_since_ms.is_some() {
             return Obstacle::Silent;
         }
-        match ask.unmet(&session.about) {
+        match requirements.unmet(&session.descriptor) {
             Some(UnmetRequirement::Constraint(constraint)) => {
                 return Obstacle::Constraint(constraint.describe());
             }
@@ -76,10 +76,10 @@ impl State {
             None => {}
         }
         let free = session.free();
-        if !ask.shapes.iter().any(|shape| shape.fits(&free)) {
-            return Obstacle::Lacking(ask.shape().lacking(&free).collect());
+        if !requirements.shapes.iter().any(|shape| shape.fits(&free)) {
+            return Obstacle::Lacking(requirements.shape().lacking(&free).collect());
         }
-        if !ask
+        if !requirements
             .shapes
             .iter()
             .any(|shape| shape.fits(&session.room_for(id)))
@@ -90,18 +90,17 @@ impl State {
     }
 
     /// The constraint that rules out the machines of every pool, such as `images=on` for pools of containers.
-    fn unmet_by_pools(&self, ask: &Requirements) -> Option<String> {
+    fn unmet_by_pools(&self, requirements: &Requirements) -> Option<String> {
         let groups = self
             .pools
             .iter()
             .flat_map(|(name, pool)| pool.groups.iter().map(move |group| (name, pool, group)));
-        let mut unmet =
-            groups.map(
-                |(name, pool, group)| match ask.unmet(&pool.next_worker(name, group)) {
-                    Some(UnmetRequirement::Constraint(constraint)) => Some(constraint.describe()),
-                    Some(UnmetRequirement::Queue | UnmetRequirement::OldWorker) | None => None,
-                },
-            );
+        let mut unmet = groups.map(|(name, pool, group)| {
+            match requirements.unmet(&pool.next_worker(name, group)) {
+                Some(UnmetRequirement::Constraint(constraint)) => Some(constraint.describe()),
+                Some(UnmetRequirement::Queue | UnmetRequirement::OldWorker) | None => None,
+            }
+        });
         let first = unmet.next()??;
         unmet
             .all(|other| other.as_ref() == Some(&first))
@@ -112,14 +111,14 @@ impl State {
     pub(super) fn reasons_of_workers(
         &self,
         id: u64,
-        ask: &Requirements,
+        requirements: &Requirements,
         pools: &[Pool],
         barriers: &Barriers,
     ) -> Vec<Reason> {
         let all = self.sessions.len() as u32;
         if all == 0 {
-            let detail = match feasible(&ask.shapes, pools) {
-                Ok(()) => match self.unmet_by_pools(ask) {
+            let detail = match feasible(&requirements.shapes, pools) {
+                Ok(()) => match self.unmet_by_pools(requirements) {
                     Some(constraint) => {
                         format!("no worker has joined, and no pool's machines have {constraint}")
                     }
@@ -151,7 +150,12 @@ impl State {
         let mut upgrading = 0;
         let mut full: (u32, String) = Default::default();
         for (number, session) in &self.sessions {
-            match self.obstacle(id, session, barriers.by_session.get(number).copied(), ask) {
+            match self.obstacle(
+                id,
+                session,
+                barriers.by_session.get(number).copied(),
+                requirements,
+            ) {
                 Obstacle::None => return Vec::new(),
                 Obstacle::Draining => draining += 1,
                 Obstacle::Cordoned => cordoned += 1,
@@ -177,14 +181,14 @@ impl State {
         let mut reasons = Vec::new();
         let holds = |session: &Session| {
             session.in_service()
-                && ask
+                && requirements
                     .shapes
                     .iter()
-                    .any(|shape| shape.fits(&session.about.capacity))
+                    .any(|shape| shape.fits(&session.descriptor.capacity))
         };
         let large_enough = self.sessions.values().any(holds);
         for (resource, (workers, most)) in lacking {
-            let asked = resource.amount(ask.shape().amount(resource));
+            let asked = resource.amount(requirements.shape().amount(resource));
             let free = resource.amount(most);
             let detail = format!(
                 "{}: {} {asked} asked, {free} free at most",
@@ -301,7 +305,7 @@ impl State {
         if !large_enough {
             let detail = format!(
                 "no worker is large enough for {}, even when idle",
-                ask.shape().describe()
+                requirements.shape().describe()
             );
             let advice = "ask for less, or add larger workers";
             reasons.push(reason(WaitReason::NoCapacity, all, detail, advice));

@@ -24,8 +24,10 @@ impl WorkerDescriptor {
 
 impl Session {
     /// Whether the worker could run a node once its other tasks have ended.
-    pub fn could_run_node(&self, ask: &Requirements) -> bool {
-        self.accepts() && self.silent_since_ms.is_none() && ask.shape_on(&self.about).is_some()
+    pub fn could_run_node(&self, requirements: &Requirements) -> bool {
+        self.accepts()
+            && self.silent_since_ms.is_none()
+            && requirements.shape_on(&self.descriptor).is_some()
     }
 }
 
@@ -39,15 +41,15 @@ impl Job {
     pub fn awaits_nodes(&self) -> bool {
         let may_restart = |gang: &Gang| gang.first_failure.is_some() && gang.stopped.is_none();
         let restarts =
-            self.gang().is_some_and(may_restart) && !self.terms.at_most_once && self.startable();
-        self.terms.nodes() > 0 && (self.ready() || restarts)
+            self.gang().is_some_and(may_restart) && !self.settings.at_most_once && self.startable();
+        self.settings.nodes() > 0 && (self.ready() || restarts)
     }
 }
 
 impl State {
     /// The number of nodes of a multi-node job; 0 for any other job.
     pub fn nodes_of(&self, job: u64) -> u32 {
-        self.jobs.get(job).map_or(0, |job| job.terms.nodes())
+        self.jobs.get(job).map_or(0, |job| job.settings.nodes())
     }
 
     /// The message that starts a node, once all nodes of its attempt are ready and unless it was asked to stop.

@@ -1,4 +1,4 @@
-//! A job's terms: its settings apart from name and size, shared by all jobs with equal settings.
+//! A job's settings, apart from its name and size. Jobs with equal settings share one copy.
 //!
 //! Each setting has the same field name in a submission and in a snapshot. This file has all conversions, and the checks.
 
@@ -18,8 +18,8 @@ use crate::{
 pub(crate) struct JobSettings {
     pub owner: Arc<str>,
     pub queue: Arc<str>,
-    /// The tasks' requirements, shared by all terms with equal requirements.
-    pub ask: Arc<Requirements>,
+    /// The tasks' requirements, shared by all settings with equal requirements.
+    pub requirements: Arc<Requirements>,
     pub priority: i32,
     pub retries: u32,
     pub max_running: u32,
@@ -52,12 +52,12 @@ pub(crate) struct JobSettings {
 impl JobSettings {
     /// The first choice of resources for a task.
     pub fn shape(&self) -> &Shape {
-        self.ask.shape()
+        self.requirements.shape()
     }
 
     /// The number of nodes of a multi-node job; 0 for any other job.
     pub fn nodes(&self) -> u32 {
-        self.ask.nodes
+        self.requirements.nodes
     }
 
     /// Whether an end interrupts a task's work instead of failing it: the task asked for another attempt, by itself or in
@@ -72,9 +72,9 @@ impl JobSettings {
             || (self.has_checkpoint && cause == Cause::SpotReclaimed)
     }
 
-    /// The terms as stored in snapshots and in the history.
+    /// The settings as stored in snapshots and in the history.
     pub fn message(&self) -> JobTerms {
-        let ask = &self.ask;
+        let requirements = &self.requirements;
         JobTerms {
             owner: self.owner.to_string(),
             queue: self.queue.to_string(),
@@ -91,23 +91,23 @@ impl JobSettings {
             has_checkpoint: self.has_checkpoint,
             has_webhook: self.has_webhook,
             requeue_exit: self.requeue_exit,
-            has_outputs: ask.has_outputs,
-            nodes: ask.nodes,
+            has_outputs: requirements.has_outputs,
+            nodes: requirements.nodes,
             launches_first: self.launches_first,
             ready_time_ms: self.ready_time_ms,
             is_array: self.is_array,
             labels: self.labels.clone(),
-            alternatives: ask.shapes[1..]
+            alternatives: requirements.shapes[1..]
                 .iter()
                 .map(|shape| (*shape).into())
                 .collect(),
-            constraints: ask.constraints.iter().map(Into::into).collect(),
-            licenses: ask
+            constraints: requirements.constraints.iter().map(Into::into).collect(),
+            licenses: requirements
                 .licenses
                 .iter()
                 .map(|(name, count)| (name.to_string(), *count))
                 .collect(),
-            time_limit_ms: ask.time_limit_ms,
+            time_limit_ms: requirements.time_limit_ms,
             queue_time_limit_ms: self.queue_time_limit_ms,
             total_time_limit_ms: self.total_time_limit_ms,
             retry_rules: self.rules.iter().map(Into::into).collect(),
@@ -118,14 +118,19 @@ impl JobSettings {
 /// A message that carries a job's terms.
 pub(crate) trait HasJobTerms {
     /// The tasks' requirements. The message's resources must have been validated.
-    fn ask(&self) -> Requirements;
-    fn terms(&self, owner: Arc<str>, queue: Arc<str>, ask: Arc<Requirements>) -> JobSettings;
+    fn requirements(&self) -> Requirements;
+    fn settings(
+        &self,
+        owner: Arc<str>,
+        queue: Arc<str>,
+        requirements: Arc<Requirements>,
+    ) -> JobSettings;
 }
 
 macro_rules! asked {
     ($($message:ty),*) => {$(
         impl HasJobTerms for $message {
-            fn ask(&self) -> Requirements {
+            fn requirements(&self) -> Requirements {
                 Requirements {
                     shapes: self.resources.iter().chain(&self.alternatives).map(Shape::from).collect(),
                     constraints: self.constraints.iter().map(Into::into).collect(),
@@ -137,11 +142,11 @@ macro_rules! asked {
                 }
             }
 
-            fn terms(&self, owner: Arc<str>, queue: Arc<str>, ask: Arc<Requirements>) -> JobSettings {
+            fn settings(&self, owner: Arc<str>, queue: Arc<str>, requirements: Arc<Requirements>) -> JobSettings {
                 JobSettings {
                     owner,
                     queue,
-                    ask,
+                    requirements,
                     priority: self.priority,
                     retries: self.retries,
                     max_running: self.max_running,
@@ -227,8 +232,8 @@ impl From<&Rule> for v1::RetryRule {
     }
 }
 
-/// Refuses terms that are out of bounds or contradict each other.
-pub(crate) fn admit_terms(job: &JobSubmission, most_retries: u32) -> Result<(), Rejection> {
+/// Refuses settings that are out of bounds or contradict each other.
+pub(crate) fn admit_job_settings(job: &JobSubmission, most_retries: u32) -> Result<(), Rejection> {
     admit_retries(job, most_retries)?;
     admit_requeues(job)?;
     let limits = [
@@ -242,8 +247,8 @@ pub(crate) fn admit_terms(job: &JobSubmission, most_retries: u32) -> Result<(), 
 }
 
 impl State {
-    /// Validates the terms that rules 9 introduced.
-    pub(crate) fn admit_newer_terms(&self, job: &JobSubmission) -> Result<(), Rejection> {
+    /// Validates the settings that rules 9 introduced.
+    pub(crate) fn admit_newer_settings(&self, job: &JobSubmission) -> Result<(), Rejection> {
         if job.max_cost_nanos > 0 {
             self.admit_since(Feature::Budgets.since())?;
             admit_max_cost(job.at_most_once)?;

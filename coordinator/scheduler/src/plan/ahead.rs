@@ -17,7 +17,7 @@ const MIN_MS: f64 = 0.5;
 
 /// The number of a job's tasks that make 100 ms of work for one slot; `None` if the job isn't granted ahead.
 fn depth(job: &Job) -> Option<f64> {
-    if job.terms.at_most_once || job.runs.ends < PROVEN_ENDS {
+    if job.settings.at_most_once || job.runs.ends < PROVEN_ENDS {
         return None;
     }
     let mean = (job.runs.run_ms as f64 / f64::from(job.runs.ends)).max(MIN_MS);
@@ -34,21 +34,25 @@ impl<'s> Planner<'s> {
                     return;
                 }
                 // A multi-node job protects its workers by a reservation.
-                if head.bucket.ask.nodes > 0 {
+                if head.bucket.requirements.nodes > 0 {
                     continue;
                 }
                 self.steps = self.steps.saturating_sub(1 + open.len());
-                let ask = &head.bucket.ask;
-                let alone =
-                    head.grown.is_some() || ask.shapes.len() > 1 || !ask.licenses.is_empty();
+                let requirements = &head.bucket.requirements;
+                let alone = head.grown.is_some()
+                    || requirements.shapes.len() > 1
+                    || !requirements.licenses.is_empty();
                 if let Some(depth) = depth(self.job(head.turn.1)).filter(|_| !alone) {
                     self.fill_ahead(&head, &open, depth);
                 }
-                if self.pending(&head) > 0 && self.room(head.bucket, ask.shape()) > 0 {
+                if self.pending(&head) > 0 && self.room(head.bucket, requirements.shape()) > 0 {
                     // This job's remaining tasks come next, so later jobs get nothing on workers that it could use.
                     open.retain(|worker| {
                         let worker = &self.workers[*worker];
-                        !ask.shapes.iter().any(|shape| worker.could_hold(ask, shape))
+                        !requirements
+                            .shapes
+                            .iter()
+                            .any(|shape| worker.could_hold(requirements, shape))
                     });
                 } else {
                     lane.push_next(self.state, &head);
@@ -72,26 +76,28 @@ impl<'s> Planner<'s> {
 
     fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
         let id = head.turn.1;
-        let ask = &head.bucket.ask;
+        let requirements = &head.bucket.requirements;
         let room = u64::from(self.pending(head))
-            .min(self.allowance(head, ask.shape()))
+            .min(self.allowance(head, requirements.shape()))
             .min(self.tasks as u64);
         let mut hungry: Vec<(usize, usize)> = Vec::new();
         for worker in open {
             let one = &self.workers[*worker];
-            let places = ask.shape().times(&one.about.capacity) as f64;
+            let places = requirements.shape().times(&one.descriptor.capacity) as f64;
             // The target is rounded up, so that a worker has at least one task waiting for each slot.
             let target = ((depth * places).ceil() as usize).min(limits::AHEAD);
             // A worker is topped up when half is gone: many small entries would cost more than they bring.
             let low = places >= 1.0 && one.ahead * 2 <= target && one.ahead < target;
             // On a worker with a reservation, another job's waiting tasks would take the reserved capacity.
             let is_open = || {
-                one.barrier(ask, &one.about.capacity, |held| held.holder.job == id)
-                    .is_none()
+                one.barrier(requirements, &one.descriptor.capacity, |held| {
+                    held.holder.job == id
+                })
+                .is_none()
             };
             if !one.sated
                 && low
-                && ask.unmet(one.about).is_none()
+                && requirements.unmet(one.descriptor).is_none()
                 && self.runs(one, id)
                 && is_open()
             {

@@ -56,8 +56,12 @@ pub(super) enum GangOutcome {
 impl<'s> Planner<'s> {
     /// Starts a multi-node job, or reserves workers for it.
     pub(super) fn serve_gang(&mut self, head: &Head<'s>) -> GangOutcome {
-        let ask = &*head.bucket.ask;
-        if self.pool_sizes().values().all(|most| *most < ask.nodes) {
+        let requirements = &*head.bucket.requirements;
+        if self
+            .pool_sizes()
+            .values()
+            .all(|most| *most < requirements.nodes)
+        {
             return GangOutcome::Blocked;
         }
         // The job has claimed the room of evicted tasks.
@@ -76,24 +80,25 @@ impl<'s> Planner<'s> {
 
     /// Starts a multi-node job if it has room. Returns whether it did.
     pub(super) fn try_gang(&mut self, head: &Head<'s>) -> bool {
-        let ask = &*head.bucket.ask;
+        let requirements = &*head.bucket.requirements;
         // Counting spares most waiting jobs the matching of labels.
         let with_room = self
             .workers
             .iter()
-            .filter(|worker| ask.shape().fits(&worker.free))
+            .filter(|worker| requirements.shape().fits(&worker.free))
             .count() as u64;
-        if with_room.min(self.allowance(head, ask.shape())) < u64::from(ask.nodes) {
+        if with_room.min(self.allowance(head, requirements.shape())) < u64::from(requirements.nodes)
+        {
             return false;
         }
-        let sites = self.sites(ask);
+        let sites = self.sites(requirements);
         let placements = sites
             .iter()
             .filter_map(|site| self.free_workers(head, site));
         let cost = |workers: &Vec<usize>| {
             let preference_score: usize = workers
                 .iter()
-                .map(|at| ask.preference_score(self.workers[*at].about))
+                .map(|at| requirements.preference_score(self.workers[*at].descriptor))
                 .sum();
             (
                 Reverse(preference_score),
@@ -113,7 +118,7 @@ impl<'s> Planner<'s> {
         self.release(job_id);
         for at in workers {
             let worker = &mut self.workers[*at];
-            worker.free = worker.free.less(head.bucket.ask.shape());
+            worker.free = worker.free.less(head.bucket.requirements.shape());
             worker.leases += 1;
         }
         let sessions = workers.iter().map(|at| self.workers[*at].session).collect();
@@ -132,7 +137,7 @@ impl<'s> Planner<'s> {
                 .collect();
             self.workers
                 .iter()
-                .for_each(|worker| *sizes.entry(worker.about.pool.as_str()).or_default() += 1);
+                .for_each(|worker| *sizes.entry(worker.descriptor.pool.as_str()).or_default() += 1);
             sizes
         })
     }
@@ -155,16 +160,16 @@ impl<'s> Planner<'s> {
     }
 
     /// The sites with a worker that suits a node, and those whose pool might start one.
-    pub(super) fn sites(&mut self, ask: &'s Requirements) -> Rc<[Site<'s>]> {
+    pub(super) fn sites(&mut self, requirements: &'s Requirements) -> Rc<[Site<'s>]> {
         let search = || {
             self.steps = self.steps.saturating_sub(self.workers.len());
             let mut sites: BTreeMap<(&'s str, &'s str), Vec<usize>> = BTreeMap::new();
             for (at, worker) in self.workers.iter().enumerate() {
                 let suits = worker.tenure != WorkerLifetime::Expected
-                    && ask.shape_on(worker.about).is_some();
+                    && requirements.shape_on(worker.descriptor).is_some();
                 if suits || worker.tenure == WorkerLifetime::Pooled {
                     sites
-                        .entry((worker.about.pool.as_str(), worker.about.zone()))
+                        .entry((worker.descriptor.pool.as_str(), worker.descriptor.zone()))
                         .or_default()
                         .extend(suits.then_some(at));
                 }
@@ -180,7 +185,11 @@ impl<'s> Planner<'s> {
         };
         self.gangs
             .sites
-            .entry((*ask.shape(), &*ask.queue, &*ask.constraints))
+            .entry((
+                *requirements.shape(),
+                &*requirements.queue,
+                &*requirements.constraints,
+            ))
             .or_insert_with(search)
             .clone()
     }
@@ -188,20 +197,20 @@ impl<'s> Planner<'s> {
     /// A worker for each node, if the site has enough with room now. Preferred workers come first, then the least busy.
     fn free_workers(&self, head: &Head<'s>, site: &Site<'s>) -> Option<Vec<usize>> {
         let id = head.turn.1;
-        let ask = &*head.bucket.ask;
-        let nodes = ask.nodes as usize;
+        let requirements = &*head.bucket.requirements;
+        let nodes = requirements.nodes as usize;
         if site.workers.len() < nodes {
             return None;
         }
-        let job = self.contender(id, ask);
-        let has_room = |at: &usize| self.has_room(&job, &self.workers[*at], ask.shape());
+        let job = self.contender(id, requirements);
+        let has_room = |at: &usize| self.has_room(&job, &self.workers[*at], requirements.shape());
         let mut free: Vec<usize> = site.workers.iter().copied().filter(has_room).collect();
         if free.len() < nodes {
             return None;
         }
         free.sort_by_cached_key(|at| {
             (
-                Reverse(ask.preference_score(self.workers[*at].about)),
+                Reverse(requirements.preference_score(self.workers[*at].descriptor)),
                 self.workers[*at].leases,
             )
         });

@@ -104,7 +104,9 @@ impl<'s> Lanes<'s> {
             (Some(_), Some(_)) if !rank.has_its_guarantee => 1,
             (Some(Reverse((next, _))), Some(_)) if next.tier != rank.tier => u64::MAX,
             (Some(Reverse((next, _))), Some(head)) => {
-                let each = planner.share_of(head.bucket.ask.shape(), lane.queue).max(1);
+                let each = planner
+                    .share_of(head.bucket.requirements.shape(), lane.queue)
+                    .max(1);
                 u64::try_from(next.share.saturating_sub(rank.share) / each)
                     .unwrap_or(u64::MAX)
                     .saturating_add(1)
@@ -209,20 +211,24 @@ impl<'s> Planner<'s> {
     pub(super) fn head_of(&self, id: u64, grown: Option<u32>) -> Option<Head<'s>> {
         let indexes = &self.state.indexes;
         let job = self.state.jobs.get(id)?;
-        let turn = turn_of(&job.terms, id);
+        let turn = turn_of(&job.settings, id);
         let bucket = match grown {
             None => {
                 indexes
                     .ready
-                    .get_key_value(&indexes.bucket(&job.terms))
+                    .get_key_value(&indexes.bucket(&job.settings))
                     .filter(|_| job.ready())?
                     .0
             }
             Some(ordinal) => {
-                let ask = Arc::new(job.terms.ask.grown(job.records.get(&ordinal)?.memory_mib));
+                let requirements = Arc::new(
+                    job.settings
+                        .requirements
+                        .grown(job.records.get(&ordinal)?.memory_mib),
+                );
                 let line = indexes
                     .grown
-                    .get_key_value(&indexes.bucket_for(&job.terms, ask));
+                    .get_key_value(&indexes.bucket_for(&job.settings, requirements));
                 line.filter(|(_, line)| line.contains(&(turn, ordinal)))?.0
             }
         };
@@ -258,7 +264,8 @@ impl State {
         let (Some(one), Some(two)) = (self.jobs.get(id), self.jobs.get(other)) else {
             return false;
         };
-        one.terms.queue == two.terms.queue && turn_of(&one.terms, id) < turn_of(&two.terms, other)
+        one.settings.queue == two.settings.queue
+            && turn_of(&one.settings, id) < turn_of(&two.settings, other)
     }
 }
 

@@ -86,7 +86,7 @@ struct Source<'s> {
 
 /// A worker or a booting machine.
 struct Host<'s> {
-    about: &'s WorkerDescriptor,
+    descriptor: &'s WorkerDescriptor,
     /// Absent for a machine that boots.
     session: Option<u64>,
     /// Absent if the fleet has chosen the zone of a booting machine: it may turn out to be any.
@@ -135,9 +135,9 @@ impl State {
         let mut planner = Planner::new(self, heard, 0);
         planner.take_up_reservations();
         let workers = planner.workers.iter().map(|worker| Host {
-            about: worker.about,
+            descriptor: worker.descriptor,
             session: Some(worker.session),
-            zone: Some(worker.about.zone()),
+            zone: Some(worker.descriptor.zone()),
             free: worker.free,
         });
         let hosts: Vec<Host> = workers.chain(booting(&sources)).collect();
@@ -183,7 +183,7 @@ impl State {
             .indexes
             .ready
             .iter()
-            .filter(|(bucket, _)| bucket.ask.nodes > 0);
+            .filter(|(bucket, _)| bucket.requirements.nodes > 0);
         let mut turns: Vec<_> = lines.flat_map(|(_, line)| line.iter().take(JOBS)).collect();
         turns.retain(|(_, id)| !reserved.contains(id));
         turns.sort_by_key(|&(priority, id)| (!launched.contains(&id), priority, id));
@@ -218,7 +218,7 @@ impl State {
                 .filter_map(|(name, machine)| self.sessions.get(&self.session_on(name, machine)?));
             zones.extend(
                 sessions
-                    .filter_map(|session| session.about.labels.get(ZONE_LABEL))
+                    .filter_map(|session| session.descriptor.labels.get(ZONE_LABEL))
                     .map(String::as_str),
             );
             zones.extend(
@@ -267,7 +267,7 @@ fn booting<'s>(sources: &'s [Source<'s>]) -> Vec<Host<'s>> {
                 zone => of_group.iter().find(|source| source.zone == zone),
             };
             hosts.extend(source.map(|Source { next, .. }| Host {
-                about: next,
+                descriptor: next,
                 session: None,
                 zone: (!machine.zone().is_empty()).then(|| next.zone()),
                 free: next.capacity,
@@ -296,13 +296,17 @@ fn within(zones: &Zones, pool: &str, zone: Option<&str>) -> Candidates {
 impl<'s> Survey<'s> {
     fn serve(&mut self, id: u64, job: &'s Job) {
         let state = self.planner.state;
-        let ask = &*job.terms.ask;
-        let bucket = state.indexes.bucket(&job.terms);
-        let nodes = ask.nodes;
-        let contender = self.planner.contender(id, ask);
+        let requirements = &*job.settings.requirements;
+        let bucket = state.indexes.bucket(&job.settings);
+        let nodes = requirements.nodes;
+        let contender = self.planner.contender(id, requirements);
         // The nodes of an attempt that is being stopped still count against the limits.
         let is_allowed = job.gang().is_some()
-            || self.planner.allowance_of(&contender, ask.shape()).0 >= u64::from(nodes);
+            || self
+                .planner
+                .allowance_of(&contender, requirements.shape())
+                .0
+                >= u64::from(nodes);
         if !is_allowed || !self.planner.open(&bucket) || self.claimants.contains(&id) {
             return;
         }
@@ -339,7 +343,7 @@ impl<'s> Survey<'s> {
         {
             return self.take(id, job, &place.free[..nodes as usize]);
         }
-        let mut options = self.options(ask, &zones, home);
+        let mut options = self.options(requirements, &zones, home);
         options.retain(|(source, _)| {
             self.planner
                 .keeper_of_places(&contender, &source.offer.pool)
@@ -397,22 +401,22 @@ impl<'s> Survey<'s> {
     /// The hosts that suit a job. The `survivors` of its last attempt count as free.
     fn candidates(&self, job: &Contender, survivors: &[u64]) -> Zones<'s> {
         let mut zones = Zones::new();
-        let ask = job.ask;
+        let requirements = job.requirements;
         for (position, host) in self
             .hosts
             .iter()
             .enumerate()
-            .filter(|(_, host)| ask.shape_on(host.about).is_some())
+            .filter(|(_, host)| requirements.shape_on(host.descriptor).is_some())
         {
             let is_open = self
                 .planner
                 .workers
                 .get(position)
-                .is_none_or(|worker| self.planner.has_room(job, worker, ask.shape()));
-            let is_free = (is_open && ask.shape().fits(&host.free))
+                .is_none_or(|worker| self.planner.has_room(job, worker, requirements.shape()));
+            let is_free = (is_open && requirements.shape().fits(&host.free))
                 || host.session.is_some_and(|id| survivors.contains(&id));
             let candidates = zones
-                .entry((host.about.pool.as_str(), host.zone))
+                .entry((host.descriptor.pool.as_str(), host.zone))
                 .or_default();
             candidates.all += 1;
             candidates.free.extend(is_free.then_some(position));
@@ -423,13 +427,13 @@ impl<'s> Survey<'s> {
     /// The sources that suit a job, each with the hosts of its zone, in the order in which they are tried.
     fn options(
         &self,
-        ask: &Requirements,
+        requirements: &Requirements,
         zones: &Zones,
         home: Option<(&str, &str)>,
     ) -> Vec<(&'s Source<'s>, Candidates)> {
-        let avoided = avoided_pools(&self.sizes, ask);
+        let avoided = avoided_pools(&self.sizes, requirements);
         let sources = self.sources.iter().filter(|source| {
-            ask.shape_on(&source.next).is_some() && !avoided.contains(&&*source.offer.pool)
+            requirements.shape_on(&source.next).is_some() && !avoided.contains(&&*source.offer.pool)
         });
         let mut options: Vec<_> = sources
             .map(|source| {
@@ -456,14 +460,14 @@ impl<'s> Survey<'s> {
         let state = self.planner.state;
         let lines = state.indexes.ready.iter().take(JOBS);
         let lines = lines.filter(|(bucket, _)| {
-            bucket.ask.nodes == 0 && bucket.ask.shape_on(&source.next).is_some()
+            bucket.requirements.nodes == 0 && bucket.requirements.shape_on(&source.next).is_some()
         });
         let mut heads = lines.filter_map(|(bucket, line)| Some((bucket, line.get_min()?.1)));
         let planner = &self.planner;
         heads.any(|(bucket, id)| {
             planner.open(bucket)
-                && planner.room(bucket, bucket.ask.shape()) > 0
-                && planner.outranks(&planner.contender(id, &bucket.ask), job)
+                && planner.room(bucket, bucket.requirements.shape()) > 0
+                && planner.outranks(&planner.contender(id, &bucket.requirements), job)
         })
     }
 
@@ -471,22 +475,22 @@ impl<'s> Survey<'s> {
     fn take(&mut self, id: u64, job: &'s Job, hosts: &[usize]) {
         for position in hosts {
             let host = &mut self.hosts[*position];
-            host.free = host.free.less(job.terms.ask.shape());
+            host.free = host.free.less(job.settings.requirements.shape());
             self.demand.spared.extend(host.session);
         }
         let indexes = &self.planner.state.indexes;
         if let Some((bucket, _)) = indexes
             .ready
-            .get_key_value(&indexes.bucket(&job.terms))
+            .get_key_value(&indexes.bucket(&job.settings))
             .filter(|_| job.ready())
         {
             let head = Head {
-                turn: turn_of(&job.terms, id),
+                turn: turn_of(&job.settings, id),
                 grown: None,
                 bucket,
             };
             self.planner
-                .count_grants(&head, job.terms.nodes(), 0, false);
+                .count_grants(&head, job.settings.nodes(), 0, false);
         }
     }
 
@@ -503,7 +507,7 @@ impl<'s> Survey<'s> {
 
     /// Has machines drained for a job that only a shared limit keeps from its launch. Returns whether that makes enough room.
     fn clear_limit(&mut self, job: &Contender, options: &[(&Source<'s>, Candidates)]) -> bool {
-        let missing = |place: &Candidates| job.ask.nodes - place.free.len() as u32;
+        let missing = |place: &Candidates| job.requirements.nodes - place.free.len() as u32;
         let open = options.iter().filter(|(source, place)| {
             let largest = source.pool.largest_launch(
                 &source.offer.group,
@@ -557,8 +561,12 @@ impl<'s> Survey<'s> {
                 None => others.extend(machine.joined.then_some((None, name))),
                 Some((id, session)) => {
                     let suits = session.accepts()
-                        && session.about.zone() == source.next.zone()
-                        && job.terms.ask.shape_on(&session.about).is_some();
+                        && session.descriptor.zone() == source.next.zone()
+                        && job
+                            .settings
+                            .requirements
+                            .shape_on(&session.descriptor)
+                            .is_some();
                     let is_spare = session.holds.leases.is_empty()
                         && (own.contains(&id) || !self.demand.spared.contains(&id));
                     others.extend(

@@ -23,9 +23,9 @@ pub struct Holders {
 impl<'s> Planner<'s> {
     /// Grants up to `most` tasks of a head, in their order, for as long as their inputs matter; how many it granted.
     pub(super) fn place_near(&mut self, head: &Head<'s>, alternative: usize, most: u64) -> u64 {
-        let ask = &*head.bucket.ask;
-        let shape = &head.bucket.ask.shapes[alternative];
-        let key = (&*head.bucket.queue, ask, alternative);
+        let requirements = &*head.bucket.requirements;
+        let shape = &head.bucket.requirements.shapes[alternative];
+        let key = (&*head.bucket.queue, requirements, alternative);
         let mut granted = 0;
         while granted < most
             && let Some((ordinal, holders)) = self.holders_from(head, self.next_ordinal(head))
@@ -43,10 +43,11 @@ impl<'s> Planner<'s> {
                 1
             };
             let spread = self.spreads.get_mut(&key).expect("it was made");
-            let mut near = spread.of_holders(&self.workers, ask, &holders.held_mib);
-            let mut shares = near.take(&mut self.workers, ask, shape, wanted as usize, &[]);
+            let mut near = spread.of_holders(&self.workers, requirements, &holders.held_mib);
+            let mut shares =
+                near.take(&mut self.workers, requirements, shape, wanted as usize, &[]);
             if shares.is_empty() {
-                shares = spread.take(&mut self.workers, ask, shape, wanted as usize, &[]);
+                shares = spread.take(&mut self.workers, requirements, shape, wanted as usize, &[]);
             }
             let count = self.hand_out(head, &shares, alternative, false);
             granted += count;

@@ -81,7 +81,7 @@ impl State {
         let deferred: Vec<_> = deferred.collect();
         let deferred = deferred
             .iter()
-            .flat_map(|(about, count)| repeat_n(about, *count));
+            .flat_map(|(descriptor, count)| repeat_n(descriptor, *count));
         let expected = booting
             .iter()
             .map(|(_, machines)| machines.len())
@@ -102,10 +102,10 @@ impl State {
             .filter(|run| run.session >= first_new && used.insert(run.session));
         let mut firsts: Vec<&Job> = firsts.filter_map(|run| self.jobs.get(run.job_id)).collect();
         // A job with a choice may take a new machine although it has room elsewhere.
-        if firsts
-            .iter()
-            .any(|job| job.terms.ask.shapes.len() > 1 || job.terms.ask.preference_score(&next) > 0)
-        {
+        if firsts.iter().any(|job| {
+            job.settings.requirements.shapes.len() > 1
+                || job.settings.requirements.preference_score(&next) > 0
+        }) {
             let (without, more_steps) =
                 Planner::filled(self, heard, &booting, deferred).into_grants();
             steps += more_steps;
@@ -124,12 +124,16 @@ impl State {
 
     /// A pool that is growing or could grow for a job, with its boot time.
     pub(crate) fn pool_that_grows_for(&self, job: &Job) -> Option<(&str, u64)> {
-        let ask = &*job.terms.ask;
-        let needed = job.terms.ask.nodes.max(1) as usize;
+        let requirements = &*job.settings.requirements;
+        let needed = job.settings.requirements.nodes.max(1) as usize;
         let room = self.pool_room();
-        let avoided = avoided_pools(&self.sizes(), ask);
+        let avoided = avoided_pools(&self.sizes(), requirements);
         let grows = |(name, pool): &(&Arc<str>, &Pool)| {
-            let suits = |group: &&Group| ask.shape_on(&pool.next_worker(name, group)).is_some();
+            let suits = |group: &&Group| {
+                requirements
+                    .shape_on(&pool.next_worker(name, group))
+                    .is_some()
+            };
             let groups: Vec<&Group> = pool.groups.iter().filter(suits).collect();
             let booting = pool
                 .machines
@@ -163,9 +167,9 @@ impl State {
                 .take(MAX_SUMMED_ITEMS)
                 .filter_map(|(bucket, line)| {
                     let at_once = bucket
-                        .ask
+                        .requirements
                         .shape_on(&next)
-                        .filter(|_| bucket.ask.nodes == 0)?
+                        .filter(|_| bucket.requirements.nodes == 0)?
                         .times(&next.capacity)
                         .max(1);
                     (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket))
@@ -208,7 +212,7 @@ impl<'s> Planner<'s> {
         planner.add_workers(
             booting
                 .iter()
-                .flat_map(|(about, machines)| repeat_n(about, machines.len()))
+                .flat_map(|(descriptor, machines)| repeat_n(descriptor, machines.len()))
                 .chain(more),
         );
         planner.steps = BUDGET + planner.workers.len();
@@ -238,7 +242,7 @@ impl<'s> Planner<'s> {
         let mut last_job = 0;
         let mut from = 0;
         for (job_id, ordinal) in state.victims() {
-            let ask = &*self.job(job_id).terms.ask;
+            let requirements = &*self.job(job_id).settings.requirements;
             if std::mem::replace(&mut last_job, job_id) != job_id {
                 if self.steps == 0 {
                     break;
@@ -247,8 +251,12 @@ impl<'s> Planner<'s> {
                 self.steps -= 1;
             }
             let fits = |(position, worker): (usize, &Worker)| {
-                let shape = ask.shapes.iter().find(|shape| worker.fits(ask, shape))?;
-                (ask.nodes == 0 && ask.unmet(worker.about).is_none()).then_some((position, *shape))
+                let shape = requirements
+                    .shapes
+                    .iter()
+                    .find(|shape| worker.fits(requirements, shape))?;
+                (requirements.nodes == 0 && requirements.unmet(worker.descriptor).is_none())
+                    .then_some((position, *shape))
             };
             let found = self.workers.iter().enumerate().skip(from).find_map(fits);
             from = found.map_or(self.workers.len(), |(position, _)| position);
@@ -262,7 +270,7 @@ impl<'s> Planner<'s> {
                     tasks,
                     ..GrantRun::default()
                 });
-            } else if ask.nodes == 0 {
+            } else if requirements.nodes == 0 {
                 unplaced.push(job_id);
             }
         }
@@ -287,7 +295,7 @@ pub(super) fn run_time(job: &Job, log_ms: u64) -> u64 {
     let guess_ms = first
         .map_or(0, |lease| log_ms.saturating_sub(lease.granted_ms))
         .max(UNKNOWN_MS);
-    match job.terms.ask.time_limit_ms {
+    match job.settings.requirements.time_limit_ms {
         0 => guess_ms,
         limit_ms => limit_ms.min(guess_ms),
     }

@@ -59,7 +59,7 @@ pub(crate) struct Claimant<'c> {
     /// The job's id; 0 in a dry run.
     pub id: u64,
     pub queue: &'c str,
-    pub ask: &'c Requirements,
+    pub requirements: &'c Requirements,
     /// The number of nodes of a multi-node job; otherwise 0 or 1.
     pub nodes: u32,
     /// The encoded spec.
@@ -67,12 +67,12 @@ pub(crate) struct Claimant<'c> {
 }
 
 impl<'c> Claimant<'c> {
-    pub fn of(id: u64, job: &'c Job, ask: &'c Requirements) -> Self {
+    pub fn of(id: u64, job: &'c Job, requirements: &'c Requirements) -> Self {
         Self {
             id,
-            queue: &job.terms.queue,
-            ask,
-            nodes: job.terms.nodes(),
+            queue: &job.settings.queue,
+            requirements,
+            nodes: job.settings.nodes(),
             spec: job.text.spec(),
         }
     }
@@ -94,7 +94,7 @@ impl State {
     pub(crate) fn forecast_evictions(&self, claimant: &Claimant, most: u64) -> Forecast {
         let mut planner = Planner::of_responsive(self);
         let mut forecast = Forecast::default();
-        for shape in &claimant.ask.shapes {
+        for shape in &claimant.requirements.shapes {
             let queue = &self.queues[claimant.queue];
             let most = (most - forecast.tasks as u64)
                 .min(queue.room(&planner.loads[claimant.queue].0, shape));
@@ -116,7 +116,7 @@ impl State {
         let Some(since_ms) = job.waiting_since_ms() else {
             return (0, None);
         };
-        match self.queues[&job.terms.queue].policy.after_ms {
+        match self.queues[&job.settings.queue].policy.after_ms {
             Some(after_ms) => (since_ms + after_ms, None),
             None => self
                 .pool_that_grows_for(job)
@@ -157,8 +157,8 @@ impl<'s> Planner<'s> {
             self.wake_at(Some(from_ms));
             return false;
         }
-        let claimant = Claimant::of(id, job, &head.bucket.ask);
-        for (alternative, shape) in head.bucket.ask.shapes.iter().enumerate() {
+        let claimant = Claimant::of(id, job, &head.bucket.requirements);
+        for (alternative, shape) in head.bucket.requirements.shapes.iter().enumerate() {
             let most = u64::from(self.pending(head)).min(self.allowance(head, shape));
             for found in self.find_room(&claimant, shape, most) {
                 self.wake_at(found.later_ms);
@@ -281,7 +281,7 @@ impl<'s> Planner<'s> {
         let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for at in eligible {
             zones
-                .entry((&workers[at].about.pool, workers[at].about.zone()))
+                .entry((&workers[at].descriptor.pool, workers[at].descriptor.zone()))
                 .or_default()
                 .push(at);
         }
@@ -295,16 +295,16 @@ impl<'s> Planner<'s> {
                 guaranteed: want.grounds.guaranteed,
                 tier: want.grounds.tier,
             };
-            kept.admits(claimant.ask)
+            kept.admits(claimant.requirements)
                 || self.passes(
                     &Contender {
                         standing,
-                        ..self.contender(claimant.id, claimant.ask)
+                        ..self.contender(claimant.id, claimant.requirements)
                     },
                     &kept.held,
                 )
         };
-        worker.could_hold(claimant.ask, &want.shape) && worker.kept.iter().all(is_open)
+        worker.could_hold(claimant.requirements, &want.shape) && worker.kept.iter().all(is_open)
     }
 
     /// Keeps other tasks out of a claim's room.

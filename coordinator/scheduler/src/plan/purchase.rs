@@ -121,7 +121,8 @@ impl<'s> Planner<'s> {
             };
             let Some(head) = lane.pop() else { continue };
             let offered = u64::from(self.pending(&head)).min(quota);
-            if head.bucket.ask.nodes == 0 && (offered == 0 || take(self, &head, offered) == offered)
+            if head.bucket.requirements.nodes == 0
+                && (offered == 0 || take(self, &head, offered) == offered)
             {
                 if self.pending(&head) > 0 {
                     lane.push(head)

@@ -48,8 +48,8 @@ impl PlannedReservation<'_> {
     }
 
     /// Whether a task may use the room until the start, judging by its time limit.
-    pub fn backfills(&self, ask: &Requirements) -> bool {
-        match ask.time_limit_ms {
+    pub fn backfills(&self, requirements: &Requirements) -> bool {
+        match requirements.time_limit_ms {
             0 => !self.is_near(),
             limit_ms => self.clock.now_ms.saturating_add(limit_ms) <= self.choice.start.backfill_ms,
         }
@@ -106,9 +106,9 @@ impl<'s> Planner<'s> {
         let holder = self.contender(
             id,
             if restarts {
-                &job.terms.ask
+                &job.settings.requirements
             } else {
-                &head?.bucket.ask
+                &head?.bucket.requirements
             },
         );
         let clock = self.clock(&holder, stored.since_ms);
@@ -161,7 +161,7 @@ impl<'s> Planner<'s> {
         };
         let mut choice = self.stay(holder, clock, stored);
         (choice.start, choice.awaits_tasks) = (Start::UNKNOWN, true);
-        (holder.ask.nodes > 0 && stored.sessions.iter().any(is_silent)).then_some(choice)
+        (holder.requirements.nodes > 0 && stored.sessions.iter().any(is_silent)).then_some(choice)
     }
 
     /// Whether a worker in service is missing from this plan but not silent yet, as after a failover.
@@ -180,7 +180,7 @@ impl<'s> Planner<'s> {
 
     /// Reserves room for a job that can't start, if its turn has come. Returns whether it now has an expected start.
     pub(super) fn reserve(&mut self, head: &Head<'s>) -> bool {
-        let holder = self.contender(head.turn.1, &head.bucket.ask);
+        let holder = self.contender(head.turn.1, &head.bucket.requirements);
         if self.reservation_of(holder.job).is_some() {
             self.count_try(&holder);
         } else if let Some(held) = self.begin(holder, head.grown) {
@@ -190,9 +190,10 @@ impl<'s> Planner<'s> {
         let is_known = self
             .reservation_of(holder.job)
             .map(|held| held.choice.start.is_known());
-        if is_known.unwrap_or(holder.ask.nodes == 0) && self.stage(&holder) == Some(Stage::Workers)
+        if is_known.unwrap_or(holder.requirements.nodes == 0)
+            && self.stage(&holder) == Some(Stage::Workers)
         {
-            self.reserving.passed.push(holder.ask);
+            self.reserving.passed.push(holder.requirements);
         }
         is_known == Some(true)
     }
@@ -202,7 +203,7 @@ impl<'s> Planner<'s> {
         holder: Contender<'s>,
         grown: Option<u32>,
     ) -> Option<PlannedReservation<'s>> {
-        let has_launch = holder.ask.nodes > 0 && self.launches().contains_key(&holder.job);
+        let has_launch = holder.requirements.nodes > 0 && self.launches().contains_key(&holder.job);
         let is_earlier = |held: &&Rc<PlannedReservation>| {
             !has_launch && self.state.stands_before(held.holder.job, holder.job)
         };
@@ -233,7 +234,7 @@ impl<'s> Planner<'s> {
         let stage = self.stage(&holder)?;
         let clock = self.clock(&holder, self.state.time_ms);
         let is_needed = if stage == Stage::Workers {
-            self.is_passable(holder.ask)
+            self.is_passable(holder.requirements)
         } else {
             self.shares_limit(&holder, stage)
         };
@@ -270,12 +271,13 @@ impl<'s> Planner<'s> {
         }
         // Pools act on the stored reservations, so the first multi-node job in line doesn't wait for a contest.
         let is_wanted = |at: &usize| {
-            self.reserving
-                .passed
-                .iter()
-                .any(|ask| ask.shape_on(self.workers[*at].about).is_some())
+            self.reserving.passed.iter().any(|requirements| {
+                requirements
+                    .shape_on(self.workers[*at].descriptor)
+                    .is_some()
+            })
         };
-        let is_first = holder.ask.nodes > 0
+        let is_first = holder.requirements.nodes > 0
             && stage == Stage::Workers
             && !choice.workers.iter().any(|(at, _)| is_wanted(at));
         Some(PlannedReservation {
@@ -294,19 +296,20 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether some queued task is smaller. Otherwise the first room that comes free is large enough.
-    fn is_passable(&mut self, ask: &'s Requirements) -> bool {
+    fn is_passable(&mut self, requirements: &'s Requirements) -> bool {
         let indexes = &self.state.indexes;
         let mut shapes = indexes
             .ready
             .keys()
             .chain(indexes.grown.keys())
-            .flat_map(|bucket| &bucket.ask.shapes);
-        let has_smaller = || shapes.any(|other| !ask.shapes.iter().any(|shape| shape.fits(other)));
-        ask.nodes > 0
+            .flat_map(|bucket| &bucket.requirements.shapes);
+        let has_smaller =
+            || shapes.any(|other| !requirements.shapes.iter().any(|shape| shape.fits(other)));
+        requirements.nodes > 0
             || *self
                 .reserving
                 .passable
-                .entry(ask)
+                .entry(requirements)
                 .or_insert_with(has_smaller)
     }
 
@@ -344,11 +347,11 @@ impl<'s> Planner<'s> {
         let expected = self.expected();
         for worker in self.workers[expected]
             .iter_mut()
-            .filter(|worker| held.choice.keeps_places_of(&worker.about.pool))
+            .filter(|worker| held.choice.keeps_places_of(&worker.descriptor.pool))
         {
             worker.kept.push(ReservedCapacity {
                 held: held.clone(),
-                shape: worker.about.capacity,
+                shape: worker.descriptor.capacity,
                 is_new: true,
             });
         }

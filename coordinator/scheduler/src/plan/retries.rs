@@ -11,8 +11,8 @@ impl<'s> Planner<'s> {
         if !self.expected().is_empty() {
             return 0;
         }
-        let ask = &*head.bucket.ask;
-        let shape = &head.bucket.ask.shapes[alternative];
+        let requirements = &*head.bucket.requirements;
+        let shape = &head.bucket.requirements.shapes[alternative];
         let job = self.job(head.turn.1);
         let mut granted = 0;
         while granted < most
@@ -30,11 +30,19 @@ impl<'s> Planner<'s> {
                 .collect();
             let spread = self
                 .spreads
-                .get_mut(&(&*head.bucket.queue, ask, alternative))
+                .get_mut(&(&*head.bucket.queue, requirements, alternative))
                 .expect("it was made");
             // If no other worker has room, the oldest failure is forgiven first.
             let shares = (0..=avoided.len())
-                .map(|forgiven| spread.take(&mut self.workers, ask, shape, 1, &avoided[forgiven..]))
+                .map(|forgiven| {
+                    spread.take(
+                        &mut self.workers,
+                        requirements,
+                        shape,
+                        1,
+                        &avoided[forgiven..],
+                    )
+                })
                 .find(|shares| !shares.is_empty())
                 .unwrap_or_default();
             if self.hand_out(head, &shares, alternative, false) == 0 {

@@ -66,18 +66,20 @@ fn share(worker: &Worker, placement: Placement) -> f64 {
 impl Spread {
     pub fn new(
         workers: &[Worker],
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         placement: Placement,
     ) -> Self {
         let fitting = workers.iter().enumerate().filter(|(_, worker)| {
             // The cheapest question first: most workers are full most of the time.
-            shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape)
+            shape.fits(&worker.free)
+                && requirements.unmet(worker.descriptor).is_none()
+                && worker.fits(requirements, shape)
         });
         let mut entries = Vec::new();
         let mut rooms = Vec::new();
         for (position, worker) in fitting {
-            let preference_score = ask.preference_score(worker.about);
+            let preference_score = requirements.preference_score(worker.descriptor);
             if worker.tenure == WorkerLifetime::Pooled {
                 rooms.push(FreeCapacity::new(position, worker, shape, preference_score));
             } else {
@@ -101,7 +103,7 @@ impl Spread {
     pub fn of_holders(
         &self,
         workers: &[Worker],
-        ask: &Requirements,
+        requirements: &Requirements,
         held_mib: &BTreeMap<u64, u32>,
     ) -> Self {
         let best = self
@@ -114,8 +116,8 @@ impl Spread {
                 .binary_search_by_key(session, |worker| worker.session)
                 .ok()?;
             let worker = &workers[position];
-            let suits =
-                ask.unmet(worker.about).is_none() && ask.preference_score(worker.about) >= best?;
+            let suits = requirements.unmet(worker.descriptor).is_none()
+                && requirements.preference_score(worker.descriptor) >= best?;
             let share = share(worker, self.placement);
             suits.then_some(Entry {
                 preference_score: *mib as usize,
@@ -154,7 +156,7 @@ impl Spread {
     pub fn take(
         &mut self,
         workers: &mut [Worker],
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         wanted: usize,
         avoided: &[usize],
@@ -169,14 +171,14 @@ impl Spread {
                     skipped_machines.push(room);
                     continue;
                 }
-                let taken = self.fill(room, &mut workers[room.worker], (ask, shape), left);
+                let taken = self.fill(room, &mut workers[room.worker], (requirements, shape), left);
                 shares.extend((taken > 0).then_some((room.worker, taken)));
                 left -= taken;
                 continue;
             }
             let Some(top) = self.heap.pop() else { break };
             let worker = &mut workers[top.worker];
-            if !worker.fits(ask, shape) {
+            if !worker.fits(requirements, shape) {
                 continue;
             }
             if avoided.contains(&top.worker) {
@@ -196,7 +198,7 @@ impl Spread {
             worker.leases += 1;
             shares.push((top.worker, 1));
             left -= 1;
-            if worker.fits(ask, shape) {
+            if worker.fits(requirements, shape) {
                 self.heap.push(Entry {
                     share: share(worker, self.placement),
                     leases: worker.leases,
@@ -239,18 +241,18 @@ impl Spread {
         &mut self,
         room: FreeCapacity,
         worker: &mut Worker,
-        (ask, shape): (&Requirements, &Shape),
+        (requirements, shape): (&Requirements, &Shape),
         wanted: usize,
     ) -> usize {
         let is_current =
             room == FreeCapacity::new(room.worker, worker, shape, room.preference_score);
         let mut taken = 0;
-        while is_current && taken < wanted && worker.fits(ask, shape) {
+        while is_current && taken < wanted && worker.fits(requirements, shape) {
             worker.free = worker.free.less(shape);
             worker.leases += 1;
             taken += 1;
         }
-        if worker.fits(ask, shape) {
+        if worker.fits(requirements, shape) {
             self.machines.push(FreeCapacity::new(
                 room.worker,
                 worker,

@@ -12,7 +12,7 @@ use crate::resources::{
 #[derive(Debug)]
 pub(super) struct Worker<'s> {
     pub session: u64,
-    pub about: &'s WorkerDescriptor,
+    pub descriptor: &'s WorkerDescriptor,
     pub free: Shape,
     /// The number of leases held ahead of need.
     pub ahead: usize,
@@ -47,18 +47,18 @@ pub(super) struct ReservedCapacity<'s> {
 
 impl ReservedCapacity<'_> {
     /// Whether any job with these requirements may use the room for now.
-    pub fn admits(&self, ask: &Requirements) -> bool {
-        self.held.backfills(ask) || (self.is_new && ask.time_limit_ms == 0)
+    pub fn admits(&self, requirements: &Requirements) -> bool {
+        self.held.backfills(requirements) || (self.is_new && requirements.time_limit_ms == 0)
     }
 }
 
 impl<'s> Worker<'s> {
     /// A worker without any lease.
-    pub fn new(session: u64, about: &'s WorkerDescriptor) -> Self {
+    pub fn new(session: u64, descriptor: &'s WorkerDescriptor) -> Self {
         Self {
             session,
-            about,
-            free: about.capacity,
+            descriptor,
+            free: descriptor.capacity,
             ahead: 0,
             sated: false,
             leases: 0,
@@ -74,29 +74,29 @@ impl<'s> Worker<'s> {
             ahead: session.holds.ahead.len(),
             sated: session.sated,
             leases: session.holds.leases.len(),
-            ..Self::new(id, &session.about)
+            ..Self::new(id, &session.descriptor)
         }
     }
 
     /// The share of its cpus that is free.
     pub fn share(&self) -> f64 {
-        self.free.cpu_milli as f64 / self.about.capacity.cpu_milli.max(1) as f64
+        self.free.cpu_milli as f64 / self.descriptor.capacity.cpu_milli.max(1) as f64
     }
 
     /// Whether the worker could run the task if it were idle.
-    pub fn could_hold(&self, ask: &Requirements, shape: &Shape) -> bool {
-        ask.unmet(self.about).is_none() && shape.fits(&self.about.capacity)
+    pub fn could_hold(&self, requirements: &Requirements, shape: &Shape) -> bool {
+        requirements.unmet(self.descriptor).is_none() && shape.fits(&self.descriptor.capacity)
     }
 
     /// Whether a task without precedence may start on the worker now.
-    pub fn fits(&self, ask: &Requirements, shape: &Shape) -> bool {
-        shape.fits(&self.free) && self.barrier(ask, shape, |_| false).is_none()
+    pub fn fits(&self, requirements: &Requirements, shape: &Shape) -> bool {
+        shape.fits(&self.free) && self.barrier(requirements, shape, |_| false).is_none()
     }
 
     /// The first reservation that keeps a task out: the task doesn't fit beside it, pass it or backfill it.
     pub fn barrier(
         &self,
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         passes: impl Fn(&PlannedReservation) -> bool,
     ) -> Option<&PlannedReservation<'s>> {
@@ -107,7 +107,7 @@ impl<'s> Worker<'s> {
         // All are contested, and so stored: `explain` must know the one behind the first too.
         wanted.clone().for_each(|kept| kept.held.contest());
         wanted
-            .find(|kept| !kept.admits(ask))
+            .find(|kept| !kept.admits(requirements))
             .map(|kept| &*kept.held)
     }
 }

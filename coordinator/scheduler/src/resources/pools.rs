@@ -161,9 +161,9 @@ impl WorkerDescriptor {
 
 impl Machine {
     /// Whether a worker is on this machine, whose name is `name`.
-    pub fn has(&self, name: &str, about: &WorkerDescriptor) -> bool {
-        self.worker.as_ref() == Some(&about.worker)
-            && (!self.group.is_empty() || about.pool_machine() == name)
+    pub fn has(&self, name: &str, descriptor: &WorkerDescriptor) -> bool {
+        self.worker.as_ref() == Some(&descriptor.worker)
+            && (!self.group.is_empty() || descriptor.pool_machine() == name)
     }
 }
 
@@ -311,8 +311,8 @@ impl Pool {
     }
 
     /// The machine that a worker is on: as it says itself, or as the fleet has said.
-    pub fn machine_of(&self, about: &WorkerDescriptor) -> Option<Arc<str>> {
-        if let Some((name, _)) = self.machines.get_key_value(about.pool_machine()) {
+    pub fn machine_of(&self, descriptor: &WorkerDescriptor) -> Option<Arc<str>> {
+        if let Some((name, _)) = self.machines.get_key_value(descriptor.pool_machine()) {
             return Some(name.clone());
         }
         if self.groups.iter().all(|group| group.name.is_empty()) {
@@ -320,12 +320,12 @@ impl Pool {
         }
         self.machines
             .iter()
-            .find(|(name, machine)| machine.has(name, about))
+            .find(|(name, machine)| machine.has(name, descriptor))
             .map(|(name, _)| name.clone())
     }
 
     /// Updates a group's expected capacity and labels, and the pool's boot time, from a machine's first join.
-    pub fn learn(&mut self, name: &str, about: &WorkerDescriptor, now_ms: u64, rules: u32) {
+    pub fn learn(&mut self, name: &str, descriptor: &WorkerDescriptor, now_ms: u64, rules: u32) {
         let Some(machine) = self
             .machines
             .get_mut(name)
@@ -339,12 +339,12 @@ impl Pool {
         let boot_ms = (self.boot_ms.saturating_mul(3) + took_ms.max(self.boot_ms / 2)) / 4;
         self.boot_ms = boot_ms.min(limits::LONGEST_POOL_MS);
         let group = machine.group.clone();
-        let zone = about
+        let zone = descriptor
             .labels
             .get(ZONE_LABEL)
             .filter(|_| machine.zone().is_empty() && rules >= Feature::Reservations.since());
         if let Some(group) = self.groups.iter_mut().find(|one| one.name == group) {
-            group.machine = Some(about.capacity);
+            group.machine = Some(descriptor.capacity);
             if let Some(zone) = zone {
                 let zones = zone
                     .split(',')
@@ -352,13 +352,13 @@ impl Pool {
                     .take(ZONE_SAMPLES);
                 group.zones = zones.collect::<Vec<_>>().join(",").into();
             }
-            group.instance_type = about
+            group.instance_type = descriptor
                 .labels
                 .get(TYPE_LABEL)
                 .map(|name| name.as_str().into())
                 .unwrap_or_default();
             if rules >= Feature::PoolLabels.since() {
-                let mut labels = about.labels.clone();
+                let mut labels = descriptor.labels.clone();
                 labels.retain(|name, _| !VARYING_LABELS.contains(&name.as_str()));
                 group.labels = Arc::new(labels);
             }
@@ -377,7 +377,7 @@ impl State {
         let id = *self.indexes.workers.get(machine.worker.as_ref()?)?;
         self.sessions
             .get(&id)
-            .filter(|session| machine.has(name, &session.about))
+            .filter(|session| machine.has(name, &session.descriptor))
             .map(|_| id)
     }
 }

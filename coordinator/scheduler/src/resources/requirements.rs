@@ -74,17 +74,18 @@ impl Requirements {
     }
 
     /// The reason why a worker is not eligible for these tasks, regardless of its capacity.
-    pub fn unmet(&self, about: &WorkerDescriptor) -> Option<UnmetRequirement<'_>> {
+    pub fn unmet(&self, descriptor: &WorkerDescriptor) -> Option<UnmetRequirement<'_>> {
         let constraint = self
             .constraints
             .iter()
-            .find(|one| !one.preferred && !one.holds(about));
-        let of_another = !about.serves(&self.queue);
+            .find(|one| !one.preferred && !one.holds(descriptor));
+        let of_another = !descriptor.serves(&self.queue);
         let is_too_old = self
             .constraints
             .iter()
             .any(|one| *one.label == *FIRST_BUILD_LABEL)
-            && WorkerRelease::of(&about.version, about.machine.is_some()) == WorkerRelease::First;
+            && WorkerRelease::of(&descriptor.version, descriptor.machine.is_some())
+                == WorkerRelease::First;
         constraint
             .map(UnmetRequirement::Constraint)
             .or(of_another.then_some(UnmetRequirement::Queue))
@@ -92,18 +93,18 @@ impl Requirements {
     }
 
     /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.
-    pub fn shape_on(&self, about: &WorkerDescriptor) -> Option<&Shape> {
+    pub fn shape_on(&self, descriptor: &WorkerDescriptor) -> Option<&Shape> {
         self.shapes
             .iter()
-            .find(|shape| shape.fits(&about.capacity))
-            .filter(|_| self.unmet(about).is_none())
+            .find(|shape| shape.fits(&descriptor.capacity))
+            .filter(|_| self.unmet(descriptor).is_none())
     }
 
     /// The number of preferred constraints that a worker meets.
-    pub fn preference_score(&self, about: &WorkerDescriptor) -> usize {
+    pub fn preference_score(&self, descriptor: &WorkerDescriptor) -> usize {
         self.constraints
             .iter()
-            .filter(|one| one.preferred && one.holds(about))
+            .filter(|one| one.preferred && one.holds(descriptor))
             .count()
     }
 }
@@ -118,17 +119,17 @@ impl WorkerDescriptor {
 }
 
 impl Constraint {
-    fn holds(&self, about: &WorkerDescriptor) -> bool {
+    fn holds(&self, descriptor: &WorkerDescriptor) -> bool {
         let value_of = |label: &str| match label {
-            POOL => Some(about.pool.as_str()),
-            WORKER_LABEL => Some(&*about.worker),
-            label => about.labels.get(label).map(String::as_str),
+            POOL => Some(descriptor.pool.as_str()),
+            WORKER_LABEL => Some(&*descriptor.worker),
+            label => descriptor.labels.get(label).map(String::as_str),
         };
         let is_accepted =
             |value: &str| self.values.is_empty() || self.values.iter().any(|one| **one == *value);
         let matches = |label: &str| {
             value_of(label).is_some_and(is_accepted)
-                || (self.negated && about.will_have(label, &self.values))
+                || (self.negated && descriptor.will_have(label, &self.values))
         };
         (matches(&self.label) || self.or_labels.iter().any(|label| matches(label))) != self.negated
     }

@@ -14,7 +14,7 @@ use crate::{resources::shape::Shape, sharing::preemption::Claim};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
-    pub about: Arc<WorkerDescriptor>,
+    pub descriptor: Arc<WorkerDescriptor>,
     /// Log time at which the worker was noted as silent for half the session's timeout.
     pub silent_since_ms: Option<u64>,
     /// The reason why the worker is draining, if it is. A draining session never gets tasks again.
@@ -136,7 +136,7 @@ pub(crate) struct SessionHoldings {
 
 impl Session {
     pub fn free(&self) -> Shape {
-        self.about.capacity.less(&self.holds.used)
+        self.descriptor.capacity.less(&self.holds.used)
     }
 
     /// Whether the session may be granted tasks.

@@ -271,7 +271,7 @@ impl State {
             .jobs
             .get(id)
             .filter(|job| self.stays_as_newest(job))
-            .and_then(|job| self.indexes.newest.get(&job.terms.owner));
+            .and_then(|job| self.indexes.newest.get(&job.settings.owner));
         newest == Some(&id)
             || self
                 .indexes

@@ -170,7 +170,7 @@ impl State {
 
     /// Whether an array's tasks must wait, since retries may take far more than the room reserved for one attempt.
     pub(crate) fn lacks_memory_for_attempts(&self, job: &Job) -> bool {
-        job.terms.nodes() == 0
+        job.settings.nodes() == 0
             && job.highest_attempt > 1
             && self.stops_growth_of(|| job.tasks.footprint())
     }
@@ -188,8 +188,8 @@ impl State {
 
     /// The reason to wait that a shortage gives.
     pub(crate) fn reason_of_memory(&self, job: &Job) -> Option<Reason> {
-        let for_outputs =
-            job.terms.ask.has_outputs && self.lacks_memory_for_outputs(&job.terms.owner);
+        let for_outputs = job.settings.requirements.has_outputs
+            && self.lacks_memory_for_outputs(&job.settings.owner);
         (for_outputs || self.lacks_memory_for_attempts(job)).then(|| Reason {
             reason: WaitReason::NoCapacity as i32,
             detail: "the coordinators have no memory left to record more of its tasks".to_owned(),

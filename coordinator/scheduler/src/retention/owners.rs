@@ -217,7 +217,7 @@ impl State {
 
     /// Whether [`Self::holds_up_outputs`] applies to the tasks of a bucket.
     pub(crate) fn awaits_publications(&self, bucket: &Bucket) -> bool {
-        bucket.ask.has_outputs
+        bucket.requirements.has_outputs
             && bucket
                 .owner
                 .as_deref()
@@ -270,7 +270,7 @@ pub(crate) fn bytes_of(job: &Job) -> u64 {
         )
     });
     let labels = job
-        .terms
+        .settings
         .labels
         .iter()
         .map(|(name, value)| name.len() + value.len())

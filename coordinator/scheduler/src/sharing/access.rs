@@ -240,8 +240,8 @@ impl State {
 
     /// The owner and the queue of a job that is in the state.
     pub fn whose(&self, job: u64) -> Option<(&str, &str)> {
-        let terms = &self.jobs.get(job)?.terms;
-        Some((&terms.owner, &terms.queue))
+        let settings = &self.jobs.get(job)?.settings;
+        Some((&settings.owner, &settings.queue))
     }
 }
 

@@ -33,10 +33,10 @@ impl Scope {
     }
 
     /// The scopes to which a job's attempts are charged.
-    pub fn paying_for(terms: &JobSettings) -> [Self; 2] {
+    pub fn paying_for(settings: &JobSettings) -> [Self; 2] {
         [
-            Self::Queue(terms.queue.clone()),
-            Self::Owner(terms.owner.clone()),
+            Self::Queue(settings.queue.clone()),
+            Self::Owner(settings.owner.clone()),
         ]
     }
 }
@@ -102,7 +102,7 @@ impl Job {
     }
 
     pub(crate) fn is_at_max_cost(&self) -> bool {
-        self.terms.max_cost_nanos > 0 && self.cost_nanos() >= self.terms.max_cost_nanos
+        self.settings.max_cost_nanos > 0 && self.cost_nanos() >= self.settings.max_cost_nanos
     }
 
     pub(crate) fn is_blocked_by_budget(&self) -> bool {
@@ -120,7 +120,7 @@ impl State {
     fn budgets_blocking<'s>(&'s self, job: &'s Job) -> impl Iterator<Item = &'s Budget> {
         let budgets = self
             .budgets
-            .covering(job.terms.owner.clone(), job.terms.queue.clone());
+            .covering(job.settings.owner.clone(), job.settings.queue.clone());
         budgets.filter(move |budget| budget.spent_index.is_some() && !self.is_exempt(job, budget))
     }
 
@@ -131,7 +131,7 @@ impl State {
         // Tasks keep starting in other queues. If they all counted, a queue's budget would limit nothing.
         parent.is_some_and(|(parent, lease)| {
             budget.queue.is_empty()
-                || *budget.queue == *parent.terms.queue
+                || *budget.queue == *parent.settings.queue
                 || Some(lease.granted_index) <= budget.spent_index
         })
     }

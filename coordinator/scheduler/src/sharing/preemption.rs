@@ -229,18 +229,18 @@ impl State {
 
     /// Whether a job's next task may evict tasks of some queue that has any running.
     pub(crate) fn has_eviction_right(&self, job: &Job) -> bool {
-        let name = &*job.terms.queue;
+        let name = &*job.settings.queue;
         let may_start = |queue: &&Queue| {
-            queue.may_evict && self.room_for_nodes(job) >= job.terms.nodes().max(1).into()
+            queue.may_evict && self.room_for_nodes(job) >= job.settings.nodes().max(1).into()
         };
         let Some(queue) = self.queues.get(name).filter(may_start) else {
             return false;
         };
-        let shape = job.terms.shape();
+        let shape = job.settings.shape();
         let grounds = EvictionRight::new(
             name,
             queue,
-            &queue.load.with(shape, job.terms.nodes().max(1)),
+            &queue.load.with(shape, job.settings.nodes().max(1)),
             shape,
         );
         self.queues
@@ -315,7 +315,7 @@ impl State {
         let delays = |queue: &Queue| {
             queue.may_evict && queue.policy.after_ms.map_or(!pools.is_empty(), |ms| ms > 0)
         };
-        if !waits || queues.get(&job.terms.queue).is_some_and(delays) {
+        if !waits || queues.get(&job.settings.queue).is_some_and(delays) {
             jobs.get_mut(id)
                 .expect("it was found")
                 .extra_mut()

@@ -45,8 +45,8 @@ impl State {
     /// A sort key that puts jobs of a greater standing first.
     pub(crate) fn by_standing(&self, id: u64) -> Reverse<Option<Precedence>> {
         Reverse(self.jobs.get(id).and_then(|job| {
-            let queue = self.queues.get(&job.terms.queue)?;
-            Some(queue.standing(&queue.load, job.terms.shape(), job.terms.nodes()))
+            let queue = self.queues.get(&job.settings.queue)?;
+            Some(queue.standing(&queue.load, job.settings.shape(), job.settings.nodes()))
         }))
     }
 

@@ -16,7 +16,9 @@ use proto::{
 use super::{
     SnapshotError,
     history::{NOBODY, read_history},
-    records::{add_chunk, hash_of, read_chunk, read_job, read_published, read_record, read_terms},
+    records::{
+        add_chunk, hash_of, read_chunk, read_job, read_published, read_record, read_settings,
+    },
 };
 use crate::{
     Feature, GangReservation, NEWEST_RULES, OLDEST_RULES, State,
@@ -267,7 +269,7 @@ impl Reader {
                 .and_then(|position| self.state.session_workers.get(position))
                 .cloned();
             let worker = worker.ok_or(SnapshotError("a session without a worker"))?;
-            let about = WorkerDescriptor {
+            let descriptor = WorkerDescriptor {
                 worker: worker.clone(),
                 pool: session.pool.clone(),
                 labels: session.labels.clone(),
@@ -278,7 +280,7 @@ impl Reader {
                 opened_ms: session.opened_ms,
             };
             let read = Session {
-                about: Arc::new(about),
+                descriptor: Arc::new(descriptor),
                 silent_since_ms: session.silent_since_ms,
                 draining: draining.as_deref().map(Into::into),
                 cordoned: session.cordoned.as_deref().map(Into::into),
@@ -405,40 +407,40 @@ impl Reader {
     }
 
     fn jobs(&mut self, piece: StateJobs) -> Result<(), SnapshotError> {
-        let terms: Vec<Arc<JobSettings>> = piece
+        let settings: Vec<Arc<JobSettings>> = piece
             .terms
             .into_iter()
-            .map(|terms| self.terms(terms))
+            .map(|terms| self.settings(terms))
             .collect::<Result<_, SnapshotError>>()?;
         for job in piece.jobs {
-            let terms = terms
+            let settings = settings
                 .get(job.terms as usize)
                 .ok_or(SnapshotError("a job without terms"))?
                 .clone();
             self.skip_gone();
             self.jobs
-                .push((self.next_id, Box::new(read_job(job, terms)?)));
+                .push((self.next_id, Box::new(read_job(job, settings)?)));
             self.next_id += 1;
         }
         Ok(())
     }
 
-    fn terms(&mut self, terms: JobTerms) -> Result<Arc<JobSettings>, SnapshotError> {
+    fn settings(&mut self, terms: JobTerms) -> Result<Arc<JobSettings>, SnapshotError> {
         // The queue of a job that has ended may be gone.
         let queue = self.state.queues.get_key_value(terms.queue.as_str());
         let queue = queue.map_or_else(|| terms.queue.as_str().into(), |(name, _)| name.clone());
         let owner = self.state.indexes.owner(&terms.owner);
-        // The owner is noted at once, so that all terms of an owner share the name.
+        // The owner is noted at once, so that all settings of an owner share the name.
         self.state.indexes.newest.entry(owner.clone()).or_insert(0);
-        let read = read_terms(&terms)?;
-        let ask = self
+        let read = read_settings(&terms)?;
+        let requirements = self
             .state
             .indexes
-            .intern_ask(Requirements::clone(&read.ask));
+            .intern_requirements(Requirements::clone(&read.requirements));
         Ok(self.state.indexes.intern(JobSettings {
             owner,
             queue,
-            ask,
+            requirements,
             ..read
         }))
     }
@@ -502,12 +504,12 @@ impl Reader {
                 }
                 blobs.take_up(hash);
             }
-            if let Some(queue) = queues.get_mut(&job.terms.queue) {
+            if let Some(queue) = queues.get_mut(&job.settings.queue) {
                 for (ordinal, record) in &job.records {
                     hold(id, *ordinal, record, &job, queue, sessions, licenses)?;
                 }
                 let queued = u64::from(job.counts.queued());
-                queue.count(&job.terms.owner, |load| load.queued += queued);
+                queue.count(&job.settings.owner, |load| load.queued += queued);
             } else if !job.ended() {
                 return Err(SnapshotError("a job without a queue"));
             }
@@ -525,8 +527,8 @@ impl Reader {
             job.indexed.queued = counts.queued();
             job.indexed.unended = counts.unended();
             job.indexed.publishing = counts.publishing;
-            indexes.count_unended(&job.terms, 0, counts.unended());
-            indexes.count_unpublished(&job.terms.owner, 0, counts.publishing);
+            indexes.count_unended(&job.settings, 0, counts.unended());
+            indexes.count_unpublished(&job.settings.owner, 0, counts.publishing);
             jobs.push(*job);
         }
         pass(jobs);
@@ -569,10 +571,10 @@ fn hold(
             let session = sessions
                 .get_mut(&lease.session)
                 .ok_or(SnapshotError("a lease without a session"))?;
-            let shape = lease.shape(job.terms.shape());
-            licenses.take(&job.terms.ask.licenses);
+            let shape = lease.shape(job.settings.shape());
+            licenses.take(&job.settings.requirements.licenses);
             session.holds.leases.insert((id, ordinal));
-            queue.count(&job.terms.owner, |load| load.lease(&shape, lease.ahead));
+            queue.count(&job.settings.owner, |load| load.lease(&shape, lease.ahead));
             if lease.ahead {
                 session
                     .holds

@@ -148,11 +148,11 @@ impl State {
             .iter()
             .map(|(id, session)| state_sessions::Session {
                 id: *id,
-                pool: session.about.pool.clone(),
-                labels: session.about.labels.clone(),
-                capacity: Some(session.about.capacity.into()),
-                version: session.about.version.clone(),
-                opened_ms: session.about.opened_ms,
+                pool: session.descriptor.pool.clone(),
+                labels: session.descriptor.labels.clone(),
+                capacity: Some(session.descriptor.capacity.into()),
+                version: session.descriptor.version.clone(),
+                opened_ms: session.descriptor.opened_ms,
                 silent_since_ms: session.silent_since_ms,
                 draining: session.draining.as_deref().map(str::to_owned),
                 applied_sequence: session.applied_sequence,
@@ -162,8 +162,8 @@ impl State {
                 failed_jobs: session.health.failed_jobs.clone(),
                 failing_since_ms: session.health.failing_since_ms,
                 succeeded_ms: session.health.succeeded_ms,
-                machine: session.about.machine.clone(),
-                certified: session.about.certified.clone(),
+                machine: session.descriptor.machine.clone(),
+                certified: session.descriptor.certified.clone(),
                 full_disk: session.full_disk.as_deref().map(str::to_owned),
                 rival: session.rival.as_deref().map(str::to_owned),
                 failed_row: row_of(&session.health.failed_row),
@@ -310,12 +310,12 @@ fn job_pieces(shard: &[(u64, &Arc<Job>)]) -> Vec<Piece> {
     let mut piece = StateJobs::default();
     let mut bytes = 0;
     for (_, job) in shard {
-        let terms = *known.entry(job.terms.clone()).or_insert_with(|| {
-            piece.terms.push(job.terms.message());
+        let settings_position = *known.entry(job.settings.clone()).or_insert_with(|| {
+            piece.terms.push(job.settings.message());
             piece.terms.len() as u32 - 1
         });
         bytes += job.text.spec().len() + job.text.name().len() + job.replaced_spec_bytes() + 100;
-        piece.jobs.push(job_of(job, terms));
+        piece.jobs.push(job_of(job, settings_position));
         if bytes >= PIECE_BYTES {
             pieces.push(Piece::Jobs(std::mem::take(&mut piece)));
             known.clear();
@@ -328,12 +328,12 @@ fn job_pieces(shard: &[(u64, &Arc<Job>)]) -> Vec<Piece> {
     pieces
 }
 
-pub(crate) fn job_of(job: &Job, terms: u32) -> state_jobs::Job {
+pub(crate) fn job_of(job: &Job, settings_position: u32) -> state_jobs::Job {
     let counts = &job.counts;
     state_jobs::Job {
         spec: Bytes::copy_from_slice(job.text.spec()),
         name: job.text.name().to_owned(),
-        terms,
+        terms: settings_position,
         created_ms: job.created_ms,
         started_ms: job.started_ms.get(),
         ended_ms: job.ended_ms.get(),

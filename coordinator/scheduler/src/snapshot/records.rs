@@ -25,15 +25,15 @@ use crate::{
     submission::blobs::Hash,
 };
 
-/// Decodes a job's terms, without interning them.
-pub(crate) fn read_terms(terms: &JobTerms) -> Result<JobSettings, SnapshotError> {
+/// Decodes a job's settings, without interning them.
+pub(crate) fn read_settings(terms: &JobTerms) -> Result<JobSettings, SnapshotError> {
     if terms.resources.is_none() {
         return Err(SnapshotError("a job without resources"));
     }
-    Ok(terms.terms(
+    Ok(terms.settings(
         terms.owner.as_str().into(),
         terms.queue.as_str().into(),
-        Arc::new(terms.ask()),
+        Arc::new(terms.requirements()),
     ))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn read_published(
 
 pub(crate) fn read_job(
     job: state_jobs::Job,
-    terms: Arc<JobSettings>,
+    settings: Arc<JobSettings>,
 ) -> Result<Job, SnapshotError> {
     let counts = job.counts.unwrap_or_default();
     let counts = Counts {
@@ -74,7 +74,7 @@ pub(crate) fn read_job(
     };
     Ok(Job {
         text: Text::new(&job.name, &job.spec),
-        terms,
+        settings,
         tasks: Tasks::restore(counts.total(), place_of(job.rest)?),
         records: OrdMap::new(),
         counts,

@@ -166,7 +166,7 @@ impl State {
         let mut publishing = 0;
         let load = census
             .loads
-            .entry((job.terms.queue.clone(), job.terms.owner.clone()))
+            .entry((job.settings.queue.clone(), job.settings.owner.clone()))
             .or_default();
         load.queued += u64::from(counts.queued());
         let mut grown = 0;
@@ -195,7 +195,7 @@ impl State {
             holds("records agree with places", place == expected, which)?;
             holds(
                 "attempts are within their budgets",
-                u32::from(record.failures) <= job.terms.retries
+                u32::from(record.failures) <= job.settings.retries
                     && record.lost <= limits::INFRASTRUCTURE_ATTEMPTS
                     && record.requeues <= limits::REQUEUES,
                 which,
@@ -203,13 +203,13 @@ impl State {
             match &record.phase {
                 Phase::Pending if record.memory_mib > 0 => {
                     grown += 1;
-                    let ask = Arc::new(job.terms.ask.grown(record.memory_mib));
-                    let bucket = self.indexes.bucket_for(&job.terms, ask);
+                    let requirements = Arc::new(job.settings.requirements.grown(record.memory_mib));
+                    let bucket = self.indexes.bucket_for(&job.settings, requirements);
                     census
                         .grown
                         .entry(bucket)
                         .or_default()
-                        .insert((turn_of(&job.terms, id), *ordinal));
+                        .insert((turn_of(&job.settings, id), *ordinal));
                 }
                 Phase::Pending => {}
                 Phase::Backoff { until_ms } => {
@@ -227,18 +227,18 @@ impl State {
                         record.attempt > newest,
                         which,
                     )?;
-                    let once = !job.terms.at_most_once
+                    let once = !job.settings.at_most_once
                         || (!lease.ahead && job.facts(*ordinal).iter().all(|one| one.session == 0));
                     holds(
                         "a task to run at most once is neither leased ahead nor twice",
                         once,
                         which,
                     )?;
-                    let shape = lease.shape(job.terms.shape());
+                    let shape = lease.shape(job.settings.shape());
                     let session = census.sessions.entry(lease.session).or_default();
                     session.leases.insert((id, *ordinal));
                     load.lease(&shape, lease.ahead);
-                    for (name, count) in &job.terms.ask.licenses {
+                    for (name, count) in &job.settings.requirements.licenses {
                         *census.licenses.entry((&**name).into()).or_default() += u64::from(*count);
                     }
                     if lease.ahead {
@@ -306,20 +306,20 @@ impl State {
         if job.ready() {
             census
                 .ready
-                .entry(self.indexes.bucket(&job.terms))
+                .entry(self.indexes.bucket(&job.settings))
                 .or_default()
-                .insert(turn_of(&job.terms, id));
+                .insert(turn_of(&job.settings, id));
         }
         census.jobs += 1;
         census
             .ended
             .extend(time_of_end(self.rules, job).map(|ended| ((ended, id), kept_bytes(job))));
-        let owner = census.owners.entry(job.terms.owner.clone()).or_default();
+        let owner = census.owners.entry(job.settings.owner.clone()).or_default();
         owner.jobs += 1;
         owner.tasks += u64::from(counts.unended());
         owner.unpublished += u64::from(counts.publishing);
         owner.job_bytes += bytes_of(job);
-        owner.output_tasks += if job.terms.ask.has_outputs {
+        owner.output_tasks += if job.settings.requirements.has_outputs {
             counts.unended().into()
         } else {
             0
@@ -335,13 +335,15 @@ impl State {
         } else {
             0
         };
-        if census.settings.insert(job.terms.clone()) {
-            owner.memory_bytes += footprint::of_settings(&job.terms);
+        if census.settings.insert(job.settings.clone()) {
+            owner.memory_bytes += footprint::of_settings(&job.settings);
         }
         if !job.ended() {
-            census.open_by_owner.insert((job.terms.owner.clone(), id));
+            census
+                .open_by_owner
+                .insert((job.settings.owner.clone(), id));
         }
-        let newest = census.newest.entry(job.terms.owner.clone()).or_default();
+        let newest = census.newest.entry(job.settings.owner.clone()).or_default();
         *newest = id.max(*newest);
         for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {
             *census.blob_uses.entry(*hash).or_default() += 1;
@@ -360,7 +362,7 @@ impl State {
                 &session.holds,
                 &expected,
             )?;
-            let capacity = &session.about.capacity;
+            let capacity = &session.descriptor.capacity;
             holds(
                 "no worker is over its capacity",
                 session.holds.used.fits(capacity),
@@ -373,7 +375,7 @@ impl State {
             )?;
             equal(
                 "a worker's name leads to its session",
-                &self.indexes.workers.get(&session.about.worker),
+                &self.indexes.workers.get(&session.descriptor.worker),
                 &Some(id),
             )?;
         }
@@ -498,7 +500,7 @@ impl State {
         };
         let staying = |id: u64| self.jobs.get(id).filter(|job| self.stays_as_newest(job));
         let newest = |id: u64| {
-            staying(id).is_some_and(|job| census.newest.get(&job.terms.owner) == Some(&id))
+            staying(id).is_some_and(|job| census.newest.get(&job.settings.owner) == Some(&id))
         };
         let bound = |id: u64| newest(id) || census.twins.iter().any(|(twin, _)| *twin == id);
         let free = census

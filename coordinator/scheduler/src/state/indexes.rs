@@ -46,14 +46,14 @@ pub(crate) struct Indexes {
     pub newest: OrdMap<Arc<str>, u64>,
     /// The live session of each worker name.
     pub workers: OrdMap<Arc<str>, u64>,
-    /// All terms in use, so that equal ones are shared.
-    pub terms: OrdSet<Arc<JobSettings>>,
+    /// All settings in use, so that equal ones are shared.
+    pub settings: OrdSet<Arc<JobSettings>>,
     /// All requirements in use, so that equal ones are shared.
-    pub asks: OrdSet<Arc<Requirements>>,
-    /// Terms of jobs that left the state, to be dropped once no other job uses them.
-    left_terms: OrdSet<Arc<JobSettings>>,
-    /// The number of changes of terms since unused ones were last dropped.
-    replaced_terms: usize,
+    pub requirements: OrdSet<Arc<Requirements>>,
+    /// Settings of jobs that left the state, to be dropped once no other job uses them.
+    left_settings: OrdSet<Arc<JobSettings>>,
+    /// The number of changes of settings since unused ones were last dropped.
+    replaced_settings: usize,
     /// Bytes of all specs.
     pub spec_bytes: u64,
     /// Each owner's holdings.
@@ -65,7 +65,7 @@ pub(crate) struct Indexes {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Bucket {
     pub queue: Arc<str>,
-    pub ask: Arc<Requirements>,
+    pub requirements: Arc<Requirements>,
     /// The jobs' owner, where one owner may be held up alone: in queues with quotas, and for jobs with outputs.
     pub owner: Option<Arc<str>>,
 }
@@ -73,8 +73,8 @@ pub(crate) struct Bucket {
 /// A job's place in its queue: priority (negated, so that higher comes first), then number.
 pub(crate) type QueuePosition = (i32, u64);
 
-pub(crate) fn turn_of(terms: &JobSettings, id: u64) -> QueuePosition {
-    (-terms.priority, id)
+pub(crate) fn turn_of(settings: &JobSettings, id: u64) -> QueuePosition {
+    (-settings.priority, id)
 }
 
 /// The amounts that one job adds to its owner's holdings. Tasks are counted separately, because they end one by one.
@@ -87,18 +87,18 @@ fn one_job(job: &Job) -> Holdings {
 }
 
 impl Indexes {
-    /// The bucket of jobs with these terms.
-    pub fn bucket(&self, terms: &JobSettings) -> Bucket {
-        self.bucket_for(terms, terms.ask.clone())
+    /// The bucket of jobs with these settings.
+    pub fn bucket(&self, settings: &JobSettings) -> Bucket {
+        self.bucket_for(settings, settings.requirements.clone())
     }
 
     /// The bucket of a job's tasks whose requirements differ from the job's.
-    pub fn bucket_for(&self, terms: &JobSettings, ask: Arc<Requirements>) -> Bucket {
-        let owner =
-            (ask.has_outputs || self.by_owner.contains(&terms.queue)).then(|| terms.owner.clone());
+    pub fn bucket_for(&self, settings: &JobSettings, requirements: Arc<Requirements>) -> Bucket {
+        let owner = (requirements.has_outputs || self.by_owner.contains(&settings.queue))
+            .then(|| settings.owner.clone());
         Bucket {
-            queue: terms.queue.clone(),
-            ask,
+            queue: settings.queue.clone(),
+            requirements,
             owner,
         }
     }
@@ -114,10 +114,10 @@ impl Indexes {
             self.by_owner.remove(queue);
         }
         let in_it = |bucket: &&Bucket| bucket.queue == *queue;
-        let terms = |(_, id): QueuePosition| {
+        let settings = |(_, id): QueuePosition| {
             jobs.get(id)
                 .expect("what stands in a line is a job")
-                .terms
+                .settings
                 .clone()
         };
         let ready: Vec<Bucket> = self.ready.keys().filter(in_it).cloned().collect();
@@ -126,7 +126,7 @@ impl Indexes {
             .filter_map(|bucket| self.ready.remove_with_key(&bucket))
             .collect();
         for turn in ready.iter().flat_map(|(_, line)| line.iter()) {
-            let bucket = self.bucket(&terms(turn));
+            let bucket = self.bucket(&settings(turn));
             self.ready.entry(bucket).or_default().insert(turn);
         }
         let grown: Vec<Bucket> = self.grown.keys().filter(in_it).cloned().collect();
@@ -136,7 +136,7 @@ impl Indexes {
             .collect();
         for (before, line) in grown {
             for (turn, ordinal) in line {
-                let bucket = self.bucket_for(&terms(turn), before.ask.clone());
+                let bucket = self.bucket_for(&settings(turn), before.requirements.clone());
                 self.grown
                     .entry(bucket)
                     .or_default()
@@ -146,10 +146,12 @@ impl Indexes {
     }
 
     /// Updates an owner's count of unended tasks when a job's count changes from `before` to `now`.
-    pub fn count_unended(&mut self, terms: &JobSettings, before: u32, now: u32) {
+    pub fn count_unended(&mut self, settings: &JobSettings, before: u32, now: u32) {
         if before != now {
-            let tasks = |tasks: u32| Holdings::of_tasks(tasks.into(), terms.ask.has_outputs);
-            self.owners.change(&terms.owner, tasks(before), tasks(now));
+            let tasks =
+                |tasks: u32| Holdings::of_tasks(tasks.into(), settings.requirements.has_outputs);
+            self.owners
+                .change(&settings.owner, tasks(before), tasks(now));
         }
     }
 
@@ -164,42 +166,42 @@ impl Indexes {
         }
     }
 
-    /// The shared copy of these terms.
-    pub fn intern(&mut self, terms: JobSettings) -> Arc<JobSettings> {
-        if let Some(known) = self.terms.get(&terms) {
+    /// The shared copy of these settings.
+    pub fn intern(&mut self, settings: JobSettings) -> Arc<JobSettings> {
+        if let Some(known) = self.settings.get(&settings) {
             return known.clone();
         }
-        let terms = Arc::new(terms);
-        self.terms.insert(terms.clone());
-        terms
+        let settings = Arc::new(settings);
+        self.settings.insert(settings.clone());
+        settings
     }
 
-    /// Notes that a job has changed its terms. Unused ones are dropped when they may be half of all, so that the cost of a
+    /// Notes that a job has changed its settings. Unused ones are dropped when they may be half of all, so that the cost of a
     /// change stays constant on average.
-    pub fn note_replaced_terms(&mut self) {
-        self.replaced_terms += 1;
-        if self.replaced_terms * 2 > self.terms.len() {
-            self.replaced_terms = 0;
-            drop_unshared(&mut self.terms);
-            drop_unshared(&mut self.asks);
+    pub fn note_replaced_settings(&mut self) {
+        self.replaced_settings += 1;
+        if self.replaced_settings * 2 > self.settings.len() {
+            self.replaced_settings = 0;
+            drop_unshared(&mut self.settings);
+            drop_unshared(&mut self.requirements);
         }
     }
 
     /// The shared copy of these requirements.
-    pub fn intern_ask(&mut self, ask: Requirements) -> Arc<Requirements> {
-        if let Some(known) = self.asks.get(&ask) {
+    pub fn intern_requirements(&mut self, requirements: Requirements) -> Arc<Requirements> {
+        if let Some(known) = self.requirements.get(&requirements) {
             return known.clone();
         }
-        let ask = Arc::new(ask);
-        self.asks.insert(ask.clone());
-        ask
+        let requirements = Arc::new(requirements);
+        self.requirements.insert(requirements.clone());
+        requirements
     }
 
     /// Puts a task that is queued with more memory into its line, or takes it out.
     pub fn set_grown(&mut self, id: u64, job: &Job, ordinal: u32, memory_mib: u64, queued: bool) {
-        let ask = self.intern_ask(job.terms.ask.grown(memory_mib));
-        let bucket = self.bucket_for(&job.terms, ask);
-        let turn = turn_of(&job.terms, id);
+        let requirements = self.intern_requirements(job.settings.requirements.grown(memory_mib));
+        let bucket = self.bucket_for(&job.settings, requirements);
+        let turn = turn_of(&job.settings, id);
         if queued {
             self.grown
                 .entry(bucket)
@@ -250,8 +252,8 @@ impl Indexes {
         } else {
             Readiness::Unready
         };
-        let bucket = self.bucket(&job.terms);
-        let turn = turn_of(&job.terms, id);
+        let bucket = self.bucket(&job.settings);
+        let turn = turn_of(&job.settings, id);
         if ready {
             self.ready.entry(bucket).or_default().insert(turn);
         } else {
@@ -298,7 +300,7 @@ impl Indexes {
                 self.open_dependents.remove(&(edge.job, id));
             }
         }
-        let owner = &job.terms.owner;
+        let owner = &job.settings.owner;
         if open {
             self.open.entry(owner.clone()).or_default().insert((0, id));
         } else {
@@ -316,41 +318,41 @@ impl Indexes {
     /// Forgets a job that has ended.
     pub fn remove_job(&mut self, id: u64, job: &Job) {
         self.spec_bytes -= job.text.spec().len() as u64;
-        self.owners.take(&job.terms.owner, one_job(job));
+        self.owners.take(&job.settings.owner, one_job(job));
         self.count_footprint(job, job.indexed.footprint, 0);
-        self.release_settings(&job.terms);
+        self.release_settings(&job.settings);
         for edge in job.after() {
             self.dependents.remove(&(edge.job, id));
             if edge.is_by_task() {
                 self.twins.remove(&(edge.job, id));
             }
         }
-        self.left_terms.insert(job.terms.clone());
+        self.left_settings.insert(job.settings.clone());
     }
 
-    /// Drops the terms and requirements of departed jobs that only these tables refer to. Values that a snapshot still
+    /// Drops the settings and requirements of departed jobs that only these tables refer to. Values that a snapshot still
     /// refers to are checked again on the next call.
-    pub fn drop_unused_terms(&mut self) {
+    pub fn drop_unused_settings(&mut self) {
         let unused: Vec<_> = self
-            .left_terms
+            .left_settings
             .iter()
-            .filter(|terms| Arc::strong_count(terms) == 2)
+            .filter(|settings| Arc::strong_count(settings) == 2)
             .cloned()
             .collect();
         unused
             .into_iter()
-            .for_each(|terms| self.drop_if_unused(terms));
+            .for_each(|settings| self.drop_if_unused(settings));
     }
 
-    /// Drops the terms of one job that has left, unless another job or a snapshot has them.
-    pub fn drop_if_unused(&mut self, terms: Arc<JobSettings>) {
+    /// Drops the settings of one job that has left, unless another job or a snapshot has them.
+    pub fn drop_if_unused(&mut self, settings: Arc<JobSettings>) {
         // Three references remain when unused: the two tables and the argument.
-        if Arc::strong_count(&terms) == 3 {
-            self.left_terms.remove(&terms);
-            self.terms.remove(&terms);
-            // Two references remain when unused: the table and these terms.
-            if Arc::strong_count(&terms.ask) == 2 {
-                self.asks.remove(&terms.ask);
+        if Arc::strong_count(&settings) == 3 {
+            self.left_settings.remove(&settings);
+            self.settings.remove(&settings);
+            // Two references remain when unused: the table and these settings.
+            if Arc::strong_count(&settings.requirements) == 2 {
+                self.requirements.remove(&settings.requirements);
             }
         }
     }
@@ -358,9 +360,9 @@ impl Indexes {
     /// Indexes a job, at its submit or when a snapshot is read.
     pub fn add_job(&mut self, id: u64, job: &Job) {
         self.spec_bytes += job.text.spec().len() as u64;
-        self.owners.add(&job.terms.owner, one_job(job));
-        self.use_settings(&job.terms);
-        let newest = self.newest.entry(job.terms.owner.clone()).or_default();
+        self.owners.add(&job.settings.owner, one_job(job));
+        self.use_settings(&job.settings);
+        let newest = self.newest.entry(job.settings.owner.clone()).or_default();
         *newest = id.max(*newest);
         for edge in job.after() {
             self.dependents.insert((edge.job, id));
@@ -404,17 +406,20 @@ mod tests {
     use crate::job::HasJobTerms;
 
     #[test]
-    fn terms_that_a_job_has_replaced_do_not_pile_up() {
+    fn settings_that_a_job_has_replaced_do_not_pile_up() {
         let mut indexes = Indexes::default();
         for priority in 0..1_000 {
             let asked = JobSubmission {
                 priority,
                 ..JobSubmission::default()
             };
-            let _present =
-                indexes.intern(asked.terms("ann".into(), "default".into(), asked.ask().into()));
-            indexes.note_replaced_terms();
-            assert!((1..=3).contains(&indexes.terms.len()));
+            let _present = indexes.intern(asked.settings(
+                "ann".into(),
+                "default".into(),
+                asked.requirements().into(),
+            ));
+            indexes.note_replaced_settings();
+            assert!((1..=3).contains(&indexes.settings.len()));
         }
     }
 }

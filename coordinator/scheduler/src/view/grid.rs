@@ -169,7 +169,7 @@ impl State {
     pub(crate) fn capacity(&self) -> Shape {
         let mut total = Shape::default();
         for session in self.sessions.values() {
-            total.add(&session.about.capacity);
+            total.add(&session.descriptor.capacity);
         }
         total
     }
@@ -340,7 +340,7 @@ impl State {
             .get(&key.ordinal)
             .filter(|record| record.attempt == key.attempt)?
             .lease()?;
-        (lease.session == *session).then_some(&*job.terms.owner)
+        (lease.session == *session).then_some(&*job.settings.owner)
     }
 
     /// A blob, by its BLAKE3.
@@ -363,12 +363,18 @@ fn license_view((name, license): (&Arc<str>, &License)) -> v1::License {
 fn session_view(id: u64, session: &Session) -> SessionView {
     SessionView {
         id,
-        worker: session.about.worker.to_string(),
+        worker: session.descriptor.worker.to_string(),
         silent_since_ms: session.silent_since_ms,
         draining: !session.accepts(),
-        on_machine: session.about.machine.is_some(),
-        has_archives: session.about.labels.contains_key(proto::archives::LABEL),
-        has_results: session.about.labels.contains_key(proto::results::LABEL),
+        on_machine: session.descriptor.machine.is_some(),
+        has_archives: session
+            .descriptor
+            .labels
+            .contains_key(proto::archives::LABEL),
+        has_results: session
+            .descriptor
+            .labels
+            .contains_key(proto::results::LABEL),
         full_disk: session.full_disk.clone(),
         rival: session.rival.clone(),
         applied_sequence: session.applied_sequence,
@@ -393,7 +399,7 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         state
             .jobs
             .get(id)
-            .is_some_and(|job| *job.terms.queue == *name && !job.ended())
+            .is_some_and(|job| *job.settings.queue == *name && !job.ended())
     };
     let kept = reservations.iter().find(|one| waits(one.job_id));
     let workers: Vec<String> = kept
@@ -428,7 +434,7 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
 }
 
 fn worker_view(id: u64, session: &Session) -> v1::Worker {
-    let about = &session.about;
+    let descriptor = &session.descriptor;
     let idle = session.holds.leases.is_empty() && session.holds.publications.is_empty();
     let quarantined = session.health.quarantined.as_ref();
     let (state, reason) = match (
@@ -461,21 +467,21 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         state
     };
     v1::Worker {
-        name: about.worker.to_string(),
-        pool: about.pool.clone(),
+        name: descriptor.worker.to_string(),
+        pool: descriptor.pool.clone(),
         state: state as i32,
-        labels: about.labels.clone(),
-        capacity: Some(about.capacity.into()),
+        labels: descriptor.labels.clone(),
+        capacity: Some(descriptor.capacity.into()),
         free: Some(session.free().into()),
         // Leases held ahead of need don't run yet.
         running: (session.holds.leases.len() - session.holds.ahead.len()) as u64,
-        join_time: Some(timestamp(about.opened_ms)),
+        join_time: Some(timestamp(descriptor.opened_ms)),
         reason: reasons.join("; "),
         session: id,
         // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,
         certificate_is_renewed: false,
-        version: about.version.clone(),
+        version: descriptor.version.clone(),
         commit: String::new(),
     }
 }

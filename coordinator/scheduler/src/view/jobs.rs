@@ -22,7 +22,7 @@ pub(super) const ENDED_STATES: [JobState; 4] = [
 impl State {
     /// The labels of a job that is in the state.
     pub fn labels(&self, job: u64) -> Option<&BTreeMap<String, String>> {
-        Some(&self.jobs.get(job)?.terms.labels)
+        Some(&self.jobs.get(job)?.settings.labels)
     }
 
     /// Whether a job has ended, or is in the state no more.
@@ -55,7 +55,7 @@ impl State {
             exit_codes: edge.exit_codes.to_vec(),
         };
         Some(JobSubmissionView {
-            terms: job.terms.message(),
+            terms: job.settings.message(),
             ranges: job.ranges().to_vec(),
             after: job.after().iter().map(edge).collect(),
             held: job.held,
@@ -64,13 +64,15 @@ impl State {
 
     /// The resources of a job's task, and the time limit of an attempt in milliseconds; 0: no limit.
     pub fn needs(&self, id: u64) -> Option<(v1::Resources, u64)> {
-        let ask = &self.jobs.get(id)?.terms.ask;
-        Some(((*ask.shape()).into(), ask.time_limit_ms))
+        let requirements = &self.jobs.get(id)?.settings.requirements;
+        Some(((*requirements.shape()).into(), requirements.time_limit_ms))
     }
 
     /// The time limit of a job's attempts, in milliseconds; 0: no limit.
     pub fn time_limit_ms(&self, id: u64) -> Option<u64> {
-        self.jobs.get(id).map(|job| job.terms.ask.time_limit_ms)
+        self.jobs
+            .get(id)
+            .map(|job| job.settings.requirements.time_limit_ms)
     }
 
     /// The sessions that hold leases of a job, by number.
@@ -110,8 +112,8 @@ impl State {
     /// Jobs of the same owner that depend on this one, directly or not, and have skipped tasks; ascending. At most
     /// [`limits::DEPENDENTS_LOOKED_AT`] edges are followed.
     pub fn skipped_dependents(&self, id: u64) -> Vec<u64> {
-        let owner = self.jobs.get(id).map(|job| &job.terms.owner);
-        let is_skipped = |job: &Job| job.counts.skipped > 0 && Some(&job.terms.owner) == owner;
+        let owner = self.jobs.get(id).map(|job| &job.settings.owner);
+        let is_skipped = |job: &Job| job.counts.skipped > 0 && Some(&job.settings.owner) == owner;
         let mut found = BTreeSet::new();
         let mut next = vec![id];
         let mut looks = limits::DEPENDENTS_LOOKED_AT;
@@ -145,7 +147,7 @@ impl State {
             .jobs
             .get(id)
             .into_iter()
-            .flat_map(|job| job.terms.ask.constraints.iter());
+            .flat_map(|job| job.settings.requirements.constraints.iter());
         constraints.any(|one| *one.label == *proto::results::LABEL)
     }
 
@@ -251,24 +253,24 @@ pub(super) fn may_match(filter: &JobFilter, state: JobState) -> bool {
 }
 
 pub(super) fn matches(filter: &JobFilter, job: &Job) -> bool {
-    let terms = &job.terms;
+    let settings = &job.settings;
     if job.ended() && !wants_ended(filter) {
         return false;
     }
     filter
         .owner
         .as_deref()
-        .is_none_or(|owner| *owner == *terms.owner)
+        .is_none_or(|owner| *owner == *settings.owner)
         && filter
             .sight
             .as_ref()
-            .is_none_or(|sight| sight.includes(&terms.owner, &terms.queue))
+            .is_none_or(|sight| sight.includes(&settings.owner, &settings.queue))
         && (filter.states.is_empty() || filter.states.contains(&job.state()))
-        && (filter.queue.is_empty() || *filter.queue == *terms.queue)
+        && (filter.queue.is_empty() || *filter.queue == *settings.queue)
         && filter
             .labels
             .iter()
-            .all(|(name, value)| terms.labels.get(name) == Some(value))
+            .all(|(name, value)| settings.labels.get(name) == Some(value))
         && filter
             .name_contains
             .as_ref()
@@ -276,7 +278,7 @@ pub(super) fn matches(filter: &JobFilter, job: &Job) -> bool {
 }
 
 fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
-    let terms = &job.terms;
+    let settings = &job.settings;
     let counts = &job.counts;
     let (cause, exit_code, signal) = job.verdict();
     let overwriting = job.extra.as_deref().and_then(|extra| extra.overwriting);
@@ -285,10 +287,10 @@ fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
         name: job.text.name().to_owned(),
         state: job.state() as i32,
         held: job.is_held() && !job.ended(),
-        queue: terms.queue.to_string(),
-        owner: terms.owner.to_string(),
-        labels: terms.labels.clone(),
-        priority: terms.priority,
+        queue: settings.queue.to_string(),
+        owner: settings.owner.to_string(),
+        labels: settings.labels.clone(),
+        priority: settings.priority,
         task_count: u64::from(job.tasks.count()),
         tasks: Some(task_counts(job)),
         exit_code,
@@ -326,7 +328,7 @@ fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
             .filter_map(|ordinal| job.index_of(ordinal))
             .collect(),
         publishing: u64::from(counts.publishing),
-        nodes: terms.nodes(),
+        nodes: settings.nodes(),
         failed_node: job.failed_node(),
         evictions: job.losses().evictions,
         lost_cpu_seconds: job.losses().cpu_ms as f64 / 1e3,

@@ -15,7 +15,7 @@ impl State {
     pub fn revision_of(&self, key: &AttemptKey) -> Option<(u32, u64)> {
         let job = self.jobs.get(key.job_id)?;
         if job.revision() == 0 {
-            return Some((0, job.terms.ask.time_limit_ms));
+            return Some((0, job.settings.requirements.time_limit_ms));
         }
         let record = job
             .records
@@ -52,7 +52,9 @@ impl State {
             )),
             resources: rest
                 .first()
-                .map_or(Some((*job.terms.shape()).into()), |former| former.resources),
+                .map_or(Some((*job.settings.shape()).into()), |former| {
+                    former.resources
+                }),
             time_limit: limit.try_into().ok().filter(|_| !limit.is_zero()),
             ..Revision::default()
         })
@@ -62,5 +64,7 @@ impl State {
 fn time_limit_ms(job: &Job, number: u32) -> u64 {
     job.former_revisions()
         .get(number as usize)
-        .map_or(job.terms.ask.time_limit_ms, |former| former.time_limit_ms)
+        .map_or(job.settings.requirements.time_limit_ms, |former| {
+            former.time_limit_ms
+        })
 }

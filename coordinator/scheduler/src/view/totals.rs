@@ -66,7 +66,7 @@ impl Totals {
             .former_revisions()
             .get(attempt.revision as usize)
             .and_then(|former| former.resources);
-        let requested: Resources = former.unwrap_or_else(|| (*job.terms.shape()).into());
+        let requested: Resources = former.unwrap_or_else(|| (*job.settings.shape()).into());
         let seconds = run_ms as f64 / 1e3;
         self.attempts += 1;
         self.seconds += seconds;

@@ -45,9 +45,9 @@ pub fn command(text: &str, state: &State) -> Option<C> {
     let owner = owner.to_owned();
     let name = name.to_owned();
     let word = |key: &str| line.get(key).unwrap_or_default().to_owned();
-    let asker = line.get("owner").unwrap_or("ann").to_owned();
+    let caller_name = line.get("owner").unwrap_or("ann").to_owned();
     let request = Some(Request {
-        owner: asker.clone(),
+        owner: caller_name.clone(),
         id: word("id"),
         payload_hash: hash(text),
         from: String::new(),
@@ -61,7 +61,7 @@ pub fn command(text: &str, state: &State) -> Option<C> {
     });
     let serials = line.get("serial").into_iter().map(str::to_owned).collect();
     let caller = Some(Caller {
-        name: asker,
+        name: caller_name,
         grant,
         serials,
         ..Caller::default()

@@ -71,7 +71,7 @@ impl History {
     /// Answers the core with the decoded segments.
     pub fn read(&self, ticket: u64, segments: Vec<(u32, Segment)>) {
         let _ = self.reader.send(reading::Message::Read {
-            asker: reading::ReadRecipient::Core(ticket),
+            recipient: reading::ReadRecipient::Core(ticket),
             segments,
         });
     }
@@ -79,7 +79,7 @@ impl History {
     /// Like `read`, but answers on a channel instead of to the core.
     pub fn read_for(&self, answer: oneshot::Sender<Archives>, segments: Vec<(u32, Segment)>) {
         let _ = self.reader.send(reading::Message::Read {
-            asker: reading::ReadRecipient::Other(answer),
+            recipient: reading::ReadRecipient::Other(answer),
             segments,
         });
     }

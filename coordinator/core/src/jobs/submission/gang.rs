@@ -101,8 +101,8 @@ pub(super) fn needs_current_worker(spec: &JobSpec) -> bool {
     spec.nodes > 0 && (!spec.node_overrides.is_empty() || spec.env.values().any(names_main))
 }
 
-/// Adds the terms of a multi-node job to its submission.
-pub(super) fn add_terms(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut JobSubmission) {
+/// Adds the settings of a multi-node job to its submission.
+pub(super) fn add_settings(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut JobSubmission) {
     if spec.nodes == 0 {
         return;
     }

@@ -113,18 +113,18 @@ impl State {
         else {
             return Ok(());
         };
-        let is_fixed = |about: &&WorkerDescriptor| {
+        let is_fixed = |descriptor: &&WorkerDescriptor| {
             self.pools
-                .get(about.pool.as_str())
-                .is_none_or(|pool| pool.machine_of(about).is_none())
+                .get(descriptor.pool.as_str())
+                .is_none_or(|pool| pool.machine_of(descriptor).is_none())
         };
-        let workers = self.sessions.values().map(|session| &*session.about);
+        let workers = self.sessions.values().map(|session| &*session.descriptor);
         let mut fixed = workers
-            .filter(|about| shape.fits(&about.capacity))
+            .filter(|descriptor| shape.fits(&descriptor.capacity))
             .filter(is_fixed);
         let is_enough = most >= nodes
-            || fixed.any(|about| {
-                let size = sizes.entry(&about.pool).or_default();
+            || fixed.any(|descriptor| {
+                let size = sizes.entry(&descriptor.pool).or_default();
                 *size += 1;
                 *size >= nodes
             });
@@ -209,7 +209,7 @@ impl Job {
         verb: &str,
     ) -> Result<(), Rejection> {
         let is_selected = |rank| selection.iter().map(Span::from).any(|span| span.has(rank));
-        if selection.is_empty() || (0..self.terms.nodes()).all(is_selected) {
+        if selection.is_empty() || (0..self.settings.nodes()).all(is_selected) {
             return Ok(());
         }
         let message = "the nodes of a multi-node job start and stop together";

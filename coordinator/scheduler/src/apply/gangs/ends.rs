@@ -62,7 +62,7 @@ impl Step<'_> {
         };
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
         let succeeded = end.is_success();
-        let finishes_all = rank == 0 && job.terms.launches_first;
+        let finishes_all = rank == 0 && job.settings.launches_first;
         job.records
             .get_mut(&rank)
             .expect("a node has a record")
@@ -137,7 +137,7 @@ impl Step<'_> {
         let State { jobs, index, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("a node is of a job");
         let mut any = false;
-        for ordinal in (0..job.terms.nodes()).filter(|rank| selects(*rank)) {
+        for ordinal in (0..job.settings.nodes()).filter(|rank| selects(*rank)) {
             let record = job.records.get_mut(&ordinal).expect("a node has a record");
             let key = AttemptKey {
                 job_id: id,
@@ -175,7 +175,7 @@ impl Step<'_> {
             state
                 .sessions
                 .get(id)
-                .is_some_and(|session| session.could_run_node(&job.terms.ask))
+                .is_some_and(|session| session.could_run_node(&job.settings.requirements))
         };
         let sessions: Vec<u64> = job
             .records
@@ -183,18 +183,18 @@ impl Step<'_> {
             .filter_map(session_of)
             .filter(survives)
             .collect();
-        let Some(about) = sessions
+        let Some(descriptor) = sessions
             .first()
             .and_then(|id| state.sessions.get(id))
-            .map(|first| &first.about)
+            .map(|first| &first.descriptor)
         else {
             return;
         };
         let waits =
             |kept: &GangReservation| state.jobs.get(kept.job).is_some_and(Job::awaits_nodes);
         if state.has(Feature::Reservations) {
-            let pool = about.pool.clone();
-            let zone = about.zone().to_owned();
+            let pool = descriptor.pool.clone();
+            let zone = descriptor.zone().to_owned();
             state.add_reservation(Reservation {
                 job_id: id,
                 sessions,
@@ -202,15 +202,19 @@ impl Step<'_> {
                 zone,
                 ..Reservation::default()
             });
-        } else if !state.gang_reservations.get(&*about.pool).is_some_and(waits) {
+        } else if !state
+            .gang_reservations
+            .get(&*descriptor.pool)
+            .is_some_and(waits)
+        {
             let reservation = GangReservation {
                 job: id,
-                zone: about.zone().into(),
+                zone: descriptor.zone().into(),
                 sessions,
             };
             state
                 .gang_reservations
-                .insert(about.pool.as_str().into(), reservation);
+                .insert(descriptor.pool.as_str().into(), reservation);
         }
     }
 
@@ -224,14 +228,14 @@ impl Step<'_> {
             .gang
             .take()
             .expect("a node belongs to an attempt");
-        let terms = job.terms.clone();
+        let settings = job.settings.clone();
         let mut ends = take_ends(job);
         let key = |ordinal| AttemptKey {
             job_id: id,
             ordinal,
             attempt,
         };
-        if terms.launches_first && ends[0].is_success() && !terms.ask.has_outputs {
+        if settings.launches_first && ends[0].is_success() && !settings.requirements.has_outputs {
             // The command ended before an eviction reached it, and the other nodes only served it. An evicted node
             // uploads no outputs, so a job that has some must run again.
             let is_excused = |cause| {
@@ -245,7 +249,7 @@ impl Step<'_> {
             for (rank, NodeEnd { fact, manifest, .. }) in (0..).zip(ends) {
                 // Only now may the checkpoint be deleted, and a publication is what tells a worker to do that.
                 let manifest =
-                    manifest.or_else(|| (rank == 0 && terms.has_checkpoint).then(Bytes::new));
+                    manifest.or_else(|| (rank == 0 && settings.has_checkpoint).then(Bytes::new));
                 self.conclude(Ending {
                     key: key(rank),
                     fact,
@@ -257,15 +261,15 @@ impl Step<'_> {
             return;
         }
         for (end, address) in ends.iter_mut().zip(&gang.addresses) {
-            blame_the_grid(end, address.is_empty(), &terms);
+            blame_the_grid(end, address.is_empty(), &settings);
         }
         let order = |rank: &u32| {
             (
-                precedence(&ends[*rank as usize], &terms),
+                precedence(&ends[*rank as usize], &settings),
                 gang.first_failure != Some(*rank),
             )
         };
-        let decisive = (0..terms.nodes())
+        let decisive = (0..settings.nodes())
             .min_by_key(order)
             .expect("a job has a node");
         let NodeEnd {
@@ -275,7 +279,7 @@ impl Step<'_> {
             ..
         } = ends[decisive as usize].clone();
         let is_requeue =
-            killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !terms.at_most_once;
+            killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !settings.at_most_once;
         // A requeue may have come after the first node's end.
         let asked = ends
             .iter()
@@ -368,7 +372,7 @@ impl Step<'_> {
 
 /// Takes the ends of all nodes, by rank. Their records stay pending until they are decided.
 fn take_ends(job: &mut Job) -> Vec<NodeEnd> {
-    let nodes = job.terms.nodes();
+    let nodes = job.settings.nodes();
     job.counts.running -= nodes;
     let take = |rank| {
         let record = job.records.get_mut(&rank).expect("a node has a record");
@@ -381,7 +385,7 @@ fn take_ends(job: &mut Job) -> Vec<NodeEnd> {
 }
 
 /// Gives a node that the grid stopped the grid's cause, even if the node had ended before the signal reached it.
-fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, terms: &JobSettings) {
+fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, settings: &JobSettings) {
     match end.killed {
         Some(Cause::SpotReclaimed) => {
             (end.fact.cause, end.retryable) = (Cause::SpotReclaimed, true)
@@ -389,7 +393,7 @@ fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, terms: &JobSettings) {
         Some(Cause::StageIn)
             if was_unready && end.retryable && !is_interruption(end.fact.cause) =>
         {
-            let seconds = terms.ready_time_ms.div_ceil(1_000);
+            let seconds = settings.ready_time_ms.div_ceil(1_000);
             let detail = format!(
                 "the node did not report a valid address within its ready time of {seconds} s"
             );
@@ -407,12 +411,12 @@ fn is_interruption(cause: Cause) -> bool {
 }
 
 /// The lowest value decides the attempt. Ends that can't be the consequence of another node's end come first.
-fn precedence(end: &NodeEnd, terms: &JobSettings) -> u8 {
+fn precedence(end: &NodeEnd, settings: &JobSettings) -> u8 {
     match end.fact.cause {
         _ if end.is_success() => 6,
         Cause::Preempted => 0,
         Cause::WorkerLost | Cause::SpotReclaimed => 1,
-        cause if terms.requeues(cause, end.fact.exit_code) => 2,
+        cause if settings.requeues(cause, end.fact.exit_code) => 2,
         Cause::OutOfMemory | Cause::TimeLimit => 3,
         Cause::Gang => 5,
         _ => 4,

@@ -36,7 +36,7 @@ impl Step<'_> {
             .state
             .jobs
             .get(key.job_id)
-            .map(|job| job.terms.owner.clone())
+            .map(|job| job.settings.owner.clone())
         else {
             return;
         };
@@ -249,7 +249,7 @@ impl State {
         let is_own = |(_, job): QueuePosition| {
             self.jobs
                 .get(job)
-                .is_some_and(|job| &*job.terms.owner == owner)
+                .is_some_and(|job| &*job.settings.owner == owner)
         };
         let ready = self
             .indexes
@@ -267,12 +267,12 @@ impl State {
                 .queues
                 .get(&bucket.queue)
                 .is_none_or(|queue| queue.paused);
-            if is_paused || bucket.ask.shape_on(&session.about).is_none() {
+            if is_paused || bucket.requirements.shape_on(&session.descriptor).is_none() {
                 continue;
             }
             // The planner passes over a job that waits for a license or its owner's quota, so such a job hides no other.
-            let may_be_passed =
-                !bucket.ask.licenses.is_empty() || self.indexes.by_owner.contains(&bucket.queue);
+            let may_be_passed = !bucket.requirements.licenses.is_empty()
+                || self.indexes.by_owner.contains(&bucket.queue);
             if !(may_be_passed && is_own(turn)) {
                 let first = firsts.entry(&bucket.queue).or_insert(turn);
                 *first = turn.min(*first);

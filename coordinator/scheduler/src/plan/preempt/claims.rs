@@ -38,7 +38,7 @@ impl<'s> Planner<'s> {
                 .state
                 .jobs
                 .get(*id)
-                .map_or(1, |job| job.terms.nodes().max(1)) as usize;
+                .map_or(1, |job| job.settings.nodes().max(1)) as usize;
             for claims in claims.chunks(nodes) {
                 if !self.take_up(claims, nodes) {
                     waiting.extend_from_slice(claims);
@@ -58,12 +58,13 @@ impl<'s> Planner<'s> {
         let first = claims[0].1;
         // A claim outlasts its worker's silence: the victims stop anyway, and a release would evict others.
         let valid = self.head_of(first.job, first.grown).filter(|head| {
-            let ask = &head.bucket.ask;
+            let requirements = &head.bucket.requirements;
             let mut sessions = claims.iter().map(|(id, _)| &self.state.sessions[id]);
             claims.len() == nodes
-                && ask.shapes.get(first.alternative as usize) == Some(&first.shape)
-                && sessions
-                    .all(|session| session.accepts() && ask.shape_on(&session.about).is_some())
+                && requirements.shapes.get(first.alternative as usize) == Some(&first.shape)
+                && sessions.all(|session| {
+                    session.accepts() && requirements.shape_on(&session.descriptor).is_some()
+                })
                 && self.open(head.bucket)
                 && u64::from(self.pending(head)).min(self.room(head.bucket, &first.shape))
                     >= nodes as u64
@@ -110,21 +111,22 @@ impl<'s> Planner<'s> {
     /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
     fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
         let state = self.state;
-        let holder = self.contender(claimant.turn.1, &claimant.bucket.ask);
+        let holder = self.contender(claimant.turn.1, &claimant.bucket.requirements);
         let claimed = || {
             claims
                 .iter()
                 .filter_map(|(id, _)| Some(&self.workers[self.position_of(*id)?]))
         };
         state.indexes.ready.iter().any(|(bucket, line)| {
-            let ask = &*bucket.ask;
+            let requirements = &*bucket.requirements;
             let fits = |worker: &Worker, room: Shape| {
                 let is_allowed =
-                    |shape: &Shape| self.room(bucket, shape) >= ask.nodes.max(1).into();
-                ask.shapes
+                    |shape: &Shape| self.room(bucket, shape) >= requirements.nodes.max(1).into();
+                requirements
+                    .shapes
                     .iter()
                     .any(|shape| shape.fits(&room) && is_allowed(shape))
-                    && ask.unmet(worker.about).is_none()
+                    && requirements.unmet(worker.descriptor).is_none()
             };
             let can_start = |stays: &dyn Fn(&Claim) -> bool| {
                 let mut sites: BTreeMap<_, u32> = BTreeMap::new();
@@ -138,13 +140,13 @@ impl<'s> Planner<'s> {
                         staying.fold(worker.free, |room, claim| room.less(&claim.shape)),
                     ) {
                         *sites
-                            .entry((&worker.about.pool, worker.about.zone()))
+                            .entry((&worker.descriptor.pool, worker.descriptor.zone()))
                             .or_default() += 1;
                     }
                 }
-                sites.values().any(|count| *count >= ask.nodes)
+                sites.values().any(|count| *count >= requirements.nodes)
             };
-            let standing = || self.contender(0, ask).standing;
+            let standing = || self.contender(0, requirements).standing;
             // A job without that standing, such as a victim, would take the released room first, and be evicted again.
             let intercepts = |other: &Bucket, first| {
                 let is_earlier = if other.queue == bucket.queue {
@@ -154,13 +156,14 @@ impl<'s> Planner<'s> {
                 };
                 is_earlier
                     && self.open(other)
-                    && self.contender(0, &other.ask).standing <= holder.standing
-                    && claimed().any(|worker| other.ask.shape_on(worker.about).is_some())
+                    && self.contender(0, &other.requirements).standing <= holder.standing
+                    && claimed()
+                        .any(|worker| other.requirements.shape_on(worker.descriptor).is_some())
             };
             // Another job's reservation might keep it out, and the claim would be made and released again and again.
             let may_bar = |other: &Reservation| {
-                let is_shared = ask.nodes > 0
-                    || self.room(bucket, ask.shape()) < u64::MAX
+                let is_shared = requirements.nodes > 0
+                    || self.room(bucket, requirements.shape()) < u64::MAX
                     || claims.iter().any(|(id, _)| other.sessions.contains(id));
                 is_shared
                     && line.get_min().is_some_and(|(_, id)| id != other.job_id)
@@ -191,7 +194,7 @@ impl<'s> Planner<'s> {
     }
 
     fn grant_claim(&mut self, head: &Head<'s>, workers: &[usize], claim: &Claim) {
-        if self.job(claim.job).terms.nodes() > 0 {
+        if self.job(claim.job).settings.nodes() > 0 {
             return self.start_gang(head, workers);
         }
         let at = workers[0];

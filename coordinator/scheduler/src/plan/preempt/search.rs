@@ -124,14 +124,14 @@ impl<'s> Search<'s> {
                 let Some(victim) = state.victim(id, ordinal) else {
                     continue;
                 };
-                if victim.job.terms.nodes() > 1 {
+                if victim.job.settings.nodes() > 1 {
                     multi_node.insert(id);
                 }
                 let harm = EvictionCost {
                     ready_ms: victim.safe_until_ms.max(state.time_ms),
                     started: victim.lease.start_ms.is_some() && victim.lease.kill.is_none(),
                     tier: victim.queue.policy.tier,
-                    priority: victim.job.terms.priority,
+                    priority: victim.job.settings.priority,
                 };
                 let workers = victim
                     .leases()
@@ -338,7 +338,7 @@ impl<'s> Search<'s> {
                 .any(|resource| victim.shape().amount(resource) > 0)
                 && want
                     .grounds
-                    .hold_against(&victim.job.terms.queue, victim.queue)
+                    .hold_against(&victim.job.settings.queue, victim.queue)
                 && !victim.is_among(want.ancestors);
             if usable && self.take(books, at) {
                 victims.push(at);

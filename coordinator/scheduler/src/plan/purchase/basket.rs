@@ -99,7 +99,8 @@ impl<'s> Basket<'s> {
                 .machines
                 .iter()
                 .any(|(size, _)| kinds[kind].shapes[*size].is_some());
-            if is_served || state.has_machine_for(job, kinds[kind].ask, size.pool, now_ms) {
+            if is_served || state.has_machine_for(job, kinds[kind].requirements, size.pool, now_ms)
+            {
                 decided.insert(size.pool.limit_name());
             } else if let Some(clearing) = state.clearing(
                 id,

@@ -60,7 +60,7 @@ impl State {
         let room = self.pool_room();
         let own = sizes
             .iter()
-            .find(|size| size.name == session.about.pool && *size.group.name == *group)?;
+            .find(|size| size.name == session.descriptor.pool && *size.group.name == *group)?;
         let can_replace = |other: &&Size| {
             let most = supply_of(supplies, other).map_or(0, |at| supplies[at].most);
             let most = u64::from(most.min(room.places(other.name, other.pool)));
@@ -77,11 +77,15 @@ impl State {
     fn could_move(&self, session: &Session, other: &Size) -> bool {
         let could_move = |(id, ordinal): &(u64, u32)| {
             let job = self.jobs.get(*id)?;
-            let shape = job.records.get(ordinal)?.lease()?.shape(job.terms.shape());
+            let shape = job
+                .records
+                .get(ordinal)?
+                .lease()?
+                .shape(job.settings.shape());
             Some(
-                job.terms.ask.nodes == 0
+                job.settings.requirements.nodes == 0
                     && shape.fits(&other.next.capacity)
-                    && job.terms.ask.unmet(&other.next).is_none(),
+                    && job.settings.requirements.unmet(&other.next).is_none(),
             )
         };
         session

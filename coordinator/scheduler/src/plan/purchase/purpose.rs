@@ -11,7 +11,10 @@ use crate::{
 
 /// Jobs that agree in this need the same machines, so they keep their usual order on a new one.
 fn needs(job: &Job) -> (&[Shape], &[Constraint]) {
-    (&job.terms.ask.shapes, &job.terms.ask.constraints)
+    (
+        &job.settings.requirements.shapes,
+        &job.settings.requirements.constraints,
+    )
 }
 
 impl<'s> Planner<'s> {
@@ -81,18 +84,18 @@ impl<'s> Planner<'s> {
 
     /// Grants up to `most` tasks on one worker, and returns their number.
     fn grant_on(&mut self, position: usize, head: &Head<'s>, most: u64) -> u64 {
-        let ask = &*head.bucket.ask;
+        let requirements = &*head.bucket.requirements;
         let worker = &self.workers[position];
         let fits = |shape: &Shape| {
             shape.fits(&worker.free)
-                && worker.could_hold(ask, shape)
+                && worker.could_hold(requirements, shape)
                 && self.allowance(head, shape) > 0
         };
-        let Some(alternative) = ask.shapes.iter().position(fits) else {
+        let Some(alternative) = requirements.shapes.iter().position(fits) else {
             return 0;
         };
-        let job = self.contender(head.turn.1, ask);
-        let shape = &ask.shapes[alternative];
+        let job = self.contender(head.turn.1, requirements);
+        let shape = &requirements.shapes[alternative];
         let most = most.min(self.allowance(head, shape)).min(self.tasks as u64) as usize;
         let mut count = 0;
         while count < most && self.has_room(&job, &self.workers[position], shape) {

@@ -26,7 +26,7 @@ const COUNTED_LEASES: usize = 8_192;
 /// Tasks with the same requirements.
 #[derive(Debug)]
 pub(super) struct Kind<'s> {
-    pub ask: &'s Requirements,
+    pub requirements: &'s Requirements,
     /// A task's resources on each size of machine that may be started for it.
     pub shapes: Vec<Option<Shape>>,
     /// A task's hourly cost on the size that suits it best, when that is full of such tasks.
@@ -101,7 +101,7 @@ impl<'s> Waiting<'s> {
         planner.walk(|planner, head, offered| survey.take(planner, head, offered));
         for id in victims {
             let job = planner.job(id);
-            if let Some(kind) = survey.kind_of(&planner, id, &job.terms.ask) {
+            if let Some(kind) = survey.kind_of(&planner, id, &job.settings.requirements) {
                 survey.add(
                     &planner,
                     Batch {
@@ -159,24 +159,24 @@ impl Kind<'_> {
 impl<'s> Survey<'s, '_> {
     fn take(&mut self, planner: &mut Planner<'s>, head: &Head<'s>, offered: u64) -> u64 {
         let id = head.turn.1;
-        let ask = &*head.bucket.ask;
+        let requirements = &*head.bucket.requirements;
         // A plan that has run out of steps may have left room unused.
         let is_cut_short = planner.steps == 0 || planner.tasks == 0;
-        let Some(position) = self.kind_of(planner, id, ask) else {
+        let Some(position) = self.kind_of(planner, id, requirements) else {
             return 0;
         };
         let kind = &mut self.found.kinds[position];
-        if is_cut_short && kind.turns == 0 && planner.has_room_for(ask) {
+        if is_cut_short && kind.turns == 0 && planner.has_room_for(requirements) {
             return 0;
         }
         let is_open = |shape: &Shape| {
             kind.shapes.contains(&Some(*shape)) && planner.allowance(head, shape) > 0
         };
-        let Some(alternative) = ask.shapes.iter().position(is_open) else {
+        let Some(alternative) = requirements.shapes.iter().position(is_open) else {
             return 0;
         };
         // Of a job's alternatives, the first that a pool can serve decides.
-        let shape = ask.shapes[alternative];
+        let shape = requirements.shapes[alternative];
         let has_room = |(own, room): (&Option<Shape>, &u32)| *own == Some(shape) && *room > 0;
         if kind.shapes.iter().zip(self.rooms).any(has_room) {
             kind.shapes
@@ -208,12 +208,17 @@ impl<'s> Survey<'s, '_> {
     }
 
     /// The position of a task's kind; `None` if no size suits it.
-    fn kind_of(&mut self, planner: &Planner<'s>, id: u64, ask: &'s Requirements) -> Option<usize> {
-        if self.positions.contains_key(ask) || self.positions.len() >= KINDS {
-            return self.positions.get(ask).copied();
+    fn kind_of(
+        &mut self,
+        planner: &Planner<'s>,
+        id: u64,
+        requirements: &'s Requirements,
+    ) -> Option<usize> {
+        if self.positions.contains_key(requirements) || self.positions.len() >= KINDS {
+            return self.positions.get(requirements).copied();
         }
-        let mut shapes = shapes_on(self.sizes, ask);
-        let contender = planner.contender(id, ask);
+        let mut shapes = shapes_on(self.sizes, requirements);
+        let contender = planner.contender(id, requirements);
         for (size, shape) in self.sizes.iter().zip(&mut shapes) {
             shape.take_if(|_| planner.keeper_of_places(&contender, size.name).is_some());
         }
@@ -234,9 +239,9 @@ impl<'s> Survey<'s, '_> {
             .map(|(_, times, room)| times * u64::from(room))
             .sum::<u64>()
             + 1;
-        self.positions.insert(ask, self.found.kinds.len());
+        self.positions.insert(requirements, self.found.kinds.len());
         self.found.kinds.push(Kind {
-            ask,
+            requirements,
             shapes,
             value,
             run_ms: run_time(planner.job(id), self.now_ms),
@@ -283,7 +288,7 @@ impl<'s> Survey<'s, '_> {
             return services;
         }
         for (bucket, line) in &state.indexes.ready {
-            let Some(position) = self.positions.get(&*bucket.ask) else {
+            let Some(position) = self.positions.get(&*bucket.requirements) else {
                 continue;
             };
             let work_ms = |job: &Job| {
@@ -300,7 +305,10 @@ impl<'s> Survey<'s, '_> {
             *total_ms = total_ms.saturating_add(sum_ms / line.len().clamp(1, SAMPLED_JOBS) as u64);
         }
         for run in &planner.grants {
-            if let Some(position) = self.positions.get(&*planner.job(run.job_id).terms.ask) {
+            if let Some(position) = self
+                .positions
+                .get(&*planner.job(run.job_id).settings.requirements)
+            {
                 services[*position].planned += run.tasks.map_or(0, |tasks| u64::from(tasks.count));
             }
         }
@@ -311,7 +319,7 @@ impl<'s> Survey<'s, '_> {
         {
             let job = planner.job(*id);
             if self.jobs.contains(id)
-                && let Some(position) = self.positions.get(&*job.terms.ask)
+                && let Some(position) = self.positions.get(&*job.settings.requirements)
                 && let Some(lease) = job.records.get(ordinal).and_then(|record| record.lease())
             {
                 let service = &mut services[*position];
@@ -324,12 +332,12 @@ impl<'s> Survey<'s, '_> {
 }
 
 impl Planner<'_> {
-    fn has_room_for(&self, ask: &Requirements) -> bool {
+    fn has_room_for(&self, requirements: &Requirements) -> bool {
         let fits = |shape| {
-            self.workers
-                .iter()
-                .any(|worker| worker.fits(ask, shape) && worker.could_hold(ask, shape))
+            self.workers.iter().any(|worker| {
+                worker.fits(requirements, shape) && worker.could_hold(requirements, shape)
+            })
         };
-        ask.shapes.iter().any(fits)
+        requirements.shapes.iter().any(fits)
     }
 }

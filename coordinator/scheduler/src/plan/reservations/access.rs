@@ -25,14 +25,14 @@ pub(in crate::plan) struct Contender<'a> {
     /// The job's id; 0 in a dry run.
     pub job: u64,
     pub owner: &'a str,
-    pub ask: &'a Requirements,
+    pub requirements: &'a Requirements,
     pub standing: Precedence,
     pub turn: QueuePosition,
 }
 
 impl<'a> Contender<'a> {
     pub fn queue(&self) -> &'a str {
-        &self.ask.queue
+        &self.requirements.queue
     }
 }
 
@@ -67,14 +67,19 @@ impl State {
     }
 
     /// Asks the planner which reservations keep a job out.
-    pub(crate) fn barriers(&self, id: u64, turn: QueuePosition, ask: &Requirements) -> Barriers {
-        if self.reservations().is_empty() || !self.queues.contains_key(&*ask.queue) {
+    pub(crate) fn barriers(
+        &self,
+        id: u64,
+        turn: QueuePosition,
+        requirements: &Requirements,
+    ) -> Barriers {
+        if self.reservations().is_empty() || !self.queues.contains_key(&*requirements.queue) {
             return Barriers::default();
         }
         let planner = Planner::of_responsive(self);
         let job = Contender {
             turn,
-            ..planner.contender(id, ask)
+            ..planner.contender(id, requirements)
         };
         let barrier = |held: &PlannedReservation| Barrier {
             job: held.holder.job,
@@ -83,13 +88,12 @@ impl State {
         };
         // The job is kept out only if each of its alternatives is, and a time limit has to suit every reservation.
         let on = |worker: &Worker| {
-            let shapes = ask
-                .shapes
-                .iter()
-                .filter(|shape| shape.fits(&worker.free) && ask.unmet(worker.about).is_none());
+            let shapes = requirements.shapes.iter().filter(|shape| {
+                shape.fits(&worker.free) && requirements.unmet(worker.descriptor).is_none()
+            });
             let held = shapes.map(|shape| {
                 worker
-                    .barrier(ask, shape, |held| planner.passes(&job, held))
+                    .barrier(requirements, shape, |held| planner.passes(&job, held))
                     .map(barrier)
             });
             let binding = worker
@@ -108,7 +112,7 @@ impl State {
         let mut pools = self.pools.keys().filter(|pool| self.fits_machine(id, pool));
         Barriers {
             by_session: planner.workers.iter().filter_map(on).collect(),
-            of_limit: ask
+            of_limit: requirements
                 .shapes
                 .iter()
                 .map(|shape| planner.allowance_of(&job, shape).1.map(barrier))
@@ -122,23 +126,27 @@ impl State {
 }
 
 impl<'s> Planner<'s> {
-    pub(in crate::plan) fn contender<'a>(&self, job: u64, ask: &'a Requirements) -> Contender<'a>
+    pub(in crate::plan) fn contender<'a>(
+        &self,
+        job: u64,
+        requirements: &'a Requirements,
+    ) -> Contender<'a>
     where
         's: 'a,
     {
-        let standing = self.state.queues[&*ask.queue].standing(
-            &self.loads[&*ask.queue].0,
-            ask.shape(),
-            ask.nodes,
+        let standing = self.state.queues[&*requirements.queue].standing(
+            &self.loads[&*requirements.queue].0,
+            requirements.shape(),
+            requirements.nodes,
         );
-        let terms = self.state.jobs.get(job).map(|job| &job.terms);
-        let (owner, turn) = terms.map_or(("", (0, u64::MAX)), |terms| {
-            (&*terms.owner, turn_of(terms, job))
+        let settings = self.state.jobs.get(job).map(|job| &job.settings);
+        let (owner, turn) = settings.map_or(("", (0, u64::MAX)), |settings| {
+            (&*settings.owner, turn_of(settings, job))
         });
         Contender {
             job,
             owner,
-            ask,
+            requirements,
             standing,
             turn,
         }
@@ -179,7 +187,7 @@ impl<'s> Planner<'s> {
     ) -> bool {
         shape.fits(&worker.free)
             && worker
-                .barrier(job.ask, shape, |held| self.passes(job, held))
+                .barrier(job.requirements, shape, |held| self.passes(job, held))
                 .is_none()
     }
 
@@ -196,7 +204,9 @@ impl<'s> Planner<'s> {
             .map(|held| &**held)
             .filter(|held| held.choice.keeps_places_of(pool));
         held.find(|held| {
-            job.ask.time_limit_ms > 0 && !held.backfills(job.ask) && !self.passes(job, held)
+            job.requirements.time_limit_ms > 0
+                && !held.backfills(job.requirements)
+                && !self.passes(job, held)
         })
     }
 
@@ -207,7 +217,7 @@ impl<'s> Planner<'s> {
         only_own: bool,
     ) -> Option<(usize, usize)> {
         self.reserving.held.first()?;
-        let job = self.contender(head.turn.1, &head.bucket.ask);
+        let job = self.contender(head.turn.1, &head.bucket.requirements);
         let open = |held: &&std::rc::Rc<PlannedReservation>| {
             if only_own {
                 held.holder.job == job.job
@@ -222,9 +232,10 @@ impl<'s> Planner<'s> {
             .rev()
             .filter(open)
             .flat_map(|held| {
-                let expected = self
-                    .expected()
-                    .filter(|at| held.choice.keeps_places_of(&self.workers[*at].about.pool));
+                let expected = self.expected().filter(|at| {
+                    held.choice
+                        .keeps_places_of(&self.workers[*at].descriptor.pool)
+                });
                 held.choice
                     .workers
                     .iter()
@@ -232,12 +243,16 @@ impl<'s> Planner<'s> {
                     .chain(expected)
             });
         workers
-            .filter(|at| job.ask.unmet(self.workers[*at].about).is_none())
+            .filter(|at| {
+                job.requirements
+                    .unmet(self.workers[*at].descriptor)
+                    .is_none()
+            })
             .find_map(|at| {
                 let fits = |shape: &Shape| {
                     self.has_room(&job, &self.workers[at], shape) && self.allowance(head, shape) > 0
                 };
-                Some((at, job.ask.shapes.iter().position(fits)?))
+                Some((at, job.requirements.shapes.iter().position(fits)?))
             })
     }
 
@@ -254,7 +269,9 @@ impl<'s> Planner<'s> {
             && let Some((at, alternative)) = self.reserved_room(head, only_own)
         {
             let worker = &mut self.workers[at];
-            worker.free.subtract(&head.bucket.ask.shapes[alternative]);
+            worker
+                .free
+                .subtract(&head.bucket.requirements.shapes[alternative]);
             worker.leases += 1;
             self.hand_out(head, &[(at, 1)], alternative, false);
             granted += 1;
@@ -307,7 +324,7 @@ impl<'s> Planner<'s> {
             else {
                 continue;
             };
-            match (self.pending(&head), head.bucket.ask.nodes) {
+            match (self.pending(&head), head.bucket.requirements.nodes) {
                 (0, _) => {}
                 (_, 0) if is_holder => _ = self.use_reserved_room(&head, 1, true),
                 (pending, 0) => _ = self.place(&head, pending.into()),

@@ -30,8 +30,8 @@ struct LimitUsage<'a> {
 }
 
 impl<'s> Planner<'s> {
-    fn taken_of<'a>(&self, owner: &str, ask: &'a Requirements) -> LimitUsage<'a> {
-        let queue = &self.state.queues[&*ask.queue];
+    fn taken_of<'a>(&self, owner: &str, requirements: &'a Requirements) -> LimitUsage<'a> {
+        let queue = &self.state.queues[&*requirements.queue];
         let in_use = |name: &'a str| {
             let held = self.total_of(name) - self.state.licenses.free(name);
             (
@@ -42,11 +42,15 @@ impl<'s> Planner<'s> {
         LimitUsage {
             by_owner: self
                 .owners
-                .get(&(&*ask.queue, owner))
+                .get(&(&*requirements.queue, owner))
                 .copied()
                 .unwrap_or_else(|| queue.load_of(owner)),
-            by_queue: self.loads[&*ask.queue].0,
-            licenses: ask.licenses.keys().map(|name| in_use(name)).collect(),
+            by_queue: self.loads[&*requirements.queue].0,
+            licenses: requirements
+                .licenses
+                .keys()
+                .map(|name| in_use(name))
+                .collect(),
         }
     }
 
@@ -62,12 +66,12 @@ impl<'s> Planner<'s> {
     fn rooms(
         &self,
         owner: &str,
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         taken: &LimitUsage,
     ) -> [u64; 3] {
-        let queue = &self.state.queues[&*ask.queue];
-        let by_license = ask.licenses.iter().map(|(name, each)| {
+        let queue = &self.state.queues[&*requirements.queue];
+        let by_license = requirements.licenses.iter().map(|(name, each)| {
             let in_use = taken.licenses.get(&**name).copied().unwrap_or_default();
             self.total_of(name).saturating_sub(in_use) / u64::from(*each).max(1)
         });
@@ -83,18 +87,21 @@ impl<'s> Planner<'s> {
     fn room_beside(
         &self,
         owner: &str,
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         others: &[(&Contender, Stage)],
     ) -> u64 {
-        let mut taken = self.taken_of(owner, ask);
+        let mut taken = self.taken_of(owner, requirements);
         for (other, stage) in others {
-            let shape = other.ask.shape();
-            let count = other.ask.nodes.max(1);
-            if other.ask.queue == ask.queue && other.owner == owner && *stage >= Stage::Quota {
+            let shape = other.requirements.shape();
+            let count = other.requirements.nodes.max(1);
+            if other.requirements.queue == requirements.queue
+                && other.owner == owner
+                && *stage >= Stage::Quota
+            {
                 taken.by_owner = taken.by_owner.with(shape, count);
             }
-            if other.ask.queue == ask.queue && *stage >= Stage::Queue {
+            if other.requirements.queue == requirements.queue && *stage >= Stage::Queue {
                 taken.by_queue = taken.by_queue.with(shape, count);
             }
             for (name, in_use) in taken
@@ -103,13 +110,13 @@ impl<'s> Planner<'s> {
                 .filter(|_| *stage >= Stage::Licenses)
             {
                 *in_use += other
-                    .ask
+                    .requirements
                     .licenses
                     .get(*name)
                     .map_or(0, |each| u64::from(*each) * u64::from(count));
             }
         }
-        self.rooms(owner, ask, shape, &taken)
+        self.rooms(owner, requirements, shape, &taken)
             .into_iter()
             .fold(u64::MAX, u64::min)
     }
@@ -118,14 +125,15 @@ impl<'s> Planner<'s> {
     pub(in crate::plan) fn room(&self, bucket: &Bucket, shape: &Shape) -> u64 {
         self.room_beside(
             bucket.owner.as_deref().unwrap_or_default(),
-            &bucket.ask,
+            &bucket.requirements,
             shape,
             &[],
         )
     }
 
     pub(super) fn is_allowed(&self, job: &Contender, shape: &Shape) -> bool {
-        self.room_beside(job.owner, job.ask, shape, &[]) >= job.ask.nodes.max(1).into()
+        self.room_beside(job.owner, job.requirements, shape, &[])
+            >= job.requirements.nodes.max(1).into()
     }
 
     /// Like [`Self::room`], without what is reserved for other jobs.
@@ -133,8 +141,11 @@ impl<'s> Planner<'s> {
         match self.room(head.bucket, shape) {
             room if room == 0 || room == u64::MAX || self.reserving.held.is_empty() => room,
             _ => {
-                self.allowance_of(&self.contender(head.turn.1, &head.bucket.ask), shape)
-                    .0
+                self.allowance_of(
+                    &self.contender(head.turn.1, &head.bucket.requirements),
+                    shape,
+                )
+                .0
             }
         }
     }
@@ -145,8 +156,8 @@ impl<'s> Planner<'s> {
         job: &Contender,
         shape: &Shape,
     ) -> (u64, Option<&PlannedReservation<'s>>) {
-        let needed = u64::from(job.ask.nodes.max(1));
-        let mut room = self.room_beside(job.owner, job.ask, shape, &[]);
+        let needed = u64::from(job.requirements.nodes.max(1));
+        let mut room = self.room_beside(job.owner, job.requirements, shape, &[]);
         let mut others = Vec::new();
         for held in self
             .reserving
@@ -155,12 +166,12 @@ impl<'s> Planner<'s> {
             .filter(|held| !self.passes(job, held))
         {
             others.push((&held.holder, held.stage));
-            let left = self.room_beside(job.owner, job.ask, shape, &others);
+            let left = self.room_beside(job.owner, job.requirements, shape, &others);
             let is_decisive = left < needed && room >= needed;
             if is_decisive {
                 held.contest();
             }
-            if held.backfills(job.ask) {
+            if held.backfills(job.requirements) {
                 others.pop();
             } else if is_decisive {
                 return (left, Some(held));
@@ -174,21 +185,21 @@ impl<'s> Planner<'s> {
     /// What a job waits for; `None` if a limit is too low for it altogether, or is reserved for another job.
     pub(super) fn stage(&self, job: &Contender) -> Option<Stage> {
         let is_free =
-            |shape: &Shape| self.allowance_of(job, shape).0 >= job.ask.nodes.max(1).into();
-        let stage = self.stage_at(job, &self.taken_of(job.owner, job.ask));
+            |shape: &Shape| self.allowance_of(job, shape).0 >= job.requirements.nodes.max(1).into();
+        let stage = self.stage_at(job, &self.taken_of(job.owner, job.requirements));
         let is_possible = match stage {
-            Stage::Workers => job.ask.shapes.iter().any(is_free),
+            Stage::Workers => job.requirements.shapes.iter().any(is_free),
             _ => self.stage_at(job, &LimitUsage::default()) == Stage::Workers,
         };
         is_possible.then_some(stage)
     }
 
     fn stage_at(&self, job: &Contender, taken: &LimitUsage) -> Stage {
-        let stages = job.ask.shapes.iter().map(|shape| {
-            let rooms = self.rooms(job.owner, job.ask, shape, taken);
+        let stages = job.requirements.shapes.iter().map(|shape| {
+            let rooms = self.rooms(job.owner, job.requirements, shape, taken);
             let short = rooms
                 .iter()
-                .position(|room| *room < job.ask.nodes.max(1).into());
+                .position(|room| *room < job.requirements.nodes.max(1).into());
             short.map_or(Stage::Workers, |at| {
                 [Stage::Quota, Stage::Queue, Stage::Licenses][at]
             })
@@ -203,11 +214,11 @@ impl<'s> Planner<'s> {
             .saturating_sub(self.state.indexes.ready.len() / 16);
         self.state.indexes.ready.keys().any(|bucket| {
             let owner = bucket.owner.as_deref().unwrap_or_default();
-            let shape = bucket.ask.shape();
-            let is_related =
-                (stage > Stage::Quota || owner == job.owner) && *bucket.ask != *job.ask;
+            let shape = bucket.requirements.shape();
+            let is_related = (stage > Stage::Quota || owner == job.owner)
+                && *bucket.requirements != *job.requirements;
             is_related
-                && self.room_beside(owner, &bucket.ask, shape, &[(job, stage)])
+                && self.room_beside(owner, &bucket.requirements, shape, &[(job, stage)])
                     < self.room(bucket, shape)
         })
     }
@@ -225,20 +236,20 @@ impl<'s> Planner<'s> {
             .values()
             .flat_map(|session| self.ends_on(holder, *clock, session));
         let ends = ends.filter(|(_, (job, _))| stage.is_shared(holder, job));
-        let mut taken = self.taken_of(holder.owner, holder.ask);
+        let mut taken = self.taken_of(holder.owner, holder.requirements);
         clock.after(ends.collect(), |(job, lease)| {
             match stage {
                 Stage::Quota => taken
                     .by_owner
-                    .end(&lease.shape(job.terms.shape()), lease.ahead),
+                    .end(&lease.shape(job.settings.shape()), lease.ahead),
                 Stage::Queue => taken
                     .by_queue
-                    .end(&lease.shape(job.terms.shape()), lease.ahead),
+                    .end(&lease.shape(job.settings.shape()), lease.ahead),
                 _ => {
                     for (name, in_use) in &mut taken.licenses {
                         *in_use = in_use.saturating_sub(
-                            job.terms
-                                .ask
+                            job.settings
+                                .requirements
                                 .licenses
                                 .get(*name)
                                 .map_or(0, |each| (*each).into()),
@@ -254,16 +265,16 @@ impl<'s> Planner<'s> {
 impl Stage {
     /// Whether the tasks of another job count against the limit that a job waits for.
     pub fn is_shared(self, holder: &Contender, other: &crate::job::Job) -> bool {
-        let in_queue = *other.terms.queue == *holder.queue();
+        let in_queue = *other.settings.queue == *holder.queue();
         match self {
-            Self::Quota => in_queue && *other.terms.owner == *holder.owner,
+            Self::Quota => in_queue && *other.settings.owner == *holder.owner,
             Self::Queue => in_queue,
             Self::Licenses => other
-                .terms
-                .ask
+                .settings
+                .requirements
                 .licenses
                 .keys()
-                .any(|name| holder.ask.licenses.contains_key(name)),
+                .any(|name| holder.requirements.licenses.contains_key(name)),
             Self::Restart | Self::Workers => false,
         }
     }

@@ -87,11 +87,12 @@ impl<'s> Planner<'s> {
         stored: Option<&Reservation>,
     ) -> Vec<Site<'s>> {
         let state = self.state;
-        let ask = holder.ask;
-        if ask.nodes == 0 {
+        let requirements = holder.requirements;
+        if requirements.nodes == 0 {
             self.steps = self.steps.saturating_sub(self.workers.len());
             let suits = |worker: &Worker| {
-                worker.tenure != WorkerLifetime::Expected && ask.shape_on(worker.about).is_some()
+                worker.tenure != WorkerLifetime::Expected
+                    && requirements.shape_on(worker.descriptor).is_some()
             };
             let workers: Vec<usize> = (0..self.workers.len())
                 .filter(|at| suits(&self.workers[*at]))
@@ -102,7 +103,7 @@ impl<'s> Planner<'s> {
                 workers,
             }));
         }
-        let mut sites = self.sites(ask).to_vec();
+        let mut sites = self.sites(requirements).to_vec();
         let current = stored.and_then(|_| {
             state
                 .reservations
@@ -129,8 +130,8 @@ impl<'s> Planner<'s> {
             }
         }
         sites.retain(|site| {
-            let missing = ask.nodes.saturating_sub(site.workers.len() as u32);
-            missing == 0 || missing <= state.machines_to_come(site.pool, site.zone, ask)
+            let missing = requirements.nodes.saturating_sub(site.workers.len() as u32);
+            missing == 0 || missing <= state.machines_to_come(site.pool, site.zone, requirements)
         });
         sites
     }
@@ -150,7 +151,7 @@ impl<'s> Planner<'s> {
         let best = choices.min_by_key(|(site, choice)| {
             let name = (site.pool, site.zone);
             let is_launched =
-                holder.ask.nodes > 0 && self.launches().get(&holder.job) == Some(&name);
+                holder.requirements.nodes > 0 && self.launches().get(&holder.job) == Some(&name);
             let is_current = stored.is_some_and(|stored| (&*stored.pool, &*stored.zone) == name);
             let order = preference(clock, &choice.start, is_current);
             (
@@ -167,9 +168,9 @@ impl<'s> Planner<'s> {
         let candidates = stored.sessions.iter().filter_map(|id| {
             let session = self.state.sessions.get(id)?;
             let shape = *holder
-                .ask
-                .shape_on(&session.about)
-                .unwrap_or(&session.about.capacity);
+                .requirements
+                .shape_on(&session.descriptor)
+                .unwrap_or(&session.descriptor.capacity);
             let start = self.start_on(holder, clock, &Worker::of(*id, session), &shape);
             Some(Candidate {
                 start,
@@ -192,7 +193,7 @@ impl<'s> Planner<'s> {
         site: &Site,
         current: &[u64],
     ) -> Option<Choice> {
-        let wanted = holder.ask.nodes.max(1) as usize;
+        let wanted = holder.requirements.nodes.max(1) as usize;
         let order = |one: &Candidate| {
             preference(
                 clock,
@@ -233,7 +234,7 @@ impl<'s> Planner<'s> {
         let now = Start::at(clock.now_ms);
         Choice {
             start: chosen.iter().fold(now, |start, one| start.and(one.start)),
-            site: (holder.ask.nodes > 0 && !(site.0.is_empty() && chosen.is_empty()))
+            site: (holder.requirements.nodes > 0 && !(site.0.is_empty() && chosen.is_empty()))
                 .then(|| (site.0.to_owned(), site.1.to_owned())),
             sessions: rooms.iter().map(|(id, _)| *id).collect(),
             workers: rooms
@@ -255,14 +256,14 @@ impl<'s> Planner<'s> {
         site: &Site,
         current: &[u64],
     ) -> Vec<Candidate> {
-        let wanted = holder.ask.nodes.max(1) as usize;
+        let wanted = holder.requirements.nodes.max(1) as usize;
         let mut workers: Vec<&Worker> = site.workers.iter().map(|at| &self.workers[*at]).collect();
         workers.sort_by_cached_key(|worker| {
             let lacking = holder
-                .ask
+                .requirements
                 .shape()
                 .less(&worker.free)
-                .millionths_of(&worker.about.capacity);
+                .millionths_of(&worker.descriptor.capacity);
             (current.binary_search(&worker.session).is_err(), lacking)
         });
         let mut candidates = Vec::new();
@@ -276,10 +277,10 @@ impl<'s> Planner<'s> {
                 break;
             }
             let shapes = holder
-                .ask
+                .requirements
                 .shapes
                 .iter()
-                .filter(|shape| shape.fits(&worker.about.capacity));
+                .filter(|shape| shape.fits(&worker.descriptor.capacity));
             let shapes = shapes.filter(|shape| self.is_allowed(holder, shape));
             let starts = shapes.map(|shape| (self.start_on(holder, clock, worker, shape), *shape));
             let Some((start, shape)) = starts.min_by_key(|(start, _)| start.due_ms) else {
@@ -312,8 +313,8 @@ impl<'s> Planner<'s> {
             .filter_map(|(name, machine)| state.session_on(name, machine))
             .collect();
         let most = state
-            .machines_to_come(site.pool, site.zone, holder.ask)
-            .min(holder.ask.nodes) as usize;
+            .machines_to_come(site.pool, site.zone, holder.requirements)
+            .min(holder.requirements.nodes) as usize;
         let free = (pool.max as usize).saturating_sub(sessions.len()).min(most);
         let booted = Start {
             due_ms: clock.now_ms + pool.boot_ms.max(1),
@@ -328,11 +329,11 @@ impl<'s> Planner<'s> {
         let taken = sessions.iter().filter(|_| free < most).filter_map(|id| {
             let session = &state.sessions[id];
             let suits = session.accepts()
-                && session.about.zone() == site.zone
-                && holder.ask.shape_on(&session.about).is_some();
+                && session.descriptor.zone() == site.zone
+                && holder.requirements.shape_on(&session.descriptor).is_some();
             (!suits && session.cordoned.is_none()).then(|| {
                 let unheard = Worker::of(*id, session);
-                let whole = session.about.capacity;
+                let whole = session.descriptor.capacity;
                 let worker = self
                     .position_of(*id)
                     .map_or(&unheard, |at| &self.workers[at]);
@@ -370,9 +371,9 @@ impl<'s> Planner<'s> {
         let pool = self
             .state
             .pools
-            .get(&*worker.about.pool)
+            .get(&*worker.descriptor.pool)
             .filter(|_| is_unused && held.choice.awaits_tasks);
-        pool.and_then(|pool| pool.machines.get(&pool.machine_of(worker.about)?))
+        pool.and_then(|pool| pool.machines.get(&pool.machine_of(worker.descriptor)?))
             .is_some_and(|machine| {
                 machine.since_ms >= held.clock.since_ms
                     && machine

@@ -133,7 +133,7 @@ impl<'s> Planner<'s> {
         clock: Clock,
         session: &'a Session,
     ) -> impl Iterator<Item = (Start, (&'a Job, &'a Lease))> + use<'a, 's> {
-        let own_gang = (holder.ask.nodes > 0).then_some(holder.job);
+        let own_gang = (holder.requirements.nodes > 0).then_some(holder.job);
         session
             .holds
             .leases
@@ -153,7 +153,7 @@ impl<'s> Planner<'s> {
                         },
                         0,
                     ),
-                    None => clock.end(lease.granted_ms, job.terms.ask.time_limit_ms),
+                    None => clock.end(lease.granted_ms, job.settings.requirements.time_limit_ms),
                 };
                 let awaits_parent = self.state.indexes.children_of(id).next().is_some();
                 Some((
@@ -177,7 +177,7 @@ impl<'s> Planner<'s> {
         let mut others = worker
             .kept
             .iter()
-            .filter(|kept| !kept.admits(holder.ask) && !self.passes(holder, &kept.held));
+            .filter(|kept| !kept.admits(holder.requirements) && !self.passes(holder, &kept.held));
         if others.any(|kept| !shape.fits(&worker.free.less(&kept.shape))) {
             return Start::UNKNOWN;
         }
@@ -194,7 +194,7 @@ impl<'s> Planner<'s> {
         clock.after(
             ends.filter(|(_, (_, lease))| !lease.ahead).collect(),
             |(job, lease)| {
-                free.add(&lease.shape(job.terms.shape()));
+                free.add(&lease.shape(job.settings.shape()));
                 shape.fits(&free)
             },
         )

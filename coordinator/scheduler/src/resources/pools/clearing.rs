@@ -48,7 +48,7 @@ impl State {
     pub(crate) fn has_machine_for(
         &self,
         job: &Job,
-        ask: &Requirements,
+        requirements: &Requirements,
         pool: &Pool,
         now_ms: u64,
     ) -> bool {
@@ -56,16 +56,18 @@ impl State {
             .iter()
             .filter(|(_, other)| other.limit_name() == pool.limit_name())
             .any(|(name, pool)| {
-                let suited = pool
-                    .groups
-                    .iter()
-                    .filter(|group| ask.shape_on(&pool.next_worker(name, group)).is_some());
+                let suited = pool.groups.iter().filter(|group| {
+                    requirements
+                        .shape_on(&pool.next_worker(name, group))
+                        .is_some()
+                });
                 let suited: Vec<&str> = suited.map(|group| &*group.name).collect();
                 self.occupants(pool, job, now_ms)
                     .filter(|one| !one.is_leaving())
                     .any(|one| match one.session {
                         Some((_, session)) => {
-                            session.accepts() && ask.shape_on(&session.about).is_some()
+                            session.accepts()
+                                && requirements.shape_on(&session.descriptor).is_some()
                         }
                         None => suited.contains(&&*one.machine.group),
                     })

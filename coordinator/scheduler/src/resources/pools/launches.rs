@@ -54,12 +54,18 @@ impl Pool {
 
 impl State {
     /// The number of further workers for nodes with these requirements that a pool can bring to a zone.
-    pub(crate) fn machines_to_come(&self, name: &str, zone: &str, ask: &Requirements) -> u32 {
+    pub(crate) fn machines_to_come(
+        &self,
+        name: &str,
+        zone: &str,
+        requirements: &Requirements,
+    ) -> u32 {
         let Some(pool) = self.pools.get(name) else {
             return 0;
         };
         let suits = |group: &&Group| {
-            ask.shape_on(&pool.next_worker_in(name, group, zone))
+            requirements
+                .shape_on(&pool.next_worker_in(name, group, zone))
                 .is_some()
         };
         let groups: Vec<&str> = pool
@@ -81,7 +87,9 @@ impl State {
                 .session_on(name, machine)
                 .and_then(|id| self.sessions.get(&id));
             present += u32::from(session.is_some_and(|one| {
-                one.accepts() && one.about.zone() == zone && ask.shape_on(&one.about).is_some()
+                one.accepts()
+                    && one.descriptor.zone() == zone
+                    && requirements.shape_on(&one.descriptor).is_some()
             }));
         }
         // A scaling policy never says that it can't deliver, so only the machines that it has started count.
@@ -112,7 +120,7 @@ impl State {
                 launch.first,
                 session.is_some(),
                 &**pool,
-                session.map_or(&*launch.zone, |one| one.about.zone()),
+                session.map_or(&*launch.zone, |one| one.descriptor.zone()),
             ))
         });
         launched.max().map(|(_, _, pool, zone)| (pool, zone))

@@ -94,13 +94,13 @@ impl Pool {
 
 impl State {
     /// The price of a worker's machine.
-    pub(crate) fn price_of(&self, about: &WorkerDescriptor) -> Option<u64> {
-        let pool = self.pools.get(&*about.pool)?;
-        let instance_type = about.labels.get(TYPE_LABEL)?.as_str();
+    pub(crate) fn price_of(&self, descriptor: &WorkerDescriptor) -> Option<u64> {
+        let pool = self.pools.get(&*descriptor.pool)?;
+        let instance_type = descriptor.labels.get(TYPE_LABEL)?.as_str();
         let fetched = || {
             // A Spot group and an on-demand group may have the same types.
             let differs = |group: &&Group| {
-                group.labels.get(LIFECYCLE_LABEL) != about.labels.get(LIFECYCLE_LABEL)
+                group.labels.get(LIFECYCLE_LABEL) != descriptor.labels.get(LIFECYCLE_LABEL)
             };
             let groups = pool
                 .groups

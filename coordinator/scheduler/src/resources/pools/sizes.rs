@@ -20,10 +20,11 @@ pub(crate) struct Size<'s> {
 
 /// The resources that a task takes on a machine of each size; `None` where no machine is to be started for it. That
 /// includes machines with GPUs that it doesn't ask for, unless it can run nowhere else.
-pub(crate) fn shapes_on(sizes: &[Size], ask: &Requirements) -> Vec<Option<Shape>> {
+pub(crate) fn shapes_on(sizes: &[Size], requirements: &Requirements) -> Vec<Option<Shape>> {
     let on = |size: &Size| {
-        ask.shape_on(&size.next)
-            .filter(|_| size.pool.most_machines_of(size.group) >= ask.nodes)
+        requirements
+            .shape_on(&size.next)
+            .filter(|_| size.pool.most_machines_of(size.group) >= requirements.nodes)
             .copied()
     };
     let frugal =
@@ -90,7 +91,7 @@ impl State {
         let avoided = self
             .jobs
             .get(job)
-            .map(|job| avoided_pools(&self.sizes(), &job.terms.ask))
+            .map(|job| avoided_pools(&self.sizes(), &job.settings.requirements))
             .unwrap_or_default();
         let mut names = self.pool_names();
         names.retain(|name| self.fits_machine(job, name) && !avoided.contains(&&**name));
@@ -99,16 +100,17 @@ impl State {
 }
 
 /// The pools that don't grow for a task because it would leave their GPUs idle.
-pub(crate) fn avoided_pools<'s>(sizes: &[Size<'s>], ask: &Requirements) -> Vec<&'s str> {
-    let shapes = shapes_on(sizes, ask);
+pub(crate) fn avoided_pools<'s>(sizes: &[Size<'s>], requirements: &Requirements) -> Vec<&'s str> {
+    let shapes = shapes_on(sizes, requirements);
     let is_used = |name: &str| {
         sizes
             .iter()
             .zip(&shapes)
             .any(|(size, shape)| size.name == name && shape.is_some())
     };
-    let is_avoided =
-        |size: &&Size| size.next.capacity.gpus > 0 && ask.shape().gpus == 0 && !is_used(size.name);
+    let is_avoided = |size: &&Size| {
+        size.next.capacity.gpus > 0 && requirements.shape().gpus == 0 && !is_used(size.name)
+    };
     sizes
         .iter()
         .filter(is_avoided)

@@ -84,10 +84,10 @@ impl State {
         let mut of_it = self
             .sessions
             .values()
-            .map(|session| &session.about)
-            .filter(|about| about.pool == pool);
-        of_it.any(|about| {
-            machines.is_none_or(|machines| !machines.contains_key(about.pool_machine()))
+            .map(|session| &session.descriptor)
+            .filter(|descriptor| descriptor.pool == pool);
+        of_it.any(|descriptor| {
+            machines.is_none_or(|machines| !machines.contains_key(descriptor.pool_machine()))
         })
     }
 
@@ -211,7 +211,8 @@ impl State {
                 idle: holds
                     .is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
                 launch: machine.launch.clone(),
-                is_astray: living.is_some_and(|session| is_astray(&session.about, machine.zone())),
+                is_astray: living
+                    .is_some_and(|session| is_astray(&session.descriptor, machine.zone())),
                 is_reserved: living.is_some_and(|session| !session.claims.is_empty()),
             }
         };
@@ -308,15 +309,18 @@ impl State {
             return false;
         };
         pool.groups.iter().any(|group| {
-            job.terms
-                .ask
+            job.settings
+                .requirements
                 .shape_on(&pool.next_worker(name, group))
                 .is_some()
         })
     }
 }
 
-fn is_astray(about: &WorkerDescriptor, zone: &str) -> bool {
-    let is_there = about.labels.get(ZONE_LABEL).is_some_and(|own| own == zone);
-    !zone.is_empty() && !is_there && !about.labels.contains_key(proto::gang::ZONE_LABEL)
+fn is_astray(descriptor: &WorkerDescriptor, zone: &str) -> bool {
+    let is_there = descriptor
+        .labels
+        .get(ZONE_LABEL)
+        .is_some_and(|own| own == zone);
+    !zone.is_empty() && !is_there && !descriptor.labels.contains_key(proto::gang::ZONE_LABEL)
 }

@@ -14,7 +14,7 @@ use crate::{
     job::{Chunk, Job, Jobs, Outputs, Tombstone},
     limits,
     retention::memory::footprint,
-    snapshot::{add_chunk, read_chunk, read_job, read_published, read_terms},
+    snapshot::{add_chunk, read_chunk, read_job, read_published, read_settings},
 };
 
 /// The part of a job to read from the history.
@@ -71,21 +71,21 @@ impl Archive {
                 }
                 Piece::Jobs(piece) => {
                     let jobs = piece.jobs.unwrap_or_default();
-                    let terms = jobs
+                    let settings = jobs
                         .terms
                         .iter()
-                        .map(|terms| Ok(Arc::new(read_terms(terms)?)));
-                    let terms = terms.collect::<Result<Vec<_>, SnapshotError>>()?;
-                    archive.settings_bytes += terms
+                        .map(|terms| Ok(Arc::new(read_settings(terms)?)));
+                    let settings = settings.collect::<Result<Vec<_>, SnapshotError>>()?;
+                    archive.settings_bytes += settings
                         .iter()
-                        .map(|terms| footprint::of_settings(terms))
+                        .map(|settings| footprint::of_settings(settings))
                         .sum::<u64>();
                     for (id, job) in piece.ids.into_iter().zip(jobs.jobs) {
-                        let terms = terms
+                        let settings = settings
                             .get(job.terms as usize)
                             .ok_or(SnapshotError("a job without terms"))?
                             .clone();
-                        archive.jobs.insert(id, Arc::new(read_job(job, terms)?));
+                        archive.jobs.insert(id, Arc::new(read_job(job, settings)?));
                     }
                 }
                 Piece::Tasks(tasks) => archive.tasks(tasks)?,

@@ -123,8 +123,8 @@ impl Step<'_> {
 struct Writer {
     header: HistoryHeader,
     jobs: HistoryJobs,
-    /// Positions of terms in `jobs`.
-    terms: BTreeMap<Arc<JobSettings>, u32>,
+    /// Positions of settings in `jobs`.
+    settings: BTreeMap<Arc<JobSettings>, u32>,
     tasks: Vec<StateTasks>,
     /// The approximate encoded length so far.
     bytes: usize,
@@ -138,7 +138,7 @@ impl Writer {
                 number,
             },
             jobs: HistoryJobs::default(),
-            terms: BTreeMap::new(),
+            settings: BTreeMap::new(),
             tasks: Vec::new(),
             bytes: 0,
         }
@@ -150,13 +150,16 @@ impl Writer {
 
     fn job(&mut self, id: u64, job: &Job) {
         let jobs = self.jobs.jobs.get_or_insert_default();
-        let terms = *self.terms.entry(job.terms.clone()).or_insert_with(|| {
-            let terms = job.terms.message();
-            self.bytes += terms.encoded_len();
-            jobs.terms.push(terms);
-            jobs.terms.len() as u32 - 1
-        });
-        let record = job_of(job, terms);
+        let settings_position = *self
+            .settings
+            .entry(job.settings.clone())
+            .or_insert_with(|| {
+                let terms = job.settings.message();
+                self.bytes += terms.encoded_len();
+                jobs.terms.push(terms);
+                jobs.terms.len() as u32 - 1
+            });
+        let record = job_of(job, settings_position);
         self.bytes += record.encoded_len() + 12;
         jobs.jobs.push(record);
         self.jobs.ids.push(id);

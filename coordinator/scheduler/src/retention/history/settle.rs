@@ -58,7 +58,7 @@ impl Step<'_> {
             self.leave(id, cut);
             count += 1;
         }
-        self.state.indexes.drop_unused_terms();
+        self.state.indexes.drop_unused_settings();
         Outcome::Count(count)
     }
 

@@ -83,18 +83,24 @@ fn of_extra(extra: &RareFields) -> u64 {
 }
 
 pub(crate) fn of_settings(settings: &JobSettings) -> u64 {
-    let ask = &settings.ask;
+    let requirements = &settings.requirements;
     let labels = settings
         .labels
         .iter()
         .flat_map(|(name, value)| [name.len(), value.len()]);
-    let words = ask
+    let words = requirements
         .constraints
         .iter()
         .flat_map(|one| one.values.iter().chain(&one.or_labels).chain([&one.label]));
-    let texts = labels.chain(words.chain(ask.licenses.keys()).map(|word| word.len()));
-    let maps = u64::from(!settings.labels.is_empty()) + u64::from(!ask.licenses.is_empty());
-    let items = (ask.shapes.len() + ask.constraints.len() + settings.rules.len()) as u64;
+    let texts = labels.chain(
+        words
+            .chain(requirements.licenses.keys())
+            .map(|word| word.len()),
+    );
+    let maps =
+        u64::from(!settings.labels.is_empty()) + u64::from(!requirements.licenses.is_empty());
+    let items =
+        (requirements.shapes.len() + requirements.constraints.len() + settings.rules.len()) as u64;
     SETTINGS_BYTES
         + maps * MAP_BYTES
         + 48 * items

@@ -38,7 +38,7 @@ impl Indexes {
         }
         if job.indexed.open {
             self.owners
-                .change(&job.terms.owner, memory(before), memory(now));
+                .change(&job.settings.owner, memory(before), memory(now));
         } else {
             self.ledger.ended_bytes = self.ledger.ended_bytes + now - before;
         }

@@ -27,7 +27,7 @@ impl Outbox {
         self.open
             && match self.destination {
                 Destination::Events => job
-                    .terms
+                    .settings
                     .labels
                     .get(TASKS_LABEL.0)
                     .is_some_and(|value| value == TASKS_LABEL.1),
@@ -86,7 +86,9 @@ impl Outbox {
 impl State {
     pub(crate) fn post_job_end(&mut self, id: u64) {
         let Some(job) = self.jobs.get(id) else { return };
-        let owner = self.has(Feature::OutboxShares).then_some(&job.terms.owner);
+        let owner = self
+            .has(Feature::OutboxShares)
+            .then_some(&job.settings.owner);
         let capacity = self.outbox_capacity();
         for outbox in self.outboxes.iter_mut().filter(|outbox| outbox.open) {
             match outbox.destination {
@@ -101,7 +103,7 @@ impl State {
                         capacity,
                     );
                 }
-                Destination::Webhooks if job.terms.has_webhook => {
+                Destination::Webhooks if job.settings.has_webhook => {
                     outbox.add_webhook(id, owner, capacity)
                 }
                 Destination::Webhooks => {}
@@ -138,7 +140,7 @@ impl State {
                 if TaskPhase::ENDS.contains(&job.tasks.place(run.first)) {
                     outbox.add_tasks(
                         id,
-                        Some(&job.terms.owner),
+                        Some(&job.settings.owner),
                         run.first..run.end,
                         run.end - run.first,
                         capacity,
@@ -182,7 +184,7 @@ impl State {
         {
             outbox.add_tasks(
                 id,
-                Some(&job.terms.owner),
+                Some(&job.settings.owner),
                 job.tasks.ended_since(&tasks, span),
                 count,
                 capacity,

@@ -74,7 +74,7 @@ impl State {
 
     pub(crate) fn reason_of_max_cost(&self, id: u64, job: &Job) -> Option<Reason> {
         job.is_at_max_cost().then(|| {
-            let [cost, limit] = [job.cost_nanos(), job.terms.max_cost_nanos]
+            let [cost, limit] = [job.cost_nanos(), job.settings.max_cost_nanos]
                 .map(|nanos| money(nanos, self.currency()));
             Reason {
                 reason: WaitReason::Budget.into(),

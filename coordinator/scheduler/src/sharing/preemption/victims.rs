@@ -31,7 +31,7 @@ pub(crate) struct Victim<'s> {
 impl<'s> Victim<'s> {
     /// The ordinal and the lease of each attempt that the eviction stops.
     pub fn leases(&self) -> impl Iterator<Item = (u32, &'s Lease)> + use<'s> {
-        let last = if self.job.terms.nodes() > 1 {
+        let last = if self.job.settings.nodes() > 1 {
             u32::MAX
         } else {
             self.key.ordinal
@@ -42,7 +42,7 @@ impl<'s> Victim<'s> {
 
     /// The resources of each of its leases.
     pub fn shape(&self) -> Shape {
-        self.lease.shape(self.job.terms.shape())
+        self.lease.shape(self.job.settings.shape())
     }
 
     /// Whether the victim is, or includes, one of these tasks.
@@ -76,10 +76,10 @@ impl<'s> RemainingLoad<'s> {
             .flat_map(|session| state.leases_on(session))
         {
             if let Some(load) = loads
-                .get_mut(&*job.terms.queue)
+                .get_mut(&*job.settings.queue)
                 .filter(|_| lease.kill.is_some() || lease.ahead)
             {
-                load.end(&lease.shape(job.terms.shape()), lease.ahead);
+                load.end(&lease.shape(job.settings.shape()), lease.ahead);
             }
         }
         Self(loads)
@@ -89,7 +89,7 @@ impl<'s> RemainingLoad<'s> {
     pub fn remove(&mut self, victim: &Victim) -> bool {
         let Some(load) = self
             .0
-            .get_mut(&*victim.job.terms.queue)
+            .get_mut(&*victim.job.settings.queue)
             .filter(|_| victim.lease.kill.is_none())
         else {
             return true;
@@ -108,7 +108,7 @@ impl<'s> RemainingLoad<'s> {
     pub fn put_back(&mut self, victim: &Victim) {
         if let Some(load) = self
             .0
-            .get_mut(&*victim.job.terms.queue)
+            .get_mut(&*victim.job.settings.queue)
             .filter(|_| victim.lease.kill.is_none())
         {
             *load = load.with(&victim.shape(), victim.leases().count() as u32);
@@ -119,12 +119,12 @@ impl<'s> RemainingLoad<'s> {
 impl State {
     /// The victim that a task's current attempt would be, or be a part of; `None` if it must be spared at any time.
     pub(crate) fn victim(&self, id: u64, ordinal: u32) -> Option<Victim<'_>> {
-        let job = self.jobs.get(id).filter(|job| !job.terms.at_most_once)?;
+        let job = self.jobs.get(id).filter(|job| !job.settings.at_most_once)?;
         let queue = self
             .queues
-            .get(&job.terms.queue)
+            .get(&job.settings.queue)
             .filter(|queue| queue.policy.preemptible)?;
-        let (ordinal, record) = match job.terms.nodes() {
+        let (ordinal, record) = match job.settings.nodes() {
             0 | 1 => (ordinal, job.records.get(&ordinal)?),
             _ if job.counts.publishing > 0 => return None,
             _ => job
@@ -191,7 +191,7 @@ impl State {
                 .as_deref()
                 .filter(|one| one.claimant != 0 && one.overdue_ms() > self.time_ms);
             if let Some(eviction) = eviction.filter(|_| !lease.ahead) {
-                room.add(&lease.shape(job.terms.shape()));
+                room.add(&lease.shape(job.settings.shape()));
                 overdue_ms = overdue_ms.max(eviction.overdue_ms());
             }
         }

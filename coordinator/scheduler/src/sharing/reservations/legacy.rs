@@ -64,16 +64,20 @@ impl State {
         for one in wanted {
             let job = one.job_id;
             let mut sessions = one.sessions.clone();
-            let terms = &self.jobs.get(job).expect("a plan reserves for jobs").terms;
-            if terms.nodes() > 0 && !(one.pool.is_empty() && sessions.is_empty()) {
-                sessions.retain(|id| self.sessions[id].about.zone() == one.zone);
+            let settings = &self
+                .jobs
+                .get(job)
+                .expect("a plan reserves for jobs")
+                .settings;
+            if settings.nodes() > 0 && !(one.pool.is_empty() && sessions.is_empty()) {
+                sessions.retain(|id| self.sessions[id].descriptor.zone() == one.zone);
                 gangs.entry(&*one.pool).or_insert(GangReservation {
                     job,
                     zone: one.zone.as_str().into(),
                     sessions,
                 });
             } else if !sessions.is_empty() && one.grown.is_none() {
-                tasks.entry(&*terms.queue).or_insert(QueueReservation {
+                tasks.entry(&*settings.queue).or_insert(QueueReservation {
                     job,
                     sessions: sessions.into(),
                 });

@@ -10,7 +10,7 @@ use crate::{
 
 impl State {
     pub(super) fn check_gang(&self, id: u64, job: &Job) -> Result<(), Violation> {
-        let nodes = job.terms.nodes();
+        let nodes = job.settings.nodes();
         let counts = &job.counts;
         let which = || format!("job {id}: {counts:?}, {:?}", job.gang());
         let waits = |record: &Record| matches!(record.phase, Phase::Ended(_));
@@ -73,15 +73,17 @@ impl State {
             leases
                 .iter()
                 .filter_map(|lease| self.sessions.get(&lease.session))
-                .map(|one| &one.about)
+                .map(|one| &one.descriptor)
         };
-        let names: BTreeSet<_> = workers().map(|about| &about.worker).collect();
+        let names: BTreeSet<_> = workers().map(|descriptor| &descriptor.worker).collect();
         holds(
             "each node has its own worker",
             names.len() == leases.len(),
             which,
         )?;
-        let sites: BTreeSet<_> = workers().map(|about| (&about.pool, about.zone())).collect();
+        let sites: BTreeSet<_> = workers()
+            .map(|descriptor| (&descriptor.pool, descriptor.zone()))
+            .collect();
         holds(
             "all nodes are in one pool and zone",
             sites.len() == 1,

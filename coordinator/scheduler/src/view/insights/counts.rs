@@ -33,10 +33,10 @@ pub enum Grouping {
 impl Grouping {
     fn key<'a>(&self, job: &'a Job) -> &'a str {
         match self {
-            Self::Owner => &job.terms.owner,
-            Self::Queue => &job.terms.queue,
+            Self::Owner => &job.settings.owner,
+            Self::Queue => &job.settings.queue,
             Self::Name => job.text.name(),
-            Self::Label(name) => job.terms.labels.get(name).map_or("", String::as_str),
+            Self::Label(name) => job.settings.labels.get(name).map_or("", String::as_str),
         }
     }
 }

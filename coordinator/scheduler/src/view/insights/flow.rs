@@ -99,7 +99,7 @@ impl State {
                 ..v1::Job::default()
             });
         };
-        if sight.is_some_and(|sight| !sight.includes(&job.terms.owner, &job.terms.queue)) {
+        if sight.is_some_and(|sight| !sight.includes(&job.settings.owner, &job.settings.queue)) {
             return None;
         }
         Some(v1::Job {

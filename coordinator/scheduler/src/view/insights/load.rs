@@ -137,8 +137,8 @@ impl State {
         }
         for session in self.sessions.values() {
             if let (Some(cost), Some(price)) = (
-                costs.get_mut(&*session.about.pool),
-                self.price_of(&session.about),
+                costs.get_mut(&*session.descriptor.pool),
+                self.price_of(&session.descriptor),
             ) {
                 let price = price as f64;
                 cost.all += price;

@@ -91,7 +91,7 @@ impl State {
             query
                 .sight
                 .as_ref()
-                .is_none_or(|s| s.includes(&job.terms.owner, &job.terms.queue))
+                .is_none_or(|s| s.includes(&job.settings.owner, &job.settings.queue))
         };
         let ended_before = |job: &Job| {
             job.ended_ms

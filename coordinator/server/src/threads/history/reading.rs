@@ -28,7 +28,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Message {
     /// Read these segments and answer.
     Read {
-        asker: ReadRecipient,
+        recipient: ReadRecipient,
         segments: Vec<(u32, Segment)>,
     },
     /// The results of fetching a read's missing segments, in their order.
@@ -50,7 +50,7 @@ pub enum ReadRecipient {
 
 /// One read in progress.
 pub struct PendingRead {
-    asker: ReadRecipient,
+    recipient: ReadRecipient,
     segments: Vec<(u32, Expected)>,
     /// The archive of each segment, once it was found.
     found: Vec<Option<Arc<Archive>>>,
@@ -71,7 +71,10 @@ pub fn start(
     let handle = super::super::spawn("archives", move || {
         loop {
             match inbox.recv_timeout(IDLE_TIMEOUT) {
-                Ok(Message::Read { asker, segments }) => thread.read(asker, &segments),
+                Ok(Message::Read {
+                    recipient,
+                    segments,
+                }) => thread.read(recipient, &segments),
                 Ok(Message::Fetched { reading, fetched }) => thread.fetched(reading, fetched),
                 Err(RecvTimeoutError::Timeout) => thread.recent.unpin(),
                 Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return,
@@ -90,7 +93,7 @@ struct Thread {
 }
 
 impl Thread {
-    fn read(&mut self, asker: ReadRecipient, segments: &[(u32, Segment)]) {
+    fn read(&mut self, recipient: ReadRecipient, segments: &[(u32, Segment)]) {
         let segments: Vec<_> = segments
             .iter()
             .map(|(number, segment)| (*number, Expected::from(segment)))
@@ -101,7 +104,7 @@ impl Thread {
             .map(|(number, expected)| self.find(*number, expected))
             .collect();
         let reading = PendingRead {
-            asker,
+            recipient,
             segments,
             found,
         };
@@ -167,7 +170,7 @@ impl Thread {
 
     fn answer(&self, reading: PendingRead) {
         let archives = reading.found.into_iter().collect();
-        match reading.asker {
+        match reading.recipient {
             ReadRecipient::Core(ticket) => self
                 .parts
                 .core
