@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_caller_leaves_room_for_others_and_has_it_again() {
+    fn one_caller_leaves_capacity_for_others_and_has_it_again() {
         let mut calls = Calls::default();
         let mut next = 0;
         let mut fill = |calls: &mut Calls, caller: &str| {

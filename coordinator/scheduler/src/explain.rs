@@ -85,7 +85,7 @@ impl State {
         summary.extend(waits.then(|| self.remark_on_reservation(id)).flatten());
         summary.extend(no_preemption.map(|why| format!("; {why}")));
         summary += &preemption::remark_on_evictions(job, ordinal);
-        let waits_for_room = |one: &Reason| {
+        let waits_for_capacity = |one: &Reason| {
             use WaitReason as R;
             let cpu = R::ResourcesCpu;
             let memory = R::ResourcesMemory;
@@ -107,7 +107,7 @@ impl State {
             .iter()
             .any(|one| one.reason() == WaitReason::Priority && one.workers > 0)
             || self.reservations().iter().any(|one| one.job_id == id);
-        let room_alone = waits && !is_reserved && reasons.iter().all(waits_for_room);
+        let capacity_alone = waits && !is_reserved && reasons.iter().all(waits_for_capacity);
         let tried = self
             .task_to_look_at(job, ordinal)
             .map(|ordinal| (ordinal, self.task(id, ordinal, true)));
@@ -126,7 +126,7 @@ impl State {
             reasons,
             position,
             ahead,
-            estimated_start_time: if room_alone {
+            estimated_start_time: if capacity_alone {
                 self.estimated_start(id, job)
             } else {
                 None
@@ -194,7 +194,7 @@ impl State {
             );
             reasons.push(reason(WaitReason::RetryBackoff, 0, detail, ""));
         }
-        if job.room() == 0 {
+        if job.remaining_capacity() == 0 {
             let active = job.counts.active();
             let most = job.settings.max_running;
             let detail = format!("{active} of its tasks are running, and its limit is {most}");
@@ -216,7 +216,7 @@ impl State {
             if requirements
                 .shapes
                 .iter()
-                .all(|shape| queue.room(&queue.load, shape) == 0)
+                .all(|shape| queue.remaining_capacity(&queue.load, shape) == 0)
             {
                 let detail = format!("queue `{name}` has reached its limits");
                 let advice = format!("raise them with `millgrid queue set {name}`");
@@ -287,7 +287,7 @@ impl State {
         if requirements
             .shapes
             .iter()
-            .any(|shape| queue.quotas.room(owner, &load, shape) > 0)
+            .any(|shape| queue.quotas.remaining_capacity(owner, &load, shape) > 0)
         {
             return None;
         }

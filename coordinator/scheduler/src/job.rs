@@ -429,7 +429,7 @@ impl Job {
     }
 
     /// The number of further tasks that may run at once.
-    pub fn room(&self) -> u32 {
+    pub fn remaining_capacity(&self) -> u32 {
         match self.settings.max_running {
             0 => u32::MAX,
             most => most.saturating_sub(self.counts.active()),
@@ -438,7 +438,10 @@ impl Job {
 
     /// Whether the job's queued tasks, if any, may be granted.
     pub fn startable(&self) -> bool {
-        self.released && !self.is_held() && !self.is_blocked_by_budget() && self.room() > 0
+        self.released
+            && !self.is_held()
+            && !self.is_blocked_by_budget()
+            && self.remaining_capacity() > 0
     }
 
     /// Whether the job belongs in the ready index. (Tasks whose memory has grown are indexed separately.)

@@ -141,7 +141,7 @@ fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
     let indexes = &state.indexes;
     let nothing_waits =
         indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
-    let keeps_room = || {
+    let keeps_capacity = || {
         !state.reservations().is_empty()
             || (state.preempts()
                 && state
@@ -149,7 +149,7 @@ fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
                     .values()
                     .any(|session| !session.claims.is_empty()))
     };
-    if nothing_waits && !keeps_room() {
+    if nothing_waits && !keeps_capacity() {
         &NONE
     } else {
         heard
@@ -427,7 +427,7 @@ impl<'s> Planner<'s> {
             ),
             None => job.counts.pending - (taken.count - taken.grown),
         };
-        queued.min(job.room().saturating_sub(taken.count))
+        queued.min(job.remaining_capacity().saturating_sub(taken.count))
     }
 
     /// Grants capacity, queue by queue in turn. `None` when everything was looked at.
@@ -474,7 +474,7 @@ impl<'s> Planner<'s> {
             };
             let full = (0..head.bucket.requirements.shapes.len())
                 .all(|at| spread(at).is_some_and(Spread::is_empty))
-                && self.reserved_room(&head, false).is_none();
+                && self.reserved_capacity(&head, false).is_none();
             // Once all its tasks have claims, the next job of the bucket may claim room too.
             let has_claims = full && self.preempt(&head);
             let closed = head
@@ -508,7 +508,7 @@ impl<'s> Planner<'s> {
 
     /// Places up to `wanted` tasks of a head on workers; returns the number placed.
     fn place(&mut self, head: &Head<'s>, wanted: u64) -> u64 {
-        let mut granted = self.use_reserved_room(head, wanted, true);
+        let mut granted = self.use_reserved_capacity(head, wanted, true);
         for alternative in 0..head.bucket.requirements.shapes.len() {
             let shape = head.bucket.requirements.shapes[alternative];
             let key = (&*head.bucket.queue, &*head.bucket.requirements, alternative);
@@ -540,7 +540,7 @@ impl<'s> Planner<'s> {
             );
             granted += placed + self.hand_out(head, &shares, alternative, false);
         }
-        granted + self.use_reserved_room(head, wanted - granted, false)
+        granted + self.use_reserved_capacity(head, wanted - granted, false)
     }
 
     fn next_ordinal(&self, head: &Head) -> u32 {

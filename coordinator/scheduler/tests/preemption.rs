@@ -246,7 +246,7 @@ fn a_task_without_retries_is_evicted_20_times_and_runs_longer_each_time() {
 }
 
 #[test]
-fn a_million_tiny_tasks_do_not_take_the_freed_room_even_under_a_new_leader() {
+fn a_million_tiny_tasks_do_not_take_the_freed_capacity_even_under_a_new_leader() {
     let mut grid = two_queues(4);
     grid.submit(in_queue("night", array(4, 1_000)));
     grid.plan();

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_is_low_stays_so_until_there_is_clearly_room() {
+    fn a_disk_that_is_low_stays_so_until_there_is_clearly_space() {
         assert!(!is_low(false, true, 400, 100));
         assert!(is_low(false, true, 399, 100));
         assert!(is_low(true, true, 599, 100));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn room_for_the_reserve_is_no_room_for_jobs() {
+    fn space_for_the_reserve_is_no_space_for_jobs() {
         assert!(is_low(true, false, 699, 100));
         assert!(!is_low(true, false, 700, 100));
         // Recreating the reserve leaves enough space, so the state doesn't flap.

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_leaves_room_for_others() {
+    fn a_flood_leaves_capacity_for_others() {
         let mut budget = NoteBudget::default();
         assert_eq!(
             (0..10_000).filter(|_| budget.take("eve", 1)).count(),

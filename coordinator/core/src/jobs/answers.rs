@@ -87,17 +87,17 @@ impl AnswerCache {
         }
     }
 
-    /// Attaches stored answers to the ended tasks, `room` bytes at most. Each task comes with its ordinal.
-    pub(crate) fn tell(&self, tasks: &mut [(u32, Task)], mut room: usize) {
+    /// Attaches stored answers to the ended tasks, `space` bytes at most. Each task comes with its ordinal.
+    pub(crate) fn tell(&self, tasks: &mut [(u32, Task)], mut space: usize) {
         for (ordinal, task) in tasks {
             let ended = task.end_time.is_some();
             if let Some(answer) = self
                 .held
                 .get(&(task.job_id, (*ordinal).into(), task.attempt))
                 && ended
-                && answer.len() <= room
+                && answer.len() <= space
             {
-                room -= answer.len();
+                space -= answer.len();
                 task.answer = Some(answer.clone());
             }
         }
@@ -138,7 +138,7 @@ mod tests {
         }
     }
 
-    fn told(answers: &AnswerCache, ordinal: u32, attempt: u32, room: usize) -> Option<Bytes> {
+    fn told(answers: &AnswerCache, ordinal: u32, attempt: u32, space: usize) -> Option<Bytes> {
         let task = Task {
             job_id: 7,
             attempt,
@@ -146,7 +146,7 @@ mod tests {
             ..Default::default()
         };
         let mut tasks = [(ordinal, task)];
-        answers.tell(&mut tasks, room);
+        answers.tell(&mut tasks, space);
         let [(_, task)] = tasks;
         task.answer
     }

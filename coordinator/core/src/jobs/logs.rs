@@ -325,7 +325,7 @@ impl Logs {
             return;
         };
         for stream in &mut read.streams {
-            if stream.ended || stream.asked.is_some() || !read.untaken.has_room() {
+            if stream.ended || stream.asked.is_some() || !read.untaken.has_space() {
                 continue;
             }
             self.last_request += 1;

@@ -282,12 +282,12 @@ impl Needs {
         {
             let own = machines.iter().filter(|(supply, _)| *supply == position);
             let purposes: Vec<MachinePurpose> = own.map(|(_, purpose)| purpose.clone()).collect();
-            let room = context
+            let capacity = context
                 .state()
-                .room_of_group(pool, group, &self.gangs.held)
+                .capacity_of_group(pool, group, &self.gangs.held)
                 .min(*most);
             let wanted = (purposes.len() as u32)
-                .max((room > 0 && std::mem::take(&mut needs_publisher)).into());
+                .max((capacity > 0 && std::mem::take(&mut needs_publisher)).into());
             let useful = wanted
                 + deferred
                     .iter()
@@ -307,7 +307,7 @@ impl Needs {
             });
             let more = wanted
                 .max(look.terms.min.saturating_sub(look.count()))
-                .min(room);
+                .min(capacity);
             if look.terms.metrics {
                 self.ask_policy(context, look, more);
             } else if more > 0 {
@@ -359,22 +359,22 @@ impl Needs {
         let now_ms = context.now_ms();
         let count = look.count();
         let known = self.by_name.entry(name.clone()).or_default();
-        let room = state.room_of_group(name, group, &self.gangs.held);
-        let demand = match room == 0 || state.backlog().queued_tasks == 0 {
+        let capacity = state.capacity_of_group(name, group, &self.gangs.held);
+        let demand = match capacity == 0 || state.backlog().queued_tasks == 0 {
             true => Demand::default(),
             false => state.demand(
                 heard,
                 &self.round.deferred,
                 name,
                 group,
-                room.min(MAX_MACHINES_PER_EVALUATION),
+                capacity.min(MAX_MACHINES_PER_EVALUATION),
             ),
         };
         self.round.steps += demand.steps;
         let needs_publisher = count == 0 && heard.is_empty() && state.has_orphans();
         let useful = (demand.machines.len() as u32)
             .max(needs_publisher.into())
-            .min(room);
+            .min(capacity);
         known.note_use(look, group, useful, now_ms);
         let boot_ms = terms.boot_ms.max(MIN_BOOT_MS);
         // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
@@ -400,7 +400,7 @@ impl Needs {
             worth = worth.max(machines.saturating_sub(serving));
         }
         let wanted = useful.min(worth);
-        let more = wanted.max(terms.min.saturating_sub(count)).min(room);
+        let more = wanted.max(terms.min.saturating_sub(count)).min(capacity);
         if known.rests.contains_key(group) {
             return None;
         }

@@ -17,7 +17,7 @@ pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explan
     let memory = R::ResourcesMemory;
     let gpu = R::ResourcesGpu;
     let scratch = R::ResourcesScratch;
-    let for_room = [
+    let for_capacity = [
         R::NoWorkers,
         R::NoCapacity,
         cpu,
@@ -31,7 +31,7 @@ pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explan
     if !explanation
         .reasons
         .iter()
-        .any(|one| for_room.contains(&one.reason()) || one.workers > 0)
+        .any(|one| for_capacity.contains(&one.reason()) || one.workers > 0)
     {
         return;
     }

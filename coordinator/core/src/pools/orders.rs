@@ -140,10 +140,10 @@ impl Orders {
             .by_machine
             .values()
             .filter(|order| matches!(order.stage, OrderState::Asked { is_first: true }));
-        let room = MAX_PENDING_ORDERS.saturating_sub(calls.count());
+        let capacity = MAX_PENDING_ORDERS.saturating_sub(calls.count());
         for batch in batches(due, context.settings().fleet_batch)
             .into_iter()
-            .take(room)
+            .take(capacity)
         {
             for (position, machine) in batch.iter().enumerate() {
                 let order = Order {

@@ -156,12 +156,13 @@ impl Proposals {
         wall_ms: i64,
     ) -> Option<(u64, Entry)> {
         let large = self.bytes >= limits::LARGE_ENTRY_BYTES;
-        let room = if large {
+        let capacity = if large {
             limits::MAX_IN_FLIGHT_ENTRIES
         } else {
             limits::MAX_IN_FLIGHT_SMALL_ENTRIES
         };
-        if self.in_flight.len() >= room || (self.urgent.is_empty() && self.ordinary.is_empty()) {
+        if self.in_flight.len() >= capacity || (self.urgent.is_empty() && self.ordinary.is_empty())
+        {
             return None;
         }
         let mut commands = Vec::new();

@@ -29,7 +29,7 @@ impl UnreadMessages {
     }
 
     /// Whether more may be sent. Acknowledgements come in batches, so the byte limit spares the first few messages.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         let count = self.sizes.len();
         count < limits::MAX_UNREAD_MESSAGES as usize
             && (count < limits::ACK_BATCH_MESSAGES || self.bytes < limits::MAX_UNREAD_BYTES)
@@ -37,7 +37,7 @@ impl UnreadMessages {
 
     /// Whether the stream has been full and unread for so long that it is to be ended.
     pub(crate) fn is_forgotten(&self, now_ms: u64) -> bool {
-        !self.has_room() && now_ms >= self.since_ms + limits::UNREAD_TIMEOUT_MS
+        !self.has_space() && now_ms >= self.since_ms + limits::UNREAD_TIMEOUT_MS
     }
 }
 
@@ -49,7 +49,7 @@ mod tests {
     fn a_stream_waits_for_its_reader_and_ends_when_there_is_none() {
         let mut untaken = UnreadMessages::default();
         let mut sent = 0;
-        while untaken.has_room() {
+        while untaken.has_space() {
             untaken.sent(limits::MAX_UNREAD_BYTES / 2, 1_000);
             sent += 1;
         }
@@ -57,11 +57,11 @@ mod tests {
         assert!(!untaken.is_forgotten(999 + limits::UNREAD_TIMEOUT_MS));
         assert!(untaken.is_forgotten(1_000 + limits::UNREAD_TIMEOUT_MS));
         untaken.taken(1, 5_000);
-        assert!(untaken.has_room());
+        assert!(untaken.has_space());
         assert!(!untaken.is_forgotten(u64::MAX / 2));
         untaken.taken(99, 5_000);
         (0..limits::MAX_UNREAD_MESSAGES).for_each(|_| untaken.sent(1, 6_000));
-        assert!(!untaken.has_room());
+        assert!(!untaken.has_space());
         assert!(untaken.is_forgotten(6_000 + limits::UNREAD_TIMEOUT_MS));
     }
 }

@@ -187,7 +187,7 @@ impl Watcher {
 
     /// Whether a message is due, and the caller has room for it.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        self.due_ms.is_some_and(|due| due <= now_ms) && self.untaken.has_room()
+        self.due_ms.is_some_and(|due| due <= now_ms) && self.untaken.has_space()
     }
 
     /// Whether changes are pending, and the caller has read nothing for too long.
@@ -245,8 +245,8 @@ impl Watcher {
         while tasks.len() < limits::MAX_PAGE_SIZE
             && let Some((job, ranges)) = self.changed_tasks.pop_first()
         {
-            let room = limits::MAX_PAGE_SIZE - tasks.len();
-            let (now, later) = split_ranges(ranges, room);
+            let capacity = limits::MAX_PAGE_SIZE - tasks.len();
+            let (now, later) = split_ranges(ranges, capacity);
             if !later.is_empty() {
                 self.changed_tasks.insert(job, later);
             }
@@ -368,11 +368,14 @@ fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
     ranges.splice(from..to, [OrdinalRange::run(first, end - first)]);
 }
 
-/// The first `room` ordinals, and the rest.
-fn split_ranges(ranges: Vec<OrdinalRange>, room: usize) -> (Vec<OrdinalRange>, Vec<OrdinalRange>) {
+/// The first `capacity` ordinals, and the rest.
+fn split_ranges(
+    ranges: Vec<OrdinalRange>,
+    capacity: usize,
+) -> (Vec<OrdinalRange>, Vec<OrdinalRange>) {
     let mut now = Vec::new();
     let mut later = Vec::new();
-    let mut left = u32::try_from(room).unwrap_or(u32::MAX);
+    let mut left = u32::try_from(capacity).unwrap_or(u32::MAX);
     for range in ranges {
         let count = range.count.min(left);
         left -= count;

@@ -91,9 +91,9 @@ impl Execs {
             ));
         }
         let is_read = matches!(request.step, Some(Step::Read(_)));
-        let has_room = |session, most| self.has_room(&caller.name, session, is_read, most);
-        if !has_room(None, STEPS)
-            || !has_room(
+        let has_capacity = |session, most| self.has_capacity(&caller.name, session, is_read, most);
+        if !has_capacity(None, STEPS)
+            || !has_capacity(
                 Some(session),
                 if is_read {
                     READS_OF_WORKER
@@ -214,7 +214,7 @@ impl Execs {
         });
     }
 
-    fn has_room(&self, caller: &str, session: Option<u64>, is_read: bool, most: usize) -> bool {
+    fn has_capacity(&self, caller: &str, session: Option<u64>, is_read: bool, most: usize) -> bool {
         let all = self.waiting.values().filter(|waiting| {
             waiting.is_read == is_read && session.is_none_or(|session| waiting.session == session)
         });

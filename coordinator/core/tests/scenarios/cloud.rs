@@ -133,7 +133,7 @@ impl Cloud {
 
     /// Starts an instance, and returns its name; `None` if the zone is full.
     pub fn launch(&mut self, machine: &str, zone: &str) -> Option<String> {
-        let has_room = |zone: &&String| {
+        let has_capacity = |zone: &&String| {
             self.living().filter(|one| one.zone == **zone).count() < self.capacity[*zone]
         };
         let in_turn = self
@@ -144,7 +144,7 @@ impl Cloud {
             .take(self.capacity.len());
         let zone = in_turn
             .filter(|one| zone.is_empty() || *one == zone)
-            .find(has_room)?
+            .find(has_capacity)?
             .clone();
         let dud = self
             .duds

@@ -71,7 +71,7 @@ fn a_leader_with_a_full_disk_refuses_new_jobs_and_nothing_else() {
 }
 
 #[test]
-fn it_takes_them_again_when_there_is_room_and_whoever_leads() {
+fn it_takes_them_again_when_there_is_space_and_whoever_leads() {
     let mut harness = full();
     // The low-disk flag survives changes of leadership.
     harness.change_leader();

@@ -191,7 +191,7 @@ fn an_older_worker_neither_runs_nor_publishes_such_a_job_until_it_is_upgraded() 
 }
 
 #[test]
-fn idle_connections_leave_room_for_another_on_a_worker_that_forwards() {
+fn idle_connections_leave_capacity_for_another_on_a_worker_that_forwards() {
     let step = |step| {
         Request::ExecTask(v1::ExecTaskRequest {
             job_id: 1,

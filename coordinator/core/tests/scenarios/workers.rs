@@ -264,7 +264,7 @@ fn a_second_machine_waits_and_the_same_one_takes_over() {
 }
 
 #[test]
-fn a_worker_with_a_full_disk_gets_nothing_until_it_has_room() {
+fn a_worker_with_a_full_disk_gets_nothing_until_it_has_space() {
     let mut harness = Harness::leader().with_worker(1);
     let renew = |harness: &mut Harness, full_disk: &str| {
         harness.now_ms += 1_500;

@@ -40,7 +40,7 @@ struct Review<'s> {
     /// The number of claims of each job, and of each of its tasks whose memory has grown.
     claims: BTreeMap<(u64, Option<u32>), u32>,
     /// By session: the room that is free or will be, and the part of it that is claimed.
-    rooms: BTreeMap<u64, (Shape, Shape)>,
+    capacities: BTreeMap<u64, (Shape, Shape)>,
     taken: BTreeSet<(u64, u32)>,
 }
 
@@ -171,7 +171,7 @@ impl<'s> Review<'s> {
             staying: RemainingLoad::of(state),
             claimed,
             claims,
-            rooms: BTreeMap::new(),
+            capacities: BTreeMap::new(),
             taken: BTreeSet::new(),
         }
     }
@@ -192,13 +192,17 @@ impl<'s> Review<'s> {
         load.running += claimed.running;
         load.used.add(&claimed.used);
         let allowed = queue
-            .room(&load, &shape)
-            .min(queue.quotas.room(
+            .remaining_capacity(&load, &shape)
+            .min(queue.quotas.remaining_capacity(
                 &job.settings.owner,
                 &queue.load_of(&job.settings.owner),
                 &shape,
             ))
-            .min(state.licenses.room(&job.settings.requirements.licenses))
+            .min(
+                state
+                    .licenses
+                    .remaining_capacity(&job.settings.requirements.licenses),
+            )
             .min((limits::CLAIMS_OF_A_QUEUE as u64).saturating_sub(claimed.running));
         if u64::from(count) > allowed {
             return None;
@@ -209,7 +213,7 @@ impl<'s> Review<'s> {
         let mut staying = self.staying.clone();
         let mut taken = BTreeSet::new();
         let mut victims = Vec::new();
-        let mut rooms = BTreeMap::new();
+        let mut capacities = BTreeMap::new();
         for key in &asked.victims {
             // An attempt that has ended or is stopping needs no eviction. The check of the room decides.
             let victim = state
@@ -227,7 +231,9 @@ impl<'s> Review<'s> {
                 return None;
             }
             for (_, lease) in victim.leases() {
-                self.room(&mut rooms, lease.session)?.0.add(&victim.shape());
+                self.session_capacity(&mut capacities, lease.session)?
+                    .0
+                    .add(&victim.shape());
             }
             victims.push((
                 key.job_id,
@@ -243,16 +249,16 @@ impl<'s> Review<'s> {
                         .unmet(&session.descriptor)
                         .is_none()
             })?;
-            let (room, claimed) = self.room(&mut rooms, *id)?;
+            let (capacity, claimed) = self.session_capacity(&mut capacities, *id)?;
             claimed.add(&shape);
-            if !claimed.fits(room) {
+            if !claimed.fits(capacity) {
                 return None;
             }
         }
 
         self.staying = staying;
         self.taken.extend(taken);
-        self.rooms.extend(rooms);
+        self.capacities.extend(capacities);
         self.claimed.insert(name, claimed.with(&shape, count));
         *self.claims.entry((asked.job_id, asked.grown)).or_default() += count;
         Some(ValidClaim { shape, victims })
@@ -277,7 +283,8 @@ impl<'s> Review<'s> {
             .unwrap_or_default();
         let count = asked.sessions.len() as u32;
         let nodes = job.settings.nodes();
-        let waits = job.startable() && count > 0 && claims + count <= waiting.min(job.room());
+        let waits =
+            job.startable() && count > 0 && claims + count <= waiting.min(job.remaining_capacity());
         let shape = job
             .settings
             .requirements
@@ -290,22 +297,22 @@ impl<'s> Review<'s> {
         (waits && (nodes <= 1 || count == nodes)).then_some(shape)
     }
 
-    /// A session's entry in `rooms`, the copy that one claim changes.
-    fn room<'r>(
+    /// A session's entry in `capacities`, the copy that one claim changes.
+    fn session_capacity<'r>(
         &self,
-        rooms: &'r mut BTreeMap<u64, (Shape, Shape)>,
+        capacities: &'r mut BTreeMap<u64, (Shape, Shape)>,
         id: u64,
     ) -> Option<&'r mut (Shape, Shape)> {
         let session = self.state.sessions.get(&id)?;
         let from_state = || {
-            let mut room = session.free();
-            room.add(&self.state.leaving(session).0);
-            (room, session.claimed())
+            let mut capacity = session.free();
+            capacity.add(&self.state.leaving(session).0);
+            (capacity, session.claimed())
         };
         Some(
-            rooms
+            capacities
                 .entry(id)
-                .or_insert_with(|| self.rooms.get(&id).copied().unwrap_or_else(from_state)),
+                .or_insert_with(|| self.capacities.get(&id).copied().unwrap_or_else(from_state)),
         )
     }
 }

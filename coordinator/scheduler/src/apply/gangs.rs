@@ -20,17 +20,22 @@ use crate::{
 
 impl State {
     /// The number of nodes of a job that its queue's limits, its owner's quota and the licenses allow now.
-    pub(crate) fn room_for_nodes(&self, job: &Job) -> u64 {
+    pub(crate) fn capacity_for_nodes(&self, job: &Job) -> u64 {
         let Some(queue) = self.queues.get(&job.settings.queue) else {
             return 0;
         };
         let owner = &job.settings.owner;
         let shape = job.settings.shape();
-        let by_quota = queue.quotas.room(owner, &queue.load_of(owner), shape);
+        let by_quota = queue
+            .quotas
+            .remaining_capacity(owner, &queue.load_of(owner), shape);
         queue
-            .room(&queue.load, shape)
+            .remaining_capacity(&queue.load, shape)
             .min(by_quota)
-            .min(self.licenses.room(&job.settings.requirements.licenses))
+            .min(
+                self.licenses
+                    .remaining_capacity(&job.settings.requirements.licenses),
+            )
     }
 
     /// Whether every node of a job can start on its session. This covers all that the grant of a single task checks.
@@ -43,24 +48,26 @@ impl State {
         };
         let requirements = &job.settings.requirements;
         let nodes = job.settings.nodes() as usize;
-        let has_room = |session: &Session| {
+        let has_capacity = |session: &Session| {
             session.accepts()
                 && (&session.descriptor.pool, session.descriptor.zone())
                     == (&first.descriptor.pool, first.descriptor.zone())
                 && requirements.unmet(&session.descriptor).is_none()
-                && requirements.shape().fits(&session.room_for(grant.job_id))
+                && requirements
+                    .shape()
+                    .fits(&session.capacity_for(grant.job_id))
         };
         grant.sessions.len() == nodes
             && grant.sessions.iter().collect::<BTreeSet<_>>().len() == nodes
             && grant
                 .sessions
                 .iter()
-                .all(|id| self.sessions.get(id).is_some_and(has_room))
+                .all(|id| self.sessions.get(id).is_some_and(has_capacity))
             && self
                 .queues
                 .get(&job.settings.queue)
                 .is_some_and(|queue| !queue.paused)
-            && self.room_for_nodes(job) >= nodes as u64
+            && self.capacity_for_nodes(job) >= nodes as u64
             && !(requirements.has_outputs && self.holds_up_outputs(&job.settings.owner))
     }
 

@@ -204,16 +204,25 @@ impl Granting<'_> {
         let session = &mut *self.session;
         let queue = &mut *self.queue;
         let owner = &job.settings.owner;
-        if job.room() == 0 || queue.room(&queue.load, shape) == 0 {
+        if job.remaining_capacity() == 0 || queue.remaining_capacity(&queue.load, shape) == 0 {
             return false;
         }
-        if !queue.quotas.is_empty() && queue.quotas.room(owner, &queue.load_of(owner), shape) == 0 {
+        if !queue.quotas.is_empty()
+            && queue
+                .quotas
+                .remaining_capacity(owner, &queue.load_of(owner), shape)
+                == 0
+        {
             return false;
         }
-        if self.licenses.room(&self.requirements.licenses) == 0 {
+        if self
+            .licenses
+            .remaining_capacity(&self.requirements.licenses)
+            == 0
+        {
             return false;
         }
-        let fits = shape.fits(&session.room_for(self.id));
+        let fits = shape.fits(&session.capacity_for(self.id));
         // A task that needs a license isn't granted ahead: it would hold the license without running.
         let may_wait = !job.settings.at_most_once
             && self.requirements.licenses.is_empty()

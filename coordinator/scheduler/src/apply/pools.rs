@@ -333,7 +333,7 @@ impl Step<'_> {
     }
 
     pub fn start_machines(&mut self, start: &StartMachines) -> Outcome {
-        let count = start.count.min(self.state.room_of_group(
+        let count = start.count.min(self.state.capacity_of_group(
             &start.pool,
             &start.group,
             &BTreeMap::new(),

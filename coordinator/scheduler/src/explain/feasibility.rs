@@ -115,7 +115,7 @@ impl State {
             let free = if barriers.by_session.contains_key(id) {
                 Shape::default()
             } else {
-                session.room_for(0)
+                session.capacity_for(0)
             };
             workers_that_fit += u32::from(
                 requirements
@@ -134,12 +134,12 @@ impl State {
                     .unwrap_or(0),
             );
         }
-        if requirements.nodes > 0 && !self.has_room_for_gang(&requirements, &barriers) {
+        if requirements.nodes > 0 && !self.has_capacity_for_gang(&requirements, &barriers) {
             startable = 0;
         }
         let tasks_startable_now = startable
             .min(most)
-            .min(self.licenses.room(&requirements.licenses));
+            .min(self.licenses.remaining_capacity(&requirements.licenses));
         // If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
 
@@ -155,7 +155,8 @@ impl State {
             nodes: job.nodes,
             spec: &job.spec,
         };
-        let unplaced = most.min(self.licenses.room(&requirements.licenses)) - tasks_startable_now;
+        let unplaced = most.min(self.licenses.remaining_capacity(&requirements.licenses))
+            - tasks_startable_now;
         let (victims, protection) =
             self.plan_evictions(&claimant, if counts_victims { unplaced } else { 0 });
         let mut reasons = self.reasons_of_placement(0, &requirements, pools, &barriers);

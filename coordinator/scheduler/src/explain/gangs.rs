@@ -83,16 +83,16 @@ impl State {
     /// The reason to wait if limits allow some nodes of a job, but not all.
     pub(super) fn reason_of_node_limits(&self, job: &Job) -> Option<Reason> {
         let nodes = job.settings.nodes();
-        let room = self.room_for_nodes(job);
+        let capacity = self.capacity_for_nodes(job);
         let name = &job.settings.queue;
-        (1..u64::from(nodes)).contains(&room).then(|| {
-            let detail = format!("the limits of queue `{name}`, quotas and licenses allow {room} of {nodes} nodes now");
+        (1..u64::from(nodes)).contains(&capacity).then(|| {
+            let detail = format!("the limits of queue `{name}`, quotas and licenses allow {capacity} of {nodes} nodes now");
             reason(WaitReason::Gang, 0, detail, format!("see `millgrid queue show {name}`"))
         })
     }
 
     /// Whether some pool and zone has room for all nodes now.
-    pub(super) fn has_room_for_gang(
+    pub(super) fn has_capacity_for_gang(
         &self,
         requirements: &Requirements,
         barriers: &Barriers,
@@ -156,8 +156,8 @@ impl State {
         requirements: &Requirements,
         barriers: &Barriers,
     ) -> BTreeMap<(&str, &str), Count> {
-        let has_room = |number: &u64, session: &Session| {
-            requirements.shape().fits(&session.room_for(id))
+        let has_capacity = |number: &u64, session: &Session| {
+            requirements.shape().fits(&session.capacity_for(id))
                 && !barriers.by_session.contains_key(number)
         };
         let mut sites: BTreeMap<_, Count> = BTreeMap::new();
@@ -170,7 +170,7 @@ impl State {
                 .entry((session.descriptor.pool.as_str(), session.descriptor.zone()))
                 .or_default();
             count.usable += 1;
-            count.free += u32::from(has_room(number, session));
+            count.free += u32::from(has_capacity(number, session));
         }
         sites
     }

@@ -56,9 +56,9 @@ impl State {
                 && !self.awaits_publications(bucket)
                 && self.queues.get(&bucket.queue).is_some_and(|queue| {
                     !queue.paused
-                        && queue.room(&queue.load, bucket.requirements.shape()) > 0
+                        && queue.remaining_capacity(&queue.load, bucket.requirements.shape()) > 0
                         && bucket.owner.as_deref().is_none_or(|owner| {
-                            queue.quotas.room(
+                            queue.quotas.remaining_capacity(
                                 owner,
                                 &queue.load_of(owner),
                                 bucket.requirements.shape(),

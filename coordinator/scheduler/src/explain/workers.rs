@@ -82,7 +82,7 @@ impl State {
         if !requirements
             .shapes
             .iter()
-            .any(|shape| shape.fits(&session.room_for(id)))
+            .any(|shape| shape.fits(&session.capacity_for(id)))
         {
             return Obstacle::Claimed(session.claims[0].job);
         }

@@ -45,7 +45,9 @@ impl<'s> Planner<'s> {
                 if let Some(depth) = depth(self.job(head.turn.1)).filter(|_| !alone) {
                     self.fill_ahead(&head, &open, depth);
                 }
-                if self.pending(&head) > 0 && self.room(head.bucket, requirements.shape()) > 0 {
+                if self.pending(&head) > 0
+                    && self.remaining_capacity(head.bucket, requirements.shape()) > 0
+                {
                     // This job's remaining tasks come next, so later jobs get nothing on workers that it could use.
                     open.retain(|worker| {
                         let worker = &self.workers[*worker];
@@ -77,7 +79,7 @@ impl<'s> Planner<'s> {
     fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
         let id = head.turn.1;
         let requirements = &head.bucket.requirements;
-        let room = u64::from(self.pending(head))
+        let capacity = u64::from(self.pending(head))
             .min(self.allowance(head, requirements.shape()))
             .min(self.tasks as u64);
         let mut hungry: Vec<(usize, usize)> = Vec::new();
@@ -105,7 +107,7 @@ impl<'s> Planner<'s> {
             }
         }
         // Scarce tasks are shared evenly, or one worker would still be busy long after the others.
-        let mut left = room as usize;
+        let mut left = capacity as usize;
         let mut shares = Vec::with_capacity(hungry.len());
         hungry.sort_unstable_by_key(|(_, wanted)| *wanted);
         let count = hungry.len();

@@ -82,12 +82,13 @@ impl<'s> Planner<'s> {
     pub(super) fn try_gang(&mut self, head: &Head<'s>) -> bool {
         let requirements = &*head.bucket.requirements;
         // Counting spares most waiting jobs the matching of labels.
-        let with_room = self
+        let with_capacity = self
             .workers
             .iter()
             .filter(|worker| requirements.shape().fits(&worker.free))
             .count() as u64;
-        if with_room.min(self.allowance(head, requirements.shape())) < u64::from(requirements.nodes)
+        if with_capacity.min(self.allowance(head, requirements.shape()))
+            < u64::from(requirements.nodes)
         {
             return false;
         }
@@ -203,8 +204,9 @@ impl<'s> Planner<'s> {
             return None;
         }
         let job = self.contender(id, requirements);
-        let has_room = |at: &usize| self.has_room(&job, &self.workers[*at], requirements.shape());
-        let mut free: Vec<usize> = site.workers.iter().copied().filter(has_room).collect();
+        let has_capacity =
+            |at: &usize| self.has_capacity(&job, &self.workers[*at], requirements.shape());
+        let mut free: Vec<usize> = site.workers.iter().copied().filter(has_capacity).collect();
         if free.len() < nodes {
             return None;
         }

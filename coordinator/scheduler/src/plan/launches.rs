@@ -13,7 +13,7 @@ use crate::{
     State,
     job::Job,
     resources::{
-        pools::{Clearing, Group, Pool, Room, Size, ZONE_LABEL, avoided_pools},
+        pools::{Clearing, Group, Pool, PoolCapacity, Size, ZONE_LABEL, avoided_pools},
         requirements::Requirements,
         session::WorkerDescriptor,
         shape::Shape,
@@ -114,7 +114,7 @@ struct Survey<'s> {
     claimants: BTreeSet<u64>,
     sizes: Vec<Size<'s>>,
     /// The room that no earlier job needs.
-    room: Room<'s>,
+    capacity: PoolCapacity<'s>,
     /// Pools that already make room for a job.
     clearing: BTreeSet<&'s str>,
     demand: GangDemand,
@@ -149,7 +149,7 @@ impl State {
             .map(|claim| claim.job)
             .collect();
         let sizes = self.sizes();
-        let room = self.pool_room();
+        let capacity = self.pool_capacity();
         let (clearing, demand) = Default::default();
         let mut survey = Survey {
             planner,
@@ -158,7 +158,7 @@ impl State {
             now_ms,
             claimants,
             sizes,
-            room,
+            capacity,
             clearing,
             demand,
         };
@@ -359,10 +359,10 @@ impl<'s> Survey<'s> {
             } else {
                 missing
             };
-            let room = self
-                .room
+            let capacity = self
+                .capacity
                 .machines(&source.offer.pool, source.pool, source.group);
-            if missing <= room && count <= self.largest_launch(source) {
+            if missing <= capacity && count <= self.largest_launch(source) {
                 let yields = self.is_overtaken(&contender, source);
                 self.hold(source, missing, !yields);
                 let Offer { pool, group, .. } = source.offer.clone();
@@ -394,7 +394,7 @@ impl<'s> Survey<'s> {
                 && !self.is_overtaken(&contender, source)
         };
         if let Some((source, place)) = options.iter().find(can_gather) {
-            self.make_room((id, job), source, nodes - place.free.len() as u32, &own);
+            self.make_capacity((id, job), source, nodes - place.free.len() as u32, &own);
         }
     }
 
@@ -408,11 +408,10 @@ impl<'s> Survey<'s> {
             .enumerate()
             .filter(|(_, host)| requirements.shape_on(host.descriptor).is_some())
         {
-            let is_open = self
-                .planner
-                .workers
-                .get(position)
-                .is_none_or(|worker| self.planner.has_room(job, worker, requirements.shape()));
+            let is_open =
+                self.planner.workers.get(position).is_none_or(|worker| {
+                    self.planner.has_capacity(job, worker, requirements.shape())
+                });
             let is_free = (is_open && requirements.shape().fits(&host.free))
                 || host.session.is_some_and(|id| survivors.contains(&id));
             let candidates = zones
@@ -466,7 +465,7 @@ impl<'s> Survey<'s> {
         let planner = &self.planner;
         heads.any(|(bucket, id)| {
             planner.open(bucket)
-                && planner.room(bucket, bucket.requirements.shape()) > 0
+                && planner.remaining_capacity(bucket, bucket.requirements.shape()) > 0
                 && planner.outranks(&planner.contender(id, &bucket.requirements), job)
         })
     }
@@ -496,7 +495,7 @@ impl<'s> Survey<'s> {
 
     /// Takes room in a pool from later multi-node jobs, and perhaps from ordinary tasks too.
     fn hold(&mut self, source: &Source<'s>, machines: u32, from_tasks: bool) {
-        self.room
+        self.capacity
             .take(&source.offer.pool, source.pool, source.group, machines);
         *self
             .demand
@@ -533,7 +532,7 @@ impl<'s> Survey<'s> {
         self.demand.drains =
             self.planner
                 .state
-                .clearing(job.job, need, &self.room, &spared, self.now_ms);
+                .clearing(job.job, need, &self.capacity, &spared, self.now_ms);
         if self.demand.drains.is_some() {
             self.hold(source, missing(place), true);
         }
@@ -541,7 +540,7 @@ impl<'s> Survey<'s> {
     }
 
     /// Frees the places of idle machines that a job can't use, if that makes enough. It has reserved the sessions in `own`.
-    fn make_room(
+    fn make_capacity(
         &mut self,
         (id, job): (u64, &Job),
         source: &Source<'s>,
@@ -590,7 +589,7 @@ impl<'s> Survey<'s> {
 
     /// The room below a pool's maximum that no earlier job needs. Retired machines count until they are stopped.
     fn places(&self, source: &Source) -> u32 {
-        self.room.places(&source.offer.pool, source.pool)
+        self.capacity.places(&source.offer.pool, source.pool)
     }
 
     fn largest_launch(&self, source: &Source) -> u32 {

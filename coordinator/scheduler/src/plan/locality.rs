@@ -34,8 +34,9 @@ impl<'s> Planner<'s> {
                 most - granted
             } else if holders.held_mib.is_empty() {
                 // Tasks whose inputs nobody holds are placed together, as those without inputs are.
-                let room = self.spreads[&key].room(&self.workers, shape, most - granted);
-                let Some(count) = self.tasks_before_held(head, ordinal, room) else {
+                let capacity =
+                    self.spreads[&key].remaining_capacity(&self.workers, shape, most - granted);
+                let Some(count) = self.tasks_before_held(head, ordinal, capacity) else {
                     break;
                 };
                 count

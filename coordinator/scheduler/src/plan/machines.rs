@@ -126,7 +126,7 @@ impl State {
     pub(crate) fn pool_that_grows_for(&self, job: &Job) -> Option<(&str, u64)> {
         let requirements = &*job.settings.requirements;
         let needed = job.settings.requirements.nodes.max(1) as usize;
-        let room = self.pool_room();
+        let capacity = self.pool_capacity();
         let avoided = avoided_pools(&self.sizes(), requirements);
         let grows = |(name, pool): &(&Arc<str>, &Pool)| {
             let suits = |group: &&Group| {
@@ -139,12 +139,12 @@ impl State {
                 .machines
                 .values()
                 .filter(|one| one.boots() && groups.iter().any(|group| group.name == one.group));
-            let room = groups
+            let capacity = groups
                 .iter()
-                .map(|group| room.machines(name, pool, group) as usize)
+                .map(|group| capacity.machines(name, pool, group) as usize)
                 .max();
             !avoided.contains(&&***name)
-                && room.is_some_and(|room| room + booting.count() >= needed)
+                && capacity.is_some_and(|capacity| capacity + booting.count() >= needed)
         };
         self.pools
             .iter()

@@ -39,22 +39,22 @@ impl FreeCapacity {
 }
 
 impl Packing {
-    pub fn new(rooms: Vec<FreeCapacity>) -> Self {
-        Self(rooms.into_iter().collect())
+    pub fn new(capacities: Vec<FreeCapacity>) -> Self {
+        Self(capacities.into_iter().collect())
     }
 
     /// The preference score of the best machine; absent if none has room.
     pub fn preference_score(&self) -> Option<usize> {
-        self.0.last().map(|room| room.preference_score)
+        self.0.last().map(|capacity| capacity.preference_score)
     }
 
     /// The positions of the machines among the plan's workers.
     pub fn workers(&self) -> impl Iterator<Item = usize> {
-        self.0.iter().map(|room| room.worker)
+        self.0.iter().map(|capacity| capacity.worker)
     }
 
-    pub fn push(&mut self, room: FreeCapacity) {
-        self.0.insert(room);
+    pub fn push(&mut self, capacity: FreeCapacity) {
+        self.0.insert(capacity);
     }
 
     /// Takes out the best of the favourite machines for so many tasks: an empty one that they fill, else the tightest busy one

@@ -97,8 +97,8 @@ impl State {
         for shape in &claimant.requirements.shapes {
             let queue = &self.queues[claimant.queue];
             let most = (most - forecast.tasks as u64)
-                .min(queue.room(&planner.loads[claimant.queue].0, shape));
-            for found in planner.find_room(claimant, shape, most) {
+                .min(queue.remaining_capacity(&planner.loads[claimant.queue].0, shape));
+            for found in planner.find_capacity(claimant, shape, most) {
                 found
                     .workers
                     .iter()
@@ -160,7 +160,7 @@ impl<'s> Planner<'s> {
         let claimant = Claimant::of(id, job, &head.bucket.requirements);
         for (alternative, shape) in head.bucket.requirements.shapes.iter().enumerate() {
             let most = u64::from(self.pending(head)).min(self.allowance(head, shape));
-            for found in self.find_room(&claimant, shape, most) {
+            for found in self.find_capacity(&claimant, shape, most) {
                 self.wake_at(found.later_ms);
                 if found.workers.is_empty() {
                     continue;
@@ -206,7 +206,12 @@ impl<'s> Planner<'s> {
     }
 
     /// Looks for room for up to `most` tasks: first for those within their queue's guarantee, then for the others.
-    fn find_room(&mut self, claimant: &Claimant, shape: &Shape, most: u64) -> Vec<FoundCapacity> {
+    fn find_capacity(
+        &mut self,
+        claimant: &Claimant,
+        shape: &Shape,
+        most: u64,
+    ) -> Vec<FoundCapacity> {
         let state = self.state;
         let queue = &state.queues[claimant.queue];
         let claims = self
@@ -273,7 +278,7 @@ impl<'s> Planner<'s> {
         for (at, worker) in workers.iter().enumerate().filter(|_| is_first) {
             let (claimed, mut free) = held.get(&at).copied().unwrap_or_default();
             free.add(&worker.free);
-            search.set_room(at, free, claimed);
+            search.set_capacity(at, free, claimed);
         }
         if claimant.nodes <= 1 {
             return search.for_tasks(want, &eligible, count);

@@ -17,7 +17,7 @@ use self::{basket::Basket, waiting::Waiting};
 use super::{Cursor, Planner, lanes::Head};
 use crate::{
     State,
-    resources::pools::{Clearing, Room, Size},
+    resources::pools::{Clearing, PoolCapacity, Size},
 };
 
 /// The turns of jobs after which a walk through the queues ends.
@@ -65,14 +65,14 @@ impl State {
             .iter()
             .map(|size| supply_of(supplies, size).map_or(0, |at| supplies[at].most))
             .collect();
-        let empty = Basket::new(&sizes, most, Room::new(self, held));
+        let empty = Basket::new(&sizes, most, PoolCapacity::new(self, held));
         let planner = Planner::filled(self, heard, &booting, std::iter::empty());
         let Waiting {
             kinds,
             due,
             backlog,
             waited_ms,
-        } = Waiting::find(planner, &sizes, &empty.rooms(), now_ms);
+        } = Waiting::find(planner, &sizes, &empty.capacities(), now_ms);
 
         // Large tasks first give the best packing, but scarce room must go to the tasks in their turn.
         let mut basket = empty.clone();

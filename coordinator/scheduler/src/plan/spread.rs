@@ -77,11 +77,11 @@ impl Spread {
                 && worker.fits(requirements, shape)
         });
         let mut entries = Vec::new();
-        let mut rooms = Vec::new();
+        let mut capacities = Vec::new();
         for (position, worker) in fitting {
             let preference_score = requirements.preference_score(worker.descriptor);
             if worker.tenure == WorkerLifetime::Pooled {
-                rooms.push(FreeCapacity::new(position, worker, shape, preference_score));
+                capacities.push(FreeCapacity::new(position, worker, shape, preference_score));
             } else {
                 entries.push(Entry {
                     preference_score,
@@ -93,7 +93,7 @@ impl Spread {
         }
         Self {
             heap: entries.into(),
-            machines: Packing::new(rooms),
+            machines: Packing::new(capacities),
             placement,
         }
     }
@@ -134,7 +134,7 @@ impl Spread {
     }
 
     /// The approximate number of tasks that still fit, counted up to `most`.
-    pub fn room(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
+    pub fn remaining_capacity(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
         let mut positions = self
             .heap
             .iter()
@@ -166,13 +166,18 @@ impl Spread {
         let mut skipped_machines = Vec::new();
         let mut skipped_workers = Vec::new();
         while left > 0 {
-            if let Some(room) = self.next_machine(workers, left) {
-                if avoided.contains(&room.worker) {
-                    skipped_machines.push(room);
+            if let Some(capacity) = self.next_machine(workers, left) {
+                if avoided.contains(&capacity.worker) {
+                    skipped_machines.push(capacity);
                     continue;
                 }
-                let taken = self.fill(room, &mut workers[room.worker], (requirements, shape), left);
-                shares.extend((taken > 0).then_some((room.worker, taken)));
+                let taken = self.fill(
+                    capacity,
+                    &mut workers[capacity.worker],
+                    (requirements, shape),
+                    left,
+                );
+                shares.extend((taken > 0).then_some((capacity.worker, taken)));
                 left -= taken;
                 continue;
             }
@@ -208,7 +213,7 @@ impl Spread {
         }
         skipped_machines
             .into_iter()
-            .for_each(|room| self.machines.push(room));
+            .for_each(|capacity| self.machines.push(capacity));
         self.heap.extend(skipped_workers);
         // One run of consecutive tasks per worker keeps the log entry small.
         shares.sort_unstable();
@@ -239,13 +244,13 @@ impl Spread {
     /// is only sorted anew.
     fn fill(
         &mut self,
-        room: FreeCapacity,
+        capacity: FreeCapacity,
         worker: &mut Worker,
         (requirements, shape): (&Requirements, &Shape),
         wanted: usize,
     ) -> usize {
-        let is_current =
-            room == FreeCapacity::new(room.worker, worker, shape, room.preference_score);
+        let is_current = capacity
+            == FreeCapacity::new(capacity.worker, worker, shape, capacity.preference_score);
         let mut taken = 0;
         while is_current && taken < wanted && worker.fits(requirements, shape) {
             worker.free = worker.free.less(shape);
@@ -254,10 +259,10 @@ impl Spread {
         }
         if worker.fits(requirements, shape) {
             self.machines.push(FreeCapacity::new(
-                room.worker,
+                capacity.worker,
                 worker,
                 shape,
-                room.preference_score,
+                capacity.preference_score,
             ));
         }
         taken

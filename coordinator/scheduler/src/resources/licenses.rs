@@ -24,7 +24,7 @@ impl License {
 
 impl Licenses {
     /// Counts how many more tasks with these needs the free licenses allow.
-    pub fn room(&self, needed: &BTreeMap<Box<str>, u32>) -> u64 {
+    pub fn remaining_capacity(&self, needed: &BTreeMap<Box<str>, u32>) -> u64 {
         let each = needed.iter().filter(|(_, count)| **count > 0);
         each.map(|(name, count)| self.free(name) / u64::from(*count))
             .min()

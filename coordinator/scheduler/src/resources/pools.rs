@@ -19,18 +19,18 @@ use crate::{
     sharing::queue::take,
 };
 
+mod capacity;
 mod clearing;
 mod encoding;
 mod launches;
 mod prices;
-mod room;
 mod sizes;
 mod views;
 
+pub(crate) use capacity::PoolCapacity;
 pub use clearing::Clearing;
 pub(crate) use encoding::{read, read_price, write};
 pub use launches::{Launch, Shortage};
-pub(crate) use room::Room;
 pub(crate) use sizes::{Size, avoided_pools, shapes_on};
 pub use views::{GroupTerms, MachineView, PoolTerms};
 

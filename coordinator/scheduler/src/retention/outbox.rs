@@ -130,10 +130,10 @@ impl Outbox {
         most: usize,
     ) {
         let free = most.saturating_sub(self.ends.len());
-        let room = owner.map_or(free, |owner| {
+        let capacity = owner.map_or(free, |owner| {
             free.saturating_sub(self.shares.get(owner).copied().unwrap_or(0)) / 2
         });
-        let taken = count.min(room);
+        let taken = count.min(capacity);
         ends.take(taken)
             .for_each(|end| self.push(end.into(), owner));
         self.dropped = self.dropped.saturating_add((count - taken) as u64);

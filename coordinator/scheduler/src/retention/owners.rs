@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn however_much_others_have_there_is_room_for_the_next() {
+    fn however_much_others_have_there_is_capacity_for_the_next() {
         let mut state = State::new();
         for number in 0..12 {
             let owner: Arc<str> = format!("owner-{number}").into();

@@ -121,7 +121,7 @@ impl Session {
     }
 
     /// The free capacity that a task of this job may take.
-    pub fn room_for(&self, job: u64) -> Shape {
+    pub fn capacity_for(&self, job: u64) -> Shape {
         if self.claims.iter().any(|claim| claim.job == job) {
             self.free()
         } else {
@@ -231,7 +231,7 @@ impl State {
     pub(crate) fn has_eviction_right(&self, job: &Job) -> bool {
         let name = &*job.settings.queue;
         let may_start = |queue: &&Queue| {
-            queue.may_evict && self.room_for_nodes(job) >= job.settings.nodes().max(1).into()
+            queue.may_evict && self.capacity_for_nodes(job) >= job.settings.nodes().max(1).into()
         };
         let Some(queue) = self.queues.get(name).filter(may_start) else {
             return false;

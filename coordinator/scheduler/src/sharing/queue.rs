@@ -82,7 +82,7 @@ impl Load {
     }
 
     /// Counts how many more tasks of this shape these limits allow. A limit of zero is none.
-    pub fn room(&self, limits: &QueueLimits, shape: &Shape) -> u64 {
+    pub fn remaining_capacity(&self, limits: &QueueLimits, shape: &Shape) -> u64 {
         let left = |most: u64, used: u64, each: u64| match (most, each) {
             (0, _) | (_, 0) => u64::MAX,
             (most, each) => most.saturating_sub(used) / each,
@@ -169,8 +169,8 @@ impl Queue {
     }
 
     /// Counts how many more tasks of this shape the queue's limits allow at the given load.
-    pub fn room(&self, load: &Load, shape: &Shape) -> u64 {
-        load.room(&self.limits, shape)
+    pub fn remaining_capacity(&self, load: &Load, shape: &Shape) -> u64 {
+        load.remaining_capacity(&self.limits, shape)
     }
 
     /// An owner's load in the queue.

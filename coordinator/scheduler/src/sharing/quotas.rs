@@ -55,8 +55,8 @@ impl Quotas {
     }
 
     /// Counts how many more tasks of this shape an owner's quota allows at the given load.
-    pub fn room(&self, owner: &str, load: &Load, shape: &Shape) -> u64 {
-        load.room(&self.of(owner).limits, shape)
+    pub fn remaining_capacity(&self, owner: &str, load: &Load, shape: &Shape) -> u64 {
+        load.remaining_capacity(&self.of(owner).limits, shape)
     }
 
     /// Describes the limit of an owner's quota that blocks a task of this shape at the given load.
@@ -68,7 +68,7 @@ impl Quotas {
             max_gpus,
             ..
         } = self.of(owner).limits;
-        let alone = |limits: QueueLimits| load.room(&limits, shape) == 0;
+        let alone = |limits: QueueLimits| load.remaining_capacity(&limits, shape) == 0;
         if alone(QueueLimits {
             max_running,
             ..QueueLimits::default()

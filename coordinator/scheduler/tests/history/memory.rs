@@ -228,7 +228,7 @@ fn under_pressure_failed_jobs_move_last() {
 }
 
 #[test]
-fn submits_are_refused_until_there_is_room_and_another_owner_still_finds_some() {
+fn submits_are_refused_until_there_is_space_and_another_owner_still_finds_some() {
     let mut grid = Grid::limited(256 << 10);
     let batch = submit(vec![plain(); 50]);
     while grid.state.admit(&batch).is_ok() {

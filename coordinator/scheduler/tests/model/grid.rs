@@ -62,7 +62,7 @@ impl Grid {
     }
 
     /// Whether a job's own limit, its queue and the licenses let one more of its tasks start.
-    pub fn has_room(&self, id: usize) -> bool {
+    pub fn has_capacity(&self, id: usize) -> bool {
         let leased = |job: &Job| job.count(|at| matches!(at, TaskStage::Leased { .. }));
         let running: usize = self
             .jobs
@@ -238,7 +238,7 @@ impl Grid {
             }
             let fits = self.fits(session, job, ordinal);
             let may_wait = ahead && !job.asked.at_most_once && job.asked.license == 0;
-            let open = job.released && !job.held && self.has_room(id);
+            let open = job.released && !job.held && self.has_capacity(id);
             if !open || !(fits || may_wait) {
                 break;
             }

@@ -603,13 +603,14 @@ impl Pair {
                         && (own.license.min(theirs.license) > 0
                             || (own.aside && theirs.aside && self.grid.max_running > 0))
                 };
-                let room = self.grid.has_room(id) && !reserving.iter().any(reserves_its_limit);
+                let capacity =
+                    self.grid.has_capacity(id) && !reserving.iter().any(reserves_its_limit);
                 let fits = |ordinal: usize| {
                     job.tasks[ordinal].at == TaskStage::Pending
                         && self.grid.fits(session, job, ordinal)
                 };
                 let waits =
-                    room && (0..job.tasks.len()).any(fits) && !kept.contains(&(session as u64));
+                    capacity && (0..job.tasks.len()).any(fits) && !kept.contains(&(session as u64));
                 assert!(
                     !waits,
                     "session {session} idles while a task waits: {job:?}"

@@ -8,7 +8,7 @@ use proto::{
 use super::*;
 
 /// One worker with room for every task.
-fn roomy(rules: u32) -> Grid {
+fn large_grid(rules: u32) -> Grid {
     let mut grid = Grid::new(1, 100_000);
     for version in 2..=rules {
         grid.apply(C::RaiseRules(RaiseRules {
@@ -63,7 +63,7 @@ fn success(outputs: usize) -> Item {
 #[test]
 fn outputs_that_are_never_published_hold_up_their_owner_alone() {
     for (rules, of_another) in [(6, 0), (7, 1)] {
-        let mut grid = roomy(rules);
+        let mut grid = large_grid(rules);
         let all = limits::UNPUBLISHED as u64;
         let stuck = grid.start("eve", all);
         grid.apply(report(1, 1, &stuck, &success(1)));
@@ -109,7 +109,7 @@ fn a_publication_with_too_many_or_too_long_etags_fails() {
         (7, 1, 900_000, false),
         (6, 257, 33, true),
     ] {
-        let mut grid = roomy(rules);
+        let mut grid = large_grid(rules);
         let keys = grid.start("ann", 1);
         grid.apply(report(1, 1, &keys, &success(1)));
         grid.apply(report(
@@ -137,7 +137,7 @@ fn a_publication_with_too_many_or_too_long_etags_fails() {
 #[test]
 fn a_short_manifest_of_too_many_entries_is_refused() {
     for (rules, entries, is_accepted) in [(7, 256, true), (7, 257, false), (6, 257, true)] {
-        let mut grid = roomy(rules);
+        let mut grid = large_grid(rules);
         let keys = grid.start("ann", 1);
         assert_eq!(
             grid.try_apply(report(1, 1, &keys, &success(entries)))
@@ -165,7 +165,7 @@ fn outputs_that_tasks_overwrite_are_counted_from_rules_8_on() {
         ..Manifest::default()
     };
     for (rules, expected) in [(7, (0, vec![])), (8, (2, vec![1, 3]))] {
-        let mut grid = roomy(rules);
+        let mut grid = large_grid(rules);
         let keys = grid.start("ann", 4);
         let manifests = [
             inline(["all", "a"]),

@@ -114,12 +114,12 @@ impl Sink {
 impl AnswerBacklog {
     fn add(&self, bytes: usize, most: usize) -> bool {
         let before = self.bytes.load(Ordering::Relaxed);
-        let room =
+        let has_space =
             bytes == 0 || ((before == 0 || before + bytes <= most) && self.account.take(bytes));
-        if room {
+        if has_space {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        room
+        has_space
     }
 
     fn read(&self, bytes: usize) {

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn one_caller_leaves_room_for_the_next_and_has_one_account() {
+    fn one_caller_leaves_space_for_the_next_and_has_one_account() {
         let accounts = Accounts::within(u64::MAX);
         let eve = accounts.of("eve");
         let same = accounts.of("eve");

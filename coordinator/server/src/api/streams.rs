@@ -13,7 +13,7 @@ use super::{Answers, answers};
 use crate::api::calls::{Call, LeaderRoute};
 
 /// The retry pause while the queue to the leader is full. Nothing is read from the client meanwhile.
-const NO_ROOM: Duration = Duration::from_millis(2);
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(2);
 
 /// Carries both directions of a stream.
 pub fn serve(
@@ -49,7 +49,7 @@ async fn forward(
             message = *returned;
             tokio::select! {
                 _ = &mut closed => return,
-                () = sleep(NO_ROOM) => {}
+                () = sleep(FULL_QUEUE_PAUSE) => {}
             }
         }
     }

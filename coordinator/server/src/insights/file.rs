@@ -20,7 +20,7 @@ const APPENDS: usize = 2_160;
 pub struct SampleFile {
     path: PathBuf,
     /// The samples that may be appended before the file must be rewritten.
-    room: usize,
+    space: usize,
     has_failed: bool,
 }
 
@@ -37,7 +37,7 @@ impl SampleFile {
         (
             Self {
                 path,
-                room: 0,
+                space: 0,
                 has_failed: false,
             },
             samples,
@@ -49,15 +49,15 @@ impl SampleFile {
         if added.is_empty() {
             return;
         }
-        let (stored, room) = match self.room.checked_sub(added.len()) {
-            Some(room) => (self.append(added), room),
+        let (stored, space) = match self.space.checked_sub(added.len()) {
+            Some(space) => (self.append(added), space),
             None => (self.rewrite(all), APPENDS),
         };
         if let (Err(error), false) = (&stored, self.has_failed) {
             warn!(path = %self.path.display(), %error, "the time series can't be stored, and stay in memory");
         }
-        (self.room, self.has_failed) = if stored.is_ok() {
-            (room, false)
+        (self.space, self.has_failed) = if stored.is_ok() {
+            (space, false)
         } else {
             (0, true)
         };

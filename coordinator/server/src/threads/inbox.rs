@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_lane_of_clients_leaves_room_for_workers_and_for_hanging_up() {
+    fn a_full_lane_of_clients_leaves_space_for_workers_and_for_hanging_up() {
         let inbox = Inbox::default();
         inbox
             .offer(Lane::Clients, renewal(1), CLIENT_BYTES)

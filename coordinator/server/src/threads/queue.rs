@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_refuses_or_holds_up_until_there_is_room() {
+    fn a_full_queue_refuses_or_holds_up_until_there_is_space() {
         let (sender, receiver) = bounded(1);
         assert_eq!(sender.try_send(0), Ok(()));
         assert_eq!(sender.try_send(1), Err(SendError::Full));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_room_hears_that_the_receiver_is_gone() {
+    fn who_waits_for_space_hears_that_the_receiver_is_gone() {
         let (sender, receiver) = bounded(1);
         assert_eq!(sender.send(0), Ok(()));
         thread::scope(|scope| {

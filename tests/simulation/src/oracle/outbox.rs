@@ -11,7 +11,7 @@ use crate::figures::Figures;
 /// The label with which the workload marks the jobs that it gives a webhook.
 pub(crate) const WEBHOOK_LABEL: &str = "webhook";
 /// Even with the least memory that is simulated, an outbox with fewer ends than this drops none.
-const LEAST_ROOM: u64 = 80;
+const LEAST_CAPACITY: u64 = 80;
 
 /// A job, or one of its tasks.
 type Subject = (u64, Option<u32>);
@@ -52,7 +52,7 @@ impl Oracle {
         }
         let dropped_early = owed.before.iter().zip(&now).any(|(before, now)| {
             let most_waiting = before.waiting() + now.next_position() - before.next_position();
-            now.dropped() > before.dropped() && most_waiting < LEAST_ROOM
+            now.dropped() > before.dropped() && most_waiting < LEAST_CAPACITY
         });
         owed.before = now;
         if dropped_early {

@@ -170,10 +170,10 @@ impl State {
                 "license set".to_owned(),
             )
         });
-        let by_quota = queue.quotas.room(owner, &idle, shape);
+        let by_quota = queue.quotas.remaining_capacity(owner, &idle, shape);
         let mut bounds = [
             (
-                queue.room(&idle, shape),
+                queue.remaining_capacity(&idle, shape),
                 format!("the limits of queue `{name}`"),
                 format!("queue set {name}"),
             ),

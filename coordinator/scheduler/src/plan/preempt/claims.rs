@@ -66,7 +66,8 @@ impl<'s> Planner<'s> {
                     session.accepts() && requirements.shape_on(&session.descriptor).is_some()
                 })
                 && self.open(head.bucket)
-                && u64::from(self.pending(head)).min(self.room(head.bucket, &first.shape))
+                && u64::from(self.pending(head))
+                    .min(self.remaining_capacity(head.bucket, &first.shape))
                     >= nodes as u64
                 && !self.must_yield(head, claims)
         });
@@ -119,13 +120,14 @@ impl<'s> Planner<'s> {
         };
         state.indexes.ready.iter().any(|(bucket, line)| {
             let requirements = &*bucket.requirements;
-            let fits = |worker: &Worker, room: Shape| {
-                let is_allowed =
-                    |shape: &Shape| self.room(bucket, shape) >= requirements.nodes.max(1).into();
+            let fits = |worker: &Worker, capacity: Shape| {
+                let is_allowed = |shape: &Shape| {
+                    self.remaining_capacity(bucket, shape) >= requirements.nodes.max(1).into()
+                };
                 requirements
                     .shapes
                     .iter()
-                    .any(|shape| shape.fits(&room) && is_allowed(shape))
+                    .any(|shape| shape.fits(&capacity) && is_allowed(shape))
                     && requirements.unmet(worker.descriptor).is_none()
             };
             let can_start = |stays: &dyn Fn(&Claim) -> bool| {
@@ -137,7 +139,7 @@ impl<'s> Planner<'s> {
                         .filter(|claim| stays(claim));
                     if fits(
                         worker,
-                        staying.fold(worker.free, |room, claim| room.less(&claim.shape)),
+                        staying.fold(worker.free, |capacity, claim| capacity.less(&claim.shape)),
                     ) {
                         *sites
                             .entry((&worker.descriptor.pool, worker.descriptor.zone()))
@@ -163,7 +165,7 @@ impl<'s> Planner<'s> {
             // Another job's reservation might keep it out, and the claim would be made and released again and again.
             let may_bar = |other: &Reservation| {
                 let is_shared = requirements.nodes > 0
-                    || self.room(bucket, requirements.shape()) < u64::MAX
+                    || self.remaining_capacity(bucket, requirements.shape()) < u64::MAX
                     || claims.iter().any(|(id, _)| other.sessions.contains(id));
                 is_shared
                     && line.get_min().is_some_and(|(_, id)| id != other.job_id)

@@ -48,7 +48,7 @@ struct EvictionCost {
 /// The state that a choice of victims changes. A trial works on a copy.
 #[derive(Debug, Clone)]
 struct SearchState<'s> {
-    rooms: Vec<WorkerCapacity>,
+    capacities: Vec<WorkerCapacity>,
     taken: BTreeSet<usize>,
     staying: RemainingLoad<'s>,
 }
@@ -107,15 +107,15 @@ impl<'s> Search<'s> {
             .map(|worker| worker.session)
             .zip(0..)
             .collect();
-        let mut rooms = vec![WorkerCapacity::default(); workers.len()];
+        let mut capacities = vec![WorkerCapacity::default(); workers.len()];
         let mut candidates = Vec::new();
         let mut leases = 0;
         let mut multi_node = BTreeSet::new();
-        for (worker, room) in workers.iter().zip(&mut rooms) {
+        for (worker, capacity) in workers.iter().zip(&mut capacities) {
             let Some(session) = state.sessions.get(&worker.session) else {
                 continue;
             };
-            room.leaving = state.leaving(session).0;
+            capacity.leaving = state.leaving(session).0;
             leases += session.holds.leases.len() as u64;
             for &(id, ordinal) in &session.holds.leases {
                 if multi_node.contains(&id) {
@@ -162,7 +162,7 @@ impl<'s> Search<'s> {
                 .for_each(|worker| by_worker[*worker].push(position));
         }
         let books = SearchState {
-            rooms,
+            capacities,
             taken: BTreeSet::new(),
             staying: RemainingLoad::of(state),
         };
@@ -176,9 +176,9 @@ impl<'s> Search<'s> {
     }
 
     /// Sets the capacity that is free on a worker by now, claimed or not, and the room that is claimed there.
-    pub fn set_room(&mut self, worker: usize, free: Shape, claimed: Shape) {
-        let room = &mut self.books.rooms[worker];
-        (room.free, room.claimed) = (free, claimed);
+    pub fn set_capacity(&mut self, worker: usize, free: Shape, claimed: Shape) {
+        let capacity = &mut self.books.capacities[worker];
+        (capacity.free, capacity.claimed) = (free, claimed);
     }
 
     /// Makes room for up to `most` tasks on the `eligible` workers.
@@ -324,17 +324,17 @@ impl<'s> Search<'s> {
         want: &CapacityRequest,
         worker: usize,
     ) -> Option<Offer> {
-        books.rooms[worker].claimed.add(&want.shape);
+        books.capacities[worker].claimed.add(&want.shape);
         let mut victims = Vec::new();
         for &at in &self.by_worker[worker] {
-            let room = &books.rooms[worker];
+            let capacity = &books.capacities[worker];
             let victim = &self.candidates[at].victim;
-            if room.claimed.fits(&room.total()) {
+            if capacity.claimed.fits(&capacity.total()) {
                 break;
             }
-            let usable = room
+            let usable = capacity
                 .claimed
-                .lacking(&room.total())
+                .lacking(&capacity.total())
                 .any(|resource| victim.shape().amount(resource) > 0)
                 && want
                     .grounds
@@ -344,14 +344,14 @@ impl<'s> Search<'s> {
                 victims.push(at);
             }
         }
-        let fits = books.rooms[worker]
+        let fits = books.capacities[worker]
             .claimed
-            .fits(&books.rooms[worker].total());
+            .fits(&books.capacities[worker].total());
         if fits {
             self.put_back(books, &[worker], &mut victims);
         }
         victims.iter().for_each(|at| self.spare(books, *at));
-        books.rooms[worker].claimed.subtract(&want.shape);
+        books.capacities[worker].claimed.subtract(&want.shape);
         fits.then(|| Offer {
             harm: self.harm(&victims),
             attempts: self.attempts(&victims),
@@ -367,7 +367,7 @@ impl<'s> Search<'s> {
         want: &CapacityRequest,
         offer: &Offer,
     ) -> BTreeSet<usize> {
-        books.rooms[offer.worker].claimed.add(&want.shape);
+        books.capacities[offer.worker].claimed.add(&want.shape);
         let mut changed = BTreeSet::from([offer.worker]);
         for at in &offer.victims {
             assert!(self.take(books, *at), "the offer was made from these books");
@@ -390,8 +390,10 @@ impl<'s> Search<'s> {
                 .iter()
                 .filter(|worker| workers.contains(worker))
                 .any(|worker| {
-                    let room = &books.rooms[*worker];
-                    !room.claimed.fits(&room.total().less(&victim.shape()))
+                    let capacity = &books.capacities[*worker];
+                    !capacity
+                        .claimed
+                        .fits(&capacity.total().less(&victim.shape()))
                 });
             if !needed {
                 self.spare(books, *at);
@@ -410,7 +412,7 @@ impl<'s> Search<'s> {
         }
         workers
             .iter()
-            .for_each(|worker| books.rooms[*worker].leaving.add(&victim.shape()));
+            .for_each(|worker| books.capacities[*worker].leaving.add(&victim.shape()));
         books.taken.insert(at)
     }
 
@@ -421,7 +423,7 @@ impl<'s> Search<'s> {
         } = &self.candidates[at];
         workers
             .iter()
-            .for_each(|worker| books.rooms[*worker].leaving.subtract(&victim.shape()));
+            .for_each(|worker| books.capacities[*worker].leaving.subtract(&victim.shape()));
         books.staying.put_back(victim);
         books.taken.remove(&at);
     }

@@ -8,7 +8,7 @@ use proto::internal::MachinePurpose;
 use super::waiting::{Batch, Kind};
 use crate::{
     State,
-    resources::pools::{Clearing, PURPOSE_JOBS, Room, Size},
+    resources::pools::{Clearing, PURPOSE_JOBS, PoolCapacity, Size},
 };
 
 /// A machine that does twice the work may cost 3.5% more for each task. Prices are almost linear in size, so this
@@ -25,7 +25,7 @@ pub(super) struct Basket<'s> {
     sizes: &'s [Size<'s>],
     /// The further machines that each size may be asked for.
     most: Vec<u32>,
-    room: Room<'s>,
+    capacity: PoolCapacity<'s>,
     steps: usize,
     /// Each machine with the position of its size.
     pub machines: Vec<(usize, MachinePurpose)>,
@@ -40,24 +40,24 @@ struct Load {
 }
 
 impl<'s> Basket<'s> {
-    pub fn new(sizes: &'s [Size<'s>], most: Vec<u32>, room: Room<'s>) -> Self {
+    pub fn new(sizes: &'s [Size<'s>], most: Vec<u32>, capacity: PoolCapacity<'s>) -> Self {
         Self {
             sizes,
             most,
-            room,
+            capacity,
             steps: 0,
             machines: Vec::new(),
         }
     }
 
     /// The room of each size, in machines.
-    pub fn rooms(&self) -> Vec<u32> {
-        let room = |(size, most): (&Size, &u32)| {
-            self.room
+    pub fn capacities(&self) -> Vec<u32> {
+        let capacity = |(size, most): (&Size, &u32)| {
+            self.capacity
                 .machines(size.name, size.pool, size.group)
                 .min(*most)
         };
-        self.sizes.iter().zip(&self.most).map(room).collect()
+        self.sizes.iter().zip(&self.most).map(capacity).collect()
     }
 
     /// Adds machines for the tasks, and returns whether there was room for all.
@@ -105,12 +105,12 @@ impl<'s> Basket<'s> {
             } else if let Some(clearing) = state.clearing(
                 id,
                 (size.pool, size.group.cpu_milli()),
-                &self.room,
+                &self.capacity,
                 &[],
                 now_ms,
             ) {
                 decided.insert(size.pool.limit_name());
-                self.room.take(size.name, size.pool, size.group, 1);
+                self.capacity.take(size.name, size.pool, size.group, 1);
                 clearings.push(clearing);
             }
         }
@@ -126,7 +126,7 @@ impl<'s> Basket<'s> {
             .filter(|(at, _)| kind.shapes[*at].is_some() && self.most[*at] > 0 && trusted[*at]);
         let open = suited
             .map(|(_, size)| size)
-            .filter(|size| self.room.places(size.name, size.pool) > 0);
+            .filter(|size| self.capacity.places(size.name, size.pool) > 0);
         open.min_by_key(|size| (size.group.cpu_milli(), size.price))
     }
 
@@ -134,9 +134,10 @@ impl<'s> Basket<'s> {
     fn serve_first(&mut self, kinds: &[Kind], batches: &mut [Batch]) {
         while batches[0].tasks > 0 && self.steps < STEPS {
             self.steps += self.sizes.len() * (batches.len() + 1);
-            let rooms = self.rooms();
+            let capacities = self.capacities();
             let shapes = &kinds[batches[0].kind].shapes;
-            let open = (0..self.sizes.len()).filter(|at| rooms[*at] > 0 && shapes[*at].is_some());
+            let open =
+                (0..self.sizes.len()).filter(|at| capacities[*at] > 0 && shapes[*at].is_some());
             let loads = open.rev().map(|at| self.fill(at, kinds, batches));
             let Some(best) = loads.max_by(|one, other| one.merit.total_cmp(&other.merit)) else {
                 return;
@@ -152,7 +153,7 @@ impl<'s> Basket<'s> {
                 .filter(|batch| named.insert(batch.kind));
             let job_ids = firsts.map(|batch| batch.job).take(PURPOSE_JOBS).collect();
             let size = &self.sizes[best.size];
-            self.room.take(size.name, size.pool, size.group, 1);
+            self.capacity.take(size.name, size.pool, size.group, 1);
             self.most[best.size] -= 1;
             self.machines.push((best.size, MachinePurpose { job_ids }));
         }

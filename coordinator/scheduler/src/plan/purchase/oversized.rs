@@ -57,13 +57,13 @@ impl State {
             return None;
         }
         let sizes = self.sizes();
-        let room = self.pool_room();
+        let capacity = self.pool_capacity();
         let own = sizes
             .iter()
             .find(|size| size.name == session.descriptor.pool && *size.group.name == *group)?;
         let can_replace = |other: &&Size| {
             let most = supply_of(supplies, other).map_or(0, |at| supplies[at].most);
-            let most = u64::from(most.min(room.places(other.name, other.pool)));
+            let most = u64::from(most.min(capacity.places(other.name, other.pool)));
             replacements(own, other, &session.holds.used).is_some_and(|count| count <= most)
                 && self.could_move(session, other)
         };

@@ -98,7 +98,7 @@ impl<'s> Planner<'s> {
         let shape = &requirements.shapes[alternative];
         let most = most.min(self.allowance(head, shape)).min(self.tasks as u64) as usize;
         let mut count = 0;
-        while count < most && self.has_room(&job, &self.workers[position], shape) {
+        while count < most && self.has_capacity(&job, &self.workers[position], shape) {
             let worker = &mut self.workers[position];
             worker.free.subtract(shape);
             worker.leases += 1;

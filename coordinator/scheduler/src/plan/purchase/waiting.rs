@@ -76,7 +76,7 @@ struct Service {
 struct Survey<'s, 'a> {
     sizes: &'a [Size<'s>],
     /// The room of each size, in machines.
-    rooms: &'a [u32],
+    capacities: &'a [u32],
     now_ms: u64,
     positions: BTreeMap<&'s Requirements, usize>,
     tasks: u64,
@@ -87,10 +87,15 @@ struct Survey<'s, 'a> {
 
 impl<'s> Waiting<'s> {
     /// The tasks that a filled plan has left for want of room.
-    pub fn find(mut planner: Planner<'s>, sizes: &[Size<'s>], rooms: &[u32], now_ms: u64) -> Self {
+    pub fn find(
+        mut planner: Planner<'s>,
+        sizes: &[Size<'s>],
+        capacities: &[u32],
+        now_ms: u64,
+    ) -> Self {
         let mut survey = Survey {
             sizes,
-            rooms,
+            capacities,
             now_ms,
             positions: BTreeMap::new(),
             tasks: 0,
@@ -166,7 +171,7 @@ impl<'s> Survey<'s, '_> {
             return 0;
         };
         let kind = &mut self.found.kinds[position];
-        if is_cut_short && kind.turns == 0 && planner.has_room_for(requirements) {
+        if is_cut_short && kind.turns == 0 && planner.has_capacity_for(requirements) {
             return 0;
         }
         let is_open = |shape: &Shape| {
@@ -177,8 +182,9 @@ impl<'s> Survey<'s, '_> {
         };
         // Of a job's alternatives, the first that a pool can serve decides.
         let shape = requirements.shapes[alternative];
-        let has_room = |(own, room): (&Option<Shape>, &u32)| *own == Some(shape) && *room > 0;
-        if kind.shapes.iter().zip(self.rooms).any(has_room) {
+        let has_capacity =
+            |(own, capacity): (&Option<Shape>, &u32)| *own == Some(shape) && *capacity > 0;
+        if kind.shapes.iter().zip(self.capacities).any(has_capacity) {
             kind.shapes
                 .iter_mut()
                 .for_each(|own| *own = own.filter(|own| *own == shape));
@@ -222,12 +228,12 @@ impl<'s> Survey<'s, '_> {
         for (size, shape) in self.sizes.iter().zip(&mut shapes) {
             shape.take_if(|_| planner.keeper_of_places(&contender, size.name).is_some());
         }
-        let suited = self.sizes.iter().zip(&shapes).zip(self.rooms);
-        let suited = suited.filter_map(|((size, shape), room)| {
+        let suited = self.sizes.iter().zip(&shapes).zip(self.capacities);
+        let suited = suited.filter_map(|((size, shape), capacity)| {
             Some((
                 size,
                 (*shape)?.times(&size.next.capacity).min(TASKS.0),
-                *room,
+                *capacity,
             ))
         });
         let costs = suited
@@ -236,7 +242,7 @@ impl<'s> Survey<'s, '_> {
         let (value, pool) = costs.min_by(|one, other| one.0.total_cmp(&other.0))?;
         // One more task than there is room for shows that a limit is in the way.
         let countable = suited
-            .map(|(_, times, room)| times * u64::from(room))
+            .map(|(_, times, capacity)| times * u64::from(capacity))
             .sum::<u64>()
             + 1;
         self.positions.insert(requirements, self.found.kinds.len());
@@ -332,7 +338,7 @@ impl<'s> Survey<'s, '_> {
 }
 
 impl Planner<'_> {
-    fn has_room_for(&self, requirements: &Requirements) -> bool {
+    fn has_capacity_for(&self, requirements: &Requirements) -> bool {
         let fits = |shape| {
             self.workers.iter().any(|worker| {
                 worker.fits(requirements, shape) && worker.could_hold(requirements, shape)

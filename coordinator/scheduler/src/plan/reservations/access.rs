@@ -179,7 +179,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether a task of a job may start on a worker now, as far as room and reservations go.
-    pub(in crate::plan) fn has_room(
+    pub(in crate::plan) fn has_capacity(
         &self,
         job: &Contender,
         worker: &Worker,
@@ -211,7 +211,7 @@ impl<'s> Planner<'s> {
     }
 
     /// A reserved worker on which a task of a head may start, with the alternative that fits there.
-    pub(in crate::plan) fn reserved_room(
+    pub(in crate::plan) fn reserved_capacity(
         &self,
         head: &Head<'s>,
         only_own: bool,
@@ -250,14 +250,15 @@ impl<'s> Planner<'s> {
             })
             .find_map(|at| {
                 let fits = |shape: &Shape| {
-                    self.has_room(&job, &self.workers[at], shape) && self.allowance(head, shape) > 0
+                    self.has_capacity(&job, &self.workers[at], shape)
+                        && self.allowance(head, shape) > 0
                 };
                 Some((at, job.requirements.shapes.iter().position(fits)?))
             })
     }
 
     /// Grants up to `most` tasks in reserved room, and returns their number.
-    pub(in crate::plan) fn use_reserved_room(
+    pub(in crate::plan) fn use_reserved_capacity(
         &mut self,
         head: &Head<'s>,
         most: u64,
@@ -266,7 +267,7 @@ impl<'s> Planner<'s> {
         let mut granted = 0;
         while granted < most
             && self.tasks > 0
-            && let Some((at, alternative)) = self.reserved_room(head, only_own)
+            && let Some((at, alternative)) = self.reserved_capacity(head, only_own)
         {
             let worker = &mut self.workers[at];
             worker
@@ -326,7 +327,7 @@ impl<'s> Planner<'s> {
             };
             match (self.pending(&head), head.bucket.requirements.nodes) {
                 (0, _) => {}
-                (_, 0) if is_holder => _ = self.use_reserved_room(&head, 1, true),
+                (_, 0) if is_holder => _ = self.use_reserved_capacity(&head, 1, true),
                 (pending, 0) => _ = self.place(&head, pending.into()),
                 _ => _ = self.try_gang(&head),
             }

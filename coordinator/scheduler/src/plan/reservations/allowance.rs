@@ -63,7 +63,7 @@ impl<'s> Planner<'s> {
     }
 
     /// The further tasks that the quota, the queue and the licenses each allow.
-    fn rooms(
+    fn capacities(
         &self,
         owner: &str,
         requirements: &Requirements,
@@ -75,16 +75,18 @@ impl<'s> Planner<'s> {
             let in_use = taken.licenses.get(&**name).copied().unwrap_or_default();
             self.total_of(name).saturating_sub(in_use) / u64::from(*each).max(1)
         });
-        let by_quota = queue.quotas.room(owner, &taken.by_owner, shape);
+        let by_quota = queue
+            .quotas
+            .remaining_capacity(owner, &taken.by_owner, shape);
         [
             by_quota,
-            queue.room(&taken.by_queue, shape),
+            queue.remaining_capacity(&taken.by_queue, shape),
             by_license.min().unwrap_or(u64::MAX),
         ]
     }
 
     /// The number of further tasks that the limits allow once these jobs have their parts.
-    fn room_beside(
+    fn capacity_beside(
         &self,
         owner: &str,
         requirements: &Requirements,
@@ -116,14 +118,14 @@ impl<'s> Planner<'s> {
                     .map_or(0, |each| u64::from(*each) * u64::from(count));
             }
         }
-        self.rooms(owner, requirements, shape, &taken)
+        self.capacities(owner, requirements, shape, &taken)
             .into_iter()
             .fold(u64::MAX, u64::min)
     }
 
     /// The number of further tasks of this bucket and shape that queue limits, quota and licenses allow.
-    pub(in crate::plan) fn room(&self, bucket: &Bucket, shape: &Shape) -> u64 {
-        self.room_beside(
+    pub(in crate::plan) fn remaining_capacity(&self, bucket: &Bucket, shape: &Shape) -> u64 {
+        self.capacity_beside(
             bucket.owner.as_deref().unwrap_or_default(),
             &bucket.requirements,
             shape,
@@ -132,14 +134,16 @@ impl<'s> Planner<'s> {
     }
 
     pub(super) fn is_allowed(&self, job: &Contender, shape: &Shape) -> bool {
-        self.room_beside(job.owner, job.requirements, shape, &[])
+        self.capacity_beside(job.owner, job.requirements, shape, &[])
             >= job.requirements.nodes.max(1).into()
     }
 
-    /// Like [`Self::room`], without what is reserved for other jobs.
+    /// Like [`Self::remaining_capacity`], without what is reserved for other jobs.
     pub(in crate::plan) fn allowance(&self, head: &Head<'s>, shape: &Shape) -> u64 {
-        match self.room(head.bucket, shape) {
-            room if room == 0 || room == u64::MAX || self.reserving.held.is_empty() => room,
+        match self.remaining_capacity(head.bucket, shape) {
+            capacity if capacity == 0 || capacity == u64::MAX || self.reserving.held.is_empty() => {
+                capacity
+            }
             _ => {
                 self.allowance_of(
                     &self.contender(head.turn.1, &head.bucket.requirements),
@@ -157,7 +161,7 @@ impl<'s> Planner<'s> {
         shape: &Shape,
     ) -> (u64, Option<&PlannedReservation<'s>>) {
         let needed = u64::from(job.requirements.nodes.max(1));
-        let mut room = self.room_beside(job.owner, job.requirements, shape, &[]);
+        let mut capacity = self.capacity_beside(job.owner, job.requirements, shape, &[]);
         let mut others = Vec::new();
         for held in self
             .reserving
@@ -166,8 +170,8 @@ impl<'s> Planner<'s> {
             .filter(|held| !self.passes(job, held))
         {
             others.push((&held.holder, held.stage));
-            let left = self.room_beside(job.owner, job.requirements, shape, &others);
-            let is_decisive = left < needed && room >= needed;
+            let left = self.capacity_beside(job.owner, job.requirements, shape, &others);
+            let is_decisive = left < needed && capacity >= needed;
             if is_decisive {
                 held.contest();
             }
@@ -176,10 +180,10 @@ impl<'s> Planner<'s> {
             } else if is_decisive {
                 return (left, Some(held));
             } else {
-                room = left;
+                capacity = left;
             }
         }
-        (room, None)
+        (capacity, None)
     }
 
     /// What a job waits for; `None` if a limit is too low for it altogether, or is reserved for another job.
@@ -196,10 +200,10 @@ impl<'s> Planner<'s> {
 
     fn stage_at(&self, job: &Contender, taken: &LimitUsage) -> Stage {
         let stages = job.requirements.shapes.iter().map(|shape| {
-            let rooms = self.rooms(job.owner, job.requirements, shape, taken);
-            let short = rooms
+            let capacities = self.capacities(job.owner, job.requirements, shape, taken);
+            let short = capacities
                 .iter()
-                .position(|room| *room < job.requirements.nodes.max(1).into());
+                .position(|capacity| *capacity < job.requirements.nodes.max(1).into());
             short.map_or(Stage::Workers, |at| {
                 [Stage::Quota, Stage::Queue, Stage::Licenses][at]
             })
@@ -218,8 +222,8 @@ impl<'s> Planner<'s> {
             let is_related = (stage > Stage::Quota || owner == job.owner)
                 && *bucket.requirements != *job.requirements;
             is_related
-                && self.room_beside(owner, &bucket.requirements, shape, &[(job, stage)])
-                    < self.room(bucket, shape)
+                && self.capacity_beside(owner, &bucket.requirements, shape, &[(job, stage)])
+                    < self.remaining_capacity(bucket, shape)
         })
     }
 

@@ -229,15 +229,15 @@ impl<'s> Planner<'s> {
         site: (&str, &str),
         chosen: &[Candidate],
     ) -> Choice {
-        let mut rooms: Vec<(u64, Shape)> = chosen.iter().filter_map(|one| one.on).collect();
-        rooms.sort_unstable();
+        let mut capacities: Vec<(u64, Shape)> = chosen.iter().filter_map(|one| one.on).collect();
+        capacities.sort_unstable();
         let now = Start::at(clock.now_ms);
         Choice {
             start: chosen.iter().fold(now, |start, one| start.and(one.start)),
             site: (holder.requirements.nodes > 0 && !(site.0.is_empty() && chosen.is_empty()))
                 .then(|| (site.0.to_owned(), site.1.to_owned())),
-            sessions: rooms.iter().map(|(id, _)| *id).collect(),
-            workers: rooms
+            sessions: capacities.iter().map(|(id, _)| *id).collect(),
+            workers: capacities
                 .iter()
                 .filter_map(|(id, shape)| Some((self.position_of(*id)?, *shape)))
                 .collect(),

@@ -1,7 +1,7 @@
 //! Makes room under a shared limit for a job whose turn has come, and which none of the present machines can run.
 //! Smaller tasks would otherwise keep the small machines busy for ever.
 
-use super::{Machine, Pool, Room};
+use super::{Machine, Pool, PoolCapacity};
 use crate::{
     State,
     job::Job,
@@ -79,13 +79,13 @@ impl State {
         &self,
         id: u64,
         (pool, cpu_milli): (&Pool, u64),
-        room: &Room,
+        capacity: &PoolCapacity,
         spared: &[u64],
         now_ms: u64,
     ) -> Option<Clearing> {
         let job = self.jobs.get(id)?;
         let mut lacking =
-            (room.used_cpu_milli(pool) + cpu_milli).saturating_sub(pool.limit_cpu_milli());
+            (capacity.used_cpu_milli(pool) + cpu_milli).saturating_sub(pool.limit_cpu_milli());
         let mut occupants = Vec::new();
         for pool in self.pools_under(pool.limit_name()?) {
             let is_free = |one: &Occupant| {

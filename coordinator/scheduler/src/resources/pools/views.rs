@@ -280,7 +280,7 @@ impl State {
             prices: pool.prices.iter().map(price).collect(),
             auto_prices: pool.auto_prices,
             shared_limit: pool.shared_limit.clone(),
-            shared_cpu_milli: self.pool_room().used_cpu_milli(pool),
+            shared_cpu_milli: self.pool_capacity().used_cpu_milli(pool),
             price_error: String::new(),
         })
     }

@@ -48,7 +48,7 @@ impl Step<'_> {
         let State { rules, index, .. } = *self.state;
         let number = self.state.history.segments.len() as u32 + 1;
         let mut writer = Writer::new(rules, number);
-        while writer.has_room() {
+        while writer.has_space() {
             let Some(mut part) = self
                 .state
                 .history
@@ -144,7 +144,7 @@ impl Writer {
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.bytes < limits::SEGMENT_BYTES && self.jobs.ids.len() < limits::SEGMENT_JOBS
     }
 

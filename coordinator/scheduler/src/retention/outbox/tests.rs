@@ -4,7 +4,7 @@ use super::*;
 use crate::limits;
 
 #[test]
-fn a_flood_of_tasks_leaves_room_for_jobs_and_survives_a_snapshot() {
+fn a_flood_of_tasks_leaves_capacity_for_jobs_and_survives_a_snapshot() {
     let mut outbox = Outbox {
         open: true,
         ..Outbox::default()
@@ -31,7 +31,7 @@ fn a_flood_of_tasks_leaves_room_for_jobs_and_survives_a_snapshot() {
 }
 
 #[test]
-fn an_owner_leaves_room_for_the_next_and_gets_back_what_was_sent() {
+fn an_owner_leaves_capacity_for_the_next_and_gets_back_what_was_sent() {
     let mut outbox = Outbox::default();
     let flood = |outbox: &mut Outbox, owner: &str| {
         let before = outbox.waiting();

@@ -183,7 +183,7 @@ impl State {
 
     /// The room on a worker that attempts being evicted will free in time, and the log time at which the last is overdue.
     pub(crate) fn leaving(&self, session: &Session) -> (Shape, u64) {
-        let mut room = Shape::default();
+        let mut capacity = Shape::default();
         let mut overdue_ms = 0;
         for (job, record, lease) in self.leases_on(session) {
             let eviction = record
@@ -191,11 +191,11 @@ impl State {
                 .as_deref()
                 .filter(|one| one.claimant != 0 && one.overdue_ms() > self.time_ms);
             if let Some(eviction) = eviction.filter(|_| !lease.ahead) {
-                room.add(&lease.shape(job.settings.shape()));
+                capacity.add(&lease.shape(job.settings.shape()));
                 overdue_ms = overdue_ms.max(eviction.overdue_ms());
             }
         }
-        (room, overdue_ms)
+        (capacity, overdue_ms)
     }
 
     pub(crate) fn leases_on<'s>(

@@ -69,8 +69,8 @@ pub(super) async fn begin_upload(
     let id = bucket.begin_upload(key).await.map_err(store_error)?;
     let counted = async {
         let uploads = bucket.uploads(split(key).0).await.map_err(store_error)?;
-        let room = check(bucket, key, quota_gib).await?;
-        for upload in excess(&uploads, &id, room) {
+        let remaining_quota = check(bucket, key, quota_gib).await?;
+        for upload in excess(&uploads, &id, remaining_quota) {
             bucket
                 .abort_upload(&upload.key, &upload.id)
                 .await
@@ -86,12 +86,16 @@ pub(super) async fn begin_upload(
     Ok(id)
 }
 
-/// The uploads, other than `own`, that don't fit into `room`. Newer ones are kept first.
-fn excess<'a>(uploads: &'a [Upload], own: &str, mut room: RemainingQuota) -> Vec<&'a Upload> {
+/// The uploads, other than `own`, that don't fit into `remaining_quota`. Newer ones are kept first.
+fn excess<'a>(
+    uploads: &'a [Upload],
+    own: &str,
+    mut remaining_quota: RemainingQuota,
+) -> Vec<&'a Upload> {
     let mut excess = Vec::new();
     for upload in uploads.iter().rev().filter(|upload| upload.id != own) {
-        match room.beside(&upload.key) {
-            Some(left) => room = left,
+        match remaining_quota.beside(&upload.key) {
+            Some(left) => remaining_quota = left,
             None => excess.push(upload),
         }
     }

@@ -65,8 +65,8 @@ impl ReplyChannel {
     /// Sends a frame; false when there is no room for it.
     pub fn send(&self, frame: RelayDown) -> bool {
         let bytes = frame.encoded_len();
-        let room = self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes <= WAITING_BYTES;
-        let sent = room && self.frames.try_send((Ok(frame), bytes)).is_ok();
+        let has_space = self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes <= WAITING_BYTES;
+        let sent = has_space && self.frames.try_send((Ok(frame), bytes)).is_ok();
         if !sent {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
             self.broken.notify_one();

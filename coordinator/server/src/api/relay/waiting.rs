@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_one_worker_leaves_room_for_other_workers_and_for_calls() {
+    fn a_flood_of_one_worker_leaves_space_for_other_workers_and_for_calls() {
         let frame = RelayUp {
             call: 1,
             frame: Some(Frame::Worker(Default::default())),

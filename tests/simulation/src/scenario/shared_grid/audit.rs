@@ -96,10 +96,10 @@ impl View<'_> {
 
     fn findings(&self, job: &Job) -> Vec<Finding> {
         let mut findings = Vec::new();
-        let has_room = |worker: &&Worker| {
+        let has_capacity = |worker: &&Worker| {
             self.suits(job, &worker.pool) && free_milli(worker) >= self.cpu_milli(job.id)
         };
-        let free: Vec<&Worker> = self.workers.iter().filter(has_room).collect();
+        let free: Vec<&Worker> = self.workers.iter().filter(has_capacity).collect();
         let site = |worker: &Worker| (worker.pool.clone(), worker.labels["zone"].clone());
         let beside = |worker: &Worker| {
             Vec::from_iter(free.iter().filter(|other| site(other) == site(worker)))

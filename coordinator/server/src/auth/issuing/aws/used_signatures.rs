@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_are_kept_than_there_is_room_for() {
+    fn no_more_are_kept_than_there_is_capacity_for() {
         let used = UsedSignatures::default();
         for number in 0..MAX_SIGNATURES + 10 {
             assert!(used.claim(&number.to_string(), "one", UNIX_EPOCH));

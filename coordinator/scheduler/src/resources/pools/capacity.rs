@@ -1,4 +1,4 @@
-//! The room for further machines: below a pool's own maximum, and below a limit on CPUs that several pools share.
+//! The capacity for further machines: below a pool's own maximum, and below a limit on CPUs that several pools share.
 //!
 //! Each pool holds a copy of its shared limit, and `apply` keeps the copies equal. Retired machines count until they are
 //! stopped, because they cost money until then.
@@ -60,28 +60,28 @@ impl Pool {
     }
 }
 
-/// The room of all pools, from which planned machines can be taken.
+/// The capacity of all pools, from which planned machines can be taken.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Room<'s> {
+pub(crate) struct PoolCapacity<'s> {
     /// The planned machines, by pool.
     planned: BTreeMap<&'s str, u32>,
     /// The CPUs of existing and planned machines, by shared limit.
     used_cpu_milli: BTreeMap<&'s str, u64>,
 }
 
-impl<'s> Room<'s> {
-    /// The room that is left beside the `held` machines of each pool.
+impl<'s> PoolCapacity<'s> {
+    /// The capacity that is left beside the `held` machines of each pool.
     pub fn new(state: &'s State, held: &BTreeMap<String, u32>) -> Self {
-        let mut room = Self::default();
+        let mut capacity = Self::default();
         for (name, pool) in &state.pools {
             if let Some(limit) = pool.limit_name() {
-                *room.used_cpu_milli.entry(limit).or_default() += pool.used_cpu_milli();
+                *capacity.used_cpu_milli.entry(limit).or_default() += pool.used_cpu_milli();
             }
             if let Some(count) = held.get(&**name) {
-                room.take(name, pool, &pool.groups[0], *count);
+                capacity.take(name, pool, &pool.groups[0], *count);
             }
         }
-        room
+        capacity
     }
 
     /// The machines that a pool's own maximum allows.
@@ -106,7 +106,7 @@ impl<'s> Room<'s> {
             .unwrap_or_default()
     }
 
-    /// Takes room for machines, even more than there is.
+    /// Takes capacity for machines, even more than there is.
     pub fn take(&mut self, name: &'s str, pool: &'s Pool, group: &Group, count: u32) {
         *self.planned.entry(name).or_default() += count;
         if let Some(limit) = pool.limit_name() {
@@ -116,16 +116,20 @@ impl<'s> Room<'s> {
 }
 
 impl State {
-    pub(crate) fn pool_room(&self) -> Room<'_> {
-        Room::new(self, &BTreeMap::new())
+    pub(crate) fn pool_capacity(&self) -> PoolCapacity<'_> {
+        PoolCapacity::new(self, &BTreeMap::new())
     }
 
     /// The number of further machines that a group may have beside the `held` machines of each pool.
-    pub fn room_of_group(&self, name: &str, group: &str, held: &BTreeMap<String, u32>) -> u32 {
+    pub fn capacity_of_group(&self, name: &str, group: &str, held: &BTreeMap<String, u32>) -> u32 {
         let Some(pool) = self.pools.get(name) else {
             return 0;
         };
-        Room::new(self, held).machines(name, pool, pool.group(group).unwrap_or(&pool.groups[0]))
+        PoolCapacity::new(self, held).machines(
+            name,
+            pool,
+            pool.group(group).unwrap_or(&pool.groups[0]),
+        )
     }
 
     /// The pools under a shared limit.
