@@ -49,10 +49,10 @@ use crate::{
 };
 
 /// The application of one entry.
-pub(crate) struct Step<'s> {
+pub(crate) struct Transition<'s> {
     pub(crate) state: &'s mut State,
     pub(crate) events: Vec<Event>,
-    /// Jobs that a command changed, before [`Step::settle`].
+    /// Jobs that a command changed, before [`Transition::settle`].
     touched: Vec<u64>,
     /// Changed tasks of jobs that others wait for task by task, and of sequential arrays.
     twins: Vec<(u64, u32, u32)>,
@@ -60,9 +60,9 @@ pub(crate) struct Step<'s> {
     changed_jobs: BTreeSet<u64>,
     /// Tasks that the entry changed: job, first, count.
     changed_tasks: Vec<(u64, u32, u32)>,
-    /// Scopes whose budgets a command changed or charged, before [`Step::settle`].
+    /// Scopes whose budgets a command changed or charged, before [`Transition::settle`].
     changed_scopes: BTreeSet<Scope>,
-    /// Jobs that may have reached their cost limit by a command, before [`Step::settle`].
+    /// Jobs that may have reached their cost limit by a command, before [`Transition::settle`].
     costly_jobs: Vec<u64>,
 }
 
@@ -115,7 +115,7 @@ macro_rules! commands {
             }
         }
 
-        impl Step<'_> {
+        impl Transition<'_> {
             /// Applies an admitted command.
             fn carry_out(&mut self, command: &Command) -> Outcome {
                 match command {
@@ -231,7 +231,7 @@ impl State {
     }
 }
 
-impl<'s> Step<'s> {
+impl<'s> Transition<'s> {
     pub fn new(state: &'s mut State) -> Self {
         Self {
             state,

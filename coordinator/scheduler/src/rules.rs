@@ -25,7 +25,7 @@
 
 use proto::{ErrorReason, internal::RaiseRules};
 
-use crate::{Outcome, Rejection, State, apply::Step, limits};
+use crate::{Outcome, Rejection, State, apply::Transition, limits};
 
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
@@ -231,7 +231,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn raise_rules(&mut self, raise: &RaiseRules) -> Outcome {
         self.state.rules = raise.version;
         self.state.requests.by_owner = self.state.has(Feature::OwnerShares);

@@ -20,7 +20,7 @@ use proto::{
 use self::indexes::Indexes;
 use crate::{
     Applied, Feature, GangReservation, Outcome, Rejection,
-    apply::Step,
+    apply::Transition,
     job::Jobs,
     limits,
     resources::{licenses::Licenses, pools::Pool, session::Session},
@@ -143,7 +143,7 @@ impl State {
         } else {
             self.wall_ms.max(entry.wall_ms)
         };
-        let mut step = Step::new(self);
+        let mut transition = Transition::new(self);
         let mut marked = false;
         let mut outcomes = Vec::with_capacity(entry.commands.len());
         for command in &entry.commands {
@@ -152,11 +152,11 @@ impl State {
                 .as_ref()
                 .expect("an entry without a command is not decoded");
             marked |= matches!(command, command::Command::Mark(_));
-            outcomes.push(step.obey(command));
+            outcomes.push(transition.obey(command));
         }
         let applied = Applied {
             outcomes,
-            events: step.finish(),
+            events: transition.finish(),
         };
         self.chain = digest::next(
             &self.chain,

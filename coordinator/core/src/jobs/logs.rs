@@ -122,7 +122,7 @@ impl Logs {
 }
 
 /// The next step of a read.
-enum Step {
+enum LogReadStep {
     Wait,
     Ask {
         /// The stream of the worker's session.
@@ -139,47 +139,47 @@ enum Step {
 
 impl Read {
     /// Decides a read's next step. `state` must hold the job, which may have been loaded from the history.
-    fn next_step(&self, context: &Context, sessions: &Sessions, state: &State) -> Step {
+    fn next_step(&self, context: &Context, sessions: &Sessions, state: &State) -> LogReadStep {
         if self.streams.iter().all(|stream| stream.ended) || self.attempt == 0 {
             return self.behind_attempt(state);
         }
         let location = state.logs(self.job, self.ordinal, self.attempt);
         let Some(location) = location else {
-            return Step::Lost;
+            return LogReadStep::Lost;
         };
         if let Some(worker) = sessions.stream_of(location.session) {
-            Step::Ask {
+            LogReadStep::Ask {
                 worker,
                 session: location.session,
                 ended: location.ended,
             }
         } else if !location.ended && context.state().session(location.session).is_some() {
-            Step::Wait
+            LogReadStep::Wait
         } else if (location.stdout_bytes, location.stderr_bytes) == (0, 0)
             && !(location.lost && self.copies)
         {
-            Step::Lost
+            LogReadStep::Lost
         } else {
-            Step::Stored(location)
+            LogReadStep::Stored(location)
         }
     }
 
     /// The step after an attempt was read to its end, or while there is no attempt yet.
-    fn behind_attempt(&self, state: &State) -> Step {
+    fn behind_attempt(&self, state: &State) -> LogReadStep {
         let task = state.task(self.job, self.ordinal, false);
         let Some(task) = task.filter(|_| self.follow && self.only.is_none()) else {
-            return Step::Done;
+            return LogReadStep::Done;
         };
         let over = matches!(
             task.state(),
             TaskState::Succeeded | TaskState::Failed | TaskState::Cancelled | TaskState::Skipped
         );
         if task.attempt > self.attempt {
-            Step::NextAttempt(task.attempt)
+            LogReadStep::NextAttempt(task.attempt)
         } else if over {
-            Step::Done
+            LogReadStep::Done
         } else {
-            Step::Wait
+            LogReadStep::Wait
         }
     }
 }
@@ -293,15 +293,15 @@ impl Logs {
                 sessions,
                 history.state_for(context, call, read.job),
             ) {
-                Step::Wait => return,
-                Step::Ask {
+                LogReadStep::Wait => return,
+                LogReadStep::Ask {
                     worker,
                     session,
                     ended,
                 } => return self.ask(context, call, (worker, session), ended),
-                Step::Stored(location) => self.refer_to_store(context, call, location),
-                Step::Lost => self.end_streams(context, call),
-                Step::NextAttempt(attempt) => {
+                LogReadStep::Stored(location) => self.refer_to_store(context, call, location),
+                LogReadStep::Lost => self.end_streams(context, call),
+                LogReadStep::NextAttempt(attempt) => {
                     if let Some(read) = self.reads.get_mut(&call) {
                         read.attempt = attempt;
                         for stream in &mut read.streams {
@@ -309,7 +309,7 @@ impl Logs {
                         }
                     }
                 }
-                Step::Done => return context.finish(call, Ok(())),
+                LogReadStep::Done => return context.finish(call, Ok(())),
             }
         }
     }

@@ -11,7 +11,7 @@ use proto::{
     v1::{RoleBinding, SecretGrant, UserRole},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Code, Feature, Outcome, Rejection, State, limits,
     sharing::access::{Revocation, TOKEN, Token, token_id},
@@ -292,7 +292,7 @@ fn check_queue(state: &State, queue: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn create_token(&mut self, create: &CreateToken) -> Outcome {
         let State {
             access,

@@ -6,7 +6,7 @@ use proto::{
     v1::BudgetPeriod,
 };
 
-use super::{Step, queues::admit_name};
+use super::{Transition, queues::admit_name};
 use crate::{
     Code, Outcome, Rejection, State, limits,
     sharing::{
@@ -100,7 +100,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_budget(&mut self, set: &SetBudget) -> Outcome {
         let mut budget = self
             .state

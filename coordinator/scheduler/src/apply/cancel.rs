@@ -9,7 +9,7 @@ use proto::{
     v1::{AttemptKey, Cause},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, Note, Outcome, Rejection, State,
     job::{EndedAttempt, Job, Kill, Phase, Span, TaskPhase},
@@ -86,7 +86,7 @@ pub(super) fn cut(text: &str, bytes: usize) -> &str {
     &text[..end]
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn cancel(&mut self, cancel: &CancelTasks) -> Outcome {
         let id = cancel.job_id;
         let open = self.state.jobs.get(id).filter(|job| !job.ended());

@@ -3,7 +3,7 @@
 
 use proto::v1::{AttemptKey, Cause};
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, State,
     job::{Job, Kill, Phase, Span, TaskPhase},
@@ -14,7 +14,7 @@ const QUEUE: u8 = 0;
 /// The position of a multi-node job's ready time there.
 const READY: u8 = 2;
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Enforces at most `most` expired limits, and returns their number.
     pub(super) fn end_limits(&mut self, most: u32) -> u32 {
         let mut count = 0;

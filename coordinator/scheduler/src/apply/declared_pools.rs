@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proto::internal::{DeclarePool, PoolDeclaration, SetPool};
 
-use super::{Step, submit::admit_labels};
+use super::{Transition, submit::admit_labels};
 use crate::{
     Outcome, Rejection, State,
     resources::{
@@ -159,7 +159,7 @@ fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
     (old != new).then_some(new)
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn declare_pool(&mut self, declare: &DeclarePool) -> Outcome {
         let Some(set) = self.state.declared_changes(declare) else {
             return Outcome::Nothing;

@@ -6,7 +6,7 @@ use proto::{
     internal::{DeregisterDefinition, RegisterDefinition, ShareDefinition},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Code, Outcome, Rejection, State, limits,
     submission::definitions::{Definition, DefinitionKey, holdings_of, id_of, key_of},
@@ -141,7 +141,7 @@ fn not_found(owner: &str, kind: &str, name: &str, revision: u32) -> Rejection {
     .hint("check its owner, name and revision")
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn register_definition(&mut self, register: &RegisterDefinition) -> Outcome {
         let owner = owner_of(register);
         let name = &register.name;

@@ -6,7 +6,7 @@ use proto::{
     v1::{Reason, WaitReason},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{Outcome, State, job::Job, limits, view::timestamp};
 
 impl Job {
@@ -39,7 +39,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn end_delays(&mut self, end: &EndDelays) -> Outcome {
         let due = self
             .state

@@ -1,6 +1,6 @@
 //! Dependencies between jobs. A job that can no longer run is skipped, and so are the jobs that need its success.
 
-use super::Step;
+use super::Transition;
 use proto::v1::JobState;
 
 use crate::{
@@ -62,7 +62,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Re-evaluates the jobs that depend on a job that has ended.
     pub(super) fn update_dependents(&mut self, ended: u64) {
         let waiting: Vec<u64> = self

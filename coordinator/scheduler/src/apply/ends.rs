@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::v1::{AttemptKey, Cause};
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, State,
     job::{EndedAttempt, Job, Lease, Phase, Publication, Rule, Span, TaskPhase},
@@ -89,9 +89,9 @@ fn backoff_ms(job: &Job, key: &AttemptKey, number: u16) -> u64 {
     longest / 2 + (((longest - longest / 2) * spread) >> 32)
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Takes an attempt's lease from the session that holds it, and frees its capacity. The record stays pending until
-    /// [`Step::conclude`] decides.
+    /// [`Transition::conclude`] decides.
     pub(super) fn take_lease(&mut self, session_id: u64, key: &AttemptKey) -> Option<Lease> {
         let State {
             jobs,

@@ -9,7 +9,7 @@ use proto::{
 };
 
 use super::{
-    Step,
+    Transition,
     cancel::{admit_selection, cut, selected},
     ends::Ending,
 };
@@ -317,7 +317,7 @@ impl<'s> Review<'s> {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Returns the number of tasks that got a claim.
     pub fn preempt(&mut self, preempt: &Preempt) -> Outcome {
         for release in &preempt.releases {

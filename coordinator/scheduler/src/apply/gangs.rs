@@ -11,7 +11,7 @@ use proto::{
     v1::{AttemptKey, NodeReady},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, Feature, GangReservation, Outcome, State,
     job::{Gang, Job},
@@ -83,7 +83,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn grant_gang(&mut self, grant: &GrantGang) -> Outcome {
         if !self.state.can_grant_gang(grant) {
             return Outcome::Count(0);

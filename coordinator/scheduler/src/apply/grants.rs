@@ -5,7 +5,7 @@ use proto::{
     v1::AttemptKey,
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, Feature, Outcome, Rejection, State,
     job::{Job, Lease, Phase, Record, TaskPhase},
@@ -36,7 +36,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn grant(&mut self, grants: &GrantTasks) -> Outcome {
         let mut granted = 0;
         for run in &grants.runs {

@@ -2,7 +2,7 @@
 
 use proto::{ErrorReason, internal::SetHold};
 
-use super::Step;
+use super::Transition;
 use crate::{Outcome, Rejection, State};
 
 impl State {
@@ -36,7 +36,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn hold(&mut self, hold: &SetHold) -> Outcome {
         let id = hold.job_id;
         let job = self.state.jobs.get_mut(id).expect("it was looked up");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::internal::{AbandonLaunch, RetireMachine};
 
-use super::{Step, cancel::cut};
+use super::{Transition, cancel::cut};
 use crate::{
     Outcome, limits,
     resources::pools::{Machine, Shortage, pool_of},
@@ -13,7 +13,7 @@ use crate::{
 /// Failed launches that a pool remembers; the one whose back-off ends first gives way.
 const SHORTAGES: usize = 128;
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Retires the machines of a launch, and returns their number. One that has work by now stays as an ordinary machine.
     pub fn abandon_launch(&mut self, abandon: &AbandonLaunch) -> Outcome {
         let name = pool_of(&abandon.machine).unwrap_or_default();

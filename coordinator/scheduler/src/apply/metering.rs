@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use proto::internal::command::Command;
 
-use super::Step;
+use super::Transition;
 use crate::{
     Feature, State,
     job::{EndedAttempt, Job, Lease},
@@ -81,7 +81,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Charges the time so far, when that is due or before a command changes prices, limits or the set of machines.
     pub(super) fn meter_before(&mut self, command: &Command) {
         if !self.state.has(Feature::Budgets) {

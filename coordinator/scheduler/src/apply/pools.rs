@@ -13,7 +13,7 @@ use proto::{
     v1::Capacity,
 };
 
-use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
+use super::{Transition, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
     Code, Event, Feature, Outcome, Rejection, State, limits,
     resources::{
@@ -289,7 +289,7 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     Ok(())
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_pool(&mut self, set: &SetPool) -> Outcome {
         let State {
             pools,

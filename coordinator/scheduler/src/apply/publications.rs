@@ -8,14 +8,14 @@ use proto::{
     v1::{AttemptKey, Cause, Manifest},
 };
 
-use super::{Step, cancel::cut, ends::Ending};
+use super::{Transition, cancel::cut, ends::Ending};
 use crate::{
     Event, Feature, Outcome, State,
     job::{EndedAttempt, Phase, Publication, Published, RareFields, TaskPhase},
     limits,
 };
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn assign_publications(&mut self, assign: &AssignPublications) -> Outcome {
         let mut count = 0;
         for assignment in &assign.assignments {

@@ -9,7 +9,7 @@ mod evidence;
 
 use proto::v1::{AttemptKey, Cause};
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, Feature, State,
     job::{EndedAttempt, TaskPhase},
@@ -49,7 +49,7 @@ fn wants_another_worker(fact: &EndedAttempt) -> bool {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Updates a worker's health from the end of an attempt that wasn't asked to stop, and may quarantine the worker.
     pub(super) fn note_health(
         &mut self,

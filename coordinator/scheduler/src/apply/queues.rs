@@ -10,7 +10,7 @@ use proto::{
     v1::{Placement, QueueSettings},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Code, Outcome, Rejection, State, limits,
     sharing::{
@@ -229,7 +229,7 @@ fn admit_settings(settings: &QueueSettings) -> Result<(), Rejection> {
     admit_policy(settings)
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn create_queue(&mut self, create: &CreateQueue) -> Outcome {
         let mut queue = Queue::new();
         queue.usage.at_ms = self.state.time_ms;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::{ErrorReason, internal::RemoveJob};
 
-use super::Step;
+use super::Transition;
 use crate::{Outcome, Rejection, State, retention::history::Cut};
 
 impl State {
@@ -82,7 +82,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn remove(&mut self, remove: &RemoveJob) -> Outcome {
         let id = remove.job_id;
         let State {

@@ -7,7 +7,7 @@ use proto::{
 };
 
 use super::{
-    Step,
+    Transition,
     cancel::cut,
     ends::{Ending, requeue},
 };
@@ -98,11 +98,12 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn report(&mut self, report: &WorkerReport) -> Outcome {
         let id = report.session;
-        let applied = |step: &Self| {
-            step.state
+        let applied = |transition: &Self| {
+            transition
+                .state
                 .sessions
                 .get(&id)
                 .map_or(0, |session| session.applied_sequence)

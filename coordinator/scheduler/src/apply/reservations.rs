@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::internal::{ChangeReservations, Reservation, Reserve};
 
-use super::Step;
+use super::Transition;
 use crate::{
     Feature, Outcome, State, job::Job, resources::session::Session,
     sharing::reservations::QueueReservation,
@@ -26,7 +26,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// A reservation gives no right that `apply` enforces, so a stale one is left to the next plan.
     pub fn change_reservations(&mut self, change: &ChangeReservations) -> Outcome {
         change

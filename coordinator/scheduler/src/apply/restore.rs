@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proto::v1::Cause;
 
-use super::Step;
+use super::Transition;
 use crate::{Feature, State, state::outcome::SessionEnd};
 
 /// The minimum number of job ids to skip.
@@ -75,20 +75,20 @@ impl State {
             jobs.map(|(_, job)| u64::from(job.counts.failed)).sum()
         };
         let failed = once(self);
-        let mut step = Step::new(self);
-        if step.state.has(Feature::Budgets) {
-            step.meter();
-            step.settle();
+        let mut transition = Transition::new(self);
+        if transition.state.has(Feature::Budgets) {
+            transition.meter();
+            transition.settle();
         }
-        let sessions: Vec<u64> = step.state.sessions.keys().copied().collect();
+        let sessions: Vec<u64> = transition.state.sessions.keys().copied().collect();
         for session in sessions {
-            step.end_session(
+            transition.end_session(
                 session,
                 SessionEnd::Expired("the grid was lost, and began anew".to_owned()),
             );
-            step.settle();
+            transition.settle();
         }
-        let unended = step
+        let unended = transition
             .state
             .jobs
             .iter()
@@ -96,11 +96,11 @@ impl State {
         for id in unended.map(|(id, _)| id).collect::<Vec<_>>() {
             // A task that is queued here may have run after the last known entry.
             let reason = "the grid was lost: it may have started, and must not start twice";
-            step.fail_rest(id, Cause::WorkerLost, reason.to_owned());
-            step.settle();
+            transition.fail_rest(id, Cause::WorkerLost, reason.to_owned());
+            transition.settle();
         }
-        step.pause_all_schedules();
-        drop(step.finish());
+        transition.pause_all_schedules();
+        drop(transition.finish());
         let last = self.given();
         let unused = JOBS
             + silent_s

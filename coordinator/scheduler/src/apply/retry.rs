@@ -4,7 +4,7 @@
 use proto::{ErrorReason, internal::RetryTasks, v1::Cause};
 
 use super::{
-    Step,
+    Transition,
     cancel::{admit_selection, given_back, selected},
     dependencies::state_word,
 };
@@ -168,7 +168,7 @@ pub(crate) fn ordinals_in<'j>(
     })
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn retry(&mut self, retry: &RetryTasks) -> Outcome {
         let id = retry.job_id;
         let now_ms = self.state.time_ms;

@@ -11,7 +11,7 @@ use proto::{
 };
 
 use super::{
-    Step,
+    Transition,
     needs::{admit_constraints, admit_resources},
 };
 use crate::{
@@ -84,7 +84,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Applies the changes of a retry, if it has any.
     pub(super) fn revise(&mut self, retry: &RetryTasks) {
         let has_revisions = self.state.has(Feature::Revisions);

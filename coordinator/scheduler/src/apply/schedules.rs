@@ -12,7 +12,7 @@ use proto::{
     v1::SlotReason,
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Code, Outcome, Rejection, ScheduleOutcome, State, limits,
     retention::owners::{Holdings, share},
@@ -154,7 +154,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_schedule(&mut self, set: &SetSchedule) -> Outcome {
         let owner = owner_of(&set.request);
         let wall_ms = self.state.wall_ms;

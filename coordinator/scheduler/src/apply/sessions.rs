@@ -8,7 +8,7 @@ use proto::{
     v1::{AttemptKey, Cause, Ended, Machine},
 };
 
-use super::{Step, cancel::cut, ends::Ending, reports::fact_of, submit::admit_labels};
+use super::{Transition, cancel::cut, ends::Ending, reports::fact_of, submit::admit_labels};
 use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
     job::{Job, Phase},
@@ -207,7 +207,7 @@ fn worker_not_found(name: &str) -> Rejection {
     .hint("list them with `millgrid worker ls`")
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn open_session(&mut self, open: &OpenSession) -> Outcome {
         let id = self.state.next_session();
         if let Some(old) = self

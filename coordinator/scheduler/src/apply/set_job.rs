@@ -2,7 +2,7 @@
 
 use proto::{ErrorReason, internal::SetJob};
 
-use super::{Step, revisions::limit_running_revisions};
+use super::{Transition, revisions::limit_running_revisions};
 use crate::{
     Event, Outcome, Rejection, State,
     job::{JobSettings, Phase, admit_max_cost, admit_time_limit},
@@ -48,7 +48,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_job(&mut self, set: &SetJob) -> Outcome {
         let id = set.job_id;
         let before = self

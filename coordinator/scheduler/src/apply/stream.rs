@@ -7,7 +7,7 @@ use proto::{
     internal::{Refusal, StreamJobs, stream_jobs::item::Item},
 };
 
-use super::{Step, cancel::cut};
+use super::{Transition, cancel::cut};
 use crate::{
     Feature, Outcome, Rejection, State, limits,
     retention::owners::ONE_STREAM,
@@ -56,7 +56,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn stream(&mut self, asked: &StreamJobs) -> Outcome {
         let request = asked.request.as_ref().expect("the request was looked at");
         let key = requests::key_of(request);

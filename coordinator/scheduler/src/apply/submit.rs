@@ -12,7 +12,7 @@ use proto::{
     v1::{DependencyCondition, JobState},
 };
 
-use super::{Step, dependencies::state_word};
+use super::{Transition, dependencies::state_word};
 use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
     job::{
@@ -467,7 +467,7 @@ fn queue_of(job: &JobSubmission) -> &str {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn submit(&mut self, submit: &SubmitJobs) -> Outcome {
         let owner = submit.request.as_ref().map_or("", |request| &request.owner);
         let owner = self.state.indexes.owner(owner);

@@ -2,7 +2,7 @@
 
 use proto::internal::Tick;
 
-use super::{Step, ends::requeue};
+use super::{Transition, ends::requeue};
 use crate::{
     Event, Feature, Outcome, State,
     job::Phase,
@@ -10,7 +10,7 @@ use crate::{
     retention::owners::{Holdings, ONE_STREAM},
 };
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn tick(&mut self, _: &Tick) -> Outcome {
         let mut count = 0;
         // Timers beyond this bound stay due, and the leader proposes the next tick at once.

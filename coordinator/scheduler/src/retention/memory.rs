@@ -12,7 +12,7 @@ use proto::{
 };
 
 pub(crate) use self::{footprint::allocated, ledger::Ledger};
-use crate::{Holdings, Outbox, Outcome, Rejection, State, apply::Step, job::Job, limits};
+use crate::{Holdings, Outbox, Outcome, Rejection, State, apply::Transition, job::Job, limits};
 
 /// The entries of the state's smaller tables.
 const BLOB_BYTES: u64 = 256;
@@ -208,7 +208,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_memory(&mut self, set: &SetMemory) -> Outcome {
         self.state.voter_memory_bytes = set.bytes;
         // Whether an owner's newest job may move depends on there being a limit.

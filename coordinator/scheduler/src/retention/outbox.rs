@@ -17,7 +17,7 @@ use imbl::{OrdMap, OrdSet};
 use proto::{internal::SetOutbox, v1::Destination};
 
 use self::deliveries::Deliveries;
-use crate::{Feature, Outcome, Rejection, State, apply::Step};
+use crate::{Feature, Outcome, Rejection, State, apply::Transition};
 
 /// An end that waits in the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -209,7 +209,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Removes what was sent, or everything when the outbox is closed; returns how many ends left.
     pub fn set_outbox(&mut self, set: &SetOutbox) -> Outcome {
         let outbox = self.state.outbox_mut(set.destination());

@@ -9,7 +9,7 @@ use std::{
 
 use coordinator_core::{Audited, CallId, Core, Effect, FleetOrder, Input};
 use proto::{internal::MemberReport, v1::MemberStatus};
-use replication::{Input as Step, Proposal};
+use replication::{Input as ReplicaInput, Proposal};
 use scheduler::Revocations;
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 use tracing::{error, info, warn};
@@ -252,9 +252,9 @@ impl Thread {
         for output in self.parts.core.flush(now, wall) {
             match output {
                 Effect::Propose { sequence, data } => {
-                    self.send_to_replica(Step::Propose(Proposal { id: sequence, data }))
+                    self.send_to_replica(ReplicaInput::Propose(Proposal { id: sequence, data }))
                 }
-                Effect::Read { context } => self.send_to_replica(Step::Read { context }),
+                Effect::Read { context } => self.send_to_replica(ReplicaInput::Read { context }),
                 Effect::Respond { call, response } => {
                     self.deliver(call, Delivery::Message(Box::new(response)))
                 }
@@ -319,7 +319,7 @@ impl Thread {
     }
 
     /// Waits for room if it must: the replica thread never waits for this one. An error means that it is ending.
-    fn send_to_replica(&self, input: Step) {
+    fn send_to_replica(&self, input: ReplicaInput) {
         let _ = self.parts.replica.send(replica::Message::Step(input));
     }
 

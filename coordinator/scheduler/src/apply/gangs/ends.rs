@@ -12,7 +12,7 @@ use proto::{
 
 use crate::{
     Event, Feature, GangReservation, State,
-    apply::{Step, cancel::cut, ends::Ending},
+    apply::{Transition, cancel::cut, ends::Ending},
     explain::describe_end,
     job::{EndedAttempt, Job, JobSettings, Kill, NodeEnd, Phase, Record},
     limits,
@@ -38,7 +38,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Handles the end of a lease: decides on a task at once, and on a node together with the other nodes.
     pub(in crate::apply) fn end_attempt(&mut self, ending: Ending) {
         if self.state.nodes_of(ending.key.job_id) == 0 {

@@ -2,7 +2,7 @@
 
 use proto::internal::NotePrices;
 
-use crate::{Outcome, Rejection, State, apply::Step, limits, resources::pools::read_price};
+use crate::{Outcome, Rejection, State, apply::Transition, limits, resources::pools::read_price};
 
 impl State {
     pub(crate) fn admit_prices(&self, note: &NotePrices) -> Result<(), Rejection> {
@@ -35,7 +35,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Changes nothing if the group is gone, or its pool has stopped fetching prices.
     pub fn note_prices(&mut self, note: &NotePrices) -> Outcome {
         let pool = self

@@ -11,7 +11,7 @@ use proto::v1::AttemptKey;
 use super::wants_another_worker;
 use crate::{
     Event, State,
-    apply::Step,
+    apply::Transition,
     job::EndedAttempt,
     limits,
     resources::session::{Evidence, Health, Session, Suspicion},
@@ -29,7 +29,7 @@ impl Evidence {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Adds a failure to the evidence against a worker, and quarantines the worker if that is enough.
     pub(super) fn weigh_failure(&mut self, id: u64, key: &AttemptKey, fact: &EndedAttempt) {
         let Some(owner) = self

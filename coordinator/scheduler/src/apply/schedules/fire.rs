@@ -9,7 +9,7 @@ use proto::{
 use super::{owner_of, renew};
 use crate::{
     Outcome, Rejection, ScheduleOutcome, State,
-    apply::{Step, cancel::cut},
+    apply::{Transition, cancel::cut},
     limits,
     submission::schedules::{Admission, jobs_of},
 };
@@ -58,7 +58,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn fire(&mut self, fire: &FireSchedule) -> Outcome {
         let id = self.schedule_id(owner_of(&fire.request), &fire.name);
         let wall_ms = self.state.wall_ms;

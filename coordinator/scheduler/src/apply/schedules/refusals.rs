@@ -6,7 +6,7 @@ use proto::{
     internal::{FireSchedule, state_schedules::Schedule},
 };
 
-use crate::{Code, Feature, Rejection, State, apply::Step, submission::schedules::Admission};
+use crate::{Code, Feature, Rejection, State, apply::Transition, submission::schedules::Admission};
 
 impl Rejection {
     /// Whether a submit that was refused for this reason may be accepted later as it is.
@@ -59,9 +59,9 @@ impl State {
     /// The state as it would be after a schedule's runs were cancelled.
     fn without_runs(&self, id: u64) -> Self {
         let mut state = self.clone();
-        let mut step = Step::new(&mut state);
-        step.cancel_runs(id);
-        step.settle();
+        let mut transition = Transition::new(&mut state);
+        transition.cancel_runs(id);
+        transition.settle();
         state
     }
 }

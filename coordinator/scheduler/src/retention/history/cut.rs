@@ -15,7 +15,7 @@ use proto::{
 use super::{Cut, NextPart, Part, Segment};
 use crate::{
     Code, Event, Outcome, Rejection, State,
-    apply::Step,
+    apply::Transition,
     job::{Job, JobSettings},
     limits,
     snapshot::{chunk_of, job_of, published_of},
@@ -42,7 +42,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Writes due jobs into the next segment; returns how many jobs begin in it.
     pub fn cut_segment(&mut self, _: &CutSegment) -> Outcome {
         let State { rules, index, .. } = *self.state;

@@ -4,7 +4,7 @@ use proto::internal::{SetHistory, SettleSegments};
 use proto::v1::JobState;
 
 use super::Cut;
-use crate::{Outcome, Rejection, State, apply::Step, job::Tombstone, limits};
+use crate::{Outcome, Rejection, State, apply::Transition, job::Tombstone, limits};
 
 impl State {
     pub(crate) fn admit_settle(&self, settle: &SettleSegments) -> Result<(), Rejection> {
@@ -31,7 +31,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Removes the jobs of all segments up to `through` from the state; returns their number.
     pub fn settle_segments(&mut self, settle: &SettleSegments) -> Outcome {
         let history = &mut self.state.history;
