@@ -44,15 +44,15 @@ use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command
 
 use crate::{
     Event, Feature, Outcome, Rejection, State,
-    budgets::Scope,
     job::{OptionalTime, Span},
+    sharing::budgets::Scope,
 };
 
 /// The application of one entry.
-pub(crate) struct Step<'s> {
+pub(crate) struct Transition<'s> {
     pub(crate) state: &'s mut State,
     pub(crate) events: Vec<Event>,
-    /// Jobs that a command changed, before [`Step::settle`].
+    /// Jobs that a command changed, before [`Transition::settle`].
     touched: Vec<u64>,
     /// Changed tasks of jobs that others wait for task by task, and of sequential arrays.
     twins: Vec<(u64, u32, u32)>,
@@ -60,9 +60,9 @@ pub(crate) struct Step<'s> {
     changed_jobs: BTreeSet<u64>,
     /// Tasks that the entry changed: job, first, count.
     changed_tasks: Vec<(u64, u32, u32)>,
-    /// Scopes whose budgets a command changed or charged, before [`Step::settle`].
+    /// Scopes whose budgets a command changed or charged, before [`Transition::settle`].
     changed_scopes: BTreeSet<Scope>,
-    /// Jobs that may have reached their cost limit by a command, before [`Step::settle`].
+    /// Jobs that may have reached their cost limit by a command, before [`Transition::settle`].
     costly_jobs: Vec<u64>,
 }
 
@@ -115,7 +115,7 @@ macro_rules! commands {
             }
         }
 
-        impl Step<'_> {
+        impl Transition<'_> {
             /// Applies an admitted command.
             fn carry_out(&mut self, command: &Command) -> Outcome {
                 match command {
@@ -231,7 +231,7 @@ impl State {
     }
 }
 
-impl<'s> Step<'s> {
+impl<'s> Transition<'s> {
     pub fn new(state: &'s mut State) -> Self {
         Self {
             state,
@@ -403,15 +403,15 @@ impl<'s> Step<'s> {
             job.indexed.unended = counts.unended();
             job.indexed.publishing = counts.publishing;
             let now = job.indexed;
-            indexes.count_unended(&job.terms, before.unended, now.unended);
-            indexes.count_unpublished(&job.terms.owner, before.publishing, now.publishing);
+            indexes.count_unended(&job.settings, before.unended, now.unended);
+            indexes.count_unpublished(&job.settings.owner, before.publishing, now.publishing);
             if now.queued != before.queued {
                 let queue = queues
-                    .get_mut(&job.terms.queue)
+                    .get_mut(&job.settings.queue)
                     .expect("a job's queue exists");
                 let now = u64::from(now.queued);
                 let before = u64::from(before.queued);
-                queue.count(&job.terms.owner, |load| {
+                queue.count(&job.settings.owner, |load| {
                     load.queued = load.queued + now - before
                 });
             }

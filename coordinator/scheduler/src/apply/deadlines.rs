@@ -3,7 +3,7 @@
 
 use proto::v1::{AttemptKey, Cause};
 
-use super::Step;
+use super::Transition;
 use crate::{
     Event, State,
     job::{Job, Kill, Phase, Span, TaskPhase},
@@ -14,7 +14,7 @@ const QUEUE: u8 = 0;
 /// The position of a multi-node job's ready time there.
 const READY: u8 = 2;
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Enforces at most `most` expired limits, and returns their number.
     pub(super) fn end_limits(&mut self, most: u32) -> u32 {
         let mut count = 0;
@@ -54,7 +54,7 @@ impl Step<'_> {
 
     /// Tasks that never had an attempt fail.
     fn end_waiting(&mut self, id: u64) {
-        let limit_ms = self.job(id).terms.queue_time_limit_ms;
+        let limit_ms = self.job(id).settings.queue_time_limit_ms;
         self.fail_untried(
             id,
             Cause::QueueTimeLimit,
@@ -64,7 +64,7 @@ impl Step<'_> {
 
     /// Fails the rest of a job whose total time limit has expired.
     fn end_all(&mut self, id: u64) {
-        let limit_ms = self.job(id).terms.total_time_limit_ms;
+        let limit_ms = self.job(id).settings.total_time_limit_ms;
         self.fail_rest(
             id,
             Cause::TimeLimit,

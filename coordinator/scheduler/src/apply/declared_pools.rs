@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use proto::internal::{DeclarePool, PoolDeclaration, SetPool};
 
-use super::{Step, submit::admit_labels};
+use super::{Transition, submit::admit_labels};
 use crate::{
     Outcome, Rejection, State,
-    pools::{BACKLOG_MS, Pool, TYPE_LABEL},
-    shape::Shape,
+    resources::{
+        pools::{BACKLOG_MS, Pool, TYPE_LABEL},
+        shape::Shape,
+    },
 };
 
 impl State {
@@ -157,7 +159,7 @@ fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
     (old != new).then_some(new)
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn declare_pool(&mut self, declare: &DeclarePool) -> Outcome {
         let Some(set) = self.state.declared_changes(declare) else {
             return Outcome::Nothing;

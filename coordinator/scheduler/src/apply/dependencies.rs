@@ -1,6 +1,6 @@
 //! Dependencies between jobs. A job that can no longer run is skipped, and so are the jobs that need its success.
 
-use super::Step;
+use super::Transition;
 use proto::v1::JobState;
 
 use crate::{
@@ -29,7 +29,7 @@ impl State {
     }
 
     pub(super) fn is_sequential(&self, id: u64) -> bool {
-        self.jobs.get(id).is_some_and(|job| job.terms.sequential)
+        self.jobs.get(id).is_some_and(|job| job.settings.sequential)
     }
 
     /// Evaluates a task's twins (the tasks at the same ordinal in the arrays that it waits for). Returns the result,
@@ -62,7 +62,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Re-evaluates the jobs that depend on a job that has ended.
     pub(super) fn update_dependents(&mut self, ended: u64) {
         let waiting: Vec<u64> = self
@@ -265,7 +265,7 @@ impl Step<'_> {
 
 /// The state of a task's dependency on the task before it; `None` unless the array is sequential.
 fn predecessor_of(job: &Job, ordinal: u32) -> Option<DependencyState> {
-    job.terms.sequential.then(|| {
+    job.settings.sequential.then(|| {
         match ordinal.checked_sub(1).map(|before| job.tasks.place(before)) {
             None | Some(TaskPhase::Succeeded) => DependencyState::Met,
             Some(TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked) => {

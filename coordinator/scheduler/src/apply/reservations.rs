@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use proto::internal::{ChangeReservations, Reservation, Reserve};
 
-use super::Step;
-use crate::{Feature, Outcome, State, job::Job, reservations::QueueReservation, session::Session};
+use super::Transition;
+use crate::{
+    Feature, Outcome, State, job::Job, resources::session::Session,
+    sharing::reservations::QueueReservation,
+};
 
 impl State {
     /// Adds a reservation behind all others, in place of any that its job has.
@@ -23,7 +26,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// A reservation gives no right that `apply` enforces, so a stale one is left to the next plan.
     pub fn change_reservations(&mut self, change: &ChangeReservations) -> Outcome {
         change

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use proto::internal::{Reservation, preempt::Release};
 
 use crate::{
-    indexes::Bucket,
     plan::{Planner, Worker, lanes::Head},
-    preemption::Claim,
-    shape::Shape,
+    resources::shape::Shape,
+    sharing::preemption::Claim,
+    state::indexes::Bucket,
 };
 
 /// A claim, and the session that it is on.
@@ -38,7 +38,7 @@ impl<'s> Planner<'s> {
                 .state
                 .jobs
                 .get(*id)
-                .map_or(1, |job| job.terms.nodes().max(1)) as usize;
+                .map_or(1, |job| job.settings.nodes().max(1)) as usize;
             for claims in claims.chunks(nodes) {
                 if !self.take_up(claims, nodes) {
                     waiting.extend_from_slice(claims);
@@ -58,14 +58,16 @@ impl<'s> Planner<'s> {
         let first = claims[0].1;
         // A claim outlasts its worker's silence: the victims stop anyway, and a release would evict others.
         let valid = self.head_of(first.job, first.grown).filter(|head| {
-            let ask = &head.bucket.ask;
+            let requirements = &head.bucket.requirements;
             let mut sessions = claims.iter().map(|(id, _)| &self.state.sessions[id]);
             claims.len() == nodes
-                && ask.shapes.get(first.alternative as usize) == Some(&first.shape)
-                && sessions
-                    .all(|session| session.accepts() && ask.shape_on(&session.about).is_some())
+                && requirements.shapes.get(first.alternative as usize) == Some(&first.shape)
+                && sessions.all(|session| {
+                    session.accepts() && requirements.shape_on(&session.descriptor).is_some()
+                })
                 && self.open(head.bucket)
-                && u64::from(self.pending(head)).min(self.room(head.bucket, &first.shape))
+                && u64::from(self.pending(head))
+                    .min(self.remaining_capacity(head.bucket, &first.shape))
                     >= nodes as u64
                 && !self.must_yield(head, claims)
         });
@@ -110,21 +112,23 @@ impl<'s> Planner<'s> {
     /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
     fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
         let state = self.state;
-        let holder = self.contender(claimant.turn.1, &claimant.bucket.ask);
+        let holder = self.contender(claimant.turn.1, &claimant.bucket.requirements);
         let claimed = || {
             claims
                 .iter()
                 .filter_map(|(id, _)| Some(&self.workers[self.position_of(*id)?]))
         };
         state.indexes.ready.iter().any(|(bucket, line)| {
-            let ask = &*bucket.ask;
-            let fits = |worker: &Worker, room: Shape| {
-                let is_allowed =
-                    |shape: &Shape| self.room(bucket, shape) >= ask.nodes.max(1).into();
-                ask.shapes
+            let requirements = &*bucket.requirements;
+            let fits = |worker: &Worker, capacity: Shape| {
+                let is_allowed = |shape: &Shape| {
+                    self.remaining_capacity(bucket, shape) >= requirements.nodes.max(1).into()
+                };
+                requirements
+                    .shapes
                     .iter()
-                    .any(|shape| shape.fits(&room) && is_allowed(shape))
-                    && ask.unmet(worker.about).is_none()
+                    .any(|shape| shape.fits(&capacity) && is_allowed(shape))
+                    && requirements.unmet(worker.descriptor).is_none()
             };
             let can_start = |stays: &dyn Fn(&Claim) -> bool| {
                 let mut sites: BTreeMap<_, u32> = BTreeMap::new();
@@ -135,16 +139,16 @@ impl<'s> Planner<'s> {
                         .filter(|claim| stays(claim));
                     if fits(
                         worker,
-                        staying.fold(worker.free, |room, claim| room.less(&claim.shape)),
+                        staying.fold(worker.free, |capacity, claim| capacity.less(&claim.shape)),
                     ) {
                         *sites
-                            .entry((&worker.about.pool, worker.about.zone()))
+                            .entry((&worker.descriptor.pool, worker.descriptor.zone()))
                             .or_default() += 1;
                     }
                 }
-                sites.values().any(|count| *count >= ask.nodes)
+                sites.values().any(|count| *count >= requirements.nodes)
             };
-            let standing = || self.contender(0, ask).standing;
+            let standing = || self.contender(0, requirements).standing;
             // A job without that standing, such as a victim, would take the released room first, and be evicted again.
             let intercepts = |other: &Bucket, first| {
                 let is_earlier = if other.queue == bucket.queue {
@@ -154,13 +158,14 @@ impl<'s> Planner<'s> {
                 };
                 is_earlier
                     && self.open(other)
-                    && self.contender(0, &other.ask).standing <= holder.standing
-                    && claimed().any(|worker| other.ask.shape_on(worker.about).is_some())
+                    && self.contender(0, &other.requirements).standing <= holder.standing
+                    && claimed()
+                        .any(|worker| other.requirements.shape_on(worker.descriptor).is_some())
             };
             // Another job's reservation might keep it out, and the claim would be made and released again and again.
             let may_bar = |other: &Reservation| {
-                let is_shared = ask.nodes > 0
-                    || self.room(bucket, ask.shape()) < u64::MAX
+                let is_shared = requirements.nodes > 0
+                    || self.remaining_capacity(bucket, requirements.shape()) < u64::MAX
                     || claims.iter().any(|(id, _)| other.sessions.contains(id));
                 is_shared
                     && line.get_min().is_some_and(|(_, id)| id != other.job_id)
@@ -191,7 +196,7 @@ impl<'s> Planner<'s> {
     }
 
     fn grant_claim(&mut self, head: &Head<'s>, workers: &[usize], claim: &Claim) {
-        if self.job(claim.job).terms.nodes() > 0 {
+        if self.job(claim.job).settings.nodes() > 0 {
             return self.start_gang(head, workers);
         }
         let at = workers[0];

@@ -3,9 +3,11 @@
 use super::{Supply, supply_of};
 use crate::{
     State,
-    pools::Size,
-    session::Session,
-    shape::{Resource, Shape},
+    resources::{
+        pools::Size,
+        session::Session,
+        shape::{Resource, Shape},
+    },
 };
 
 impl State {
@@ -55,13 +57,13 @@ impl State {
             return None;
         }
         let sizes = self.sizes();
-        let room = self.pool_room();
+        let capacity = self.pool_capacity();
         let own = sizes
             .iter()
-            .find(|size| size.name == session.about.pool && *size.group.name == *group)?;
+            .find(|size| size.name == session.descriptor.pool && *size.group.name == *group)?;
         let can_replace = |other: &&Size| {
             let most = supply_of(supplies, other).map_or(0, |at| supplies[at].most);
-            let most = u64::from(most.min(room.places(other.name, other.pool)));
+            let most = u64::from(most.min(capacity.places(other.name, other.pool)));
             replacements(own, other, &session.holds.used).is_some_and(|count| count <= most)
                 && self.could_move(session, other)
         };
@@ -75,11 +77,15 @@ impl State {
     fn could_move(&self, session: &Session, other: &Size) -> bool {
         let could_move = |(id, ordinal): &(u64, u32)| {
             let job = self.jobs.get(*id)?;
-            let shape = job.records.get(ordinal)?.lease()?.shape(job.terms.shape());
+            let shape = job
+                .records
+                .get(ordinal)?
+                .lease()?
+                .shape(job.settings.shape());
             Some(
-                job.terms.ask.nodes == 0
+                job.settings.requirements.nodes == 0
                     && shape.fits(&other.next.capacity)
-                    && job.terms.ask.unmet(&other.next).is_none(),
+                    && job.settings.requirements.unmet(&other.next).is_none(),
             )
         };
         session
