@@ -2,6 +2,7 @@
 
 mod account;
 mod addons;
+mod architecture;
 mod certificates;
 mod commands;
 mod connection;
@@ -9,10 +10,12 @@ mod console;
 mod cost;
 mod ecs;
 mod embedded;
+mod facts;
 mod fargate;
 mod groups;
 mod parameters;
 mod pools;
+mod price_list;
 mod prices;
 mod programs;
 mod quotas;
@@ -23,6 +26,7 @@ mod rollout;
 mod settings;
 mod state;
 mod state_copy;
+mod syntax;
 mod terraform;
 mod test_job;
 mod wait;
@@ -32,6 +36,3 @@ pub use self::{
     commands::{Verb, run},
     reminder::cost_reminders,
 };
-
-/// The names of a standard grid's coordinators.
-const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];

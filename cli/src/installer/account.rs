@@ -7,7 +7,7 @@ use aws_config::{
     meta::region::RegionProviderChain, profile::ProfileFileRegionProvider, timeout::TimeoutConfig,
 };
 
-use super::{settings, state::GridRecord};
+use super::{state::GridRecord, syntax};
 use crate::failure::{Failure, aws::failed};
 
 /// Tries of each call; parameters and Auto Scaling have low rate limits.
@@ -138,7 +138,7 @@ pub async fn configured_region() -> Result<String, Failure> {
         .region()
         .await
         .ok_or_else(|| wrong("no AWS region is configured".to_owned()))?;
-    settings::region(region.as_ref())
+    syntax::region(region.as_ref())
         .map_err(|_| wrong(format!("the configured AWS region `{region}` is invalid")))
 }
 

@@ -1,14 +1,12 @@
 //! The optional services of `up --with`.
 
-mod access;
+pub mod access;
 pub mod function;
 pub mod rds_ca;
 
 use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
-
-pub use self::access::Access;
 
 /// An optional service, named as in Terraform.
 #[derive(

@@ -3,16 +3,18 @@
 mod change;
 mod down;
 mod export;
+mod invocation;
 mod ls;
 mod status;
 mod summary;
 mod up;
 mod upgrade;
 
-use std::{io, time::Duration};
+use std::io;
 
 use rustix::fs::Mode;
 
+use self::invocation::Invocation;
 use crate::{
     connection::{
         globals::Globals,
@@ -23,9 +25,9 @@ use crate::{
         account::Account,
         console::Console,
         groups::Groups,
-        reminder, settings,
+        reminder,
         state::{Phase, StateDirectory},
-        state_copy,
+        state_copy, syntax,
         terraform::StateFile,
         wait,
     },
@@ -57,7 +59,7 @@ pub enum Verb {
     /// Exits with 1 unless all coordinators vote or the grid was stopped with `down --keep-data`.
     Status {
         /// Name of the grid
-        #[arg(value_parser = settings::name)]
+        #[arg(value_parser = syntax::name)]
         name: String,
     },
     /// Roll out a release: replace the coordinators one at a time, then the workers
@@ -78,15 +80,6 @@ pub enum Verb {
         #[arg(long, hide = true)]
         serve: bool,
     },
-}
-
-/// The surroundings of a verb.
-struct Invocation {
-    state: StateDirectory,
-    console: Console,
-    output: Formatter,
-    /// The limit of each wait for machines.
-    timeout: Duration,
 }
 
 /// Runs a verb. None reads the user's contexts: the grid's name says which grid is meant.

@@ -4,9 +4,10 @@ use serde::Serialize;
 
 use super::{
     addons::{Addon, AddonFacts},
+    facts::{CoordinatorFacts, Facts},
     prices::Prices,
     state::{GridRecord, Phase, StateDirectory},
-    terraform::{CoordinatorFacts, Facts, StateFile},
+    terraform::StateFile,
 };
 use crate::{failure::Failure, view::counted};
 

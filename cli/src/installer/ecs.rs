@@ -1,21 +1,12 @@
 //! The pools whose machines are ECS tasks.
 
-use std::{collections::BTreeSet, convert::Infallible};
+pub mod removal;
 
 use aws_sdk_ecs::{Client, types::Task};
 use futures::{StreamExt, stream};
 
-use super::{
-    account::Account,
-    console::Step,
-    groups::{Group, Instance},
-    terraform::{Plan, Terraform},
-    wait::POLL_INTERVAL,
-};
 use crate::failure::{Failure, aws::failed};
 
-/// The tag in which a pool's security group names the pool's group.
-const GROUP_TAG: &str = "millgrid:tasks";
 /// The most tasks that one call can describe.
 const TASKS_PER_CALL: usize = 100;
 /// ECS allows an account 20 stops a second.
@@ -26,43 +17,6 @@ pub struct Tasks<'a> {
     client: &'a Client,
     cluster: &'a str,
     family: &'a str,
-}
-
-/// Applies a plan, and meanwhile stops the tasks of the pools that it removes, which Terraform would wait for in vain.
-/// Stopping them beforehand wouldn't do, because the coordinators replace them until their definition is gone.
-pub async fn apply_stopping_tasks(
-    terraform: &Terraform,
-    plan: &Plan,
-    account: &Account,
-    step: &Step,
-) -> Result<(), Failure> {
-    let client = Client::new(&account.config);
-    let removed: Vec<Tasks<'_>> = plan
-        .removed_tags(GROUP_TAG)
-        .into_iter()
-        .filter_map(|group| Tasks::of(&client, group))
-        .collect();
-    tokio::select! {
-        applied = terraform.apply(plan, step) => applied,
-        never = Box::pin(keep_stopping(&removed, step)) => match never {},
-    }
-}
-
-async fn keep_stopping(pools: &[Tasks<'_>], step: &Step) -> Infallible {
-    let mut warned = BTreeSet::new();
-    loop {
-        for tasks in pools {
-            if let Err(failure) = tasks.stop_all().await
-                && warned.insert(tasks.family)
-            {
-                step.say(&format!(
-                    "warning: can't stop the ECS tasks of {} yet: {failure}",
-                    tasks.family
-                ));
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 impl<'a> Tasks<'a> {
@@ -76,9 +30,9 @@ impl<'a> Tasks<'a> {
         })
     }
 
-    /// The tasks that are starting or running, each with its definition's revision as its version.
-    pub async fn describe(&self) -> Result<Group, Failure> {
-        let mut instances = Vec::new();
+    /// The tasks that are starting or running.
+    pub async fn describe(&self) -> Result<Vec<Task>, Failure> {
+        let mut tasks = Vec::new();
         for arns in self.arns().await?.chunks(TASKS_PER_CALL) {
             let call = self
                 .client
@@ -89,12 +43,9 @@ impl<'a> Tasks<'a> {
                 .send()
                 .await
                 .map_err(|error| failed("ecs:DescribeTasks", &error))?;
-            instances.extend(found.tasks().iter().filter_map(instance));
+            tasks.extend(found.tasks.unwrap_or_default());
         }
-        Ok(Group {
-            desired: instances.len() as u32,
-            instances,
-        })
+        Ok(tasks)
     }
 
     async fn stop_all(&self) -> Result<(), Failure> {
@@ -128,12 +79,4 @@ impl<'a> Tasks<'a> {
             listed => listed.map_err(|error| failed("ecs:ListTasks", &error)),
         }
     }
-}
-
-fn instance(task: &Task) -> Option<Instance> {
-    Some(Instance {
-        id: task.task_arn()?.rsplit('/').next()?.to_owned(),
-        in_service: task.last_status() == Some("RUNNING"),
-        version: task.task_definition_arn()?.rsplit(':').next()?.to_owned(),
-    })
 }

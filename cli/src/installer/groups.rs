@@ -6,8 +6,9 @@ use aws_sdk_autoscaling::{
     Client,
     types::{self, LifecycleState, ScalingActivityStatusCode},
 };
+use aws_sdk_ecs::types::Task;
 
-use super::{COORDINATORS, account::Account, ecs::Tasks};
+use super::{account::Account, ecs::Tasks, settings::COORDINATORS};
 use crate::failure::{Failure, aws::failed};
 
 /// The most groups that one call can name.
@@ -64,7 +65,10 @@ impl Groups {
         let mut groups = BTreeMap::new();
         for (pool, group) in pools {
             match Tasks::of(&self.ecs, group) {
-                Some(tasks) => groups.extend([(pool.clone(), Box::pin(tasks.describe()).await?)]),
+                Some(tasks) => {
+                    let described = Box::pin(tasks.describe()).await?;
+                    groups.insert(pool.clone(), Group::of_tasks(&described));
+                }
                 None => names.push(self.name(pool)),
             }
         }
@@ -152,6 +156,28 @@ impl Groups {
 
     fn name(&self, member: &str) -> String {
         format!("{}-{member}", self.grid)
+    }
+}
+
+impl Group {
+    /// The group of a pool on ECS, which has no desired capacity other than its number of tasks.
+    fn of_tasks(tasks: &[Task]) -> Self {
+        let instances: Vec<Instance> = tasks.iter().filter_map(Instance::of_task).collect();
+        Self {
+            desired: instances.len() as u32,
+            instances,
+        }
+    }
+}
+
+impl Instance {
+    /// An ECS task, with its definition's revision as its version.
+    fn of_task(task: &Task) -> Option<Self> {
+        Some(Self {
+            id: task.task_arn()?.rsplit('/').next()?.to_owned(),
+            in_service: task.last_status() == Some("RUNNING"),
+            version: task.task_definition_arn()?.rsplit(':').next()?.to_owned(),
+        })
     }
 }
 

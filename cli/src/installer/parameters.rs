@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use aws_sdk_ssm::{Client, types::ParameterType};
 
-use super::{COORDINATORS, account::Account, certificates, state::StateDirectory};
+use super::{account::Account, certificates, settings::COORDINATORS, state::StateDirectory};
 use crate::{
     connection::authority::Role,
     failure::{Failure, aws::failed},

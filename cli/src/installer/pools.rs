@@ -6,8 +6,9 @@ use pool_sim::{DEFAULT_POOLS, DefaultPool};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    architecture::Architecture,
     fargate,
-    settings::{Architecture, instance_type, is_name},
+    syntax::{instance_type, is_name},
 };
 use crate::grammar::Malformed;
 

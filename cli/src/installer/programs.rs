@@ -2,7 +2,7 @@
 
 mod location;
 mod package;
-mod search;
+pub mod search;
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,7 @@ use elf::{ElfBytes, ParseError, abi, endian::AnyEndian};
 use regex_automata::meta::Regex;
 
 use self::location::Location;
-pub use self::search::find;
-use super::settings::Architecture;
+use super::architecture::Architecture;
 use crate::failure::Failure;
 
 /// The programs of a release.

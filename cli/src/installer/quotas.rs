@@ -9,12 +9,12 @@ use aws_sdk_cloudwatch::types::{Dimension, Statistic};
 use aws_sdk_servicequotas::types::{MetricInfo, ServiceQuota};
 
 use super::{
-    COORDINATORS,
     account::Account,
+    facts::{CoordinatorFacts, Facts},
     fargate,
     groups::Group,
     pools::DEFAULT_LIMIT,
-    terraform::{CoordinatorFacts, Facts},
+    settings::COORDINATORS,
 };
 use crate::failure::{Failure, aws::failed};
 
@@ -400,7 +400,7 @@ async fn read_usage(account: &Account, metric: &MetricInfo) -> Result<u32, Failu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::installer::{groups::Instance, terraform::PoolFacts};
+    use crate::installer::{facts::PoolFacts, groups::Instance};
 
     #[test]
     fn each_family_and_market_has_its_quota() {

@@ -103,10 +103,7 @@ impl Write for HashingWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::installer::{
-        programs::NAMES,
-        settings::{Architecture, Software},
-    };
+    use crate::installer::{architecture::Architecture, programs::NAMES, settings::Software};
 
     #[test]
     fn the_same_programs_give_the_same_archive_which_is_named_by_its_hash() {

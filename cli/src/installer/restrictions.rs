@@ -4,7 +4,7 @@ use std::iter;
 
 use aws_sdk_freetier::types::AccountPlanType;
 
-use super::{account::Account, console::Console, terraform::Facts};
+use super::{account::Account, console::Console, facts::Facts};
 use crate::failure::{Failure, aws::failed};
 
 /// The only instance types that an account on the Free plan may launch.

@@ -11,10 +11,10 @@ use proto::v1::{DrainWorkerRequest, TransferLeaderRequest, WorkerState};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    COORDINATORS,
     connection::{Connection, healthy_voters},
     console::Step,
     groups::{Group, Groups},
+    settings::COORDINATORS,
     terraform::Outputs,
     wait::{POLL_INTERVAL, boot_hint},
 };

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{prices::Prices, settings::Settings, terraform::Facts};
+use super::{facts::Facts, prices::Prices, settings::Settings};
 use crate::{
     failure::Failure,
     local::{files, user_state},

@@ -10,8 +10,9 @@ use tokio::io::AsyncReadExt;
 
 use super::{
     account::Account,
-    cost, settings,
+    cost,
     state::{self, GridRecord, StateDirectory},
+    syntax,
     terraform::StateFile,
 };
 use crate::failure::{Failure, aws::failed};
@@ -53,7 +54,7 @@ pub async fn grids(account: &Account) -> Result<Vec<(String, String)>, Failure> 
         .flat_map(|page| page.buckets())
         .filter_map(|bucket| bucket.name()?.split_once(&infix));
     Ok(names
-        .filter_map(|(name, region)| settings::name(name).ok().zip(settings::region(region).ok()))
+        .filter_map(|(name, region)| syntax::name(name).ok().zip(syntax::region(region).ok()))
         .collect())
 }
 

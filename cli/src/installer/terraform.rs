@@ -22,12 +22,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
-use self::{
-    log::{Event, Log},
-    probe::ProbeError,
-};
+use self::log::{Event, Log};
 pub use self::{
-    plan::{CoordinatorFacts, Facts, Plan, PoolFacts},
+    plan::Plan,
     state::{Outputs, StateFile},
 };
 use super::{
@@ -94,19 +91,6 @@ impl Terraform {
         StateFile::of(&self.root)
     }
 
-    /// Waits for the Terraform of an earlier command, if that still runs, and repairs what a killed one has left.
-    pub async fn recover(&self) -> Result<(), Failure> {
-        self.state().wait_until_unlocked(self.console).await;
-        self.state().repair()?;
-        adopt::unrecorded(self).await
-    }
-
-    /// Whether [`Self::recover`] has anything to do.
-    pub fn needs_recovery(&self) -> bool {
-        self.state().holder().is_some()
-            || !adopt::suspects(self).is_ok_and(|suspects| suspects.is_empty())
-    }
-
     /// Writes this program's modules, and installs their provider.
     pub async fn init(&self) -> Result<(), Failure> {
         let _step = self
@@ -140,37 +124,6 @@ impl Terraform {
     /// Applies the latest plan.
     pub async fn apply(&self, plan: &Plan, step: &Step) -> Result<(), Failure> {
         self.apply_with_log(plan, step, APPLY_LOG).await
-    }
-
-    /// How many VPCs and Elastic IP addresses the region has, as far as they can be listed.
-    pub async fn count_networks(&self, region: &str) -> Result<[Option<u32>; 2], Failure> {
-        let queries = ["aws_vpcs", "aws_eips"].map(|source| (source, serde_json::json!({})));
-        let found = probe::read(self, region, &queries).await?;
-        let count =
-            |at: usize, list: &str| Some(found[at].as_ref().ok()?[list].as_array()?.len() as u32);
-        Ok([count(0, "ids"), count(1, "allocation_ids")])
-    }
-
-    /// The architecture of a machine image, as EC2 names it.
-    pub async fn image_architecture(&self, region: &str, id: &str) -> Result<String, Failure> {
-        let filter = serde_json::json!([{ "name": "image-id", "values": [id] }]);
-        let query = (
-            "aws_ami",
-            serde_json::json!({ "filter": filter, "include_deprecated": true }),
-        );
-        match probe::read(self, region, &[query]).await?.remove(0) {
-            Ok(image) => Ok(image["architecture"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()),
-            Err(ProbeError::NotFound) => Err(Failure::not_found(format!(
-                "there is no image {id} in {region}"
-            ))
-            .hint("build it in this region, or leave `--image` out")),
-            Err(ProbeError::Failed(problem)) => Err(Failure::local(format!(
-                "can't look up the image {id}: {problem}"
-            ))),
-        }
     }
 
     async fn apply_with_log(&self, plan: &Plan, step: &Step, log: &str) -> Result<(), Failure> {

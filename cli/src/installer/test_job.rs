@@ -8,7 +8,7 @@ use proto::v1::{
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{console::Step, restrictions::Restriction, terraform::Facts, wait::POLL_INTERVAL};
+use super::{console::Step, facts::Facts, restrictions::Restriction, wait::POLL_INTERVAL};
 use crate::{
     failure::Failure,
     grammar::duration::{self, proto_duration},

@@ -10,11 +10,11 @@ use proto::v1::ListPoolsRequest;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    COORDINATORS,
     connection::{Connection, healthy_voters},
     console::Step,
     groups::Groups,
     restrictions::Restriction,
+    settings::COORDINATORS,
     terraform::Outputs,
 };
 use crate::{failure::Failure, grammar::duration};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::Invocation;
+use super::invocation::Invocation;
 use crate::{
     connection::config::{self, contexts},
     failure::Failure,
@@ -14,13 +14,14 @@ use crate::{
         connection::Connection,
         console::Console,
         ecs, embedded,
+        facts::{Facts, PoolFacts},
         parameters::Parameters,
         programs::{self, Programs},
         release,
         settings::{Settings, Software, release_file},
         state::{self, GridRecord, Phase, StateDirectory},
         state_copy,
-        terraform::{Facts, Plan, PoolFacts, Terraform},
+        terraform::{Plan, Terraform},
     },
     view::counted,
 };
@@ -85,7 +86,8 @@ pub async fn set_pool_release(
     let file = match kept {
         Some(file) => file,
         None => {
-            let programs = Box::pin(programs::find(given, &[other], invocation.console)).await?;
+            let programs =
+                Box::pin(programs::search::find(given, &[other], invocation.console)).await?;
             release_file(&pack(programs, invocation).await?)
         }
     };
@@ -187,7 +189,7 @@ pub async fn apply(
         "Applying {}",
         counted(plan.steps() as u64, "change")
     ));
-    ecs::apply_stopping_tasks(terraform, plan, account, &step).await?;
+    ecs::removal::apply_stopping_tasks(terraform, plan, account, &step).await?;
     // A long wait follows, in which this process may be killed. The command's end repeats this, and reports a failure.
     let _ = state_copy::upload(account, state, record.clone()).await;
     let connection = Connection::new(state, record, &terraform.state().outputs()?)?;

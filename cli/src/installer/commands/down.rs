@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
-    Invocation,
     change::{self, with_contexts},
+    invocation::Invocation,
 };
 use crate::{
     connection::config::contexts,
@@ -20,9 +20,8 @@ use crate::{
         console::Console,
         ecs,
         parameters::Parameters,
-        settings,
         state::{GridRecord, Phase, StateDirectory},
-        state_copy,
+        state_copy, syntax,
         terraform::{Outputs, Terraform},
     },
     view::{counted, mib},
@@ -49,10 +48,10 @@ const IN_USE_PAUSES_S: [u64; 6] = [1, 10, 20, 30, 60, 60];
   millgrid aws down lab --region eu-central-1     # from a machine without the grid's state directory")]
 pub struct Args {
     /// Name of the grid
-    #[arg(value_parser = settings::name)]
+    #[arg(value_parser = syntax::name)]
     pub name: String,
     /// The grid's AWS region; if this machine lacks the grid's state directory, use the copy in its bucket
-    #[arg(long, value_parser = settings::region)]
+    #[arg(long, value_parser = syntax::region)]
     region: Option<String>,
     /// Keep the bucket with its key and backups, shared files, the accounting database, the coordinators' disks and the CA
     #[arg(long)]
@@ -366,7 +365,7 @@ async fn apply_once(
         ))
         .hint("check the `*.auto.tfvars` files in the grid's state directory"));
     }
-    ecs::apply_stopping_tasks(terraform, &plan, account, &console.step(title))
+    ecs::removal::apply_stopping_tasks(terraform, &plan, account, &console.step(title))
         .await
         .map_err(|failure| {
             // The grid's other policies belong only to its own roles.

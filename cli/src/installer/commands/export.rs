@@ -4,13 +4,14 @@ use std::{fs, path::PathBuf};
 
 use serde::Serialize;
 
-use super::Invocation;
+use super::invocation::Invocation;
 use crate::{
     failure::Failure,
     installer::{
         addons::{Addon, rds_ca},
-        certificates, embedded, settings,
+        certificates, embedded,
         state::{self, Phase},
+        syntax,
         terraform::{PROVIDER_LOCK, StateFile, VARIABLES_FILE},
     },
     local::files,
@@ -22,7 +23,7 @@ use crate::{
   millgrid aws export lab lab-terraform")]
 pub struct Args {
     /// Name of the grid
-    #[arg(value_parser = settings::name)]
+    #[arg(value_parser = syntax::name)]
     pub name: String,
     /// A new or empty directory
     #[arg(value_name = "DIR")]

@@ -7,19 +7,18 @@ use std::{
 
 use serde::Serialize;
 
-use super::{Invocation, summary::SMALL_RISKS};
+use super::{invocation::Invocation, summary::SMALL_RISKS};
 use crate::{
     failure::Failure,
     installer::{
-        COORDINATORS,
         account::Account,
-        addons::{Access, Addon},
+        addons::{Addon, access::Access},
         certificates,
         connection::{Connection, healthy_voters},
         cost::{self, CostItem},
         groups::Groups,
         rollout,
-        settings::Size,
+        settings::{COORDINATORS, Size},
         state::Phase,
         terraform::StateFile,
     },

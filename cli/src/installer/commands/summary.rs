@@ -9,10 +9,11 @@ use crate::{
     installer::{
         addons::{self, Addon},
         cost::{self, CostItem},
+        facts::{Facts, PoolFacts},
         groups::Group,
         settings::{Settings, Size},
         state::GridRecord,
-        terraform::{Facts, Plan, PoolFacts},
+        terraform::Plan,
     },
     view::counted,
 };

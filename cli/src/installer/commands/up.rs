@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 pub use self::options::Args;
 use self::{planning::Planner, report::UpReport};
 use super::{
-    Invocation,
     change::{self, VERSION, with_contexts},
+    invocation::Invocation,
     summary::Summary,
 };
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
         embedded, fargate,
         groups::Groups,
         parameters::Parameters,
+        price_list,
         prices::Prices,
         rollout::Rollout,
         settings::{Settings, Size},
@@ -66,7 +67,7 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         groups: &groups,
     };
     let plan = Box::pin(planner.plan(&mut settings)).await?;
-    let prices = Box::pin(Prices::fetch(
+    let prices = Box::pin(price_list::fetch(
         &account,
         &plan.facts()?.coordinators.instance_type,
     ))

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::{Invocation, change, summary::Summary};
+use super::{change, invocation::Invocation, summary::Summary};
 use crate::{
     failure::Failure,
     installer::{
@@ -13,11 +13,12 @@ use crate::{
         console::Console,
         embedded,
         groups::Groups,
-        prices::Prices,
+        price_list,
         programs::{self, Programs},
         rollout::Rollout,
-        settings::{self, Size, Software},
+        settings::{Size, Software},
         state::{GridRecord, Phase},
+        syntax,
         terraform::Terraform,
         wait,
     },
@@ -28,14 +29,14 @@ use crate::{
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
     /// Name of the grid
-    #[arg(value_parser = settings::name)]
+    #[arg(value_parser = syntax::name)]
     pub name: String,
     /// The new Linux programs: a directory, a tarball, a wheel or a release's URL; repeat it for a second architecture
     /// [default: those of this version]
     #[arg(long, value_name = "PATH|URL", conflicts_with = "image")]
     programs: Vec<PathBuf>,
     /// Boot from this image, built with Packer
-    #[arg(long, value_name = "AMI", value_parser = settings::image)]
+    #[arg(long, value_name = "AMI", value_parser = syntax::image)]
     image: Option<String>,
     /// Don't ask for confirmation
     #[arg(short, long)]
@@ -89,7 +90,7 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         ))
         .hint("remove `size` from your `*.auto.tfvars` files"));
     }
-    record.prices = Prices::fetch(&account, &plan.facts()?.coordinators.instance_type).await;
+    record.prices = price_list::fetch(&account, &plan.facts()?.coordinators.instance_type).await;
     let groups = Groups::new(&account, name);
     let outputs = terraform.state().outputs()?;
     let connection = match size {
@@ -182,7 +183,7 @@ async fn programs(
     if args.image.is_some() || (args.programs.is_empty() && stays) {
         return Ok(None);
     }
-    Box::pin(programs::find(
+    Box::pin(programs::search::find(
         &args.programs,
         &[record.settings.architecture],
         console,

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use zip::ZipArchive;
 
 use super::{Contents, MAX_PROGRAM_BYTES, NAMES, Programs, VERSION, location::Location, unusable};
-use crate::{failure::Failure, installer::settings::Architecture};
+use crate::{failure::Failure, installer::architecture::Architecture};
 
 /// The list of a release's files, as `sha256sum` writes it.
 pub const CHECKSUMS: &str = "SHA256SUMS";

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     connection::config::project,
     failure::Failure,
-    installer::{console::Console, settings::Architecture},
+    installer::{architecture::Architecture, console::Console},
 };
 
 /// The version and commit of this program.

@@ -36,11 +36,25 @@ enum RecoveryMethod {
 
 /// A resource whose creation began and didn't fail, but which the state lacks.
 #[derive(Debug, PartialEq, Eq)]
-pub struct PossibleOrphan {
+struct PossibleOrphan {
     address: String,
     resource_type: String,
     /// The IDs that it may have, the likeliest last; `None` until it has been looked for.
     ids: Option<Vec<String>>,
+}
+
+impl Terraform {
+    /// Waits for the Terraform of an earlier command, if that still runs, and repairs what a killed one has left.
+    pub async fn recover(&self) -> Result<(), Failure> {
+        self.state().wait_until_unlocked(self.console).await;
+        self.state().repair()?;
+        unrecorded(self).await
+    }
+
+    /// Whether [`Self::recover`] has anything to do.
+    pub fn needs_recovery(&self) -> bool {
+        self.state().holder().is_some() || !suspects(self).is_ok_and(|suspects| suspects.is_empty())
+    }
 }
 
 fn method(resource_type: &str) -> RecoveryMethod {
@@ -114,7 +128,7 @@ fn method(resource_type: &str) -> RecoveryMethod {
 }
 
 /// The resources that the last apply may have left outside the state.
-pub fn suspects(terraform: &Terraform) -> Result<Vec<PossibleOrphan>, Failure> {
+fn suspects(terraform: &Terraform) -> Result<Vec<PossibleOrphan>, Failure> {
     let path = terraform.root.join(APPLY_LOG);
     let bytes =
         files::if_there(fs::read(&path)).map_err(|error| Failure::file("read", &path, &error))?;
@@ -125,7 +139,7 @@ pub fn suspects(terraform: &Terraform) -> Result<Vec<PossibleOrphan>, Failure> {
 }
 
 /// Brings the suspects that exist into the state. The root module must still be as the killed apply had it.
-pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
+async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
     let mut suspects = suspects(terraform)?;
     if suspects.is_empty() {
         return Ok(());

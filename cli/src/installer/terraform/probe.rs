@@ -16,6 +16,39 @@ pub enum ProbeError {
     Failed(String),
 }
 
+impl Terraform {
+    /// How many VPCs and Elastic IP addresses the region has, as far as they can be listed.
+    pub async fn count_networks(&self, region: &str) -> Result<[Option<u32>; 2], Failure> {
+        let queries = ["aws_vpcs", "aws_eips"].map(|source| (source, json!({})));
+        let found = read(self, region, &queries).await?;
+        let count =
+            |at: usize, list: &str| Some(found[at].as_ref().ok()?[list].as_array()?.len() as u32);
+        Ok([count(0, "ids"), count(1, "allocation_ids")])
+    }
+
+    /// The architecture of a machine image, as EC2 names it.
+    pub async fn image_architecture(&self, region: &str, id: &str) -> Result<String, Failure> {
+        let filter = json!([{ "name": "image-id", "values": [id] }]);
+        let query = (
+            "aws_ami",
+            json!({ "filter": filter, "include_deprecated": true }),
+        );
+        match read(self, region, &[query]).await?.remove(0) {
+            Ok(image) => Ok(image["architecture"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned()),
+            Err(ProbeError::NotFound) => Err(Failure::not_found(format!(
+                "there is no image {id} in {region}"
+            ))
+            .hint("build it in this region, or leave `--image` out")),
+            Err(ProbeError::Failed(problem)) => Err(Failure::local(format!(
+                "can't look up the image {id}: {problem}"
+            ))),
+        }
+    }
+}
+
 /// Reads each data source, given by its type and arguments. The root module must be initialized, as its provider is used.
 pub async fn read(
     terraform: &Terraform,

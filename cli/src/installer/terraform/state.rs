@@ -11,10 +11,9 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Facts;
 use crate::{
     failure::Failure,
-    installer::{addons::Access, console::Console, state::write},
+    installer::{addons::access::Access, console::Console, facts::Facts, state::write},
     local::files,
 };
 

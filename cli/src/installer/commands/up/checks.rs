@@ -4,26 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::ListPoolsRequest;
 
-use super::Args;
+use super::options::Args;
 use crate::{
     connection::{config::contexts, tunnel::Plugin},
     failure::Failure,
     installer::{
-        COORDINATORS,
         account::Account,
         addons::Addon,
         commands::{
-            Invocation,
             change::{self, VERSION, with_contexts},
+            invocation::Invocation,
         },
         connection::Connection,
         console::Console,
         embedded,
+        facts::Facts,
         groups::{Group, Groups},
         parameters::Parameters,
-        settings::Size,
+        settings::{COORDINATORS, Size},
         state::{GridRecord, Phase},
-        terraform::{Facts, Plan},
+        terraform::Plan,
     },
 };
 

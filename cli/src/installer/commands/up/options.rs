@@ -12,14 +12,16 @@ use crate::{
     installer::{
         account::Account,
         addons::Addon,
-        commands::{Invocation, change},
+        architecture::Architecture,
+        commands::{change, invocation::Invocation},
         console::Console,
         embedded,
         pools::{self, MAX_SHARED_CPUS, Pool, PoolChoice},
         programs::{self, Programs},
         quotas,
-        settings::{self, Allow, Architecture, MAX_EMAILS, MAX_NETWORKS, Settings, Size, Software},
+        settings::{MAX_EMAILS, MAX_NETWORKS, Settings, Size, Software},
         state::GridRecord,
+        syntax::{self, Allow},
         terraform::Terraform,
     },
 };
@@ -39,13 +41,13 @@ const SHORTEST_USUAL_PREFIX: u8 = 8;
   millgrid aws up lab --pool default --pool gpu=g5.xlarge:0..2")]
 pub struct Args {
     /// Name of the grid and of its context: 2 to 16 lower-case letters, digits and `-`
-    #[arg(value_parser = settings::name)]
+    #[arg(value_parser = syntax::name)]
     pub name: String,
     /// AWS region [default: that of AWS_REGION or your profile]
-    #[arg(long, value_parser = settings::region)]
+    #[arg(long, value_parser = syntax::region)]
     pub region: Option<String>,
     /// Let this IPv4 network connect through a public load balancer; repeat it for up to 50; `none` removes the balancer
-    #[arg(long, value_name = "CIDR", value_parser = settings::allow)]
+    #[arg(long, value_name = "CIDR", value_parser = syntax::allow)]
     allow: Vec<Allow>,
     /// Size of the grid; a small grid can grow later, but a standard one can't shrink [default: standard]
     #[arg(long)]
@@ -54,7 +56,7 @@ pub struct Args {
     #[arg(long, visible_alias = "arch", conflicts_with = "image")]
     architecture: Option<Architecture>,
     /// Instance type of the coordinators [default: t3.medium, or t4g.medium on arm64]
-    #[arg(long, value_name = "TYPE", value_parser = settings::instance_type)]
+    #[arg(long, value_name = "TYPE", value_parser = syntax::instance_type)]
     pub coordinator_type: Option<String>,
     /// A pool of workers, with the options `spot`, `on_demand`, `packages=NAME,...`, `gangs` (for multi-node jobs),
     /// `placement_group`, `efa` and `zone=ZONE`; repeat it to list all pools; `default[:OPTION]` stands for Spot pools with 2
@@ -72,7 +74,7 @@ pub struct Args {
     #[arg(long)]
     no_auto_prices: bool,
     /// Send alarms to this address, including one about a grid that sits idle; repeat it for up to 10; `none` removes all
-    #[arg(long, value_name = "ADDRESS", value_parser = settings::email)]
+    #[arg(long, value_name = "ADDRESS", value_parser = syntax::email)]
     email: Vec<String>,
     /// Turn on these optional services; the grid keeps those that it has
     #[arg(long, value_name = "SERVICE,...", value_delimiter = ',')]
@@ -90,7 +92,7 @@ pub struct Args {
     #[arg(long, value_name = "PATH|URL", conflicts_with = "image")]
     pub programs: Vec<PathBuf>,
     /// Boot from this image, built with Packer, instead of installing the programs on Amazon Linux
-    #[arg(long, value_name = "AMI", value_parser = settings::image)]
+    #[arg(long, value_name = "AMI", value_parser = syntax::image)]
     image: Option<String>,
     /// Run the checks and show the plan, but change nothing
     #[arg(long)]
@@ -192,7 +194,7 @@ impl Args {
         } else {
             vec![preferred]
         };
-        let programs = Box::pin(programs::find(&self.programs, &wanted, console)).await?;
+        let programs = Box::pin(programs::search::find(&self.programs, &wanted, console)).await?;
         let is_for_pool =
             is_live && programs.architecture == other && self.pool.iter().any(is_other);
         Ok((!is_for_pool).then_some(programs))

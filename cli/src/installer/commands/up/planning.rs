@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Args, checks};
+use super::{checks, options::Args};
 use crate::{
     failure::Failure,
     installer::{
         account::Account,
-        commands::{Invocation, change},
+        commands::{change, invocation::Invocation},
+        facts::Facts,
         groups::Group,
         quotas::{self, QuotaDemand, QuotaReport},
         restrictions,
         settings::{Settings, Size},
         state::GridRecord,
-        terraform::{Facts, Plan, Terraform},
+        terraform::{Plan, Terraform},
     },
 };
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::{
     failure::Failure,
     installer::{
-        addons::{Access, Addon},
+        addons::{Addon, access::Access},
         commands::summary::SMALL_RISKS,
         connection::Connection,
         cost::{self, CostItem},
