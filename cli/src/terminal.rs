@@ -47,7 +47,7 @@ pub fn cut(text: &str, columns: usize) -> String {
     }
     columns
         .checked_sub(1)
-        .map(|room| format!("{}…", text.unicode_truncate(room).0))
+        .map(|text_columns| format!("{}…", text.unicode_truncate(text_columns).0))
         .unwrap_or_default()
 }
 

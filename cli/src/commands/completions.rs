@@ -116,10 +116,10 @@ async fn print_jobs(args: &Args) -> Result<(), Failure> {
         .await?
         .jobs
     {
-        let about = format!("{} {}", job.state().word().unwrap_or_default(), job.name);
+        let description = format!("{} {}", job.state().word().unwrap_or_default(), job.name);
         match args.shell {
-            Shell::Zsh => output::line(&format!("{}:{about}", job.id))?,
-            Shell::Fish => output::tab_separated(&job.id.to_string(), &about)?,
+            Shell::Zsh => output::line(&format!("{}:{description}", job.id))?,
+            Shell::Fish => output::tab_separated(&job.id.to_string(), &description)?,
             _ => output::line(&job.id.to_string())?,
         }
     }

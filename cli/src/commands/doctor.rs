@@ -174,7 +174,7 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
     let connected = began.elapsed();
     *all_down = false;
     let asked = SystemTime::now();
-    match ask(settings, endpoint).await {
+    match get_member(settings, endpoint).await {
         Ok(member) => judge(endpoint, &member, asked, looked_up + connected),
         Err(error) => Finding::wrong(endpoint, error.to_string(), error.hint()),
     }
@@ -189,7 +189,7 @@ fn host_of(endpoint: &str) -> Option<(String, u16)> {
 }
 
 /// The member that answers a new connection to this endpoint.
-async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, client::Error> {
+async fn get_member(settings: &client::Settings, endpoint: &str) -> Result<Member, client::Error> {
     let alone = client::Settings {
         endpoints: vec![endpoint.to_owned()],
         timeout: CALL_TIMEOUT,

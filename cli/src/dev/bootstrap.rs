@@ -122,7 +122,7 @@ impl Members {
 
     /// The cluster's status, from any coordinator that knows a leader.
     pub async fn led(&mut self) -> Option<ClusterStatus> {
-        let ask = |channel: Channel| async move {
+        let query = |channel: Channel| async move {
             let call = ClusterServiceClient::new(channel)
                 .get_cluster_status(GetClusterStatusRequest {})
                 .await;
@@ -133,25 +133,25 @@ impl Members {
                 Some(status)
             }
         };
-        self.first(ask).await
+        self.first(query).await
     }
 
     /// Whether the grid follows the rules by which all commands work; it does a moment after its first leader heard from
     /// all coordinators.
     pub async fn is_complete(&mut self) -> Option<()> {
-        let ask = |channel: Channel| async move {
+        let query = |channel: Channel| async move {
             let answer = JobServiceClient::new(channel)
                 .get_history(GetHistoryRequest {})
                 .await
                 .ok()?;
             (answer.into_inner().rules_version >= REQUIRED_RULES).then_some(())
         };
-        self.first(ask).await
+        self.first(query).await
     }
 
     /// The names of workers that have joined and take tasks.
     pub async fn workers(&mut self) -> Option<Vec<String>> {
-        let ask = |channel: Channel| async move {
+        let query = |channel: Channel| async move {
             let request = ListWorkersRequest {
                 page_size: 1000,
                 ..Default::default()
@@ -167,19 +167,19 @@ impl Members {
             });
             Some(ready.map(|worker| worker.name).collect())
         };
-        self.first(ask).await
+        self.first(query).await
     }
 
     /// Asks all coordinators at once; the first answer that isn't `None`.
     async fn first<T, F: Future<Output = Option<T>>>(
         &mut self,
-        ask: impl Fn(Channel) -> F,
+        query: impl Fn(Channel) -> F,
     ) -> Option<T> {
         let calls: FuturesUnordered<F> = self
             .connected()
             .await
             .into_iter()
-            .map(|(_, channel)| ask(channel))
+            .map(|(_, channel)| query(channel))
             .collect();
         calls.filter_map(std::future::ready).next().await
     }

@@ -25,7 +25,7 @@ pub struct Console {
 }
 
 /// A long step: a spinner on a terminal, and else a line for each change.
-pub struct Step {
+pub struct ProgressStep {
     spinner: ProgressBar,
     console: Console,
 }
@@ -49,7 +49,7 @@ impl Console {
     }
 
     /// Begins a long step.
-    pub fn step(self, text: &str) -> Step {
+    pub fn step(self, text: &str) -> ProgressStep {
         self.say(text);
         let is_shown = !self.quiet && progress::has_terminal();
         let target = if is_shown {
@@ -61,7 +61,7 @@ impl Console {
             .expect("the template is valid");
         let spinner = ProgressBar::with_draw_target(None, target).with_style(style);
         spinner.enable_steady_tick(Duration::from_millis(200));
-        Step {
+        ProgressStep {
             spinner,
             console: self,
         }
@@ -118,7 +118,7 @@ impl Console {
     }
 }
 
-impl Step {
+impl ProgressStep {
     /// Shows what is happening now.
     pub fn show(&self, text: &str) {
         let text = terminal::one_line(text).into_owned();
@@ -135,7 +135,7 @@ impl Step {
     }
 }
 
-impl Drop for Step {
+impl Drop for ProgressStep {
     fn drop(&mut self) {
         self.spinner.finish_and_clear();
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     connection::{Connection, healthy_voters},
-    console::Step,
+    console::ProgressStep,
     groups::{Group, Groups},
     settings::COORDINATORS,
     terraform::Outputs,
@@ -102,7 +102,7 @@ impl<'a> Rollout<'a> {
 
     /// Replaces all outdated coordinators at once, for a grid that has never worked. Each new instance starts only when
     /// the old one has released their network interface.
-    pub async fn restart_coordinators(&self, step: &Step) -> Result<(), Failure> {
+    pub async fn restart_coordinators(&self, step: &ProgressStep) -> Result<(), Failure> {
         let mut stopped = BTreeSet::new();
         let deadline = Instant::now() + self.timeout;
         loop {
@@ -128,7 +128,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Replaces the outdated coordinators, and returns when all are healthy.
-    pub async fn coordinators(&self, step: &Step) -> Result<(), Failure> {
+    pub async fn coordinators(&self, step: &ProgressStep) -> Result<(), Failure> {
         let mut stopped = BTreeSet::new();
         let mut deadline = Instant::now() + self.timeout;
         loop {
@@ -185,7 +185,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Drains the outdated workers, which their pools then replace. Returns how many are left after `timeout`.
-    pub async fn workers(&self, step: &Step, timeout: Duration) -> Result<u64, Failure> {
+    pub async fn workers(&self, step: &ProgressStep, timeout: Duration) -> Result<u64, Failure> {
         let grid = self.connection.grid().await?;
         let deadline = Instant::now() + timeout;
         loop {

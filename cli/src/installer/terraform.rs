@@ -28,7 +28,7 @@ pub use self::{
     state::{Outputs, StateFile},
 };
 use super::{
-    console::{Console, Step},
+    console::{Console, ProgressStep},
     embedded,
     state::write_json,
 };
@@ -122,11 +122,16 @@ impl Terraform {
     }
 
     /// Applies the latest plan.
-    pub async fn apply(&self, plan: &Plan, step: &Step) -> Result<(), Failure> {
+    pub async fn apply(&self, plan: &Plan, step: &ProgressStep) -> Result<(), Failure> {
         self.apply_with_log(plan, step, APPLY_LOG).await
     }
 
-    async fn apply_with_log(&self, plan: &Plan, step: &Step, log: &str) -> Result<(), Failure> {
+    async fn apply_with_log(
+        &self,
+        plan: &Plan,
+        step: &ProgressStep,
+        log: &str,
+    ) -> Result<(), Failure> {
         self.state().back_up()?;
         let total = plan.steps();
         let mut done = 0;

@@ -8,7 +8,7 @@ use proto::v1::{
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{console::Step, facts::Facts, restrictions::Restriction, wait::POLL_INTERVAL};
+use super::{console::ProgressStep, facts::Facts, restrictions::Restriction, wait::POLL_INTERVAL};
 use crate::{
     failure::Failure,
     grammar::duration::{self, proto_duration},
@@ -39,7 +39,7 @@ pub fn is_cheap(facts: &Facts) -> bool {
 
 impl TestJob {
     /// Submits the job and waits for it. A job that hasn't ended at the timeout is cancelled.
-    pub async fn run(grid: &client::Grid, step: &Step, timeout: Duration) -> Self {
+    pub async fn run(grid: &client::Grid, step: &ProgressStep, timeout: Duration) -> Self {
         let spec = JobSpec {
             name: "aws-up-test".to_owned(),
             command: vec!["uname".to_owned(), "-a".to_owned()],
@@ -95,7 +95,7 @@ impl TestJob {
 async fn wait(
     grid: &client::Grid,
     job_id: u64,
-    step: &Step,
+    step: &ProgressStep,
     timeout: Duration,
 ) -> Result<(), String> {
     let began = Instant::now();

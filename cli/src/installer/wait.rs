@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     connection::{Connection, healthy_voters},
-    console::Step,
+    console::ProgressStep,
     groups::Groups,
     restrictions::Restriction,
     settings::COORDINATORS,
@@ -29,7 +29,7 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs `work`, and meanwhile prints each new reason why a coordinator's instance can't be launched.
 pub async fn reporting_launches<T>(
     groups: &Groups,
-    step: &Step,
+    step: &ProgressStep,
     work: impl Future<Output = T>,
 ) -> T {
     tokio::select! {
@@ -38,7 +38,7 @@ pub async fn reporting_launches<T>(
     }
 }
 
-async fn report_launches(groups: &Groups, step: &Step) -> Infallible {
+async fn report_launches(groups: &Groups, step: &ProgressStep) -> Infallible {
     let since = SystemTime::now();
     let mut reported = BTreeMap::new();
     loop {
@@ -64,7 +64,7 @@ pub async fn until_ready(
     connection: &Connection,
     groups: &Groups,
     outputs: &Outputs,
-    step: &Step,
+    step: &ProgressStep,
     since: SystemTime,
     timeout: Duration,
 ) -> Result<(), Failure> {

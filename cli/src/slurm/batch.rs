@@ -150,7 +150,7 @@ pub async fn build(
     }
     let mut built = build::build(options, words, context.config.queue.as_deref())?;
     let spec = &mut built.spec;
-    spec.script = Bytes::from(asked.surroundings.script());
+    spec.script = Bytes::from(asked.setup.script());
     spec.command = script
         .arguments
         .iter()

@@ -66,11 +66,11 @@ impl<T> Cell<T> {
             let kept = text.chars().take(self.width - usize::from(mark));
             return kept.chain(mark.then_some('+')).collect();
         }
-        let room = repeat_n(' ', self.width - length);
+        let padding = repeat_n(' ', self.width - length);
         if self.right {
-            room.chain(text.chars()).collect()
+            padding.chain(text.chars()).collect()
         } else {
-            text.chars().chain(room).collect()
+            text.chars().chain(padding).collect()
         }
     }
 }
@@ -233,8 +233,8 @@ mod tests {
     fn lists_have_widths() {
         let find = |name: &str| (name == "state").then_some(('s', 10, true));
         let cells = list("state%20,state,state%-5", find).unwrap();
-        let rooms: Vec<_> = cells.iter().map(|cell| (cell.width, cell.right)).collect();
-        assert_eq!(rooms, [(20, true), (10, true), (5, false)]);
+        let shapes: Vec<_> = cells.iter().map(|cell| (cell.width, cell.right)).collect();
+        assert_eq!(shapes, [(20, true), (10, true), (5, false)]);
         assert_eq!(cells[2].write("CANCELLED", true), "CANC+");
         assert!(list("nosuch", find).is_err());
         assert!(list("state%x", find).is_err());

@@ -76,7 +76,7 @@ pub enum StepOutcome {
 
 /// One step of a job: so many processes of one program.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Step {
+struct JobStep {
     command: Vec<String>,
     layout: Layout,
     /// Patterns; empty: as the script's.
@@ -123,7 +123,7 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
             variables::DEVICES
         );
     }
-    let mut step = Step::new(command, layout, settings, &mut given);
+    let mut step = JobStep::new(command, layout, settings, &mut given);
     let mpi = given.take("mpi");
     given.finish("srun", IGNORED_STEP_OPTIONS);
     if let Some(mpiexec) = mpi::launcher(&step, mpi.as_deref())? {
@@ -145,7 +145,7 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
     }
 }
 
-impl Step {
+impl JobStep {
     fn new(
         command: Vec<String>,
         layout: Layout,
@@ -280,11 +280,11 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes {
         1 if !passed.iter().any(|word| word == "--label") => {
-            asked.surroundings.warning = signal.map(|signal| (signal.seconds, signal.name));
+            asked.setup.warning = signal.map(|signal| (signal.seconds, signal.name));
             "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned()
         }
         count => {
-            let setup = &mut asked.surroundings;
+            let setup = &mut asked.setup;
             let files = [
                 ("output", &mut setup.output),
                 ("error", &mut setup.error),

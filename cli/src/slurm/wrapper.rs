@@ -183,8 +183,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs a script in its surroundings: how it ended, the grid's log, and what is in the file for output.
-    fn run(surroundings: &ScriptSetup, body: &str) -> (Option<i32>, String, String) {
+    /// Runs a script with its setup: how it ended, the grid's log, and what is in the file for output.
+    fn run(setup: &ScriptSetup, body: &str) -> (Option<i32>, String, String) {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         fs::create_dir(path("run")).unwrap();
@@ -192,14 +192,14 @@ mod tests {
         fs::set_permissions(path(SCRIPT), fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(path(ENVIRONMENT), "slurm_start() { exec \"$@\"; }\n").unwrap();
         let within = |name: &str| name.replace("DIR", folder.path().to_str().unwrap());
-        let directory = within(&surroundings.directory);
-        let output = within(&surroundings.output);
+        let directory = within(&setup.directory);
+        let output = within(&setup.output);
         fs::write(
             path("start"),
             ScriptSetup {
                 directory,
                 output,
-                ..surroundings.clone()
+                ..setup.clone()
             }
             .script(),
         )

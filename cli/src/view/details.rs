@@ -130,12 +130,12 @@ impl JobDetails {
 pub fn title(job: &Job, columns: Option<usize>) -> String {
     let before = format!("job {}  ", job.id);
     let after = format!("  {}", or_dash(job.state().word()));
-    let room = columns
+    let free_columns = columns
         .unwrap_or(usize::MAX)
         .saturating_sub(before.len() + after.len());
     format!(
         "{before}{}{after}",
-        terminal::cut(&terminal::one_line(&job.name), room)
+        terminal::cut(&terminal::one_line(&job.name), free_columns)
     )
 }
 
@@ -204,12 +204,12 @@ pub fn cause(cause: Cause, exit_code: Option<i32>, signal: i32) -> String {
 
 /// A text behind a label, its further lines indented as far as the label is long.
 fn hanging(label: &str, text: &str, columns: Option<usize>) -> Vec<String> {
-    let room = columns.unwrap_or(usize::MAX).saturating_sub(label.len());
+    let free_columns = columns.unwrap_or(usize::MAX).saturating_sub(label.len());
     let mut lines = Vec::new();
     let line = terminal::one_line(text);
     let mut rest = &*line;
     while !rest.is_empty() {
-        let end = match rest.unicode_truncate(room).0 {
+        let end = match rest.unicode_truncate(free_columns).0 {
             fits if fits.is_empty() || fits.len() == rest.len() => rest.len(),
             fits => fits.rfind(' ').map_or(fits.len(), |blank| blank + 1),
         };

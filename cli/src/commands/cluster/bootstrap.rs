@@ -202,13 +202,13 @@ async fn answering(
         .cluster()
         .member(GetMemberRequest {})
         .await?;
-    let ask = async |url: &str| -> Result<Member, Failure> {
+    let get_member = async |url: &str| -> Result<Member, Failure> {
         Ok(one(settings, url, timeout.min(ACCEPT_TIMEOUT))?
             .cluster()
             .member(GetMemberRequest {})
             .await?)
     };
-    let answers = join_all(settings.endpoints.iter().map(|url| ask(url))).await;
+    let answers = join_all(settings.endpoints.iter().map(|url| get_member(url))).await;
     let mut members = Vec::new();
     for (url, answer) in settings.endpoints.iter().zip(answers) {
         match answer {

@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{CALL_TIMEOUT, ask, host_of};
+use super::{CALL_TIMEOUT, get_member, host_of};
 use crate::{connection::context::Context, view::finding::Finding};
 
 /// Connections to a load balancer. By chance they miss one of three coordinators once in 5,000 runs.
@@ -20,7 +20,7 @@ const HEARTBEAT_GAP: Duration = Duration::from_secs(3);
 
 /// The check of which coordinators an endpoint leads to; `None` if it is a coordinator's own address.
 pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Finding> {
-    let first = ask(settings, endpoint)
+    let first = get_member(settings, endpoint)
         .await
         .ok()
         .filter(|member| host_of(&member.address) != host_of(endpoint))?;
@@ -30,7 +30,7 @@ pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Fin
         if reached.len() >= first.members.len() {
             break;
         }
-        let problem = match ask(settings, endpoint).await {
+        let problem = match get_member(settings, endpoint).await {
             Ok(member) if member.cluster_id == first.cluster_id => {
                 reached.insert(member.name);
                 continue;

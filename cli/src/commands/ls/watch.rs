@@ -82,9 +82,13 @@ async fn draw(
         };
         let board = board.borrow();
         // The header, the last line and the cursor need a line each.
-        let room = size.lines.saturating_sub(3);
-        let rows: Vec<_> = board.jobs().take(room).map(view::job::Job::from).collect();
-        let more = board.more || board.jobs().nth(room).is_some();
+        let max_rows = size.lines.saturating_sub(3);
+        let rows: Vec<_> = board
+            .jobs()
+            .take(max_rows)
+            .map(view::job::Job::from)
+            .collect();
+        let more = board.more || board.jobs().nth(max_rows).is_some();
         let status = live_list::silence(heard.get()).unwrap_or_else(|| match more {
             true => format!("watching the newest {}; Ctrl-C ends", rows.len()),
             false => "watching; Ctrl-C ends".to_owned(),
@@ -95,7 +99,7 @@ async fn draw(
             .text(Some(size.columns), colour::on_stdout());
         let frame: String = table
             .lines()
-            .take(room + 1)
+            .take(max_rows + 1)
             .chain([&*status])
             .flat_map(|line| ["\x1b[2K", line, "\n"])
             .collect();

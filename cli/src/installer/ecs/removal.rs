@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     installer::{
         account::Account,
-        console::Step,
+        console::ProgressStep,
         terraform::{Plan, Terraform},
         wait::POLL_INTERVAL,
     },
@@ -24,7 +24,7 @@ pub async fn apply_stopping_tasks(
     terraform: &Terraform,
     plan: &Plan,
     account: &Account,
-    step: &Step,
+    step: &ProgressStep,
 ) -> Result<(), Failure> {
     let client = Client::new(&account.config);
     let removed: Vec<Tasks<'_>> = plan
@@ -38,7 +38,7 @@ pub async fn apply_stopping_tasks(
     }
 }
 
-async fn keep_stopping(pools: &[Tasks<'_>], step: &Step) -> Infallible {
+async fn keep_stopping(pools: &[Tasks<'_>], step: &ProgressStep) -> Infallible {
     let mut warned = BTreeSet::new();
     loop {
         for tasks in pools {

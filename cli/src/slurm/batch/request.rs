@@ -22,7 +22,7 @@ pub struct BatchRequest {
     /// The equivalent Millgrid options.
     pub options: Options,
     /// The script's directory, redirections and signals.
-    pub surroundings: ScriptSetup,
+    pub setup: ScriptSetup,
     /// The submitter's environment variables that the job inherits.
     pub export: Export,
     /// The number of processes on all nodes.
@@ -72,8 +72,8 @@ impl BatchRequest {
             options.resources.gpus.unwrap_or_default(),
         );
         options.resources.mem = options.resources.mem.or(scaled);
-        options.env = variables::surroundings(&options, &shape, &here.to_string_lossy());
-        let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
+        options.env = variables::of_batch_script(&options, &shape, &here.to_string_lossy());
+        let (setup, warning) = script_setup(given, &options, directory, streams)?;
         let export = read(given, "export", Export::parse)
             .map_err(OptionError::into_failure)?
             .unwrap_or_default();
@@ -83,7 +83,7 @@ impl BatchRequest {
             error,
             input,
             ..
-        } = &surroundings;
+        } = &setup;
         let texts = [
             (WORK_DIR, directory),
             (STDOUT, output),
@@ -97,10 +97,10 @@ impl BatchRequest {
                 template::literal(text).into_owned(),
             ));
         }
-        if surroundings.requeue {
+        if setup.requeue {
             options.requeue_exit = Some(REQUEUE_CODE);
         }
-        if surroundings.append {
+        if setup.append {
             options
                 .env
                 .push(Variable::Given(step::OPEN_MODE.to_owned(), "a".to_owned()));
@@ -112,7 +112,7 @@ impl BatchRequest {
         }
         Ok(Self {
             options,
-            surroundings,
+            setup,
             export,
             processes: shape.total(),
             placement,
@@ -120,8 +120,8 @@ impl BatchRequest {
     }
 }
 
-/// The script's surroundings, and the signal that steps are to get before the time limit.
-fn surroundings(
+/// The script's setup, and the signal that steps are to get before the time limit.
+fn script_setup(
     given: &mut ParsedArgs,
     options: &Options,
     directory: String,

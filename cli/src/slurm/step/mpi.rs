@@ -14,7 +14,7 @@ use std::{
 use proto::secrets::is_variable;
 
 use super::{
-    Step,
+    JobStep,
     layout::Layout,
     processes::{self, Member},
     remote::{self, RemoteStep},
@@ -31,7 +31,7 @@ const NAMES_WITHIN_BYTES: u64 = 4 << 20;
 pub const OWN_VARIABLES: [&str; 5] = ["OMPI_", "PRTE_", "PMIX_", "PMI_", "HYDRA_"];
 
 /// The `mpiexec` that has to start this step, if any. `mode` is the value of `--mpi`.
-pub fn launcher(step: &Step, mode: Option<&str>) -> Result<Option<PathBuf>, Failure> {
+pub fn launcher(step: &JobStep, mode: Option<&str>) -> Result<Option<PathBuf>, Failure> {
     if mode == Some("none") {
         return Ok(None);
     }
@@ -103,7 +103,7 @@ fn links_mpi(listing: &str) -> bool {
 }
 
 /// The `mpiexec` that runs all of a step.
-pub fn member(mpiexec: &Path, step: &Step) -> Result<Member, Failure> {
+pub fn member(mpiexec: &Path, step: &JobStep) -> Result<Member, Failure> {
     let version = output_of(Command::new(mpiexec).arg("--version"));
     let is_open_mpi = version.contains("Open MPI") || version.contains("OpenRTE");
     let has_nodes = env::var_os("MILLGRID_RSH").is_some();

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    SIGNAL, Step, settings,
+    JobStep, SIGNAL, settings,
     streams::{self, Broadcast},
 };
 use crate::{
@@ -42,7 +42,7 @@ pub enum Member {
 }
 
 /// Runs a single process. Without labels, a time limit or a warning signal it needs no supervision, and replaces this one.
-pub fn run_one(step: &Step, rank: u32) -> Result<u8, Failure> {
+pub fn run_one(step: &JobStep, rank: u32) -> Result<u8, Failure> {
     if step.label || step.settings.time_limit.is_some() || std::env::var_os(SIGNAL).is_some() {
         return supervise(step, vec![Member::Rank(rank)], false);
     }
@@ -52,7 +52,7 @@ pub fn run_one(step: &Step, rank: u32) -> Result<u8, Failure> {
 
 /// Runs members to their end, and returns the highest of their exit codes. With `broadcasts`, each gets a copy of the
 /// input; otherwise they share it.
-pub fn supervise(step: &Step, members: Vec<Member>, broadcasts: bool) -> Result<u8, Failure> {
+pub fn supervise(step: &JobStep, members: Vec<Member>, broadcasts: bool) -> Result<u8, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -63,7 +63,7 @@ pub fn supervise(step: &Step, members: Vec<Member>, broadcasts: bool) -> Result<
 
 /// A member's command with its streams, and the threads that copy its output.
 fn prepare(
-    step: &Step,
+    step: &JobStep,
     member: Member,
     broadcast: Option<&mut Broadcast>,
 ) -> Result<(Command, Vec<JoinHandle<()>>), Failure> {
@@ -111,13 +111,13 @@ fn prepare(
     }
 }
 
-fn has_shared_input(step: &Step) -> bool {
+fn has_shared_input(step: &JobStep) -> bool {
     !step.input.is_empty() && streams::is_shared(&step.input)
 }
 
 /// The signal that processes get before the time limit, and the time until then. Nodes must agree on that moment, because
 /// their processes save a checkpoint together.
-fn warning(step: &Step) -> Option<(Signal, Duration)> {
+fn warning(step: &JobStep) -> Option<(Signal, Duration)> {
     let asked = slurm::signal(&std::env::var(SIGNAL).ok()?).ok()?;
     let deadline = step
         .settings
@@ -177,7 +177,7 @@ struct Running {
 }
 
 async fn wait(
-    step: &Step,
+    step: &JobStep,
     members: Vec<Member>,
     mut broadcast: Option<Broadcast>,
 ) -> Result<u8, Failure> {
@@ -341,7 +341,7 @@ fn send(running: &[Running], signal: impl Fn(Option<u32>) -> Option<Signal>) {
     }
 }
 
-fn exit_code(step: &Step, rank: Option<u32>, status: ExitStatus) -> u8 {
+fn exit_code(step: &JobStep, rank: Option<u32>, status: ExitStatus) -> u8 {
     let (code, how) = match (status.code(), status.signal().unwrap_or(0)) {
         (Some(code), _) => ((code & 0xff) as u8, format!("Exited with exit code {code}")),
         (None, signal) => (

@@ -13,7 +13,7 @@ use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Step,
+    JobStep,
     processes::{self, Member},
     streams,
 };
@@ -34,7 +34,7 @@ pub type Variables = Vec<(OsString, OsString)>;
 /// The orders for an `srun` that another one has launched.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RemoteStep {
-    step: Step,
+    step: JobStep,
     /// The caller's working directory.
     directory: OsString,
 }
@@ -42,7 +42,7 @@ pub struct RemoteStep {
 impl RemoteStep {
     /// The orders as JSON. Files that all processes share are left to the caller, since the nodes may have no shared
     /// file system.
-    pub fn write(step: &Step, environment: Variables) -> Result<String, Failure> {
+    pub fn write(step: &JobStep, environment: Variables) -> Result<String, Failure> {
         let own = |name: &String| {
             if streams::is_shared(name) {
                 String::new()
@@ -53,7 +53,7 @@ impl RemoteStep {
         let output = own(&step.output);
         let error = own(&step.error);
         let input = own(&step.input);
-        let step = Step {
+        let step = JobStep {
             output,
             error,
             input,
@@ -65,7 +65,7 @@ impl RemoteStep {
     }
 
     /// Reads orders, and changes to the caller's directory.
-    pub fn accept(text: &str) -> Result<Step, Failure> {
+    pub fn accept(text: &str) -> Result<JobStep, Failure> {
         let Self {
             mut step,
             directory,
@@ -97,7 +97,7 @@ pub fn portable_variables() -> Variables {
 }
 
 /// The launcher of the processes on the node at a position.
-pub fn member(step: &Step, position: u32) -> Result<Member, Failure> {
+pub fn member(step: &JobStep, position: u32) -> Result<Member, Failure> {
     let command = on_node(
         step.layout.nodes[position as usize].rank,
         &format!("exec {SRUN} {FLAG}"),

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::Step;
+use super::JobStep;
 use crate::{
     failure::Failure,
     slurm::pattern::{self, Piece},
@@ -35,12 +35,12 @@ fn mentions(name: &str, letters: &str) -> bool {
 }
 
 /// File names are relative to the directory in which the process starts.
-fn path(step: &Step, name: &str, rank: u32) -> PathBuf {
+fn path(step: &JobStep, name: &str, rank: u32) -> PathBuf {
     Path::new(step.directory.as_deref().unwrap_or_default()).join(step.file(name, rank))
 }
 
 /// The file that a process reads.
-pub fn input(step: &Step, rank: u32) -> Result<File, Failure> {
+pub fn input(step: &JobStep, rank: u32) -> Result<File, Failure> {
     let path = path(step, &step.input, rank);
     File::open(&path).map_err(|error| Failure::file("read", &path, &error))
 }
@@ -49,7 +49,7 @@ pub fn input(step: &Step, rank: u32) -> Result<File, Failure> {
 /// prefix, they are copied line by line; the returned threads do that.
 pub fn redirect(
     command: &mut Command,
-    step: &Step,
+    step: &JobStep,
     rank: u32,
     names: [&str; 2],
     prefix: Option<&str>,
@@ -76,7 +76,7 @@ pub fn redirect(
 }
 
 /// Processes that share a file append to it, and only the first of them empties it.
-fn create(step: &Step, name: &str, rank: u32) -> Result<File, Failure> {
+fn create(step: &JobStep, name: &str, rank: u32) -> Result<File, Failure> {
     let is_first =
         rank == 0 || mentions(name, "t") || (!is_shared(name) && step.layout.locate(rank).1 == 0);
     let path = path(step, name, rank);

@@ -6,7 +6,7 @@ use std::{
     ffi::{OsStr, OsString},
 };
 
-use super::{Step, mpi};
+use super::{JobStep, mpi};
 use crate::submission::sbatch::variables::per_node;
 
 /// The variable that lists a node's GPUs.
@@ -22,7 +22,7 @@ const PRESERVED: [&str; 4] = [
 type Environment = BTreeMap<OsString, OsString>;
 
 /// The whole environment of one process.
-pub fn of_rank(step: &Step, rank: u32) -> Environment {
+pub fn of_rank(step: &JobStep, rank: u32) -> Environment {
     let mut all: Environment = env::vars_os()
         .chain(step.environment.iter().cloned())
         .collect();
@@ -55,7 +55,7 @@ pub fn of_rank(step: &Step, rank: u32) -> Environment {
     all
 }
 
-fn slurm(step: &Step, rank: u32) -> Vec<(&'static str, String)> {
+fn slurm(step: &JobStep, rank: u32) -> Vec<(&'static str, String)> {
     let layout = &step.layout;
     let nodes = step.layout.nodes.len();
     let count = step.layout.count;
@@ -86,7 +86,7 @@ fn slurm(step: &Step, rank: u32) -> Vec<(&'static str, String)> {
 }
 
 /// Replaces the worker's description of a multi-node job with that of the step. Values that the user has changed stay.
-fn describe_to_pytorch(step: &Step, rank: u32, all: &mut Environment) {
+fn describe_to_pytorch(step: &JobStep, rank: u32, all: &mut Environment) {
     let job = ["NODES", "NODE_RANK", "PROCS", "NODE_ADDRESSES"]
         .map(|name| env::var(format!("MILLGRID_{name}")));
     let [Ok(nodes), Ok(node), Ok(procs), Ok(addresses)] = job else {

@@ -231,7 +231,7 @@ impl Rules {
             .strip_prefix(b"\xef\xbb\xbf")
             .unwrap_or(&text)
             .split(|byte| *byte == end);
-        let mut room = MAX_EXPANDED_BYTES;
+        let mut space = MAX_EXPANDED_BYTES;
         for (line, number) in lines
             .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
             .zip(1..)
@@ -248,7 +248,7 @@ impl Rules {
                     Failure::usage("", format!("{} {problem}", place()))
                         .hint("write patterns as in `.gitignore`")
                 };
-                for line in expand_braces(line, &mut room)
+                for line in expand_braces(line, &mut space)
                     .ok_or_else(|| wrong("has too many alternatives"))?
                 {
                     patterns.extend(

@@ -86,8 +86,8 @@ impl Pattern {
     }
 }
 
-/// One line for each alternative of `{a,b}`, which only `.millgridignore` has; `None` if they exceed `room` bytes.
-pub(super) fn expand_braces(line: &[u8], room: &mut usize) -> Option<Vec<Vec<u8>>> {
+/// One line for each alternative of `{a,b}`, which only `.millgridignore` has; `None` if they exceed `space` bytes.
+pub(super) fn expand_braces(line: &[u8], space: &mut usize) -> Option<Vec<Vec<u8>>> {
     let mut pending = vec![line.to_vec()];
     let mut lines = Vec::new();
     while let Some(line) = pending.pop() {
@@ -105,7 +105,7 @@ pub(super) fn expand_braces(line: &[u8], room: &mut usize) -> Option<Vec<Vec<u8>
         };
         for choice in line[open + 1..close].split(|byte| *byte == b',') {
             let expanded = [&line[..open], choice, &line[close + 1..]].concat();
-            *room = room.checked_sub(expanded.len())?;
+            *space = space.checked_sub(expanded.len())?;
             pending.push(expanded);
         }
     }

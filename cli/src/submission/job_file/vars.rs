@@ -79,28 +79,28 @@ impl Vars {
 
     /// Fills every variable that `text` depends on, depth first. A chain may be as long as the file, so this doesn't recurse.
     fn resolve(&self, text: &str) -> Result<(), String> {
-        enum Step<'v> {
+        enum Visit<'v> {
             Enter(&'v str),
             Leave(&'v str, &'v str),
         }
-        let mut steps: Vec<Step<'_>> = template::placeholders(text)
+        let mut visits: Vec<Visit<'_>> = template::placeholders(text)
             .into_iter()
-            .map(Step::Enter)
+            .map(Visit::Enter)
             .collect();
         let mut entered = BTreeSet::new();
-        while let Some(step) = steps.pop() {
-            match step {
-                Step::Enter(name) => {
+        while let Some(visit) = visits.pop() {
+            match visit {
+                Visit::Enter(name) => {
                     let Some(value) = self.values.get(name).filter(|_| !self.was_used(name)) else {
                         continue;
                     };
                     if !entered.insert(name) {
                         return Err(format!("the variable `{name}` is part of its own value"));
                     }
-                    steps.push(Step::Leave(name, value));
-                    steps.extend(template::placeholders(value).into_iter().map(Step::Enter));
+                    visits.push(Visit::Leave(name, value));
+                    visits.extend(template::placeholders(value).into_iter().map(Visit::Enter));
                 }
-                Step::Leave(name, value) => {
+                Visit::Leave(name, value) => {
                     let filled = self.substitute(value)?;
                     self.filled.borrow_mut().insert(name.to_owned(), filled);
                 }

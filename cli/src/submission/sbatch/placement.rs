@@ -262,11 +262,11 @@ async fn wait_for_namesakes(spec: &mut JobSpec, grid: &client::Grid) -> Result<(
             None,
         )
         .await?;
-    let room = limits::DEPENDENCIES.saturating_sub(spec.after.len());
+    let free_dependencies = limits::DEPENDENCIES.saturating_sub(spec.after.len());
     spec.after.extend(
         jobs.iter()
             .filter(|job| job.name == name)
-            .take(room)
+            .take(free_dependencies)
             .map(|job| Dependency {
                 job_id: job.id,
                 condition: DependencyCondition::Any.into(),

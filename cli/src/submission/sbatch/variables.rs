@@ -84,7 +84,7 @@ pub fn per_node(total: u64, nodes: u64) -> String {
 }
 
 /// The variables that a batch script of Slurm finds in its environment, but for what only the worker knows.
-pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Variable> {
+pub fn of_batch_script(options: &Options, shape: &Shape, directory: &str) -> Vec<Variable> {
     let mut variables = basic(options, shape);
     let text = |name: &str, value: &str| given(name, template::literal(value));
     let cpus = options

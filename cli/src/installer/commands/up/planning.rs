@@ -22,7 +22,7 @@ use crate::{
 pub struct Planner<'a> {
     /// The command line.
     pub args: &'a Args,
-    /// The command's surroundings.
+    /// The run of `up` that asks for the plan.
     pub invocation: &'a Invocation,
     /// Terraform.
     pub terraform: &'a Terraform,
