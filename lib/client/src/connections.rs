@@ -14,7 +14,7 @@ use std::{
 use proto::inside::TOKEN_HEADER;
 use tokio::sync::Mutex;
 use tonic::{
-    Request, Status,
+    Request, Status, Streaming,
     metadata::AsciiMetadataValue,
     service::{Interceptor, interceptor::InterceptedService},
     transport::{self, Endpoint},
@@ -58,9 +58,9 @@ impl Interceptor for Token {
 pub(crate) struct Connections {
     slots: Vec<Slot>,
     good: AtomicUsize,
-    belonging: ClusterPin,
+    cluster_pin: ClusterPin,
     credentials: Credentials,
-    is_nobody: bool,
+    has_certificate: bool,
 }
 
 struct Slot {
@@ -69,9 +69,18 @@ struct Slot {
     token: Token,
     /// The socket's directory. The socket is addressed through this descriptor, as its full path may be too long.
     _folder: Option<File>,
-    /// The open channel, its generation, and the certificates that it was made with.
-    channel: Mutex<Option<(u64, Channel, Arc<Pems>)>>,
+    /// The channel that callers share.
+    channel: Mutex<Option<OpenChannel>>,
+    /// The generation of the next channel.
     generation: AtomicU64,
+}
+
+struct OpenChannel {
+    channel: Channel,
+    /// Distinguishes it from its slot's other channels, so that discarding a broken one leaves a newer one open.
+    generation: u64,
+    /// The certificates that it was made with.
+    pems: Arc<Pems>,
 }
 
 /// A connection that was alive when it was given out.
@@ -83,6 +92,12 @@ pub struct Connection {
     pub endpoint: String,
     pub(crate) slot: usize,
     pub(crate) generation: u64,
+}
+
+/// A stream of messages from a coordinator, and the connection to discard if it breaks.
+pub(crate) struct ServerStream<T> {
+    pub(crate) connection: Connection,
+    pub(crate) messages: Streaming<T>,
 }
 
 impl Connections {
@@ -107,8 +122,8 @@ impl Connections {
             slots,
             good,
             credentials,
-            belonging: ClusterPin::new(settings),
-            is_nobody: settings.cert_pem.is_empty(),
+            cluster_pin: ClusterPin::new(settings),
+            has_certificate: !settings.cert_pem.is_empty(),
         })
     }
 
@@ -126,35 +141,54 @@ impl Connections {
         &self.slots[slot].url
     }
 
-    /// A connection to an endpoint.
+    /// A connection to an endpoint: the shared one, or a new one if there is none or the certificates have changed.
     pub(crate) async fn get(&self, index: usize) -> Result<Connection, TryError> {
         let slot = &self.slots[index];
         // Held while connecting, so that a hundred callers make one connection.
-        let mut channel = slot.channel.lock().await;
+        let mut shared = slot.channel.lock().await;
+
         // A channel connects again by itself, but always with the certificate that it began with.
         let pems = self.credentials.current();
-        let (generation, channel, _) = match channel.as_ref().filter(|(.., shown)| *shown == pems) {
-            Some(open) => open.clone(),
-            None => {
-                let made = slot.connect(&pems).await?;
-                // The cluster check is skipped for a task, whose worker knows its grid, and for a caller without a
-                // certificate, who may only request one.
-                let asks = !slot.url.starts_with(SOCKET) && !self.is_nobody;
-                let belongs = !asks || self.belonging.check(&made).await?;
-                let generation = slot.generation.fetch_add(1, Ordering::Relaxed);
-                let open = (generation, made, pems);
-                if belongs {
-                    *channel = Some(open.clone());
-                }
-                open
-            }
+        if let Some(open) = shared.as_ref()
+            && open.pems == pems
+        {
+            return Ok(self.connection(index, open));
+        }
+
+        let channel = slot.connect(&pems).await?;
+        // A coordinator that has no cluster yet must be checked again, so its channel isn't shared.
+        let may_share = if self.checks_cluster(slot) {
+            self.cluster_pin.check(&channel).await?
+        } else {
+            true
         };
-        Ok(Connection {
+
+        let open = OpenChannel {
             channel,
-            endpoint: slot.url.clone(),
-            slot: index,
-            generation,
-        })
+            generation: slot.generation.fetch_add(1, Ordering::Relaxed),
+            pems,
+        };
+        let connection = self.connection(index, &open);
+        if may_share {
+            *shared = Some(open);
+        }
+        Ok(connection)
+    }
+
+    /// The cluster check is skipped for a task, whose worker knows its grid, and for a caller without a certificate, who
+    /// may only request one.
+    fn checks_cluster(&self, slot: &Slot) -> bool {
+        let is_task = slot.url.starts_with(SOCKET);
+        !is_task && self.has_certificate
+    }
+
+    fn connection(&self, slot: usize, open: &OpenChannel) -> Connection {
+        Connection {
+            channel: open.channel.clone(),
+            endpoint: self.url(slot).to_owned(),
+            slot,
+            generation: open.generation,
+        }
     }
 
     /// Sends the next caller to another endpoint, if this endpoint is still the one that is tried first.
@@ -168,14 +202,14 @@ impl Connections {
 
     /// Forgets a broken connection, and rotates.
     pub(crate) async fn discard(&self, connection: &Connection) {
-        let mut channel = self.slots[connection.slot].channel.lock().await;
-        if channel
-            .as_ref()
-            .is_some_and(|(generation, ..)| *generation == connection.generation)
+        let mut shared = self.slots[connection.slot].channel.lock().await;
+        if let Some(open) = shared.as_ref()
+            && open.generation == connection.generation
         {
-            *channel = None;
+            *shared = None;
         }
-        drop(channel);
+        drop(shared);
+
         self.rotate(connection.slot);
     }
 }

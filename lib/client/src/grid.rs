@@ -102,6 +102,99 @@ impl BestFailure {
     }
 }
 
+/// A try that failed, and the endpoint that it went to.
+struct FailedTry {
+    slot: usize,
+    trouble: TryError,
+}
+
+/// What the failed tries of one call have shown so far.
+struct CallFailures<'a> {
+    request_id: &'a str,
+    started: Instant,
+    best: BestFailure,
+    /// The endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
+    mismatched: BTreeSet<usize>,
+    has_warned_of_other_cluster: bool,
+}
+
+impl<'a> CallFailures<'a> {
+    fn new(request_id: &'a str, connections: &Connections) -> Self {
+        let first_url = connections.url(connections.good());
+        Self {
+            request_id,
+            started: Instant::now(),
+            best: BestFailure::Nobody(format!("{first_url}: not tried yet")),
+            mismatched: BTreeSet::new(),
+            has_warned_of_other_cluster: false,
+        }
+    }
+
+    /// Adds a failed try. Returns the call's error if another try can't succeed.
+    fn record(mut self, failed: FailedTry, connections: &Connections) -> Result<Self, Error> {
+        let FailedTry { slot, trouble } = failed;
+        let url = connections.url(slot);
+        tracing::debug!(url, ?trouble, "a try failed");
+
+        match trouble {
+            TryError::Final(answer) => return Err(Error::Refused(answer)),
+            TryError::Passing(answer) => {
+                self.mismatched.clear();
+                self.best.learn(BestFailure::Said(answer));
+            }
+            TryError::Silence => self.best.learn(BestFailure::Silence),
+            TryError::Transport(why) => {
+                self.best
+                    .learn(BestFailure::Nobody(format!("{url}: {why}")));
+            }
+            TryError::Identity(problem) => {
+                self.best.learn(BestFailure::Stranger {
+                    endpoint: url.to_owned(),
+                    problem,
+                });
+
+                self.mismatched.insert(slot);
+                if self.mismatched.len() >= connections.len() {
+                    return Err(self.into_error());
+                }
+            }
+            TryError::OtherCluster { found, expected } => {
+                let error = Error::OtherCluster {
+                    endpoint: url.to_owned(),
+                    found,
+                    expected,
+                };
+
+                self.mismatched.insert(slot);
+                if self.mismatched.len() >= connections.len() {
+                    return Err(error);
+                }
+
+                if !self.has_warned_of_other_cluster {
+                    self.has_warned_of_other_cluster = true;
+                    tracing::warn!("{error}; skipping this endpoint");
+                }
+                self.best.learn(BestFailure::Elsewhere(error));
+            }
+        }
+        Ok(self)
+    }
+
+    /// The warning that the call is still waiting, and why.
+    fn delay_notice(&self) -> String {
+        let best = &self.best;
+        match best {
+            BestFailure::Said(_) => format!("{best}; still trying"),
+            _ => format!("no coordinator answers; still trying ({best})"),
+        }
+    }
+
+    fn into_error(self) -> Error {
+        self.best
+            .into_error(self.started.elapsed(), self.request_id)
+    }
+}
+
 impl Grid {
     /// Checks the settings. Connections are made when they are needed.
     ///
@@ -147,20 +240,24 @@ impl Grid {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
-        let over = Instant::now() + self.timeout;
-        self.call_until(Some(self.deadline.unwrap_or(over)), request_id, attempt)
-            .await
-            .map(|(_, value)| value)
+        let deadline = self.call_deadline();
+        let (_, answer) = self.call_until(Some(deadline), request_id, attempt).await?;
+        Ok(answer)
     }
 
     /// A live connection to the coordinator that was good last, or to the next that can be reached, tried
     /// until the timeout. For streams that a caller looks after by itself; see [`Grid::discard`].
     pub async fn connection(&self) -> Result<Connection, Error> {
-        let over = self.deadline.unwrap_or(Instant::now() + self.timeout);
-        let connected = self
-            .call_until(Some(over), "", |_| async { Ok(Response::new(())) })
-            .await;
-        connected.map(|(connection, ())| connection)
+        let deadline = self.call_deadline();
+        let (connection, ()) = self
+            .call_until(Some(deadline), "", |_| async { Ok(Response::new(())) })
+            .await?;
+        Ok(connection)
+    }
+
+    /// The deadline of a call that begins now: that of [`Grid::until`], or else the end of the settings' timeout.
+    fn call_deadline(&self) -> Instant {
+        self.deadline.unwrap_or(Instant::now() + self.timeout)
     }
 
     /// Discards a broken connection: the next call makes a new one, elsewhere if it can.
@@ -195,7 +292,8 @@ impl Grid {
         Pauses::new(self.connections.len())
     }
 
-    /// Tries until `deadline` (none: for ever).
+    /// Repeats `attempt` until it succeeds, a failure is final, or `deadline` has passed (`None`: never). Returns the
+    /// answer, and the connection that it came on.
     pub(crate) async fn call_until<T, F, A>(
         &self,
         deadline: Option<Instant>,
@@ -206,72 +304,29 @@ impl Grid {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
-        let started = Instant::now();
+        let mut failures = CallFailures::new(request_id, &self.connections);
         let mut pauses = self.pauses();
-        // Endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
-        let mut strangers = BTreeSet::new();
-        let mut told = false;
-        let mut left_out = false;
-        let mut best = BestFailure::Nobody(format!(
-            "{}: not tried yet",
-            self.connections.url(self.connections.good())
-        ));
+        let mut has_warned_of_delay = false;
+
         loop {
             let now = Instant::now();
             if deadline.is_some_and(|deadline| now >= deadline) {
-                return Err(best.into_error(started.elapsed(), request_id));
+                return Err(failures.into_error());
             }
-            let try_until = deadline.map_or(now + TRY_TIMEOUT, |deadline| {
-                deadline.min(now + TRY_TIMEOUT)
-            });
-            let (slot, trouble) = match self.try_once(try_until, request_id, &attempt).await {
-                Ok(done) => return Ok(done),
+
+            let try_deadline = match deadline {
+                Some(deadline) => deadline.min(now + TRY_TIMEOUT),
+                None => now + TRY_TIMEOUT,
+            };
+            let failed = match self.try_once(try_deadline, request_id, &attempt).await {
+                Ok(answered) => return Ok(answered),
                 Err(failed) => failed,
             };
-            let url = self.connections.url(slot);
-            tracing::debug!(url, ?trouble, "a try failed");
-            match trouble {
-                TryError::Final(answer) => return Err(Error::Refused(answer)),
-                TryError::Passing(answer) => {
-                    strangers.clear();
-                    best.learn(BestFailure::Said(answer));
-                }
-                TryError::Silence => best.learn(BestFailure::Silence),
-                TryError::Transport(why) => {
-                    best.learn(BestFailure::Nobody(format!("{url}: {why}")))
-                }
-                TryError::Identity(problem) => {
-                    strangers.insert(slot);
-                    best.learn(BestFailure::Stranger {
-                        endpoint: url.to_owned(),
-                        problem,
-                    });
-                    if strangers.len() >= self.connections.len() {
-                        return Err(best.into_error(started.elapsed(), request_id));
-                    }
-                }
-                TryError::OtherCluster { found, expected } => {
-                    strangers.insert(slot);
-                    let error = Error::OtherCluster {
-                        endpoint: url.to_owned(),
-                        found,
-                        expected,
-                    };
-                    if strangers.len() >= self.connections.len() {
-                        return Err(error);
-                    }
-                    if !std::mem::replace(&mut left_out, true) {
-                        tracing::warn!("{error}; skipping this endpoint");
-                    }
-                    best.learn(BestFailure::Elsewhere(error));
-                }
-            }
-            if !told && started.elapsed() > SILENCE_WARNING_DELAY {
-                told = true;
-                self.notice(&match &best {
-                    BestFailure::Said(_) => format!("{best}; still trying"),
-                    _ => format!("no coordinator answers; still trying ({best})"),
-                });
+            failures = failures.record(failed, &self.connections)?;
+
+            if !has_warned_of_delay && failures.started.elapsed() > SILENCE_WARNING_DELAY {
+                has_warned_of_delay = true;
+                self.notice(&failures.delay_notice());
             }
             pauses.wait(deadline).await;
         }
@@ -283,7 +338,7 @@ impl Grid {
         until: Instant,
         request_id: &str,
         attempt: &F,
-    ) -> Result<(Connection, T), (usize, TryError)>
+    ) -> Result<(Connection, T), FailedTry>
     where
         F: Fn(Channel) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
@@ -291,26 +346,29 @@ impl Grid {
         let slot = self.connections.good();
         let connection = match timeout_at(until, self.connections.get(slot)).await {
             Ok(Ok(connection)) => connection,
-            failed => {
+            Ok(Err(trouble)) => {
                 self.connections.rotate(slot);
-                let too_late = || TryError::Transport("no connection in time".to_owned());
-                return Err((
-                    slot,
-                    failed.map_or_else(|_| too_late(), |made| made.err().unwrap_or_else(too_late)),
-                ));
+                return Err(FailedTry { slot, trouble });
+            }
+            Err(_elapsed) => {
+                self.connections.rotate(slot);
+                let trouble = TryError::Transport("no connection in time".to_owned());
+                return Err(FailedTry { slot, trouble });
             }
         };
+
         let trouble = match timeout_at(until, attempt(connection.channel.clone())).await {
             Ok(Ok(response)) => return Ok((connection, response.into_inner())),
             Ok(Err(status)) => TryError::from_status(&status, request_id),
-            Err(_) => TryError::Silence,
+            Err(_elapsed) => TryError::Silence,
         };
+
         match trouble {
             // The connection is sound, since it delivered the refusal.
             TryError::Final(_) => {}
             TryError::Passing(_) => self.connections.rotate(slot),
             _ => self.connections.discard(&connection).await,
         }
-        Err((slot, trouble))
+        Err(FailedTry { slot, trouble })
     }
 }

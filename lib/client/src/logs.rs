@@ -7,9 +7,8 @@ use proto::v1::{
     LogStream, ReadLogsRequest, ReadLogsResponse, job_service_client::JobServiceClient,
 };
 use tokio::time::{Duration, Instant};
-use tonic::Streaming;
 
-use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::TryError};
+use crate::{Answer, Error, Grid, backoff::Pauses, connections::ServerStream, error::TryError};
 
 /// After this long without data, the reason for the delay is logged as a warning.
 const STALL_WARNING_DELAY: Duration = Duration::from_secs(3);
@@ -35,12 +34,12 @@ pub struct Piece {
 pub struct Logs {
     grid: Grid,
     request: ReadLogsRequest,
-    open: Option<(Connection, Streaming<ReadLogsResponse>)>,
+    open: Option<ServerStream<ReadLogsResponse>>,
     pauses: Pauses,
     /// Whether the open stream was asked for one attempt although its caller wants all that follow.
-    narrowed: bool,
+    is_narrowed: bool,
     /// Whether the attempt that is read is not the first: its streams begin at 0, whatever the caller asked.
-    later: bool,
+    is_later_attempt: bool,
     /// Number of the attempt that was read last.
     attempt: u32,
     stdout: Position,
@@ -59,20 +58,17 @@ struct Position {
 impl Logs {
     pub(crate) fn new(grid: Grid, request: ReadLogsRequest) -> Self {
         let pauses = grid.pauses();
-        let stdout = Position::default();
-        let stderr = Position::default();
-        let times = BTreeMap::new();
         Self {
             grid,
             request,
             open: None,
             pauses,
-            narrowed: false,
-            later: false,
+            is_narrowed: false,
+            is_later_attempt: false,
             attempt: 0,
-            stdout,
-            stderr,
-            times,
+            stdout: Position::default(),
+            stderr: Position::default(),
+            times: BTreeMap::new(),
         }
     }
 
@@ -86,31 +82,30 @@ impl Logs {
     pub async fn next(&mut self) -> Result<Option<Piece>, Error> {
         let started = Instant::now();
         // The last transient refusal, reported as the cause if time runs out.
-        let mut passing: Option<Box<Answer>> = None;
-        let mut told = false;
+        let mut last_refusal: Option<Box<Answer>> = None;
+        let mut has_warned_of_stall = false;
+
         loop {
             let request = self.resumed();
-            let (connection, stream) = match &mut self.open {
-                Some(open) => open,
+            let stream = match &mut self.open {
+                Some(stream) => stream,
                 closed => {
-                    self.narrowed = request.attempt != self.request.attempt;
-                    closed.insert(
-                        open(&self.grid, request)
-                            .await
-                            .map_err(|error| late(error, passing.take()))?,
-                    )
+                    self.is_narrowed = request.attempt != self.request.attempt;
+                    match open(&self.grid, request).await {
+                        Ok(stream) => closed.insert(stream),
+                        Err(error) => return Err(with_cause(error, last_refusal)),
+                    }
                 }
             };
-            let Some(message) = self.grid.message(stream).await else {
-                return Err(late(
-                    Error::TimedOut {
-                        waited: started.elapsed(),
-                        request_id: String::new(),
-                    },
-                    passing,
-                ));
+
+            let Some(received) = self.grid.message(&mut stream.messages).await else {
+                let timed_out = Error::TimedOut {
+                    waited: started.elapsed(),
+                    request_id: String::new(),
+                };
+                return Err(with_cause(timed_out, last_refusal));
             };
-            match message {
+            match received {
                 Ok(Some(message)) => {
                     self.pauses = self.grid.pauses();
                     match self.take(message) {
@@ -120,57 +115,71 @@ impl Logs {
                     }
                     continue;
                 }
-                Ok(None) if self.narrowed && self.request.follow => {
-                    // The attempt that was resumed is read to its end; there may be a later one. Asked from here on,
-                    // the coordinator sends nothing of this one again.
-                    (self.stdout.ended, self.stderr.ended) = (true, true);
-                    self.narrowed = false;
-                    let request = ReadLogsRequest {
-                        attempt: self.request.attempt,
-                        ..self.resumed()
-                    };
-                    self.open = Some(open(&self.grid, request).await?);
+                Ok(None) if self.is_narrowed && self.request.follow => {
+                    let widened = self.widen();
+                    self.open = Some(open(&self.grid, widened).await?);
                     continue;
                 }
                 Ok(None) => return Ok(None),
                 Err(status) => match TryError::from_status(&status, "") {
                     TryError::Final(answer) => return Err(Error::Refused(answer)),
-                    TryError::Passing(answer) => passing = Some(answer),
+                    TryError::Passing(answer) => last_refusal = Some(answer),
                     TryError::Transport(_)
                     | TryError::Identity(_)
                     | TryError::OtherCluster { .. }
                     | TryError::Silence => {}
                 },
             }
-            if let Some(answer) = passing
-                .as_ref()
-                .filter(|_| !told && started.elapsed() >= STALL_WARNING_DELAY)
+
+            if let Some(answer) = &last_refusal
+                && !has_warned_of_stall
+                && started.elapsed() >= STALL_WARNING_DELAY
             {
-                told = true;
+                has_warned_of_stall = true;
                 self.grid.notice(&format!(
                     "the log can't be read yet; still trying ({})",
                     answer.message
                 ));
             }
-            self.grid.discard(connection).await;
+
+            // The stream has broken. The next one resumes at the current offsets.
+            self.grid.discard(&stream.connection).await;
             self.open = None;
             self.pauses.wait(self.grid.deadline()).await;
         }
     }
 
+    /// Ends the attempt that a narrowed stream was for, and returns the request for the attempts that may follow. At
+    /// these offsets, the coordinator sends nothing of the ended attempt again.
+    fn widen(&mut self) -> ReadLogsRequest {
+        self.stdout.ended = true;
+        self.stderr.ended = true;
+        self.is_narrowed = false;
+
+        ReadLogsRequest {
+            attempt: self.request.attempt,
+            ..self.resumed()
+        }
+    }
+
     /// The request that resumes reading at the current offsets.
     fn resumed(&self) -> ReadLogsRequest {
-        let from = |position: Position, asked: i64| match position.next {
-            Some(next) => next as i64,
-            None if self.later => 0,
-            None => asked,
-        };
         let mut request = self.request;
-        request.stdout_offset = from(self.stdout, request.stdout_offset);
-        request.stderr_offset = from(self.stderr, request.stderr_offset);
-        if self.later {
+
+        // The caller's offsets and start time apply only to the first attempt.
+        if self.is_later_attempt {
+            request.stdout_offset = 0;
+            request.stderr_offset = 0;
             request.since_ms = 0;
         }
+
+        if let Some(next) = self.stdout.next {
+            request.stdout_offset = next as i64;
+        }
+        if let Some(next) = self.stderr.next {
+            request.stderr_offset = next as i64;
+        }
+
         // Offsets hold for the attempt that was being read alone.
         if self.attempt != 0 {
             request.attempt = self.attempt;
@@ -184,12 +193,10 @@ impl Logs {
             return MessageOutcome::Nothing;
         }
         if message.attempt > self.attempt {
-            self.later = self.attempt != 0;
-            self.attempt = message.attempt;
-            (self.stdout, self.stderr) = (Position::default(), Position::default());
+            self.begin_attempt(message.attempt);
         }
+
         let stream = message.stream();
-        let begin = if self.later { Some(0) } else { None };
         let position = match stream {
             LogStream::Stdout => &mut self.stdout,
             LogStream::Stderr => &mut self.stderr,
@@ -198,31 +205,42 @@ impl Logs {
         if position.ended {
             return MessageOutcome::Nothing;
         }
-        let expected = position.next.or(begin).unwrap_or(message.offset);
-        if message.offset > expected && !self.narrowed {
+
+        let expected_offset = match position.next {
+            Some(next) => next,
+            None if self.is_later_attempt => 0,
+            None => message.offset,
+        };
+        if message.offset > expected_offset && !self.is_narrowed {
             // The offsets were those of an earlier attempt. A request by number gets this attempt from its start.
             return MessageOutcome::Skipped;
         }
-        let known = usize::try_from(expected.saturating_sub(message.offset)).unwrap_or(usize::MAX);
-        let data = message.data.slice(known.min(message.data.len())..);
-        let offset = expected.max(message.offset);
+
+        let data = data_from(&message, expected_offset);
+        let offset = expected_offset.max(message.offset);
         position.next = Some(offset + data.len() as u64 + message.lost_bytes);
         position.ended = message.end;
+
         if data.is_empty() && message.lost_bytes == 0 && !message.end {
             return MessageOutcome::Nothing;
         }
-        let attempt = message.attempt;
-        let lost_bytes = message.lost_bytes;
-        let end = message.end;
+
         self.times = message.times;
         MessageOutcome::Piece(Piece {
             stream,
-            attempt,
+            attempt: message.attempt,
             offset,
             data,
-            lost_bytes,
-            end,
+            lost_bytes: message.lost_bytes,
+            end: message.end,
         })
+    }
+
+    fn begin_attempt(&mut self, attempt: u32) {
+        self.is_later_attempt = self.attempt != 0;
+        self.attempt = attempt;
+        self.stdout = Position::default();
+        self.stderr = Position::default();
     }
 }
 
@@ -235,9 +253,16 @@ enum MessageOutcome {
     Skipped,
 }
 
+/// The message's data, without the bytes that come before this offset of the stream.
+fn data_from(message: &ReadLogsResponse, offset: u64) -> Bytes {
+    let earlier_bytes = offset.saturating_sub(message.offset);
+    let start = earlier_bytes.min(message.data.len() as u64);
+    message.data.slice(start as usize..)
+}
+
 /// Turns a timeout into `Unavailable` if a coordinator gave a reason for the delay.
-fn late(error: Error, passing: Option<Box<Answer>>) -> Error {
-    match (error, passing) {
+fn with_cause(error: Error, last_refusal: Option<Box<Answer>>) -> Error {
+    match (error, last_refusal) {
         (Error::TimedOut { waited, .. }, Some(answer)) => Error::Unavailable { waited, answer },
         (error, _) => error,
     }
@@ -246,7 +271,12 @@ fn late(error: Error, passing: Option<Box<Answer>>) -> Error {
 async fn open(
     grid: &Grid,
     request: ReadLogsRequest,
-) -> Result<(Connection, Streaming<ReadLogsResponse>), Error> {
+) -> Result<ServerStream<ReadLogsResponse>, Error> {
     let attempt = |channel| async move { JobServiceClient::new(channel).read_logs(request).await };
-    grid.call_until(grid.deadline(), "", attempt).await
+
+    let (connection, messages) = grid.call_until(grid.deadline(), "", attempt).await?;
+    Ok(ServerStream {
+        connection,
+        messages,
+    })
 }

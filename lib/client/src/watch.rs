@@ -2,16 +2,15 @@
 
 use proto::v1::{WatchJobsRequest, WatchJobsResponse, job_service_client::JobServiceClient};
 use tokio::time::Instant;
-use tonic::Streaming;
 
-use crate::{Connection, Error, Grid, backoff::Pauses, error::TryError};
+use crate::{Error, Grid, backoff::Pauses, connections::ServerStream, error::TryError};
 
 /// Changes of jobs in the order of the log, without a gap: where a stream breaks, the next begins with the last token.
 /// Only the last part of a large change has a token, so the parts before a break may come again.
 pub struct Watch {
     grid: Grid,
     request: WatchJobsRequest,
-    open: Option<(Connection, Streaming<WatchJobsResponse>)>,
+    open: Option<ServerStream<WatchJobsResponse>>,
     pauses: Pauses,
 }
 
@@ -38,29 +37,21 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchJobsResponse, Error> {
         let started = Instant::now();
         loop {
-            let (connection, stream) = match &mut self.open {
-                Some(open) => open,
+            let stream = match &mut self.open {
+                Some(stream) => stream,
                 closed => match open(&self.grid, &self.request).await {
-                    Ok(open) => closed.insert(open),
-                    // Coordinators had been reached, and time ran out while they were away.
-                    Err(Error::Unreachable { .. } | Error::Unavailable { .. })
-                        if !self.request.resume_token.is_empty() =>
-                    {
-                        return Err(Error::TimedOut {
-                            waited: started.elapsed(),
-                            request_id: String::new(),
-                        });
+                    Ok(stream) => closed.insert(stream),
+                    Err(error) if is_outage(&error, &self.request) => {
+                        return Err(timed_out(started));
                     }
                     Err(error) => return Err(error),
                 },
             };
-            let Some(message) = self.grid.message(stream).await else {
-                return Err(Error::TimedOut {
-                    waited: started.elapsed(),
-                    request_id: String::new(),
-                });
+
+            let Some(received) = self.grid.message(&mut stream.messages).await else {
+                return Err(timed_out(started));
             };
-            match message {
+            match received {
                 Ok(Some(message)) => {
                     if !message.resume_token.is_empty() {
                         self.request.resume_token.clone_from(&message.resume_token);
@@ -75,7 +66,9 @@ impl Watch {
                     }
                 }
             }
-            self.grid.discard(connection).await;
+
+            // The stream has ended or broken. The next one resumes at the last token.
+            self.grid.discard(&stream.connection).await;
             self.open = None;
             self.pauses.wait(self.grid.deadline()).await;
         }
@@ -85,10 +78,28 @@ impl Watch {
 async fn open(
     grid: &Grid,
     request: &WatchJobsRequest,
-) -> Result<(Connection, Streaming<WatchJobsResponse>), Error> {
+) -> Result<ServerStream<WatchJobsResponse>, Error> {
     let attempt = |channel| {
         let request = request.clone();
         async move { JobServiceClient::new(channel).watch_jobs(request).await }
     };
-    grid.call_until(grid.deadline(), "", attempt).await
+
+    let (connection, messages) = grid.call_until(grid.deadline(), "", attempt).await?;
+    Ok(ServerStream {
+        connection,
+        messages,
+    })
+}
+
+/// Whether coordinators had been reached, as the token shows, and time ran out while they were away.
+fn is_outage(error: &Error, request: &WatchJobsRequest) -> bool {
+    let is_away = matches!(error, Error::Unreachable { .. } | Error::Unavailable { .. });
+    is_away && !request.resume_token.is_empty()
+}
+
+fn timed_out(started: Instant) -> Error {
+    Error::TimedOut {
+        waited: started.elapsed(),
+        request_id: String::new(),
+    }
 }
