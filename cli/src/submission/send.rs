@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, btree_map},
     io::IsTerminal,
+    mem, slice,
 };
 
 use proto::v1::{
@@ -10,80 +11,92 @@ use proto::v1::{
     plan_jobs_response::JobPlan, submit_jobs_request::Edge,
 };
 
-use super::{archive::Archives, build::PreparedJob, costs, placeholders, planning, upload};
-use crate::{connection::context, failure::Failure, grammar::selector::JobRef, local::user_state};
+use super::{
+    archive::Archives,
+    build::{Former, PreparedJob},
+    costs, placeholders, planning, upload,
+};
+use crate::{
+    connection::context::{self, Context},
+    failure::Failure,
+    grammar::selector::JobRef,
+    local::user_state,
+};
 
-/// Submits one job.
+/// Submits one job, after uploading what it refers to.
 pub async fn send(
-    mut built: PreparedJob,
+    mut prepared: PreparedJob,
     request_id: Option<String>,
     grid: &client::Grid,
-    context: &context::Context,
+    context: &Context,
 ) -> Result<Job, Failure> {
-    let may_repeat = request_id.is_some();
-    let request_id = named(request_id)?;
-    let archives = complete(std::slice::from_mut(&mut built), grid, context).await?;
-    note_lost_files(std::slice::from_ref(&built.spec), context);
-    // A repeated request is answered even if the same job would now be refused.
-    if archives.are_large() && !may_repeat {
-        grid.jobs()
-            .plan(PlanJobsRequest {
-                specs: vec![built.spec.clone()],
-                edges: Vec::new(),
-            })
-            .await?;
+    let may_be_repeat = request_id.is_some();
+    let request_id = given_or_random(request_id)?;
+
+    let archives = complete(slice::from_mut(&mut prepared), grid, context).await?;
+    note_lost_files(slice::from_ref(&prepared.spec), context);
+
+    // A dry run saves a large upload for a job that the grid would refuse. A repeated request skips it, because that is
+    // answered even if the same job would now be refused.
+    if archives.are_large() && !may_be_repeat {
+        let dry_run = PlanJobsRequest {
+            specs: vec![prepared.spec.clone()],
+            edges: Vec::new(),
+        };
+        grid.jobs().plan(dry_run).await?;
     }
+
     archives.upload(grid, context).await?;
-    upload::upload(grid, built.chunks).await?;
-    let job = grid
-        .jobs()
-        .submit(SubmitJobRequest {
-            request_id,
-            spec: Some(built.spec.into()),
-        })
-        .await?;
+    upload::upload(grid, prepared.chunks).await?;
+
+    let request = SubmitJobRequest {
+        request_id,
+        spec: Some(prepared.spec.into()),
+    };
+    let job = grid.jobs().submit(request).await?;
+
     costs::warn_of_budgets(&job.budget_warnings, context);
     Ok(job)
 }
 
-/// Submits several jobs, all or none; in the order in which they are given.
+/// Submits several jobs, all or none. Returns them in the order in which they are given.
 pub async fn send_all(
     jobs: Vec<PreparedJob>,
     edges: Vec<Edge>,
     request_id: Option<String>,
     grid: &client::Grid,
-    context: &context::Context,
+    context: &Context,
 ) -> Result<Vec<Job>, Failure> {
-    let request_id = named(request_id)?;
+    let request_id = given_or_random(request_id)?;
+
     let specs = store(jobs, grid, context).await?;
     note_lost_files(&specs, context);
-    let jobs = grid
-        .jobs()
-        .submit_all(SubmitJobsRequest {
-            request_id,
-            specs,
-            edges,
-        })
-        .await?
-        .jobs;
-    costs::warn_of_budgets(jobs.iter().flat_map(|job| &job.budget_warnings), context);
-    Ok(jobs)
+
+    let request = SubmitJobsRequest {
+        request_id,
+        specs,
+        edges,
+    };
+    let submitted = grid.jobs().submit_all(request).await?.jobs;
+
+    let budget_warnings = submitted.iter().flat_map(|job| &job.budget_warnings);
+    costs::warn_of_budgets(budget_warnings, context);
+    Ok(submitted)
 }
 
 /// Uploads the rows, files and archives of jobs, and returns the specs that refer to them.
 pub async fn store(
     mut jobs: Vec<PreparedJob>,
     grid: &client::Grid,
-    context: &context::Context,
+    context: &Context,
 ) -> Result<Vec<JobSpec>, Failure> {
-    complete(&mut jobs, grid, context)
-        .await?
-        .upload(grid, context)
-        .await?;
+    let archives = complete(&mut jobs, grid, context).await?;
+    archives.upload(grid, context).await?;
+
     let mut specs = Vec::with_capacity(jobs.len());
     for PreparedJob { spec, chunks, .. } in jobs {
         upload::upload(grid, chunks).await?;
-        specs.push(unmarked(spec));
+        specs.push(without_schedule_label(spec));
     }
     Ok(specs)
 }
@@ -92,16 +105,16 @@ pub async fn store(
 pub async fn unstored(
     mut jobs: Vec<PreparedJob>,
     grid: &client::Grid,
-    context: &context::Context,
+    context: &Context,
 ) -> Result<Vec<JobSpec>, Failure> {
-    complete(&mut jobs, grid, context)
-        .await?
-        .plan(grid, context)
-        .await?;
-    Ok(jobs.into_iter().map(|built| unmarked(built.spec)).collect())
+    let archives = complete(&mut jobs, grid, context).await?;
+    archives.plan(grid, context).await?;
+
+    let specs = jobs.into_iter().map(|prepared| prepared.spec);
+    Ok(specs.map(without_schedule_label).collect())
 }
 
-fn unmarked(mut spec: JobSpec) -> JobSpec {
+fn without_schedule_label(mut spec: JobSpec) -> JobSpec {
     spec.labels.remove(placeholders::SCHEDULE_LABEL);
     spec
 }
@@ -112,136 +125,190 @@ pub async fn plan(
     jobs: &mut [PreparedJob],
     edges: &[Edge],
     grid: &client::Grid,
-    context: &context::Context,
+    context: &Context,
 ) -> Result<Vec<JobPlan>, Failure> {
     let archives = complete(jobs, grid, context).await?;
-    let specs: Vec<&JobSpec> = jobs.iter().map(|built| &built.spec).collect();
+
+    let specs: Vec<&JobSpec> = jobs.iter().map(|prepared| &prepared.spec).collect();
     let plans = planning::plans(&specs, edges, grid, context).await?;
     archives.plan(grid, context).await?;
+
     costs::warn_of_budgets(plans.iter().flat_map(|plan| &plan.budget_warnings), context);
     Ok(plans)
 }
 
 /// Resolves the Slurm options of a job that depend on the grid: partitions, nodes, `--exclusive` and `singleton`.
-pub async fn place(built: &mut PreparedJob, context: &context::Context) -> Result<(), Failure> {
-    if let Some(placement) = built.placement.take() {
-        built
-            .notes
-            .extend(placement.resolve(&mut built.spec, &context.grid()?).await?);
-    }
+pub async fn place(prepared: &mut PreparedJob, context: &Context) -> Result<(), Failure> {
+    let Some(placement) = prepared.placement.take() else {
+        return Ok(());
+    };
+
+    let grid = context.grid()?;
+    let notes = placement.resolve(&mut prepared.spec, &grid).await?;
+    prepared.notes.extend(notes);
     Ok(())
 }
 
 /// Tells a person who ships a project without outputs that its files will be lost: for every array, else once a day.
-fn note_lost_files(specs: &[JobSpec], context: &context::Context) {
-    let loses = specs.iter().all(|spec| spec.outputs.is_empty())
-        && specs.iter().any(|spec| spec.project().is_some());
-    let is_array = specs.iter().any(|spec| spec.array.is_some());
-    if loses && std::io::stderr().is_terminal() && (is_array || user_state::is_due("outputs")) {
+fn note_lost_files(specs: &[JobSpec], context: &Context) {
+    let ships_project = specs.iter().any(|spec| spec.project().is_some());
+    let has_outputs = specs.iter().any(|spec| !spec.outputs.is_empty());
+    if !ships_project || has_outputs || !std::io::stderr().is_terminal() {
+        return;
+    }
+
+    let has_array = specs.iter().any(|spec| spec.array.is_some());
+    if has_array || user_state::is_due("outputs") {
         context.done("files that a task writes are deleted when it ends; keep them with e.g. `--out results/`");
     }
 }
 
-fn named(request_id: Option<String>) -> Result<String, Failure> {
-    match request_id.as_deref() {
-        Some("") => {
+/// The ID of `--request-id`, or else a random one.
+fn given_or_random(request_id: Option<String>) -> Result<String, Failure> {
+    match request_id {
+        None => Ok(client::request_id()),
+        Some(given) if given.is_empty() => {
             Err(Failure::usage("request-id", "it is empty")
                 .hint("leave it out to get a random one"))
         }
-        _ => Ok(request_id.unwrap_or_else(client::request_id)),
+        Some(given) => Ok(given),
     }
 }
 
-/// Fills in the number of the caller's newest job, what is reused from earlier jobs, and the hashes of archives.
+/// Fills in the ID of the caller's newest job, what is reused from earlier jobs, and the hashes of archives. Returns the
+/// packed archives, which are still to be uploaded.
 async fn complete(
     jobs: &mut [PreparedJob],
     grid: &client::Grid,
-    context: &context::Context,
+    context: &Context,
 ) -> Result<Archives, Failure> {
-    if jobs.iter().any(|built| built.spec.max_cost_nanos > 0) {
+    if jobs.iter().any(|prepared| prepared.spec.max_cost_nanos > 0) {
         costs::warn_without_prices("`--max-cost`", grid, context).await;
     }
-    let mut last = None;
-    let mut specs = BTreeMap::new();
-    for built in jobs.iter_mut() {
-        for dependency in std::mem::take(&mut built.after_last) {
-            let job_id = match last {
-                Some(id) => id,
-                None => *last.insert(context::job_id(grid, JobRef::Last).await?),
-            };
-            built.spec.after.push(Dependency {
-                job_id,
-                ..dependency
-            });
-        }
-        let former = std::mem::take(&mut built.former);
-        for job in former
-            .rows
-            .iter()
-            .chain(&former.environment)
-            .chain(former.files.iter().map(|(job, _)| job))
-        {
-            if let btree_map::Entry::Vacant(missing) = specs.entry(*job) {
-                missing.insert(context::readable_spec(grid, *job).await?);
-            }
-        }
-        take_over(&mut built.spec, &former, &specs)?;
+
+    // The grid is asked for each of these only once, however many jobs need it.
+    let mut last_job_id = None;
+    let mut former_specs = BTreeMap::new();
+    for prepared in jobs.iter_mut() {
+        add_dependencies_on_last(prepared, &mut last_job_id, grid).await?;
+
+        let former = mem::take(&mut prepared.former);
+        get_former_specs(&former, &mut former_specs, grid).await?;
+        reuse(&mut prepared.spec, &former, &former_specs)?;
     }
-    Archives::pack(
-        jobs.iter_mut()
-            .map(|built| (&mut built.spec, std::mem::take(&mut built.sources))),
-        context,
-    )
+
+    let specs_and_sources = jobs
+        .iter_mut()
+        .map(|prepared| (&mut prepared.spec, mem::take(&mut prepared.sources)));
+    Archives::pack(specs_and_sources, context)
 }
 
-/// Copies references to rows and files of earlier jobs into `spec`.
-fn take_over(
-    spec: &mut JobSpec,
-    former: &super::build::Former,
-    specs: &BTreeMap<u64, JobSpec>,
+/// Moves the dependencies on the caller's newest job into the spec. `last_job_id` caches that job's ID.
+async fn add_dependencies_on_last(
+    prepared: &mut PreparedJob,
+    last_job_id: &mut Option<u64>,
+    grid: &client::Grid,
 ) -> Result<(), Failure> {
-    if let Some(job) = former.rows {
-        let array = specs
-            .get(&job)
-            .and_then(|spec| spec.array.clone())
-            .filter(|array| array.rows.is_some());
-        let array = array.ok_or_else(|| {
-            Failure::usage("", format!("job {job} has no rows to reuse"))
-                .hint("name a file with the rows instead")
-        })?;
-        let names = array
-            .rows
-            .as_ref()
-            .map(|rows| rows.placeholders.clone())
-            .unwrap_or_default();
-        placeholders::check(spec, &names)?;
-        spec.array = Some(array);
+    if prepared.after_last.is_empty() {
+        return Ok(());
     }
-    if let Some(job) = former.environment {
-        let environment = specs
-            .get(&job)
-            .and_then(|spec| spec.python_environment.clone());
-        spec.python_environment = Some(environment.ok_or_else(|| {
-            Failure::usage("", format!("job {job} has no Python environment"))
-                .hint("name a requirements file instead")
-        })?);
-    }
-    for (job, path) in &former.files {
-        if let Some(archive) = specs
-            .get(job)
-            .and_then(|spec| spec.archives.iter().find(|one| one.path == *path))
-        {
-            spec.archives.push(archive.clone());
-            continue;
-        }
-        let file = specs
-            .get(job)
-            .and_then(|spec| spec.files.iter().find(|file| file.path == *path));
-        let file = file.ok_or_else(|| {
-            Failure::usage("", format!("no file `{path}` was uploaded with job {job}"))
-                .hint("name a local file or an object on S3 instead")
-        })?;
-        spec.files.push(file.clone());
+
+    let job_id = match *last_job_id {
+        Some(known) => known,
+        None => context::job_id(grid, JobRef::Last).await?,
+    };
+    *last_job_id = Some(job_id);
+
+    for dependency in mem::take(&mut prepared.after_last) {
+        prepared.spec.after.push(Dependency {
+            job_id,
+            ..dependency
+        });
     }
     Ok(())
+}
+
+/// Adds the spec of each job that `former` names to `former_specs`, unless it is there already.
+async fn get_former_specs(
+    former: &Former,
+    former_specs: &mut BTreeMap<u64, JobSpec>,
+    grid: &client::Grid,
+) -> Result<(), Failure> {
+    for job_id in former.job_ids() {
+        if let btree_map::Entry::Vacant(missing) = former_specs.entry(job_id) {
+            missing.insert(context::readable_spec(grid, job_id).await?);
+        }
+    }
+    Ok(())
+}
+
+/// Copies references to the rows, environment and files of earlier jobs into `spec`. `former_specs` must have the spec of
+/// every job that `former` names.
+fn reuse(
+    spec: &mut JobSpec,
+    former: &Former,
+    former_specs: &BTreeMap<u64, JobSpec>,
+) -> Result<(), Failure> {
+    if let Some(job_id) = former.rows {
+        reuse_rows(spec, job_id, &former_specs[&job_id])?;
+    }
+    if let Some(job_id) = former.environment {
+        reuse_environment(spec, job_id, &former_specs[&job_id])?;
+    }
+    for (job_id, path) in &former.files {
+        reuse_file(spec, path, *job_id, &former_specs[job_id])?;
+    }
+    Ok(())
+}
+
+/// Gives `spec` the array of an earlier job, whose rows must fill all of its placeholders.
+fn reuse_rows(spec: &mut JobSpec, job_id: u64, former_spec: &JobSpec) -> Result<(), Failure> {
+    let array = former_spec.array.as_ref();
+    let Some(rows) = array.and_then(|array| array.rows.as_ref()) else {
+        return Err(
+            Failure::usage("", format!("job {job_id} has no rows to reuse"))
+                .hint("name a file with the rows instead"),
+        );
+    };
+
+    placeholders::check(spec, &rows.placeholders)?;
+    spec.array = array.cloned();
+    Ok(())
+}
+
+fn reuse_environment(
+    spec: &mut JobSpec,
+    job_id: u64,
+    former_spec: &JobSpec,
+) -> Result<(), Failure> {
+    let Some(environment) = &former_spec.python_environment else {
+        return Err(
+            Failure::usage("", format!("job {job_id} has no Python environment"))
+                .hint("name a requirements file instead"),
+        );
+    };
+
+    spec.python_environment = Some(environment.clone());
+    Ok(())
+}
+
+/// Gives `spec` the archive or the file that an earlier job has at this path.
+fn reuse_file(
+    spec: &mut JobSpec,
+    path: &str,
+    job_id: u64,
+    former_spec: &JobSpec,
+) -> Result<(), Failure> {
+    if let Some(archive) = former_spec.archives.iter().find(|one| one.path == path) {
+        spec.archives.push(archive.clone());
+        return Ok(());
+    }
+
+    if let Some(file) = former_spec.files.iter().find(|one| one.path == path) {
+        spec.files.push(file.clone());
+        return Ok(());
+    }
+
+    let message = format!("no file `{path}` was uploaded with job {job_id}");
+    Err(Failure::usage("", message).hint("name a local file or an object on S3 instead"))
 }

@@ -33,13 +33,16 @@ impl Workload {
     /// Builds the jobs, and prints their notes. Nothing is uploaded yet.
     pub async fn build(self, context: &Context) -> Result<Flow, Failure> {
         let mut flow = self.read(context.config.queue.as_deref())?;
-        for built in &mut flow.jobs {
-            send::place(built, context).await?;
+        for prepared in &mut flow.jobs {
+            send::place(prepared, context).await?;
         }
-        flow.positions
-            .iter()
-            .flat_map(|position| &flow.jobs[*position].notes)
-            .for_each(|note| context.note(note));
+
+        // The notes come in the order of the job file.
+        for position in &flow.positions {
+            for note in &flow.jobs[*position].notes {
+                context.note(note);
+            }
+        }
         Ok(flow)
     }
 
@@ -49,39 +52,33 @@ impl Workload {
         self.build(context).await
     }
 
-    fn read(self, queue: Option<&str>) -> Result<Flow, Failure> {
-        match (
-            &self.given.file,
-            self.script.first().or(self.command.first()),
-        ) {
-            (Some(_), Some(word)) => {
+    /// The jobs of the job file, or else the one job of the command line.
+    fn read(self, default_queue: Option<&str>) -> Result<Flow, Failure> {
+        if let Some(file) = &self.given.file {
+            if let Some(word) = self.script.first().or(self.command.first()) {
                 let message =
                     format!("a job file can't be combined with a command or script (`{word}`)");
-                Err(Failure::usage("file", message).hint("use only one of them"))
+                return Err(Failure::usage("file", message).hint("use only one of them"));
             }
-            (Some(file), None) => job_file::read(file, &self.given.set, &self.options, queue),
-            (None, _) if !self.given.set.is_empty() => Err(Failure::usage(
-                "set",
-                "it sets a variable of a job file, but no job file is given",
-            )
-            .hint("name one, `-f job.toml`")),
-            (None, _) => {
-                let built = build::build(
-                    self.options,
-                    Positionals {
-                        script: self.script,
-                        command: self.command,
-                    },
-                    queue,
-                )?;
-                Ok(Flow {
-                    jobs: vec![built],
-                    edges: Vec::new(),
-                    positions: vec![0],
-                    request_id: None,
-                    schedule: None,
-                })
-            }
+            return job_file::read(file, &self.given.set, &self.options, default_queue);
         }
+
+        if !self.given.set.is_empty() {
+            let message = "it sets a variable of a job file, but no job file is given";
+            return Err(Failure::usage("set", message).hint("name one, `-f job.toml`"));
+        }
+
+        let positionals = Positionals {
+            script: self.script,
+            command: self.command,
+        };
+        let prepared = build::build(self.options, positionals, default_queue)?;
+        Ok(Flow {
+            jobs: vec![prepared],
+            edges: Vec::new(),
+            positions: vec![0],
+            request_id: None,
+            schedule: None,
+        })
     }
 }

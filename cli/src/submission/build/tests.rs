@@ -1,5 +1,7 @@
+use std::fs;
+
 use clap::{Args, FromArgMatches};
-use proto::v1::Cause;
+use proto::v1::{Cause, DependencyCondition};
 
 use super::*;
 
