@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::v1::{Cause, FailureGroup, IndexRange, Job, ListResultsRequest, ListTasksRequest};
+use proto::v1::{Cause, FailureGroup, IndexRange, Job, ListResultsRequest, ListTasksRequest, Task};
 use tokio::time::timeout;
 
 use crate::{
@@ -28,56 +28,75 @@ pub async fn tell(job: &Job, grid: &client::Grid, context: &Context) {
 pub async fn gather(job: &Job, grid: &client::Grid) -> Vec<Advice> {
     let mut all = Vec::new();
     for group in &job.failures {
-        all.extend(
-            timeout(TIMEOUT, of_group(job, group, grid))
-                .await
-                .ok()
-                .flatten(),
-        );
+        if let Ok(Some(advice)) = timeout(TIMEOUT, of_group(job, group, grid)).await {
+            all.push(advice);
+        }
     }
     all
 }
 
+/// The advice for a group of failures, judged by its first task; `None` if its cause has none, or a call fails.
 async fn of_group(job: &Job, group: &FailureGroup, grid: &client::Grid) -> Option<Advice> {
-    let job_id = job.id;
     let index = *group.indexes.first()?;
-    let ranges = vec![IndexRange {
-        first: index,
-        last: index,
-        step: 1,
-    }];
-    let request = ListTasksRequest {
-        job_id,
-        ranges: ranges.clone(),
-        ..ListTasksRequest::default()
-    };
-    let task = async { grid.jobs().list_tasks(request).await.ok()?.tasks.pop() };
+
     match group.cause() {
-        Cause::OutOfMemory => Advice::more_memory(job, group, &task.await?),
-        Cause::TimeLimit => Advice::more_time(job, group, &task.await?),
+        Cause::OutOfMemory => {
+            let task = get_task(job.id, index, grid).await?;
+            Advice::more_memory(job, group, &task)
+        }
+        Cause::TimeLimit => {
+            let task = get_task(job.id, index, grid).await?;
+            Advice::more_time(job, group, &task)
+        }
         Cause::StageOut => {
-            let task = task.await?;
-            let mut paths = Vec::new();
-            let mut request = ListResultsRequest {
-                job_id,
-                ranges,
-                failed: true,
-                page_token: String::new(),
-            };
-            loop {
-                let page = grid.jobs().list_results(request.clone()).await.ok()?;
-                paths.extend(
-                    page.files
-                        .into_iter()
-                        .filter(|file| file.attempt == task.attempt)
-                        .map(|file| file.path),
-                );
-                if page.next_page_token.is_empty() {
-                    return Advice::left_files(&task, &paths);
-                }
-                request.page_token = page.next_page_token;
-            }
+            let task = get_task(job.id, index, grid).await?;
+            let paths = left_files(job.id, &task, grid).await?;
+            Advice::left_files(&task, &paths)
         }
         _ => None,
     }
+}
+
+async fn get_task(job_id: u64, index: u64, grid: &client::Grid) -> Option<Task> {
+    let request = ListTasksRequest {
+        job_id,
+        ranges: only(index),
+        ..ListTasksRequest::default()
+    };
+    let mut page = grid.jobs().list_tasks(request).await.ok()?;
+    page.tasks.pop()
+}
+
+/// The paths of the files that a failed task's latest attempt has left.
+async fn left_files(job_id: u64, task: &Task, grid: &client::Grid) -> Option<Vec<String>> {
+    let mut request = ListResultsRequest {
+        job_id,
+        ranges: only(task.index),
+        failed: true,
+        page_token: String::new(),
+    };
+
+    let mut paths = Vec::new();
+    loop {
+        let page = grid.jobs().list_results(request.clone()).await.ok()?;
+        for file in page.files {
+            if file.attempt == task.attempt {
+                paths.push(file.path);
+            }
+        }
+
+        if page.next_page_token.is_empty() {
+            return Some(paths);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+/// The ranges that select one task.
+fn only(index: u64) -> Vec<IndexRange> {
+    vec![IndexRange {
+        first: index,
+        last: index,
+        step: 1,
+    }]
 }

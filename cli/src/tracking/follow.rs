@@ -11,7 +11,11 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::{self, LogStream, ReadLogsRequest, TaskState};
-use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    task::{JoinError, JoinSet},
+    time::timeout,
+};
 
 use crate::{
     connection::context,
@@ -70,17 +74,18 @@ pub struct Printer {
     /// `42.7 | ` in front of each line, when there are several.
     prefix: Option<String>,
     selection: Selection,
-    stdout: Part,
-    stderr: Part,
+    stdout: Unfinished,
+    stderr: Unfinished,
     frames: Option<FrameDecoder>,
 }
 
+/// The bytes of one stream that are held back until more arrive.
 #[derive(Default)]
-struct Part {
+struct Unfinished {
     /// The line that has not ended yet, where lines are prefixed or filtered.
     line: Vec<u8>,
     /// Bytes of a character that has not ended yet, on a terminal.
-    rest: Vec<u8>,
+    character: Vec<u8>,
 }
 
 impl Printer {
@@ -91,115 +96,135 @@ impl Printer {
         Self {
             prefix,
             selection: selection.clone(),
-            stdout: Part::default(),
-            stderr: Part::default(),
+            stdout: Unfinished::default(),
+            stderr: Unfinished::default(),
             frames,
         }
     }
 
-    /// Writes a piece.
+    /// Writes a piece of the log, and a note if `lost_bytes` after it are missing.
     pub fn piece(
         &mut self,
         stream: LogStream,
         data: &[u8],
         lost_bytes: u64,
     ) -> Result<(), Failure> {
-        if let Some(line) = self.selection.status.take_if(|_| !data.is_empty()) {
-            super::status::finish(&line);
+        if !data.is_empty()
+            && let Some(status_line) = self.selection.status.take()
+        {
+            super::status::finish(&status_line);
         }
-        let translated = self
-            .frames
-            .as_mut()
-            .filter(|_| stream == LogStream::Stdout)
-            .map(|frames| frames.piece(data));
-        self.bytes(stream, translated.as_deref().unwrap_or(data))?;
+
+        if stream == LogStream::Stdout
+            && let Some(frames) = &mut self.frames
+        {
+            let sentences = frames.piece(data);
+            self.write(stream, &sentences)?;
+        } else {
+            self.write(stream, data)?;
+        }
+
         if lost_bytes > 0 {
-            let name = if stream == LogStream::Stdout {
-                "stdout"
-            } else {
-                "stderr"
-            };
-            let task = self.prefix.as_deref().unwrap_or_default();
-            let note = format!("{task}{lost_bytes} bytes of {name} were lost with their worker");
-            terminal::note(self.selection.quiet, &note);
+            self.note_loss(stream, lost_bytes);
         }
         Ok(())
     }
 
-    fn bytes(&mut self, stream: LogStream, data: &[u8]) -> Result<(), Failure> {
-        let (part, sink) = match stream {
+    fn note_loss(&self, stream: LogStream, lost_bytes: u64) {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let name = if stream == LogStream::Stdout {
+            "stdout"
+        } else {
+            "stderr"
+        };
+
+        let note = format!("{prefix}{lost_bytes} bytes of {name} were lost with their worker");
+        terminal::note(self.selection.quiet, &note);
+    }
+
+    /// Writes bytes of a stream: at once, or in whole lines if lines are prefixed or filtered.
+    fn write(&mut self, stream: LogStream, data: &[u8]) -> Result<(), Failure> {
+        let (unfinished, sink) = match stream {
             LogStream::Stderr => (&mut self.stderr, Sink::Stderr),
             _ if self.selection.all_to_stderr => (&mut self.stdout, Sink::Stderr),
             _ => (&mut self.stdout, Sink::Stdout),
         };
-        if self.prefix.is_none() && self.selection.grep.is_none() {
-            return Ok(sink.write(data, &mut part.rest)?);
+
+        let grep = self.selection.grep.as_ref();
+        let needs_whole_lines = self.prefix.is_some() || grep.is_some();
+        if !needs_whole_lines {
+            return Ok(sink.write(data, &mut unfinished.character)?);
         }
+
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        if part.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n') {
-            part.line.push(b'\n');
-            let note = format!(
-                "{prefix}a line of more than {} MiB was split here",
-                MAX_LINE_BYTES >> 20
-            );
+        let is_line_too_long =
+            unfinished.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n');
+        if is_line_too_long {
+            unfinished.line.push(b'\n');
+            let max_mib = MAX_LINE_BYTES >> 20;
+            let note = format!("{prefix}a line of more than {max_mib} MiB was split here");
             terminal::note(self.selection.quiet, &note);
         }
-        let text = prefixed(prefix, self.selection.grep.as_ref(), &mut part.line, data);
-        Ok(sink.write(&text, &mut part.rest)?)
+
+        let text = prefixed(prefix, grep, &mut unfinished.line, data);
+        Ok(sink.write(&text, &mut unfinished.character)?)
     }
 
-    /// Ends a last line that has no newline.
+    /// Writes what was held back, and ends a last line that has no newline.
     pub fn finish(&mut self) -> Result<(), Failure> {
         if let Some(rest) = self.frames.as_mut().map(FrameDecoder::finish) {
-            self.bytes(LogStream::Stdout, &rest)?;
+            self.write(LogStream::Stdout, &rest)?;
         }
-        for stream in [LogStream::Stdout, LogStream::Stderr] {
-            let part = if stream == LogStream::Stdout {
-                &self.stdout
-            } else {
-                &self.stderr
-            };
-            if !part.line.is_empty() {
-                self.bytes(stream, b"\n")?;
-            }
+
+        if !self.stdout.line.is_empty() {
+            self.write(LogStream::Stdout, b"\n")?;
+        }
+        if !self.stderr.line.is_empty() {
+            self.write(LogStream::Stderr, b"\n")?;
         }
         Ok(())
     }
 }
 
-/// The lines that are whole with these bytes and match, each behind the prefix; what is left stays in `line`.
+/// Continues `line` with `data`, and returns the whole lines that match, each after the prefix. The unfinished rest stays
+/// in `line`.
 fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(line.len() + data.len() + prefix.len());
-    let mut take_whole = |line: &mut Vec<u8>| {
-        let Some(content) = line.strip_suffix(b"\n") else {
-            return;
-        };
-        if grep.is_none_or(|grep| grep.matches(content)) {
-            text.extend_from_slice(prefix.as_bytes());
-            text.extend_from_slice(line);
-        }
-        line.clear();
-    };
-    take_whole(line);
+
+    // The caller may have ended a line that was too long.
+    move_whole_line(prefix, grep, line, &mut text);
     for piece in data.split_inclusive(|byte| *byte == b'\n') {
         line.extend_from_slice(piece);
-        take_whole(line);
+        move_whole_line(prefix, grep, line, &mut text);
     }
     text
 }
 
+/// Empties `line` if it ends with a newline. If it also matches, it is appended to `text` after the prefix.
+fn move_whole_line(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, text: &mut Vec<u8>) {
+    let Some(content) = line.strip_suffix(b"\n") else {
+        return;
+    };
+
+    if grep.is_none_or(|grep| grep.matches(content)) {
+        text.extend_from_slice(prefix.as_bytes());
+        text.extend_from_slice(line);
+    }
+    line.clear();
+}
+
 /// A request for what one task writes.
 pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> ReadLogsRequest {
-    let attempt = selection.attempt;
-    let stream = selection.stream.into();
-    let since_ms = selection
-        .since
-        .map_or(0, |since| since.as_millisecond().max(0) as u64);
+    let since_ms = match selection.since {
+        Some(since) => since.as_millisecond().max(0) as u64,
+        None => 0,
+    };
+
     ReadLogsRequest {
         job_id,
         index,
-        attempt,
-        stream,
+        attempt: selection.attempt,
+        stream: selection.stream.into(),
         follow,
         since_ms,
         copies: true,
@@ -207,18 +232,18 @@ pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> 
     }
 }
 
-/// Copies a task's log to its end. A task that never started has none.
+/// Copies a task's log to its end, and counts the pieces in `copied_pieces`. A task that never started has no log.
 pub async fn copy(
     grid: &client::Grid,
     request: ReadLogsRequest,
     printer: &mut Printer,
-    moved: &AtomicU64,
+    copied_pieces: &AtomicU64,
 ) -> Result<(), Failure> {
     let mut logs = grid.jobs().logs(request);
     loop {
         match logs.next().await {
             Ok(Some(piece)) => {
-                moved.fetch_add(1, Ordering::Relaxed);
+                copied_pieces.fetch_add(1, Ordering::Relaxed);
                 printer.piece(piece.stream, &piece.data, piece.lost_bytes)?;
             }
             Ok(None) => return printer.finish(),
@@ -250,44 +275,49 @@ pub async fn job(
     job: &v1::Job,
     selection: &Selection,
 ) -> Result<v1::Job, Failure> {
-    let several = job.task_count > 1;
-    let mut followers = Followers::new(grid, job.id, several, selection);
-    let request = v1::WatchJobsRequest {
+    let has_several_tasks = job.task_count > 1;
+    let mut followers = Followers::new(grid, job.id, has_several_tasks, selection);
+    let mut watch = grid.jobs().watch(v1::WatchJobsRequest {
         job_ids: vec![job.id],
-        tasks: several,
+        tasks: has_several_tasks,
         ..Default::default()
-    };
-    let mut watch = grid.jobs().watch(request);
-    let mut last = job.clone();
+    });
+
+    let mut newest = job.clone();
     loop {
-        let message = tokio::select! {
+        let mut message = tokio::select! {
             message = watch.next() => message?,
-            // A failure to write ends the command; a task's log that can't be read doesn't.
-            ended = followers.next_ended() => { ended?; continue }
+            copied = followers.next_ended() => {
+                copied?;
+                continue;
+            }
         };
-        if let Some(newest) = message.jobs.into_iter().next_back() {
-            last = newest;
+        if let Some(changed) = message.jobs.pop() {
+            newest = changed;
         }
-        if several {
+
+        if has_several_tasks {
             if message.reset {
-                followers.list(grid).await?;
+                followers.follow_listed_tasks(grid).await?;
             }
             for task in &message.tasks {
-                followers.see(task);
+                followers.follow_if_started(task);
             }
-        } else if has_started(&last) && !selection.is_too_early(last.end_time) {
-            let index = only_index(grid, &last).await?;
-            followers.begin(index);
+        } else if has_started(&newest) && !selection.is_too_early(newest.end_time) {
+            let index = only_index(grid, &newest).await?;
+            followers.follow(index);
         }
-        if outcome::job_ended(&last) {
+
+        if outcome::job_ended(&newest) {
             break;
         }
     }
-    if several {
-        followers.list(grid).await?;
+
+    if has_several_tasks {
+        followers.follow_listed_tasks(grid).await?;
     }
     followers.finish().await?;
-    Ok(last)
+    Ok(newest)
 }
 
 /// The index of the one task of a job, which need not be 0.
@@ -308,125 +338,159 @@ fn has_started(job: &v1::Job) -> bool {
         || counts.running + counts.leased + counts.succeeded + counts.failed > 0
 }
 
+/// The copies of one job's logs, which run in the background: one for each task that has started.
 struct Followers {
     grid: client::Grid,
-    job: u64,
-    several: bool,
+    job_id: u64,
+    has_several_tasks: bool,
     selection: Selection,
-    begun: BTreeSet<u64>,
+    /// The indexes of the tasks whose copy has begun.
+    followed: BTreeSet<u64>,
     copies: JoinSet<Result<(), Failure>>,
-    places: Arc<Semaphore>,
-    moved: Arc<AtomicU64>,
+    /// The limit on the copies that read at once.
+    permits: Arc<Semaphore>,
+    /// The number of pieces that all copies have received.
+    copied_pieces: Arc<AtomicU64>,
 }
 
 impl Followers {
-    fn new(grid: &client::Grid, job: u64, several: bool, selection: &Selection) -> Self {
+    fn new(
+        grid: &client::Grid,
+        job_id: u64,
+        has_several_tasks: bool,
+        selection: &Selection,
+    ) -> Self {
         Self {
             grid: grid.clone(),
-            job,
-            several,
+            job_id,
+            has_several_tasks,
             selection: selection.clone(),
-            begun: BTreeSet::new(),
+            followed: BTreeSet::new(),
             copies: JoinSet::new(),
-            places: Arc::new(Semaphore::new(PARALLEL_TASKS)),
-            moved: Arc::default(),
+            permits: Arc::new(Semaphore::new(PARALLEL_TASKS)),
+            copied_pieces: Arc::default(),
         }
     }
 
-    fn see(&mut self, task: &v1::Task) {
+    /// Follows a task if it may have written something since the selected time.
+    fn follow_if_started(&mut self, task: &v1::Task) {
         if self.selection.is_too_early(task.end_time) {
             return;
         }
-        let wrote = matches!(
+
+        let has_run = matches!(
             task.state(),
             TaskState::Running | TaskState::Succeeded | TaskState::Failed
         );
-        if wrote || (task.attempt > 0 && outcome::task_ended(task)) {
-            self.begin(task.index);
+        let has_ended_after_attempt = task.attempt > 0 && outcome::task_ended(task);
+        if has_run || has_ended_after_attempt {
+            self.follow(task.index);
         }
     }
 
-    /// Tasks that a watch doesn't tell of, because they changed before it began.
-    async fn list(&mut self, grid: &client::Grid) -> Result<(), Failure> {
+    /// Lists the job's tasks, and follows those that have started. A watch omits tasks that changed before it began.
+    async fn follow_listed_tasks(&mut self, grid: &client::Grid) -> Result<(), Failure> {
         let states = [
             TaskState::Running,
             TaskState::Succeeded,
             TaskState::Failed,
             TaskState::Cancelled,
         ];
-        let states = states.map(i32::from).to_vec();
         let request = v1::ListTasksRequest {
-            job_id: self.job,
-            states,
+            job_id: self.job_id,
+            states: states.map(i32::from).to_vec(),
             ..v1::ListTasksRequest::default()
         };
+
         let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
-            tasks.iter().for_each(|task| self.see(task));
+            for task in &tasks {
+                self.follow_if_started(task);
+            }
             true
         });
         Ok(pages.await?)
     }
 
-    fn begin(&mut self, index: u64) {
-        if !self.begun.insert(index) {
+    /// Begins to copy a task's log, unless that has begun already.
+    fn follow(&mut self, index: u64) {
+        if !self.followed.insert(index) {
             return;
         }
-        let request = request(self.job, index, &self.selection, true);
-        let mut printer = Printer::new(self.job, index, self.several, &self.selection);
+
+        let follows_new_output = true;
+        let request = request(self.job_id, index, &self.selection, follows_new_output);
+        let mut printer = Printer::new(self.job_id, index, self.has_several_tasks, &self.selection);
+
         let grid = self.grid.clone();
-        let places = self.places.clone();
-        let moved = self.moved.clone();
+        let permits = self.permits.clone();
+        let copied_pieces = self.copied_pieces.clone();
         self.copies.spawn(async move {
-            let _place = places.acquire_owned().await;
-            copy(&grid, request, &mut printer, &moved).await
+            let _permit = permits.acquire_owned().await;
+            copy(&grid, request, &mut printer, &copied_pieces).await
         });
     }
 
     /// Waits for a copy to end; for ever when there is none.
     async fn next_ended(&mut self) -> Result<(), Failure> {
         match self.copies.join_next().await {
-            Some(ended) => self.judge(ended),
+            Some(joined) => self.check_ended_copy(joined),
             None => std::future::pending().await,
         }
     }
 
-    fn judge(
+    /// A failure to write ends the command. A log that the grid can't deliver only gets a note.
+    fn check_ended_copy(
         &self,
-        ended: Result<Result<(), Failure>, tokio::task::JoinError>,
+        joined: Result<Result<(), Failure>, JoinError>,
     ) -> Result<(), Failure> {
-        match ended {
-            Ok(Err(Failure::Grid(error))) => {
-                terminal::note(
-                    self.selection.quiet,
-                    &format!("a log can't be read: {error}"),
-                );
-                Ok(())
-            }
-            Ok(other) => other,
-            Err(failed) => Err(Failure::local(format!("a log reader failed: {failed}"))),
+        let copied =
+            joined.map_err(|error| Failure::local(format!("a log reader failed: {error}")))?;
+
+        if let Err(Failure::Grid(error)) = &copied {
+            let note = format!("a log can't be read: {error}");
+            terminal::note(self.selection.quiet, &note);
+            return Ok(());
         }
+        copied
     }
 
-    /// Waits for the rest of the logs, as long as something comes or the grid is away.
+    /// Waits for the rest of the logs. Gives up after `QUIET_ROUNDS` rounds in a row in which the grid answers, but no
+    /// piece arrives.
     async fn finish(&mut self) -> Result<(), Failure> {
-        let mut quiet = 0;
-        while quiet < QUIET_ROUNDS {
-            let before = self.moved.load(Ordering::Relaxed);
-            quiet = match timeout(ROUND_INTERVAL, self.copies.join_next()).await {
+        let mut quiet_rounds = 0;
+        while quiet_rounds < QUIET_ROUNDS {
+            let pieces_before = self.copied_pieces.load(Ordering::Relaxed);
+
+            match timeout(ROUND_INTERVAL, self.copies.join_next()).await {
                 Ok(None) => return Ok(()),
-                Ok(Some(ended)) => self.judge(ended).map(|()| 0)?,
-                Err(_) if self.moved.load(Ordering::Relaxed) != before => 0,
-                Err(_) => timeout(ROUND_INTERVAL, context::job(&self.grid, self.job))
-                    .await
-                    .map_or(0, |_| quiet + 1),
-            };
+                Ok(Some(joined)) => {
+                    self.check_ended_copy(joined)?;
+                    quiet_rounds = 0;
+                }
+                Err(_elapsed) => {
+                    let has_new_pieces =
+                        self.copied_pieces.load(Ordering::Relaxed) != pieces_before;
+                    if has_new_pieces || is_unreachable(&self.grid, self.job_id).await {
+                        quiet_rounds = 0;
+                    } else {
+                        quiet_rounds += 1;
+                    }
+                }
+            }
         }
+
         terminal::note(
             self.selection.quiet,
             "can't tell whether the logs are complete; printed everything available",
         );
         Ok(())
     }
+}
+
+/// Whether a call for the job takes longer than a round. A refusal counts as an answer.
+async fn is_unreachable(grid: &client::Grid, job_id: u64) -> bool {
+    let answered = timeout(ROUND_INTERVAL, context::job(grid, job_id)).await;
+    answered.is_err()
 }
 
 #[cfg(test)]

@@ -37,26 +37,39 @@ pub async fn tell(
     if context.globals.quiet || context.output.asked().is_some() {
         return pending().await;
     }
-    let started = Instant::now();
-    let mut due = if io::stderr().is_terminal() {
+
+    // A hidden line is replaced by plain notes. The next one is due at this time after the start.
+    let mut next_note = if io::stderr().is_terminal() {
         POLL_INTERVAL
     } else {
         FIRST_PLAIN_LINE
     };
+    let started = Instant::now();
+
     loop {
-        sleep(if line.is_hidden() {
-            due.saturating_sub(started.elapsed())
+        let pause = if line.is_hidden() {
+            next_note.saturating_sub(started.elapsed())
         } else {
             POLL_INTERVAL
-        })
-        .await;
-        due = started.elapsed() * 2;
-        match status(job_id, grid).await.filter(|_| !line.is_finished()) {
-            Some(status) if line.is_hidden() => context.note(&status),
-            Some(status) => line.set_message(terminal::one_line(&status).into_owned()),
-            None => break,
+        };
+        sleep(pause).await;
+        next_note = started.elapsed() * 2;
+
+        let Some(reason) = waiting_reason(job_id, grid).await else {
+            break;
+        };
+        // A task's first output finishes the line.
+        if line.is_finished() {
+            break;
+        }
+
+        if line.is_hidden() {
+            context.note(&reason);
+        } else {
+            line.set_message(terminal::one_line(&reason).into_owned());
         }
     }
+
     finish(line);
     pending().await
 }
@@ -69,24 +82,24 @@ pub fn finish(line: &ProgressBar) {
 }
 
 /// What the job waits for; `None` once a task has started, or if the grid doesn't say.
-async fn status(job_id: u64, grid: &client::Grid) -> Option<String> {
+async fn waiting_reason(job_id: u64, grid: &client::Grid) -> Option<String> {
     let mut job = context::job(grid, job_id).await.ok()?;
-    let tasks = job.tasks.unwrap_or_default();
-    if outcome::job_ended(&job) || tasks.running + tasks.succeeded + tasks.failed > 0 {
+    let counts = job.tasks.unwrap_or_default();
+    let has_started = counts.running + counts.succeeded + counts.failed > 0;
+    if outcome::job_ended(&job) || has_started {
         return None;
     }
+
     if job.state() != JobState::Running {
-        return Some(
-            grid.jobs()
-                .explain(ExplainJobRequest {
-                    job_id,
-                    index: None,
-                })
-                .await
-                .ok()?
-                .summary,
-        );
+        let request = ExplainJobRequest {
+            job_id,
+            index: None,
+        };
+        let explanation = grid.jobs().explain(request).await.ok()?;
+        return Some(explanation.summary);
     }
+
+    // A worker has the task, and may report what it is staging.
     task_reports::fill(grid, std::slice::from_mut(&mut job)).await;
     let staging = job
         .progress

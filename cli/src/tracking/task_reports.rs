@@ -18,33 +18,36 @@ const MAX_JOBS: usize = 1_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while jobs are waited for.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Moves a terminal's cursor to the start of its line, and erases the line.
+const CLEAR_LINE: &[u8] = b"\r\x1b[2K";
 
 /// Fills `progress` of the jobs that have tasks on workers; makes no call when there are none.
 pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
-    let runs = |job: &&mut Job| {
-        job.tasks
-            .is_some_and(|counts| counts.running + counts.leased > 0)
-    };
-    let mut running: Vec<&mut Job> = jobs.iter_mut().filter(runs).collect();
-    for jobs in running.chunks_mut(MAX_JOBS) {
-        let job_ids = jobs.iter().map(|job| job.id).collect();
-        let Some(all) = list(
-            grid,
-            ListProgressRequest {
-                job_ids,
-                index: None,
-                staging: true,
-                usage: false,
-            },
-        )
-        .await
-        else {
+    let mut on_workers: Vec<&mut Job> = jobs
+        .iter_mut()
+        .filter(|job| has_tasks_on_workers(job))
+        .collect();
+
+    for batch in on_workers.chunks_mut(MAX_JOBS) {
+        let request = ListProgressRequest {
+            job_ids: batch.iter().map(|job| job.id).collect(),
+            index: None,
+            staging: true,
+            usage: false,
+        };
+        let Some(reports) = list(grid, request).await else {
             return;
         };
-        for job in jobs {
-            job.progress = all.iter().find(|one| one.job_id == job.id).cloned();
+
+        for job in batch {
+            job.progress = reports.iter().find(|one| one.job_id == job.id).cloned();
         }
     }
+}
+
+fn has_tasks_on_workers(job: &Job) -> bool {
+    job.tasks
+        .is_some_and(|counts| counts.running + counts.leased > 0)
 }
 
 /// The current usage of a job's running tasks, or of one of them.
@@ -89,31 +92,38 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infal
     if context.globals.quiet || context.output.asked().is_some() {
         return pending().await;
     }
-    let mut before = Vec::new();
+
+    let mut previous = Vec::new();
     loop {
         sleep(POLL_INTERVAL).await;
+
         let request = ListProgressRequest {
             job_ids: jobs.to_vec(),
             index: None,
             staging: false,
             usage: false,
         };
-        let Some(now) = list(grid, request).await else {
+        let Some(reports) = list(grid, request).await else {
             continue;
         };
-        for one in now.iter().filter(|one| !before.contains(*one)) {
-            if progress::has_terminal() {
-                // The line takes the place of the bar, which is drawn below it at its next change.
-                let _ = std::io::stderr().write_all(b"\r\x1b[2K");
+
+        for report in &reports {
+            if !previous.contains(report) {
+                print_report(report, context);
             }
-            context.note(&format!(
-                "job {}: {}",
-                one.job_id,
-                view::progress::Progress::from(one).words()
-            ));
         }
-        before = now;
+        previous = reports;
     }
+}
+
+fn print_report(report: &Progress, context: &Context) {
+    if progress::has_terminal() {
+        // The line takes the place of the bar, which is drawn below it at its next change.
+        let _ = std::io::stderr().write_all(CLEAR_LINE);
+    }
+
+    let words = view::progress::Progress::from(report).words();
+    context.note(&format!("job {}: {words}", report.job_id));
 }
 
 async fn list(grid: &client::Grid, request: ListProgressRequest) -> Option<Vec<Progress>> {
