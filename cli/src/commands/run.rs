@@ -1,9 +1,9 @@
 //! `millgrid run`
 
-use std::path::PathBuf;
+use std::{path::PathBuf, slice};
 
 use clap::builder::FalseyValueParser;
-use proto::v1::Job;
+use proto::v1::{Job, JobSpec};
 
 use super::{
     job::fetch,
@@ -70,132 +70,183 @@ pub struct Args {
     command: Vec<String>,
 }
 
-/// Submits, mirrors what the tasks write, and exits as they do.
+/// How a job is submitted and connected to this process.
+struct MirrorOptions {
+    request_id: Option<String>,
+    /// Whether this process's standard input is free to be passed to the task.
+    offers_stdin: bool,
+    /// The task's ports that are forwarded while it runs.
+    ports: Vec<Ports>,
+}
+
+/// A job that was mirrored to its end.
+struct EndedJob {
+    job: Job,
+    exit_code: u8,
+}
+
+/// Submits a job, mirrors what its tasks write, and returns their exit code.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    let reads_stdin =
-        args.script.first().is_some_and(|script| script == "-") || args.options.tasks.reads_stdin();
-    let words = Positionals {
+    let is_script_on_stdin = args.script.first().is_some_and(|script| script == "-");
+    let is_stdin_used = is_script_on_stdin || args.options.tasks.reads_stdin();
+
+    let positionals = Positionals {
         script: args.script,
         command: args.command,
     };
-    let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
-    send::place(&mut built, context).await?;
-    built.notes.iter().for_each(|note| context.note(note));
-    let spec = &mut built.spec;
-    // Staged files are in the attempt's own directory, so a task that has any starts there.
-    let staged = !(spec.inputs.is_empty()
-        && spec.files.is_empty()
-        && spec.outputs.is_empty()
-        && spec.checkpoint.is_none());
-    if context.config.dev
-        && spec.chdir.is_empty()
-        && !staged
-        && built.sources.is_empty()
-        && spec.image.is_none()
-    {
-        spec.chdir = current_directory()?;
+    let mut prepared = build::build(args.options, positionals, context.config.queue.as_deref())?;
+    send::place(&mut prepared, context).await?;
+    for note in &prepared.notes {
+        context.note(note);
     }
-    if !args.forward.is_empty() && spec.array.is_some() {
+
+    if context.config.dev && can_start_in_any_directory(&prepared) {
+        prepared.spec.chdir = current_directory()?;
+    }
+
+    if !args.forward.is_empty() && prepared.spec.array.is_some() {
         return Err(Failure::usage("forward", "an array has several tasks")
             .hint("submit it, and choose one with `millgrid task forward JOB.INDEX PORT`"));
     }
-    fetch::check(args.fetch.as_deref(), std::slice::from_ref(&built))?;
-    let ports = Vec::from_iter(args.forward.iter().map(|ports| {
-        if context.config.dev {
-            ports.beside_task()
-        } else {
-            *ports
-        }
-    }));
-    let (job, code) = attend(
-        built,
-        args.request_id,
-        !reads_stdin && !args.no_stdin,
-        &ports,
-        context,
-    )
-    .await?;
-    fetch::at_end(args.fetch.as_deref(), &job, code, context).await
+    fetch::check(args.fetch.as_deref(), slice::from_ref(&prepared))?;
+
+    let options = MirrorOptions {
+        request_id: args.request_id,
+        offers_stdin: !is_stdin_used && !args.no_stdin,
+        ports: ports_to_forward(args.forward, context),
+    };
+    let ended = submit_and_mirror(prepared, options, context).await?;
+    fetch::at_end(args.fetch.as_deref(), &ended.job, ended.exit_code, context).await
 }
 
-/// Submits a job, mirrors it, and exits as it does. With `takes_input` it reads what this process is given to read.
-pub async fn mirror(
-    built: PreparedJob,
-    request_id: Option<String>,
-    takes_input: bool,
-    context: &Context,
-) -> Result<u8, Failure> {
-    Ok(attend(built, request_id, takes_input, &[], context)
-        .await?
-        .1)
+/// Like [`run`], for a job that is already built. Its task may read this process's standard input.
+pub async fn mirror(prepared: PreparedJob, context: &Context) -> Result<u8, Failure> {
+    let options = MirrorOptions {
+        request_id: None,
+        offers_stdin: true,
+        ports: Vec::new(),
+    };
+    let ended = submit_and_mirror(prepared, options, context).await?;
+    Ok(ended.exit_code)
 }
 
-/// Like [`mirror`], and forwards ports meanwhile. Returns the ended job and the exit code.
-async fn attend(
-    mut built: PreparedJob,
-    request_id: Option<String>,
-    takes_input: bool,
-    ports: &[Ports],
-    context: &Context,
-) -> Result<(Job, u8), Failure> {
-    // Arrays and multi-node jobs get no standard input: each task would need all of it.
-    let takes_input = takes_input
-        && built.spec.array.is_none()
-        && built.spec.nodes == 0
-        && input::is_pipe_or_file();
-    if takes_input && built.spec.reuse {
-        context.note(
-            "standard input is not passed on with `--reuse`; give the task a file with `--in`",
-        );
+/// Whether nothing decides the task's working directory: no `--chdir`, no image, and no staged files, which are in the
+/// attempt's own directory.
+fn can_start_in_any_directory(prepared: &PreparedJob) -> bool {
+    let spec = &prepared.spec;
+    let has_staged_files = !spec.inputs.is_empty()
+        || !spec.files.is_empty()
+        || !spec.outputs.is_empty()
+        || spec.checkpoint.is_some()
+        || !prepared.sources.is_empty();
+
+    spec.chdir.is_empty() && spec.image.is_none() && !has_staged_files
+}
+
+/// The ports of `--forward`. A task of the local grid shares this machine's ports, so its own can't be the local end.
+fn ports_to_forward(given: Vec<Ports>, context: &Context) -> Vec<Ports> {
+    if !context.config.dev {
+        return given;
     }
-    let takes_input = takes_input && !built.spec.reuse;
-    built.spec.takes_input = takes_input;
+    given.iter().map(|ports| ports.beside_task()).collect()
+}
+
+/// Submits a job, and until it ends prints its output and forwards standard input and ports.
+async fn submit_and_mirror(
+    mut prepared: PreparedJob,
+    options: MirrorOptions,
+    context: &Context,
+) -> Result<EndedJob, Failure> {
+    let takes_input = options.offers_stdin && can_pass_stdin(&prepared.spec, context);
+    prepared.spec.takes_input = takes_input;
+
     let grid = context.patient_grid()?;
-    let listeners = Listener::bind_all(ports, &grid).await?;
-    let has_image = built.spec.image.is_some();
-    let job = send::send(built, request_id, &grid, context).await?;
+    let listeners = Listener::bind_all(&options.ports, &grid).await?;
+
+    let has_image = prepared.spec.image.is_some();
+    let job = send::send(prepared, options.request_id, &grid, context).await?;
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
-    let forwarding =
+
+    let stdin_forwarding =
         takes_input.then(|| input::Forwarding::start(&grid, job.id, context.globals.quiet));
-    if context.globals.verbose > 0 {
-        context.note(&format!("job {}", job.id));
+    note_submitted(&job, &listeners, context);
+
+    let followed = tokio::select! {
+        followed = submit::follow_to_end(&job, &grid, context) => followed,
+        never = forward::serve(&listeners, job.id, Some(0), &grid, context) => match never {},
+    };
+    if let Some(forwarding) = stdin_forwarding {
+        forwarding.finish(followed.is_ok()).await;
     }
+
+    let ended = match followed {
+        Ok(ended) => ended,
+        Err(failure) if takes_input => return Err(with_lost_stdin_hint(failure, job.id)),
+        Err(failure) => return Err(failure),
+    };
+    let exit_code = submit::report_end(&ended, &grid, context).await?;
+    Ok(EndedJob {
+        job: ended,
+        exit_code,
+    })
+}
+
+/// Whether standard input has something for the task, and the job can take it. Tells the user if only `--reuse`
+/// prevents that.
+fn can_pass_stdin(spec: &JobSpec, context: &Context) -> bool {
+    // Arrays and multi-node jobs get no standard input: each task would need all of it.
+    let has_one_task = spec.array.is_none() && spec.nodes == 0;
+    if !has_one_task || !input::is_pipe_or_file() {
+        return false;
+    }
+
+    if spec.reuse {
+        context.note(
+            "standard input is not passed on with `--reuse`; give the task a file with `--in`",
+        );
+        return false;
+    }
+    true
+}
+
+/// Tells the user why a submitted job won't start at once, and where its ports are. With `-v`, also prints its ID.
+fn note_submitted(job: &Job, listeners: &[Listener], context: &Context) {
+    let id = job.id;
+    if context.globals.verbose > 0 {
+        context.note(&format!("job {id}"));
+    }
+
     if job.held {
         context.note(&format!(
-            "job {0} is held; release it with `millgrid job release {0}`",
-            job.id
+            "job {id} is held; release it with `millgrid job release {id}`"
         ));
     }
     if let Some(time) = moment(job.not_before) {
-        context.note(&format!("job {} waits until {}", job.id, local(Some(time))));
+        context.note(&format!("job {id} waits until {}", local(Some(time))));
     }
-    for listener in &listeners {
+
+    for listener in listeners {
         context.note(&format!(
             "forwarding {} to port {} of the task",
             listener.url(),
             listener.port
         ));
     }
-    let ended = tokio::select! {
-        ended = submit::follow_to_end(&job, &grid, context) => ended,
-        never = forward::serve(&listeners, job.id, Some(0), &grid, context) => match never {},
-    };
-    if let Some(forwarding) = forwarding {
-        forwarding.finish(ended.is_ok()).await;
+}
+
+/// Adds to a failure of this process that the job, which keeps running, loses its standard input.
+fn with_lost_stdin_hint(failure: Failure, job_id: u64) -> Failure {
+    // Any other failure is the job's own end, or tells that the grid is gone.
+    if !matches!(failure, Failure::Interrupted { .. } | Failure::Local(_)) {
+        return failure;
     }
-    let ended = ended.map_err(|failure| match failure {
-        // Any other failure is the job's own end, or tells that the grid is gone.
-        Failure::Interrupted { .. } | Failure::Local(_) if takes_input => failure.hint(format!(
-            "job {} loses its standard input, and is cancelled once its task has waited a minute for more; pass `-n` for a \
-             job that should keep running",
-            job.id
-        )),
-        other => other,
-    })?;
-    let code = submit::finish(&ended, &grid, context).await?;
-    Ok((ended, code))
+
+    failure.hint(format!(
+        "job {job_id} loses its standard input, and is cancelled once its task has waited a minute for more; pass `-n` for a \
+         job that should keep running"
+    ))
 }
 
 /// Tasks of a grid on this machine see the caller's files.

@@ -3,7 +3,7 @@
 mod flow;
 mod plan;
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, slice, time::Duration};
 
 use clap::builder::FalseyValueParser;
 use proto::v1::Job;
@@ -13,11 +13,11 @@ use crate::{
     connection::context::{self, Context},
     failure::Failure,
     submission::{image, missing_file, send, stdin, workload::Workload},
-    terminal::{progress::Progress, tell},
+    terminal::{self, progress::Progress, tell},
     tracking::{
         advice, blocked,
         follow::{self, Selection},
-        status,
+        status, task_reports,
     },
     view::{
         self,
@@ -79,158 +79,200 @@ pub struct Args {
     fetch: Option<PathBuf>,
 }
 
-/// Submits, and waits if asked to.
-pub async fn run(mut args: Args, context: &Context) -> Result<u8, Failure> {
-    let mut jobs = args.workload.clone().build(context).await?;
-    fetch::check(args.fetch.as_deref(), &jobs.jobs)?;
-    args.wait |= args.fetch.is_some();
-    if !args.wait && !args.follow && jobs.jobs.iter().all(|job| job.spec.time_limit.is_none()) {
+impl Args {
+    /// Whether `--wait` is given, or implied by `--fetch`.
+    fn waits(&self) -> bool {
+        self.wait || self.fetch.is_some()
+    }
+
+    /// Whether the command ends as soon as the grid has accepted its jobs.
+    fn returns_at_once(&self) -> bool {
+        !self.waits() && !self.follow
+    }
+}
+
+/// Submits, and waits if asked to. Returns the exit code.
+pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+    let mut flow = args.workload.clone().build(context).await?;
+    fetch::check(args.fetch.as_deref(), &flow.jobs)?;
+
+    let has_time_limit = flow.jobs.iter().any(|job| job.spec.time_limit.is_some());
+    if args.returns_at_once() && !has_time_limit {
         context.note_timeout(SUSPICIOUS_TIMEOUT);
     }
-    if let Some(file) = args.workload.given.file.clone() {
-        return flow::run(&file, jobs, args, context).await;
+
+    if let Some(file) = &args.workload.given.file {
+        return flow::run(file, flow, &args, context).await;
     }
+
     let grid = context.grid()?;
     if args.plan {
-        return plan::show(jobs, &grid, context).await;
+        return plan::show(flow, &grid, context).await;
     }
-    let built = jobs.jobs.remove(0);
-    let has_image = built.spec.image.is_some();
-    let job = send::send(built, args.request_id.take(), &grid, context).await?;
+
+    // Without a job file, the flow has exactly one job.
+    let prepared = flow.jobs.remove(0);
+    let has_image = prepared.spec.image.is_some();
+    let job = send::send(prepared, args.request_id.clone(), &grid, context).await?;
+
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
-    if job.duplicate {
-        context.note(&format!(
-            "this request was accepted before, as job {}",
-            job.id
-        ));
-    }
+    note_repeated_request(slice::from_ref(&job), context);
     // Checked last, so that the writer of a pipe has had time to write.
     if !args.workload.reads_stdin() && stdin::is_given() {
         context.note(STDIN_WARNING);
     }
-    settle(&job, &args, context, &grid).await
+
+    announce_and_wait(&job, &args, &grid, context).await
 }
 
-/// Says what was submitted, and waits for its end if asked to.
-async fn settle(
+/// Tells the user if the grid knew the request's ID, and has returned the jobs that it created the first time.
+fn note_repeated_request(jobs: &[Job], context: &Context) {
+    if !jobs.iter().any(|job| job.duplicate) {
+        return;
+    }
+
+    let ids: Vec<String> = jobs.iter().map(|job| job.id.to_string()).collect();
+    context.note(&format!(
+        "this request was accepted before, as job {}",
+        ids.join(", ")
+    ));
+}
+
+/// Prints the submitted job, and waits for its end if asked to. Returns the exit code.
+async fn announce_and_wait(
     job: &Job,
     args: &Args,
-    context: &Context,
     grid: &client::Grid,
+    context: &Context,
 ) -> Result<u8, Failure> {
-    if !args.wait && !args.follow {
+    if args.returns_at_once() {
         announce(job, context)?;
         return Ok(0);
     }
-    match context.output.asked() {
-        Some(Format::Json | Format::Jsonl | Format::Csv) => {}
-        _ if args.follow => context.note(&format!("job {}", job.id)),
-        _ => announce(job, context)?,
+
+    // A program gets the job only once, when it has ended.
+    if !wait::is_output_for_programs(context) {
+        if args.follow {
+            context.note(&format!("job {}", job.id));
+        } else {
+            announce(job, context)?;
+        }
     }
+
     let ended = if args.follow {
         follow_to_end(job, grid, context).await?
     } else {
-        let mut progress = Progress::new(!context.globals.quiet);
-        tokio::select! {
-            ended = interruptible(job, grid, context, wait::for_job(grid, job.id, |job| progress.see(job))) => ended?,
-            never = crate::tracking::task_reports::tell(grid, std::slice::from_ref(&job.id), context) => match never {},
-        }
+        wait_to_end(job, grid, context).await?
     };
-    let code = finish(&ended, grid, context).await?;
-    fetch::at_end(args.fetch.as_deref(), &ended, code, context).await
+
+    let exit_code = report_end(&ended, grid, context).await?;
+    fetch::at_end(args.fetch.as_deref(), &ended, exit_code, context).await
 }
 
-/// The job's number alone where programs read; for people what to do next.
+/// Prints a submitted job: a summary on a terminal, its bare ID in a pipe, or all of it in the requested format.
 fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
-    let out = context.output;
-    let human = out.asked().is_none_or(|format| format == Format::Table) && out.on_terminal();
-    match out.asked() {
-        _ if human => {
-            let tasks = view::counted(job.task_count, if job.nodes > 0 { "node" } else { "task" });
-            let start = job
-                .not_before
-                .map(|time| format!(", not before {}", local(moment(Some(time)))));
-            output::line(&format!(
-                "job {} ({tasks}, queue {}{})",
-                job.id,
-                job.queue,
-                start.unwrap_or_default()
-            ))?;
-            context.note(&format!(
-                "next: millgrid logs -f {0}   millgrid explain {0}   millgrid wait {0}",
-                job.id
-            ));
-            Ok(())
-        }
+    let formatter = context.output;
+    match formatter.asked() {
+        None | Some(Format::Table) if formatter.on_terminal() => announce_on_terminal(job, context),
         None | Some(Format::Id) => output::line(&job.id.to_string()),
-        Some(_) => out.row(&view::job::Job::from(job), || {
-            view::details::JobDetails::default().screen(job, out.width())
+        Some(_) => formatter.row(&view::job::Job::from(job), || {
+            view::details::JobDetails::default().screen(job, formatter.width())
         }),
     }
 }
 
-/// Shows an ended job to programs that asked for it, says to people why it failed, and exits as it does.
-pub async fn finish(job: &Job, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
-    let outcome = Outcome::of_job(job);
-    wait::warn_of_overwrites(job, context);
-    match context.output.asked() {
-        Some(Format::Json | Format::Jsonl | Format::Csv) => {
-            context
-                .output
-                .row(&view::job::Job::from(job), String::new)?;
-        }
-        _ => {
-            wait::note_reuse(job, context);
-            if let Some(why) = wait::why(job) {
-                tell!("error: {}", crate::terminal::one_line(&why));
-                tell!("hint: run `millgrid explain {}` for details", job.id);
-            }
-        }
-    }
-    missing_file::hint(job, grid, context).await;
-    advice::tell(job, grid, context).await;
-    Ok(outcome.exit_code())
+/// Prints a line such as `job 42 (3 tasks, queue default)`, and the commands to use next.
+fn announce_on_terminal(job: &Job, context: &Context) -> Result<(), Failure> {
+    let Job { id, queue, .. } = job;
+    let unit = if job.nodes > 0 { "node" } else { "task" };
+    let size = view::counted(job.task_count, unit);
+    let start = if job.not_before.is_some() {
+        format!(", not before {}", local(moment(job.not_before)))
+    } else {
+        String::new()
+    };
+
+    output::line(&format!("job {id} ({size}, queue {queue}{start})"))?;
+    context.note(&format!(
+        "next: millgrid logs -f {id}   millgrid explain {id}   millgrid wait {id}"
+    ));
+    Ok(())
 }
 
-/// Prints a job's output while it runs, and returns the job as it has ended.
+/// Shows a job's progress while it runs, and returns the ended job.
+async fn wait_to_end(job: &Job, grid: &client::Grid, context: &Context) -> Result<Job, Failure> {
+    let job_ids = [job.id];
+    let mut progress = Progress::new(!context.globals.quiet);
+    let waiting = wait::for_job(grid, job.id, |changed| progress.see(changed));
+
+    tokio::select! {
+        ended = interruptible(job, grid, context, waiting) => ended,
+        never = task_reports::tell(grid, &job_ids, context) => match never {},
+    }
+}
+
+/// Prints a job's output while it runs, and returns the ended job.
 pub async fn follow_to_end(
     job: &Job,
     grid: &client::Grid,
     context: &Context,
 ) -> Result<Job, Failure> {
-    let line = status::line();
+    let status_line = status::line();
     let selection = Selection {
-        status: Some(line.clone()),
+        status: Some(status_line.clone()),
         // With a format asked for, stdout is for the job's own record.
         all_to_stderr: context.output.asked().is_some(),
         quiet: context.globals.quiet,
         ..Selection::default()
     };
-    let ended = interruptible(job, grid, context, async {
-        let ended = tokio::select! {
-            ended = follow::job(grid, job, &selection) => ended?,
-            never = status::tell(&line, job.id, grid, context) => match never {},
+
+    let following = async {
+        let watched = tokio::select! {
+            watched = follow::job(grid, job, &selection) => watched?,
+            never = status::tell(&status_line, job.id, grid, context) => match never {},
         };
-        context::job(grid, ended.id).await
-    })
-    .await;
-    status::finish(&line);
+        // The watch doesn't carry the job's failures.
+        context::job(grid, watched.id).await
+    };
+    let ended = interruptible(job, grid, context, following).await;
+
+    status::finish(&status_line);
     ended
 }
 
-/// Waits for the end; Ctrl-C ends the waiting alone.
-pub async fn interruptible<T>(
+/// Runs `waiting`, and meanwhile warns if the job is blocked. Ctrl-C and `--timeout` end only the wait, not the job.
+async fn interruptible<T>(
     job: &Job,
     grid: &client::Grid,
     context: &Context,
     waiting: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let jobs = [job.id];
+    let job_ids = [job.id];
     tokio::select! {
-        ended = waiting => ended.map_err(|failure| wait::still_going(failure, &[job.id])),
-        () = wait::interrupt() => Err(wait::interrupted(&[job.id])),
-        never = blocked::tell(grid, &jobs, context) => match never {},
+        ended = waiting => ended.map_err(|failure| wait::still_going(failure, &job_ids)),
+        () = wait::interrupt() => Err(wait::interrupted(&job_ids)),
+        never = blocked::tell(grid, &job_ids, context) => match never {},
     }
+}
+
+/// Prints an ended job for a program, or tells a person why it failed. Returns the job's exit code.
+pub async fn report_end(job: &Job, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    wait::warn_of_overwrites(job, context);
+
+    if wait::is_output_for_programs(context) {
+        let row = view::job::Job::from(job);
+        context.output.row(&row, String::new)?;
+    } else {
+        wait::note_reuse(job, context);
+        if let Some(why) = wait::why(job) {
+            tell!("error: {}", terminal::one_line(&why));
+            tell!("hint: run `millgrid explain {}` for details", job.id);
+        }
+    }
+
+    missing_file::hint(job, grid, context).await;
+    advice::tell(job, grid, context).await;
+    Ok(Outcome::of_job(job).exit_code())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1::{Job, ListTasksRequest, Task, WatchJobsRequest};
+use proto::v1::{Cause, Job, ListTasksRequest, Task, WatchJobsRequest, WatchJobsResponse};
 
 use crate::{
     connection::context::{self, Context},
@@ -59,209 +59,299 @@ impl Args {
     }
 }
 
+/// The progress of one `wait`.
+struct Waiter {
+    /// One entry for each selector, in the order of the command line.
+    awaited: Vec<AwaitedJob>,
+    /// The newest known state of each awaited job, by its ID.
+    jobs: BTreeMap<u64, Job>,
+    /// Whether the first outcome ends the wait, as with `--any`.
+    ends_with_first: bool,
+}
+
 /// An awaited job, or some of its tasks.
 struct AwaitedJob {
     selector: Selector,
-    job: u64,
-    ended: Option<Outcome>,
+    job_id: u64,
+    /// `None` until the job or all selected tasks have ended.
+    outcome: Option<Outcome>,
 }
 
-/// Waits for the end of jobs and tasks.
+/// Waits for the end of jobs and tasks, and returns their exit code.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let grid = context.patient_grid()?;
-    let mut awaited = Vec::new();
-    for selector in args.selectors {
-        let job = context::job_id(&grid, selector.job).await?;
-        awaited.push(AwaitedJob {
-            selector,
-            job,
-            ended: None,
-        });
-    }
-    let mut ids: Vec<u64> = awaited.iter().map(|one| one.job).collect();
-    ids.sort_unstable();
-    ids.dedup();
-    if ids.len() > MAX_JOBS {
-        return Err(Failure::usage(
-            "",
-            format!(
-                "can't wait for {} jobs at once; the limit is {MAX_JOBS}",
-                ids.len()
-            ),
-        )
-        .hint("wait for them in batches, e.g. with `xargs -n 500 millgrid wait`"));
-    }
-    let mut newest = BTreeMap::new();
-    for id in &ids {
-        let job = context::job(&grid, *id).await?;
-        if job.held && !outcome::job_ended(&job) {
-            context.note(&format!(
-                "job {id} is held; {}",
-                view::job::how_to_release(&job)
-            ));
-        }
-        newest.insert(*id, job);
-    }
-    let waiting = wait(&grid, &mut awaited, &mut newest, args.any, context);
+    let awaited = resolve(args.selectors, &grid).await?;
+    let job_ids = distinct_job_ids(&awaited)?;
+    let mut waiter = Waiter {
+        awaited,
+        jobs: get_jobs(&job_ids, &grid, context).await?,
+        ends_with_first: args.any,
+    };
+
     tokio::select! {
-        waited = waiting => waited.map_err(|failure| still_going(failure, &ids))?,
-        () = interrupt() => return Err(interrupted(&ids)),
-        never = task_reports::tell(&grid, &ids, context) => match never {},
-        never = blocked::tell(&grid, &ids, context) => match never {},
+        waited = waiter.wait(&grid, context) => waited.map_err(|failure| still_going(failure, &job_ids))?,
+        () = interrupt() => return Err(interrupted(&job_ids)),
+        never = task_reports::tell(&grid, &job_ids, context) => match never {},
+        never = blocked::tell(&grid, &job_ids, context) => match never {},
     }
-    show(&awaited, &newest, args.any, context)?;
-    for job in newest
-        .values()
-        .filter(|job| !job.failures.is_empty() && outcome::job_ended(job))
-        .take(ADVISED_JOBS)
-    {
+
+    waiter.show(context)?;
+    for job in waiter.jobs_to_advise() {
         advice::tell(job, &grid, context).await;
     }
+
     if args.any_outcome {
         return Ok(0);
     }
-    let outcomes = awaited.iter().filter_map(|one| one.ended);
-    let decisive = if args.any {
-        outcomes.min()
-    } else {
-        outcomes.max()
-    };
-    Ok(decisive.unwrap_or(Outcome::Succeeded).exit_code())
+    Ok(waiter.decisive_outcome().exit_code())
 }
 
-async fn wait(
+/// Finds the job of each selector, which may be `last`.
+async fn resolve(
+    selectors: Vec<Selector>,
     grid: &client::Grid,
-    awaited: &mut [AwaitedJob],
-    newest: &mut BTreeMap<u64, Job>,
-    any: bool,
+) -> Result<Vec<AwaitedJob>, Failure> {
+    let mut awaited = Vec::new();
+    for selector in selectors {
+        let job_id = context::job_id(grid, selector.job).await?;
+        awaited.push(AwaitedJob {
+            selector,
+            job_id,
+            outcome: None,
+        });
+    }
+    Ok(awaited)
+}
+
+/// The IDs of the awaited jobs, in ascending order. Fails if one watch can't name them all.
+fn distinct_job_ids(awaited: &[AwaitedJob]) -> Result<Vec<u64>, Failure> {
+    let mut job_ids: Vec<u64> = awaited.iter().map(|one| one.job_id).collect();
+    job_ids.sort_unstable();
+    job_ids.dedup();
+
+    let count = job_ids.len();
+    if count > MAX_JOBS {
+        let message = format!("can't wait for {count} jobs at once; the limit is {MAX_JOBS}");
+        return Err(Failure::usage("", message)
+            .hint("wait for them in batches, e.g. with `xargs -n 500 millgrid wait`"));
+    }
+    Ok(job_ids)
+}
+
+/// Gets the jobs from the grid, and tells the user which of them are held.
+async fn get_jobs(
+    job_ids: &[u64],
+    grid: &client::Grid,
     context: &Context,
-) -> Result<(), Failure> {
-    let mut progress = Progress::new(!context.globals.quiet);
-    newest.values().for_each(|job| progress.see(job));
-    let job_ids: Vec<u64> = newest.keys().copied().collect();
-    let tasks = awaited.iter().any(|one| !one.selector.tasks.is_empty());
-    let mut watch = grid.jobs().watch(WatchJobsRequest {
-        job_ids: job_ids.clone(),
-        tasks,
-        ..Default::default()
-    });
-    let mut changed = job_ids;
-    loop {
-        for one in awaited
-            .iter_mut()
-            .filter(|one| one.ended.is_none() && changed.contains(&one.job))
-        {
-            one.ended = outcome_of(grid, &one.selector, newest.get(&one.job)).await?;
-            if one.ended.is_some() && one.selector.tasks.is_empty() {
+) -> Result<BTreeMap<u64, Job>, Failure> {
+    let mut jobs = BTreeMap::new();
+    for &id in job_ids {
+        let job = context::job(grid, id).await?;
+        if job.held && !outcome::job_ended(&job) {
+            let how_to_release = view::job::how_to_release(&job);
+            context.note(&format!("job {id} is held; {how_to_release}"));
+        }
+        jobs.insert(id, job);
+    }
+    Ok(jobs)
+}
+
+impl Waiter {
+    /// Watches the jobs and shows their progress, until the wait is over.
+    async fn wait(&mut self, grid: &client::Grid, context: &Context) -> Result<(), Failure> {
+        let mut progress = Progress::new(!context.globals.quiet);
+        for job in self.jobs.values() {
+            progress.see(job);
+        }
+
+        let job_ids: Vec<u64> = self.jobs.keys().copied().collect();
+        let mut watch = grid.jobs().watch(WatchJobsRequest {
+            job_ids: job_ids.clone(),
+            tasks: self.awaited.iter().any(AwaitedJob::selects_tasks),
+            ..Default::default()
+        });
+
+        self.update_outcomes(&job_ids, grid).await?;
+        while !self.is_over() {
+            let message = watch.next().await?;
+            let changed_ids = changed_job_ids(&message);
+            for job in message.jobs {
+                progress.see(&job);
+                self.jobs.insert(job.id, job);
+            }
+
+            self.update_outcomes(&changed_ids, grid).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the outcome of each awaited job or set of tasks that has ended. Only the changed jobs are checked.
+    async fn update_outcomes(
+        &mut self,
+        changed_ids: &[u64],
+        grid: &client::Grid,
+    ) -> Result<(), Failure> {
+        for awaited in &mut self.awaited {
+            let job_id = awaited.job_id;
+            if awaited.outcome.is_some() || !changed_ids.contains(&job_id) {
+                continue;
+            }
+
+            if awaited.selects_tasks() {
+                awaited.outcome = outcome_of_tasks(job_id, &awaited.selector, grid).await?;
+            } else if outcome::job_ended(&self.jobs[&job_id]) {
                 // The watch doesn't carry the job's failures.
-                let job = context::job(grid, one.job).await?;
-                one.ended = Some(Outcome::of_job(&job));
-                newest.insert(one.job, job);
+                let job = context::job(grid, job_id).await?;
+                awaited.outcome = Some(Outcome::of_job(&job));
+                self.jobs.insert(job_id, job);
             }
-            if any && one.ended.is_some() {
-                return Ok(());
+
+            if self.ends_with_first && awaited.outcome.is_some() {
+                break;
             }
         }
-        if awaited.iter().all(|one| one.ended.is_some()) {
-            return Ok(());
+        Ok(())
+    }
+
+    fn is_over(&self) -> bool {
+        if self.ends_with_first {
+            self.awaited.iter().any(AwaitedJob::has_ended)
+        } else {
+            self.awaited.iter().all(AwaitedJob::has_ended)
         }
-        let message = watch.next().await?;
-        changed = message
-            .jobs
-            .iter()
-            .map(|job| job.id)
-            .chain(message.tasks.iter().map(|task| task.job_id))
-            .collect();
-        for job in message.jobs {
-            progress.see(&job);
-            newest.insert(job.id, job);
+    }
+
+    /// Prints the job of each selector that has ended, if a format is requested, and remarks on how the jobs ended.
+    fn show(&self, context: &Context) -> Result<(), Failure> {
+        let ended = self.awaited.iter().filter(|one| one.has_ended());
+        let jobs: Vec<&Job> = ended.map(|one| &self.jobs[&one.job_id]).collect();
+
+        let rows: Vec<_> = jobs.iter().copied().map(view::job::Job::from).collect();
+        match (context.output.asked(), rows.as_slice()) {
+            (None, _) => {}
+            (Some(Format::Json), [only]) if self.awaited.len() == 1 => {
+                context.output.row(only, String::new)?
+            }
+            (Some(_), _) => context.output.rows(&rows)?,
         }
+
+        for job in jobs {
+            // A job may still run after its selected tasks have ended.
+            if outcome::job_ended(job) {
+                remark_on_end(job, context);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first few jobs that have ended with failures.
+    fn jobs_to_advise(&self) -> Vec<&Job> {
+        self.jobs
+            .values()
+            .filter(|job| !job.failures.is_empty() && outcome::job_ended(job))
+            .take(ADVISED_JOBS)
+            .collect()
+    }
+
+    /// The outcome that becomes the exit code: the best with `--any`, and otherwise the worst.
+    fn decisive_outcome(&self) -> Outcome {
+        let outcomes = self.awaited.iter().filter_map(|one| one.outcome);
+        let decisive = if self.ends_with_first {
+            outcomes.min()
+        } else {
+            outcomes.max()
+        };
+        decisive.unwrap_or(Outcome::Succeeded)
     }
 }
 
-/// The outcome of the selected job or tasks; `None` until they have ended.
-async fn outcome_of(
-    grid: &client::Grid,
-    selector: &Selector,
-    job: Option<&Job>,
-) -> Result<Option<Outcome>, Failure> {
-    let Some(job) = job else { return Ok(None) };
-    if selector.tasks.is_empty() {
-        return Ok(outcome::job_ended(job).then(|| Outcome::of_job(job)));
+impl AwaitedJob {
+    /// Whether only some tasks are awaited, not the whole job.
+    fn selects_tasks(&self) -> bool {
+        !self.selector.tasks.is_empty()
     }
+
+    fn has_ended(&self) -> bool {
+        self.outcome.is_some()
+    }
+}
+
+/// The jobs that have changed, or have a task that has changed.
+fn changed_job_ids(message: &WatchJobsResponse) -> Vec<u64> {
+    let of_jobs = message.jobs.iter().map(|job| job.id);
+    let of_tasks = message.tasks.iter().map(|task| task.job_id);
+    of_jobs.chain(of_tasks).collect()
+}
+
+/// The worst outcome of the selected tasks; `None` until all of them have ended.
+async fn outcome_of_tasks(
+    job_id: u64,
+    selector: &Selector,
+    grid: &client::Grid,
+) -> Result<Option<Outcome>, Failure> {
     let request = ListTasksRequest {
-        job_id: job.id,
+        job_id,
         ranges: selector.tasks.clone(),
         ..ListTasksRequest::default()
     };
-    let mut outcome = Some(Outcome::Succeeded);
+
+    let mut worst = Outcome::Succeeded;
+    let mut have_all_ended = true;
     let pages = grid.jobs().each_page_of_tasks(request, |tasks: Vec<Task>| {
         for task in &tasks {
-            let ended = outcome::task_ended(task).then(|| Outcome::of_task(task));
-            outcome = outcome.and_then(|sofar| ended.map(|ended| sofar.max(ended)));
+            have_all_ended &= outcome::task_ended(task);
+            worst = worst.max(Outcome::of_task(task));
         }
-        outcome.is_some()
+        // One unfinished task makes further pages unnecessary.
+        have_all_ended
     });
     pages.await?;
-    Ok(outcome)
+
+    Ok(have_all_ended.then_some(worst))
 }
 
-fn show(
-    awaited: &[AwaitedJob],
-    jobs: &BTreeMap<u64, Job>,
-    any: bool,
-    context: &Context,
-) -> Result<(), Failure> {
-    let ended = |one: &&AwaitedJob| !any || one.ended.is_some();
-    let rows: Vec<view::job::Job> = awaited
-        .iter()
-        .filter(ended)
-        .filter_map(|one| jobs.get(&one.job))
-        .map(view::job::Job::from)
-        .collect();
-    match (context.output.asked(), rows.as_slice()) {
-        (None, _) => {}
-        (Some(Format::Json), [only]) if awaited.len() == 1 => {
-            context.output.row(only, String::new)?
-        }
-        (Some(_), _) => context.output.rows(&rows)?,
-    }
-    let remarks = context
-        .output
-        .asked()
-        .is_none_or(|format| matches!(format, Format::Table | Format::Wide | Format::Id));
-    for job in awaited
-        .iter()
-        .filter(ended)
-        .filter_map(|one| jobs.get(&one.job))
-        .filter(|job| outcome::job_ended(job))
-    {
-        if remarks {
-            note_reuse(job, context);
-        }
+/// Prints the notes on an ended job. A program gets only the warning, because the job's record has the rest.
+fn remark_on_end(job: &Job, context: &Context) {
+    if is_output_for_programs(context) {
         warn_of_overwrites(job, context);
-        if let Some(why) = why(job).filter(|_| remarks) {
-            context.note(&why);
-        }
+        return;
     }
-    Ok(())
+
+    note_reuse(job, context);
+    warn_of_overwrites(job, context);
+    if let Some(why) = why(job) {
+        context.note(&why);
+    }
 }
 
-/// Waits for the end of one job, and gets it with what failed.
+/// Whether the requested format gives whole records to a program: JSON, JSON Lines or CSV.
+pub fn is_output_for_programs(context: &Context) -> bool {
+    matches!(
+        context.output.asked(),
+        Some(Format::Json | Format::Jsonl | Format::Csv)
+    )
+}
+
+/// Waits for the end of one job, and returns it with its failures. `on_change` sees each state on the way.
 pub async fn for_job(
     grid: &client::Grid,
     id: u64,
-    mut changed: impl FnMut(&Job),
+    mut on_change: impl FnMut(&Job),
 ) -> Result<Job, Failure> {
     let request = WatchJobsRequest {
         job_ids: vec![id],
         ..Default::default()
     };
     let mut watch = grid.jobs().watch(request);
+
     loop {
         let message = watch.next().await?;
-        message.jobs.iter().for_each(&mut changed);
+        for job in &message.jobs {
+            on_change(job);
+        }
+
         if message.jobs.last().is_some_and(outcome::job_ended) {
+            // The watch doesn't carry the job's failures.
             return context::job(grid, id).await;
         }
     }
@@ -281,55 +371,72 @@ pub fn warn_of_overwrites(job: &Job, context: &Context) {
     }
 }
 
-/// One line on why a job didn't succeed; none where the task has said all by its exit code.
+/// One line on why a job didn't succeed, such as `job 42 failed (signal 9), 3 of 10 tasks`. It describes the job's first
+/// group of failures. `None` if the job succeeded, or if its exit code is all there is to say.
 pub fn why(job: &Job) -> Option<String> {
-    let outcome = Outcome::of_job(job);
-    let has_detail = job
-        .failures
-        .iter()
-        .any(|failure| !failure.detail.is_empty());
-    let own_code = job.task_count == 1 && job.cause() == proto::v1::Cause::ExitCode && !has_detail;
-    if outcome == Outcome::Succeeded || own_code {
+    if Outcome::of_job(job) == Outcome::Succeeded || is_explained_by_exit_code(job) {
         return None;
     }
+
+    let failed_tasks = job.tasks.unwrap_or_default().failed;
+    let has_several_causes = job.nodes == 0 && job.failures.len() > 1;
+    let described_tasks = if has_several_causes {
+        job.failures[0].count
+    } else {
+        failed_tasks
+    };
+
     let state = job.state().word().unwrap_or_default();
-    let failure = job.failures.first();
-    let (cause, signal) = failure.map_or((job.cause(), job.signal), |failure| {
-        (failure.cause(), failure.signal)
-    });
-    let signal = if signal == 0 {
-        String::new()
-    } else {
-        format!(" {signal}")
+    let mut line = format!("job {} {state}", job.id);
+    if let Some(cause) = first_cause(job, &state) {
+        line += &format!(" ({cause})");
+    }
+    if job.task_count > 1 && described_tasks > 0 {
+        line += &format!(", {described_tasks} of {} tasks", job.task_count);
+    }
+    if let Some(detail) = first_detail(job) {
+        line += &format!(": {detail}");
+    }
+    if described_tasks < failed_tasks {
+        let other_tasks = failed_tasks - described_tasks;
+        line += &format!("; {other_tasks} more failed in other ways");
+    }
+    Some(line)
+}
+
+/// Whether the job's only task exited by itself, and the grid knows no more than its exit code.
+fn is_explained_by_exit_code(job: &Job) -> bool {
+    let has_detail = job.failures.iter().any(|group| !group.detail.is_empty());
+    job.task_count == 1 && job.cause() == Cause::ExitCode && !has_detail
+}
+
+/// The cause and signal of the first group of failures, or else of the job. `None` if the cause is unknown, or would
+/// only repeat the word for the job's `state`.
+fn first_cause(job: &Job, state: &str) -> Option<String> {
+    let (cause, signal) = match job.failures.first() {
+        Some(group) => (group.cause(), group.signal),
+        None => (job.cause(), job.signal),
     };
-    let cause = cause.word().unwrap_or_default();
-    let detail = failure
-        .map(|failure| failure.detail.as_str())
-        .filter(|detail| !detail.is_empty());
-    let detail = detail.or(Some(job.reason.as_str()).filter(|reason| !reason.is_empty()));
-    let detail = detail
-        .map(|detail| format!(": {detail}"))
-        .unwrap_or_default();
-    let cause = if cause.is_empty() || cause == state {
-        String::new()
+
+    let word = cause.word().unwrap_or_default();
+    if word.is_empty() || word == state {
+        return None;
+    }
+
+    if signal == 0 {
+        Some(word)
     } else {
-        format!(" ({cause}{signal})")
-    };
-    let failed = job.tasks.unwrap_or_default().failed;
-    let count = failure
-        .filter(|_| job.nodes == 0 && job.failures.len() > 1)
-        .map_or(failed, |failure| failure.count);
-    let others = if count < failed {
-        format!("; {} more failed in other ways", failed - count)
-    } else {
-        String::new()
-    };
-    let of = if job.task_count > 1 && count > 0 {
-        format!(", {count} of {} tasks", job.task_count)
-    } else {
-        String::new()
-    };
-    Some(format!("job {} {state}{cause}{of}{detail}{others}", job.id))
+        Some(format!("{word} {signal}"))
+    }
+}
+
+/// The detail of the first group of failures, or else the job's reason; `None` if both are empty.
+fn first_detail(job: &Job) -> Option<&str> {
+    match job.failures.first() {
+        Some(group) if !group.detail.is_empty() => Some(&group.detail),
+        _ if !job.reason.is_empty() => Some(&job.reason),
+        _ => None,
+    }
 }
 
 /// Ends when the user presses Ctrl-C, or somebody asks this process to end.
@@ -340,38 +447,37 @@ pub async fn interrupt() {
     }
 }
 
-/// Rewords an expired `--timeout` to say that the jobs go on.
-pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
-    match failure {
-        Failure::Grid(client::Error::TimedOut { .. }) => {
-            let list: Vec<String> = ids.iter().map(u64::to_string).collect();
-            let (what, have, go) = if ids.len() == 1 {
-                ("job", "has", "it continues")
-            } else {
-                ("jobs", "have", "they continue")
-            };
-            let message = format!(
-                "{what} {} {have} not ended within `--timeout`",
-                list.join(", ")
-            );
-            Failure::timed_out(message).hint(format!("{go}; see `millgrid explain {}`", list[0]))
-        }
-        other => other,
+/// Rewords an expired `--timeout` to say that the jobs go on. Any other failure stays as it is.
+pub fn still_going(failure: Failure, job_ids: &[u64]) -> Failure {
+    if !matches!(failure, Failure::Grid(client::Error::TimedOut { .. })) {
+        return failure;
+    }
+
+    let list = joined(job_ids, ", ");
+    let explain = format!("see `millgrid explain {}`", job_ids[0]);
+    if job_ids.len() == 1 {
+        Failure::timed_out(format!("job {list} has not ended within `--timeout`"))
+            .hint(format!("it continues; {explain}"))
+    } else {
+        Failure::timed_out(format!("jobs {list} have not ended within `--timeout`"))
+            .hint(format!("they continue; {explain}"))
     }
 }
 
 /// The failure after Ctrl-C, which says that the jobs go on and how to stop them.
-pub fn interrupted(ids: &[u64]) -> Failure {
-    let list: Vec<String> = ids.iter().map(u64::to_string).collect();
-    let (what, go) = if ids.len() == 1 {
-        ("job", "continues")
+pub fn interrupted(job_ids: &[u64]) -> Failure {
+    let list = joined(job_ids, ", ");
+    let cancel = format!("cancel with `millgrid cancel {}`", joined(job_ids, " "));
+
+    let hint = if job_ids.len() == 1 {
+        format!("job {list} continues; {cancel}")
     } else {
-        ("jobs", "continue")
+        format!("jobs {list} continue; {cancel}")
     };
-    let hint = format!(
-        "{what} {} {go}; cancel with `millgrid cancel {}`",
-        list.join(", "),
-        list.join(" ")
-    );
     Failure::Interrupted { hint }
+}
+
+fn joined(job_ids: &[u64], separator: &str) -> String {
+    let words: Vec<String> = job_ids.iter().map(u64::to_string).collect();
+    words.join(separator)
 }

@@ -313,5 +313,5 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
     if tests {
         return batch::test("srun", built, context).await;
     }
-    run::mirror(built, None, true, context).await
+    run::mirror(built, context).await
 }

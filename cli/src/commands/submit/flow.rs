@@ -4,7 +4,7 @@ use std::path::Path;
 
 use proto::v1::Job;
 
-use super::{Args, announce, plan, settle};
+use super::{Args, announce, announce_and_wait, note_repeated_request, plan};
 use crate::{
     commands::{job::fetch, schedule, wait},
     connection::context::{self, Context},
@@ -13,111 +13,121 @@ use crate::{
     view::{self, output::Format},
 };
 
-/// Submits what the file says, and waits if asked to.
-pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Result<u8, Failure> {
+/// Submits the jobs of a file or sets its schedule, and waits if asked to. Returns the exit code.
+pub async fn run(file: &Path, flow: Flow, args: &Args, context: &Context) -> Result<u8, Failure> {
     if flow.schedule.is_some() {
-        let unusable = [
-            ("fetch", args.fetch.is_some()),
-            ("wait", args.wait),
-            ("follow", args.follow),
-            ("request-id", args.request_id.is_some()),
-        ];
-        if let Some((option, _)) = unusable.into_iter().find(|(_, given)| *given) {
-            return Err(Failure::usage(
-                option,
-                format!("{} sets a schedule, and submits no job now", file.display()),
-            )
-            .hint("leave the option out; `millgrid schedule run` starts a run at once"));
-        }
+        check_options_for_schedule(file, args)?;
         return schedule::set_from_file(flow, args.plan, context).await;
     }
-    let jobs = &flow.jobs;
-    let several = jobs.len() > 1;
-    if several && args.follow {
-        return Err(Failure::usage(
-            "follow",
-            format!("{} has {} jobs", file.display(), jobs.len()),
-        )
-        .hint("wait for them with `--wait`, and follow one with `millgrid logs -f`"));
-    }
-    if args.wait && jobs.len() > wait::MAX_JOBS {
-        return Err(Failure::usage(
-            "wait",
-            format!("{} jobs, {} at most at once", jobs.len(), wait::MAX_JOBS),
-        )
-        .hint("submit without `--wait`, and `millgrid wait` for the last jobs of the flow"));
-    }
+
+    check_options_for_jobs(file, flow.jobs.len(), args)?;
     let grid = context.grid()?;
     if args.plan {
         return plan::show(flow, &grid, context).await;
     }
-    let Flow {
-        jobs,
-        edges,
-        positions,
-        request_id,
-        ..
-    } = flow;
-    let submitted = send::send_all(
-        jobs,
-        edges,
-        args.request_id.clone().or(request_id),
-        &grid,
-        context,
-    )
-    .await?;
-    let in_file_order = positions
-        .iter()
-        .map(|position| submitted.get(*position).cloned());
-    let submitted: Vec<Job> = in_file_order
-        .collect::<Option<_>>()
-        .ok_or_else(|| Failure::local("jobs are missing"))?;
-    if submitted.iter().any(|job| job.duplicate) {
-        let ids: Vec<String> = submitted.iter().map(|job| job.id.to_string()).collect();
-        context.note(&format!(
-            "this request was accepted before, as job {}",
-            ids.join(", ")
-        ));
+
+    let request_id = args.request_id.clone().or(flow.request_id);
+    let submitted = send::send_all(flow.jobs, flow.edges, request_id, &grid, context).await?;
+    let jobs = in_file_order(&submitted, &flow.positions)?;
+    note_repeated_request(&jobs, context);
+
+    if let [job] = jobs.as_slice() {
+        return announce_and_wait(job, args, &grid, context).await;
     }
-    if let [job] = submitted.as_slice() {
-        return settle(job, &args, context, &grid).await;
-    }
-    let for_programs = matches!(
-        context.output.asked(),
-        Some(Format::Json | Format::Jsonl | Format::Csv)
-    );
-    match context.output.asked() {
-        Some(_) if for_programs && args.wait => {}
-        Some(Format::Json | Format::Csv | Format::Table | Format::Wide) => {
-            context.output.rows(
-                &submitted
-                    .iter()
-                    .map(view::job::Job::from)
-                    .collect::<Vec<_>>(),
-            )?;
-        }
-        _ => submitted
-            .iter()
-            .try_for_each(|job| announce(job, context))?,
-    }
-    if !args.wait {
+
+    if !args.waits() {
+        announce_all(&jobs, context)?;
         return Ok(0);
     }
-    let mut code = wait::run(
-        wait::Args::for_all(submitted.iter().map(|job| job.id)),
-        context,
-    )
-    .await?;
-    if let Some(to) = &args.fetch {
-        for Job { id, .. } in submitted {
-            code = fetch::at_end(
-                Some(&to.join(id.to_string())),
-                &context::job(&grid, id).await?,
-                code,
-                context,
-            )
-            .await?;
-        }
+
+    // A program gets the jobs only once, when they have ended.
+    if !wait::is_output_for_programs(context) {
+        announce_all(&jobs, context)?;
     }
-    Ok(code)
+    let wait_args = wait::Args::for_all(jobs.iter().map(|job| job.id));
+    let exit_code = wait::run(wait_args, context).await?;
+
+    match &args.fetch {
+        Some(directory) => fetch_all(directory, &jobs, exit_code, &grid, context).await,
+        None => Ok(exit_code),
+    }
+}
+
+/// Refuses the options that need a job now, which a schedule doesn't create.
+fn check_options_for_schedule(file: &Path, args: &Args) -> Result<(), Failure> {
+    let unusable = [
+        ("fetch", args.fetch.is_some()),
+        ("wait", args.wait),
+        ("follow", args.follow),
+        ("request-id", args.request_id.is_some()),
+    ];
+    let Some((option, _)) = unusable.into_iter().find(|(_, is_given)| *is_given) else {
+        return Ok(());
+    };
+
+    let message = format!("{} sets a schedule, and submits no job now", file.display());
+    Err(Failure::usage(option, message)
+        .hint("leave the option out; `millgrid schedule run` starts a run at once"))
+}
+
+/// Refuses `--follow` for several jobs, and `--wait` for more than one watch can name.
+fn check_options_for_jobs(file: &Path, job_count: usize, args: &Args) -> Result<(), Failure> {
+    if args.follow && job_count > 1 {
+        let message = format!("{} has {job_count} jobs", file.display());
+        return Err(Failure::usage("follow", message)
+            .hint("wait for them with `--wait`, and follow one with `millgrid logs -f`"));
+    }
+
+    if args.waits() && job_count > wait::MAX_JOBS {
+        let message = format!("{job_count} jobs, {} at most at once", wait::MAX_JOBS);
+        return Err(Failure::usage("wait", message)
+            .hint("submit without `--wait`, and `millgrid wait` for the last jobs of the flow"));
+    }
+    Ok(())
+}
+
+/// Puts the jobs, which were submitted in dependency order, back into the order of their file.
+fn in_file_order(submitted: &[Job], positions: &[usize]) -> Result<Vec<Job>, Failure> {
+    let mut jobs = Vec::with_capacity(positions.len());
+    for position in positions {
+        let Some(job) = submitted.get(*position) else {
+            return Err(Failure::local("jobs are missing"));
+        };
+        jobs.push(job.clone());
+    }
+    Ok(jobs)
+}
+
+/// Prints submitted jobs: as one table or document if such a format is requested, and otherwise one by one.
+fn announce_all(jobs: &[Job], context: &Context) -> Result<(), Failure> {
+    let is_one_document = matches!(
+        context.output.asked(),
+        Some(Format::Json | Format::Csv | Format::Table | Format::Wide)
+    );
+    if is_one_document {
+        let rows: Vec<_> = jobs.iter().map(view::job::Job::from).collect();
+        return context.output.rows(&rows);
+    }
+
+    for job in jobs {
+        announce(job, context)?;
+    }
+    Ok(())
+}
+
+/// Downloads the outputs of each ended job into `directory/ID`. Returns the jobs' `exit_code`, unless that is 0 and a
+/// download fails.
+async fn fetch_all(
+    directory: &Path,
+    jobs: &[Job],
+    mut exit_code: u8,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<u8, Failure> {
+    for job in jobs {
+        let destination = directory.join(job.id.to_string());
+        let ended = context::job(grid, job.id).await?;
+        exit_code = fetch::at_end(Some(&destination), &ended, exit_code, context).await?;
+    }
+    Ok(exit_code)
 }
