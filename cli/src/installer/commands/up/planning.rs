@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Args, checks};
+use super::{checks, options::Args};
 use crate::{
     failure::Failure,
     installer::{
         account::Account,
-        commands::{Invocation, change},
+        commands::{change, invocation::Invocation},
+        facts::Facts,
         groups::Group,
         quotas::{self, QuotaDemand, QuotaReport},
         restrictions,
         settings::{Settings, Size},
         state::GridRecord,
-        terraform::{Facts, Plan, Terraform},
+        terraform::{Plan, Terraform},
     },
 };
 
@@ -21,7 +22,7 @@ use crate::{
 pub struct Planner<'a> {
     /// The command line.
     pub args: &'a Args,
-    /// The command's surroundings.
+    /// The run of `up` that asks for the plan.
     pub invocation: &'a Invocation,
     /// Terraform.
     pub terraform: &'a Terraform,
