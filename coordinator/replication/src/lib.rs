@@ -48,28 +48,28 @@
 
 mod directory;
 mod error;
+mod inputs_outputs;
 mod log;
 mod recovered;
 mod replica;
 mod rng;
 mod settings;
 mod snapshots;
-mod step;
 mod volume;
 
 pub use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
 pub use self::directory::{DataDirectory, Identity, NewCluster};
 pub use self::error::ReplicaError;
+pub use self::inputs_outputs::{
+    Committed, Compaction, Follower, FollowerState, Input, Outputs, Proposal, RaftRole, ReadReady,
+    Role, Status, Write,
+};
 pub use self::log::{Log, LogContents, LogSettings, Owner};
 pub use self::recovered::{Recovered, recover};
 pub use self::replica::{JoinState, MembershipError, PeerMessageError, Replica};
 pub use self::settings::{Election, LogLevel, LogSink, Settings, TICK_MS, Trailing};
 pub use self::snapshots::{IncomingSnapshot, SnapshotContent, Snapshots};
-pub use self::step::{
-    Committed, Compaction, Follower, FollowerState, Input, Outputs, Proposal, RaftRole, ReadReady,
-    Role, Status, Write,
-};
 pub use self::volume::{Crash, FileVolume, MemoryVolume, Reserve, Volume};
 
 /// The write-ahead log in a directory.

@@ -6,7 +6,7 @@
 
 use proto::internal::{Configuration, HardState, LogEntry, LogState, LogWrite, SnapshotMetadata};
 
-use self::format::{Header, Kind};
+use self::format::{Header, RecordKind};
 use crate::{
     Compaction, ReplicaError, Volume, Write,
     volume::{failed, sync_failed},
@@ -169,14 +169,14 @@ impl<V: Volume> Log<V> {
 
     /// Appends one step's write; durable after the next [`Log::sync`].
     pub fn append(&mut self, write: &Write) -> Result<(), ReplicaError> {
-        self.check()?;
+        self.refuse_if_poisoned()?;
         let content = LogWrite {
             hard_state: write.hard_state,
             entries: write.entries.clone(),
             snapshot: write.snapshot.clone(),
         };
         let payload = content.encode_to_vec();
-        let current = self.current();
+        let current = self.current_segment();
         if current.length + format::record_length(payload.len()) > self.settings.segment_bytes {
             self.sync()?;
             self.begin_segment(current.number + 1)?;
@@ -190,7 +190,7 @@ impl<V: Volume> Log<V> {
             self.state.configuration = snapshot.configuration.clone();
             self.state.snapshot = Some(snapshot.clone());
         }
-        self.write_record(Kind::Write, &payload)?;
+        self.write_record(RecordKind::Write, &payload)?;
         let last_index = write.entries.last().map_or(0, |entry| entry.index);
         if let Some(segment) = self.segments.last_mut() {
             segment.last_index = segment.last_index.max(last_index);
@@ -203,8 +203,8 @@ impl<V: Volume> Log<V> {
     /// # Errors
     /// After [`ReplicaError::Sync`] the process has to end: a second sync would say that all is well.
     pub fn sync(&mut self) -> Result<(), ReplicaError> {
-        self.check()?;
-        let name = format::segment_name(self.current().number);
+        self.refuse_if_poisoned()?;
+        let name = format::segment_name(self.current_segment().number);
         if let Err(error) = self.volume.sync(&name) {
             self.poisoned = true;
             return Err(sync_failed(self.volume.path(&name))(error));
@@ -216,18 +216,18 @@ impl<V: Volume> Log<V> {
     /// Appends a mark which says that all earlier records were synced, so that damage to the last record can't pass for
     /// a torn tail. The mark itself is not synced. Call this after about 100 ms without a write.
     pub fn idle(&mut self) -> Result<(), ReplicaError> {
-        self.check()?;
+        self.refuse_if_poisoned()?;
         if self.marked_sequence < self.content_sequence
             && self.content_sequence <= self.synced_sequence
         {
-            self.write_record(Kind::Mark, &[])?;
+            self.write_record(RecordKind::Mark, &[])?;
         }
         Ok(())
     }
 
     /// Drops entries that a durable snapshot covers, and removes the segments that hold nothing else.
     pub fn compact(&mut self, compaction: &Compaction) -> Result<(), ReplicaError> {
-        self.check()?;
+        self.refuse_if_poisoned()?;
         if compaction.base_index > self.state.base_index {
             self.state.base_index = compaction.base_index;
             self.state.base_term = compaction.base_term;
@@ -241,9 +241,9 @@ impl<V: Volume> Log<V> {
             self.state.snapshot = Some(compaction.snapshot.clone());
         }
         let payload = self.state.encode_to_vec();
-        self.write_record(Kind::State, &payload)?;
+        self.write_record(RecordKind::State, &payload)?;
         self.sync()?;
-        self.remove_segments()
+        self.remove_compacted_segments()
     }
 
     /// Returns the volume without syncing, to simulate a crash.
@@ -261,7 +261,7 @@ impl<V: Volume> Log<V> {
         self.segments.iter().map(|segment| segment.length).sum()
     }
 
-    fn check(&self) -> Result<(), ReplicaError> {
+    fn refuse_if_poisoned(&self) -> Result<(), ReplicaError> {
         if self.poisoned {
             Err(ReplicaError::Poisoned {
                 path: self.volume.path(""),
@@ -271,7 +271,7 @@ impl<V: Volume> Log<V> {
         }
     }
 
-    fn current(&self) -> Segment {
+    fn current_segment(&self) -> Segment {
         *self
             .segments
             .last()
@@ -306,11 +306,11 @@ impl<V: Volume> Log<V> {
             last_index: 0,
         });
         let payload = self.state.encode_to_vec();
-        self.write_record(Kind::State, &payload)
+        self.write_record(RecordKind::State, &payload)
     }
 
-    fn write_record(&mut self, kind: Kind, payload: &[u8]) -> Result<(), ReplicaError> {
-        let current = self.current();
+    fn write_record(&mut self, kind: RecordKind, payload: &[u8]) -> Result<(), ReplicaError> {
+        let current = self.current_segment();
         let sequence = self.next_sequence;
         let record = format::encode_record(
             current.number,
@@ -327,7 +327,7 @@ impl<V: Volume> Log<V> {
         }
         self.next_sequence += 1;
         self.marked_sequence = self.synced_sequence;
-        if kind != Kind::Mark {
+        if kind != RecordKind::Mark {
             self.content_sequence = sequence;
         }
         if let Some(segment) = self.segments.last_mut() {
@@ -336,7 +336,7 @@ impl<V: Volume> Log<V> {
         Ok(())
     }
 
-    fn remove_segments(&mut self) -> Result<(), ReplicaError> {
+    fn remove_compacted_segments(&mut self) -> Result<(), ReplicaError> {
         let base = self.state.base_index;
         let old = self.segments.len() - 1;
         let count = self.segments[..old]

@@ -8,7 +8,7 @@ use proto::{
 
 use crate::{
     LogContents, ReplicaError, Snapshots, Volume,
-    replica::{MEMBERS, REMOVED, VOTER},
+    replica::{ADD_VOTER, MEMBERS_ENTRY, REMOVE_MEMBER},
 };
 
 /// The recovered state that a replica starts from.
@@ -52,7 +52,7 @@ impl Recovered {
             ..
         } = self.configuration.clone();
         let applied = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
-        let is_change = |entry: &&LogEntry| entry.kind == MEMBERS && entry.index > applied;
+        let is_change = |entry: &&LogEntry| entry.kind == MEMBERS_ENTRY && entry.index > applied;
         let entries = self
             .entries
             .iter()
@@ -69,8 +69,8 @@ impl Recovered {
             for one in &change.changes {
                 voters.retain(|id| *id != one.member);
                 match one.kind {
-                    VOTER => voters.push(one.member),
-                    REMOVED => members.retain(|member| member.id != one.member),
+                    ADD_VOTER => voters.push(one.member),
+                    REMOVE_MEMBER => members.retain(|member| member.id != one.member),
                     _ => {}
                 }
             }

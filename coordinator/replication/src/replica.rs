@@ -10,8 +10,8 @@ use raft::{
 };
 
 use self::{
-    members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout,
-    unpersisted::UnpersistedSteps, validate::Kind,
+    members::Members, reads::Reads, storage::MemoryStorage, timeout::ElectionTimeout,
+    unpersisted::HeldMessages, validate::MessageKind,
 };
 use crate::{
     Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings,
@@ -32,7 +32,7 @@ mod timeout;
 mod unpersisted;
 mod validate;
 
-pub(crate) use self::convert::{MEMBERS, REMOVED, VOTER};
+pub(crate) use self::convert::{ADD_VOTER, MEMBERS_ENTRY, REMOVE_MEMBER};
 pub use self::{
     members::{JoinState, MembershipError},
     validate::PeerMessageError,
@@ -59,8 +59,8 @@ pub struct Replica {
     /// Index -> (term, id) of this replica's own proposals that are in the log and not yet decided.
     undecided: BTreeMap<u64, (u64, u64)>,
     reads: Reads,
-    held: UnpersistedSteps,
-    timeout: Timeout,
+    held: HeldMessages,
+    timeout: ElectionTimeout,
     /// The hard state last handed to the log, and the tick since which it is out of date.
     written: HardState,
     unwritten_since: Option<u64>,
@@ -71,7 +71,7 @@ pub struct Replica {
     /// The number of the write that makes a received snapshot part of the log.
     installing: Option<u64>,
     ticks: u64,
-    heard: BTreeMap<u64, u64>,
+    last_heard: BTreeMap<u64, u64>,
     /// The highest term that each other member has on its disk, as far as this one heard.
     known_terms: BTreeMap<u64, u64>,
     /// On a leader: the commit index last sent to each follower.
@@ -129,15 +129,15 @@ impl Replica {
             proposals: Vec::new(),
             undecided: BTreeMap::new(),
             reads: Reads::new(settings.id, settings.boot, election as u64),
-            held: UnpersistedSteps::default(),
-            timeout: Timeout::new(settings.seed, election),
+            held: HeldMessages::default(),
+            timeout: ElectionTimeout::new(settings.seed, election),
             written,
             unwritten_since: None,
             applied_index: applied,
             applied_goal: applied,
             installing: None,
             ticks: 0,
-            heard: BTreeMap::new(),
+            last_heard: BTreeMap::new(),
             known_terms: BTreeMap::new(),
             told_commit: BTreeMap::new(),
             role: Role {
@@ -147,7 +147,7 @@ impl Replica {
             },
             outputs: Outputs::default(),
         };
-        replica.timeout.spread(&mut replica.node);
+        replica.timeout.override_raft(&mut replica.node);
         Ok(replica)
     }
 
@@ -165,9 +165,9 @@ impl Replica {
                 let released = self.held.persisted(number);
                 self.release(released);
             }
-            Input::Applied { index } => self.applied(index),
+            Input::Applied { index } => self.note_applied(index),
             Input::SnapshotStored { metadata } => self.snapshot_stored(metadata),
-            Input::Installed { metadata } => self.applied(metadata.index),
+            Input::Installed { metadata } => self.note_applied(metadata.index),
             Input::SnapshotReport { to, delivered } => {
                 let status = if delivered {
                     SnapshotStatus::Finish
@@ -177,9 +177,9 @@ impl Replica {
                 self.node.report_snapshot(to, status);
             }
             Input::Unreachable { to } => self.node.report_unreachable(to),
-            Input::TransferLeader { to } => self.transfer(to),
+            Input::TransferLeader { to } => self.transfer_leadership(to),
         }
-        self.settle();
+        self.after_raft_step();
         Ok(())
     }
 
@@ -194,18 +194,18 @@ impl Replica {
     /// The outputs to carry out now; `None` when there is nothing more until the next step. All proposals that wait
     /// become one message, all reads one round.
     pub fn outputs(&mut self) -> Option<Outputs> {
-        self.propose();
-        self.ask_reads();
-        self.settle();
+        self.propose_waiting();
+        self.start_read_round();
+        self.after_raft_step();
         loop {
             self.note_role();
             let more = self.node.has_ready();
             if more {
                 let ready = self.node.ready();
                 self.take_ready(ready);
-                self.settle();
+                self.after_raft_step();
             }
-            self.outputs.want_snapshot |= self.node.store().take_wanted();
+            self.outputs.want_snapshot |= self.node.store().take_snapshot_wanted();
             if self.outputs != Outputs::default() {
                 return Some(std::mem::take(&mut self.outputs));
             }
@@ -224,7 +224,7 @@ impl Replica {
         self.outputs
             .lost_reads
             .append(&mut self.reads.expire(self.ticks));
-        self.ask_again();
+        self.repeat_read_requests();
         // raft-rs must not campaign during an install: it would read unapplied entries that the snapshot replaced.
         if self.installing.is_none() {
             self.node.tick();
@@ -235,14 +235,14 @@ impl Replica {
 
     fn receive(&mut self, message: PeerMessage) -> Result<(), PeerMessageError> {
         if let Some(kind) = self.examine(&message)? {
-            self.heard.insert(message.from, self.ticks);
+            self.last_heard.insert(message.from, self.ticks);
             if kind.has_durable_term() {
                 let known = self.known_terms.entry(message.from).or_default();
                 *known = message.term.max(*known);
             }
             match kind {
-                Kind::ReadAsked => self.asked(message),
-                Kind::ReadAnswered => self.answered(&message),
+                MessageKind::ReadAsked => self.on_read_asked(message),
+                MessageKind::ReadAnswered => self.on_read_answered(&message),
                 // The errors of raft-rs for a valid message (a dropped proposal, an unknown peer) need no handling.
                 _ => drop(self.node.step(convert::message_to_raft(message, kind))),
             }
@@ -251,7 +251,7 @@ impl Replica {
     }
 
     /// Validates a message and returns its kind; `None` if the message is stale.
-    fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, PeerMessageError> {
+    fn examine(&self, message: &PeerMessage) -> Result<Option<MessageKind>, PeerMessageError> {
         let kind = validate::check(message, self.id, &self.members.configuration.removed)?;
         let installing = self.installing.is_some();
         let current =
@@ -259,7 +259,7 @@ impl Replica {
         Ok(current.then_some(kind))
     }
 
-    fn propose(&mut self) {
+    fn propose_waiting(&mut self) {
         let (proposals, empty): (Vec<_>, Vec<_>) = std::mem::take(&mut self.proposals)
             .into_iter()
             .partition(|proposal| !proposal.data.is_empty());
@@ -300,7 +300,7 @@ impl Replica {
 
     /// Starts a round for the waiting reads. raft-rs silently drops reads unless it leads and has committed an entry in
     /// its term, so it is asked only then.
-    fn ask_reads(&mut self) {
+    fn start_read_round(&mut self) {
         if !self.reads.any_waiting() {
             return;
         }
@@ -314,7 +314,7 @@ impl Replica {
         }
     }
 
-    fn transfer(&mut self, to: Option<u64>) {
+    fn transfer_leadership(&mut self, to: Option<u64>) {
         if !self.leading() {
             return;
         }
@@ -339,19 +339,19 @@ impl Replica {
         }
     }
 
-    fn applied(&mut self, index: u64) {
+    fn note_applied(&mut self, index: u64) {
         self.applied_index = self.applied_index.max(index);
         self.applied_goal = self.applied_goal.max(index);
     }
 
     /// Reports the applied index to raft-rs and overrides its random election timeout. Must follow each of its steps.
-    fn settle(&mut self) {
+    fn after_raft_step(&mut self) {
         let log = &self.node.raft.raft_log;
         let applied = self.applied_goal.min(log.committed).min(log.persisted);
         if applied > log.applied {
             self.node.advance_apply_to(applied);
         }
-        self.timeout.spread(&mut self.node);
+        self.timeout.override_raft(&mut self.node);
     }
 
     fn snapshot_stored(&mut self, metadata: SnapshotMetadata) {
@@ -442,7 +442,7 @@ impl Replica {
         self.node.mut_store().append(new_entries);
         self.take_committed(ready.take_committed_entries());
         for state in ready.take_read_states() {
-            self.confirmed(&state.request_ctx, state.index);
+            self.release_reads(&state.request_ctx, state.index);
         }
         let write = self.write(&ready, entries, snapshot);
         let messages = ready.take_persisted_messages();

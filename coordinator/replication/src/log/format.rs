@@ -17,7 +17,7 @@ const MAGIC: &[u8; 8] = b"MILLGLOG";
 const VERSION: u32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RecordKind {
     /// `LogState`: first in a segment, and after a compaction.
     State = 1,
     /// `LogWrite`.
@@ -37,7 +37,7 @@ pub(super) struct Header {
 pub(super) struct Record<'a> {
     pub(super) sequence: u64,
     pub(super) synced: u64,
-    pub(super) kind: Kind,
+    pub(super) kind: RecordKind,
     pub(super) payload: &'a [u8],
     /// The offset of the next record.
     pub(super) end: usize,
@@ -105,7 +105,7 @@ pub(super) fn encode_record(
     segment: u64,
     sequence: u64,
     synced: u64,
-    kind: Kind,
+    kind: RecordKind,
     payload: &[u8],
 ) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(record_length(payload.len()) as usize);
@@ -126,9 +126,9 @@ pub(super) fn encode_record(
 pub(super) fn decode_record(segment: u64, bytes: &[u8], offset: usize) -> Option<Record<'_>> {
     let head = bytes.get(offset..offset.checked_add(RECORD_BYTES)?)?;
     let kind = match u32_at(head, 24)? {
-        1 => Kind::State,
-        2 => Kind::Write,
-        3 => Kind::Mark,
+        1 => RecordKind::State,
+        2 => RecordKind::Write,
+        3 => RecordKind::Mark,
         _ => return None,
     };
     let length = u32_at(head, 0)? as usize;

@@ -6,7 +6,7 @@ use proto::internal::{Configuration, HardState, LogEntry, LogState, LogWrite};
 
 use super::{
     Log, LogContents, LogSettings, Owner, Segment,
-    format::{self, Header, Kind, Record},
+    format::{self, Header, Record, RecordKind},
 };
 use crate::{
     ReplicaError, Volume,
@@ -175,15 +175,15 @@ impl Replay {
     /// Returns the highest index in the record.
     fn record(&mut self, record: &Record<'_>) -> Result<u64, &'static str> {
         match record.kind {
-            Kind::Mark => Ok(0),
-            Kind::State => {
+            RecordKind::Mark => Ok(0),
+            RecordKind::State => {
                 let state = LogState::decode(record.payload)
                     .map_err(|_| "a record is whole but can't be read")?;
                 self.entries = self.entries.split_off(&(state.base_index + 1));
                 self.state = Some(state);
                 Ok(0)
             }
-            Kind::Write => {
+            RecordKind::Write => {
                 let write = LogWrite::decode(record.payload)
                     .map_err(|_| "a record is whole but can't be read")?;
                 self.write(write)

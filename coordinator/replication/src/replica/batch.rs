@@ -10,7 +10,7 @@ const APPEND: u32 = 3;
 /// Adds a message to those that are to be sent; a batch stays under `bytes`.
 pub(super) fn push(messages: &mut Vec<PeerMessage>, mut message: PeerMessage, bytes: u64) {
     if let Some(before) = messages.iter_mut().rfind(|before| before.to == message.to)
-        && goes_on(before, &message)
+        && continues(before, &message)
         && (message.entries.is_empty() || data_bytes(before) + data_bytes(&message) <= bytes)
     {
         before.entries.append(&mut message.entries);
@@ -20,7 +20,7 @@ pub(super) fn push(messages: &mut Vec<PeerMessage>, mut message: PeerMessage, by
     }
 }
 
-fn goes_on(before: &PeerMessage, message: &PeerMessage) -> bool {
+fn continues(before: &PeerMessage, message: &PeerMessage) -> bool {
     let appends = before.kind == APPEND && message.kind == APPEND && before.term == message.term;
     let (end, end_term) = before
         .entries

@@ -10,17 +10,17 @@ use raft::eraftpb::{
     SnapshotMetadata as RaftSnapshotMetadata,
 };
 
-use super::validate::Kind;
+use super::validate::MessageKind;
 
 /// Kind of an entry that changes the members, as the library numbers them; all others are 0.
-pub(crate) const MEMBERS: u32 = 2;
+pub(crate) const MEMBERS_ENTRY: u32 = 2;
 /// Kinds of membership changes, as raft-rs numbers them.
-pub(crate) const VOTER: u32 = 0;
-pub(crate) const REMOVED: u32 = 1;
-pub(super) const LEARNER: u32 = 2;
+pub(crate) const ADD_VOTER: u32 = 0;
+pub(crate) const REMOVE_MEMBER: u32 = 1;
+pub(super) const ADD_LEARNER: u32 = 2;
 
 /// Converts a validated message; `kind` is the result of the validation.
-pub(super) fn message_to_raft(message: PeerMessage, kind: Kind) -> Message {
+pub(super) fn message_to_raft(message: PeerMessage, kind: MessageKind) -> Message {
     let mut converted = Message {
         to: message.to,
         from: message.from,
@@ -84,7 +84,7 @@ pub(super) fn entry_to_raft(entry: LogEntry) -> Entry {
         context: entry.context,
         ..Entry::default()
     };
-    converted.set_entry_type(if entry.kind == MEMBERS {
+    converted.set_entry_type(if entry.kind == MEMBERS_ENTRY {
         EntryType::EntryConfChangeV2
     } else {
         EntryType::EntryNormal
@@ -106,9 +106,9 @@ pub(super) fn change_to_raft(change: &MembersChange) -> Option<ConfChangeV2> {
             ..ConfChangeSingle::default()
         };
         single.set_change_type(match change.kind {
-            VOTER => ConfChangeType::AddNode,
-            REMOVED => ConfChangeType::RemoveNode,
-            LEARNER => ConfChangeType::AddLearnerNode,
+            ADD_VOTER => ConfChangeType::AddNode,
+            REMOVE_MEMBER => ConfChangeType::RemoveNode,
+            ADD_LEARNER => ConfChangeType::AddLearnerNode,
             _ => return None,
         });
         converted.mut_changes().push(single);

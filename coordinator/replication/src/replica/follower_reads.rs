@@ -12,7 +12,7 @@
 use proto::internal::PeerMessage;
 use raft::StateRole;
 
-use super::{Replica, validate::Kind};
+use super::{Replica, validate::MessageKind};
 use crate::ReadReady;
 
 #[cfg(test)]
@@ -31,20 +31,25 @@ impl Replica {
     /// Asks the leader for all reads that wait.
     pub(super) fn ask_leader(&mut self) {
         let context = self.reads.ask(self.ticks);
-        self.tell(self.node.raft.leader_id, Kind::ReadAsked, context, 0);
+        self.send_read_message(self.node.raft.leader_id, MessageKind::ReadAsked, context, 0);
     }
 
     /// Repeats the requests that were not answered in time.
-    pub(super) fn ask_again(&mut self) {
+    pub(super) fn repeat_read_requests(&mut self) {
         if self.knows_another_leader() {
             for context in self.reads.unanswered(self.ticks, REPEAT_TICKS) {
-                self.tell(self.node.raft.leader_id, Kind::ReadAsked, context, 0);
+                self.send_read_message(
+                    self.node.raft.leader_id,
+                    MessageKind::ReadAsked,
+                    context,
+                    0,
+                );
             }
         }
     }
 
     /// Handles a follower's request for a read index.
-    pub(super) fn asked(&mut self, message: PeerMessage) {
+    pub(super) fn on_read_asked(&mut self, message: PeerMessage) {
         // A request from another term is dropped; the follower asks again once it knows its leader. Until an entry of
         // this term is committed, the commit index may be older than what an earlier leader acknowledged.
         let raft = &self.node.raft;
@@ -56,9 +61,9 @@ impl Replica {
             .has_quorum(&[self.id, message.from].into_iter().collect())
         {
             let index = raft.raft_log.committed;
-            self.tell(
+            self.send_read_message(
                 message.from,
-                Kind::ReadAnswered,
+                MessageKind::ReadAnswered,
                 message.context.to_vec(),
                 index,
             );
@@ -79,14 +84,14 @@ impl Replica {
     }
 
     /// Handles the leader's answer to a request for a read index.
-    pub(super) fn answered(&mut self, message: &PeerMessage) {
+    pub(super) fn on_read_answered(&mut self, message: &PeerMessage) {
         if message.term == self.node.raft.term {
-            self.confirmed(&message.context, message.index);
+            self.release_reads(&message.context, message.index);
         }
     }
 
     /// Releases all reads of a round that a quorum or the leader has confirmed.
-    pub(super) fn confirmed(&mut self, context: &[u8], index: u64) {
+    pub(super) fn release_reads(&mut self, context: &[u8], index: u64) {
         let answered = self.reads.answered(context);
         self.outputs.reads.extend(
             answered
@@ -95,11 +100,11 @@ impl Replica {
                 .map(|context| ReadReady { context, index }),
         );
         for (member, context) in answered.of_followers {
-            self.tell(member, Kind::ReadAnswered, context, index);
+            self.send_read_message(member, MessageKind::ReadAnswered, context, index);
         }
     }
 
-    fn tell(&mut self, to: u64, kind: Kind, context: Vec<u8>, index: u64) {
+    fn send_read_message(&mut self, to: u64, kind: MessageKind, context: Vec<u8>, index: u64) {
         let from = self.id;
         let term = self.node.raft.term;
         let kind = kind.number();

@@ -15,18 +15,18 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::{
     Replica,
-    convert::{self, LEARNER, REMOVED, VOTER},
+    convert::{self, ADD_LEARNER, ADD_VOTER, REMOVE_MEMBER},
     validate,
 };
 
 /// The transition for joint consensus: both the old and the new majority are needed until another entry ends it.
 const JOINT: u32 = 2;
 /// A learner counts as caught up within this many entries of the commit index.
-const CLOSE: u64 = 1_000;
+const MAX_LEARNER_LAG: u64 = 1_000;
 /// Election timeouts (1 s or 0.5 s each) for which a learner must stay caught up before it becomes a voter.
-const STEADY: u64 = 1;
+const STEADY_TIMEOUTS: u64 = 1;
 /// Ticks for which an invitation is valid: ten minutes.
-const INVITED: u64 = 12_000;
+const INVITATION_TICKS: u64 = 12_000;
 /// The most removed ids remembered. A disk that was removed earlier has long learned of it, or never returns.
 const MAX_REMOVED_IDS: usize = 256;
 
@@ -161,7 +161,7 @@ impl Replica {
             if self
                 .members
                 .predecessor(id)
-                .is_some_and(|old| self.answers(old))
+                .is_some_and(|old| self.keeps_place(old))
             {
                 return Err(MembershipError::NameInUse { name });
             }
@@ -180,7 +180,7 @@ impl Replica {
             .copied()
             .filter(|other| self.members.takes_part(*other))
             .collect();
-        if present.iter().any(|other| self.answers(*other)) {
+        if present.iter().any(|other| self.keeps_place(*other)) {
             return Err(MembershipError::NameInUse { name });
         }
         if namesakes.is_empty() && !self.members.invited.contains_key(&name) {
@@ -188,10 +188,10 @@ impl Replica {
         }
         let change = match present.iter().find(|other| learners.contains(other)) {
             // A learner of this name was lost before its promotion, and is removed first.
-            Some(lost) => change(0, [(REMOVED, *lost)]),
+            Some(lost) => change(0, [(REMOVE_MEMBER, *lost)]),
             None => MembersChange {
                 context: member.encode_to_vec().into(),
-                ..change(0, [(LEARNER, id)])
+                ..change(0, [(ADD_LEARNER, id)])
             },
         };
         if self.change_members(&change) {
@@ -219,7 +219,7 @@ impl Replica {
         if self.members.invited.len() < MAX_REMOVED_IDS {
             self.members
                 .invited
-                .insert(name.to_owned(), self.ticks + INVITED);
+                .insert(name.to_owned(), self.ticks + INVITATION_TICKS);
         }
         Ok(())
     }
@@ -256,14 +256,14 @@ impl Replica {
         let answer = stay.iter().filter(|voter| self.is_active(**voter)).count();
         if answer <= stay.len() / 2 {
             // A leader that was elected a moment ago may not have heard of everybody yet.
-            if self.ticks - self.members.leads_since < self.patience() {
+            if self.ticks - self.members.leads_since < self.election_ticks() {
                 return Err(MembershipError::Busy);
             }
             return Err(MembershipError::NoMajority {
                 name: name.to_owned(),
             });
         }
-        if self.change_members(&change(0, [(REMOVED, id)])) {
+        if self.change_members(&change(0, [(REMOVE_MEMBER, id)])) {
             Ok(())
         } else {
             Err(MembershipError::Busy)
@@ -324,7 +324,7 @@ impl Replica {
         after.removed.drain(..surplus);
         self.set_members(after.clone());
         // A newcomer counts as just heard, because it must fetch a snapshot before it can answer.
-        self.heard
+        self.last_heard
             .extend(joins.map(|member| (member.id, self.ticks)));
         Some(Box::new(after))
     }
@@ -346,16 +346,16 @@ impl Replica {
         {
             self.members.invited.remove(&member.name);
         }
-        self.heard.retain(|id, _| ids.contains(id));
+        self.last_heard.retain(|id, _| ids.contains(id));
         self.known_terms.retain(|id, _| ids.contains(id));
         self.told_commit.retain(|id, _| ids.contains(id));
         self.members.configuration = configuration;
     }
 
     /// Whether a member keeps its place: it is this replica, or it was heard recently and no replacement is invited.
-    fn answers(&self, id: u64) -> bool {
+    fn keeps_place(&self, id: u64) -> bool {
         let heard = self
-            .heard
+            .last_heard
             .get(&id)
             .copied()
             .unwrap_or(0)
@@ -374,13 +374,13 @@ impl Replica {
     fn is_active(&self, id: u64) -> bool {
         id == self.id
             || self
-                .heard
+                .last_heard
                 .get(&id)
-                .is_some_and(|heard| self.ticks - heard < self.patience())
+                .is_some_and(|heard| self.ticks - heard < self.election_ticks())
     }
 
     /// An election timeout, in ticks.
-    pub(super) fn patience(&self) -> u64 {
+    pub(super) fn election_ticks(&self) -> u64 {
         self.node.raft.election_timeout() as u64
     }
 
@@ -392,7 +392,7 @@ impl Replica {
             .prs()
             .get(id)
             .map_or(0, |progress| progress.matched);
-        if ready && self.is_active(id) && matched + CLOSE >= committed {
+        if ready && self.is_active(id) && matched + MAX_LEARNER_LAG >= committed {
             self.members.ready.entry(id).or_insert(self.ticks);
         } else {
             self.members.ready.remove(&id);
@@ -401,7 +401,9 @@ impl Replica {
 
     /// Promotes learners that have been ready for long enough, and removes the voters that they replace.
     fn promote(&mut self) {
-        let due = self.ticks.saturating_sub(STEADY * self.patience());
+        let due = self
+            .ticks
+            .saturating_sub(STEADY_TIMEOUTS * self.election_ticks());
         let ready = self
             .members
             .ready
@@ -414,15 +416,15 @@ impl Replica {
             .iter()
             .filter_map(|id| self.members.predecessor(*id))
             .collect::<Vec<_>>();
-        if taken_over.iter().any(|old| self.answers(*old)) {
+        if taken_over.iter().any(|old| self.keeps_place(*old)) {
             return;
         }
         // An even number of voters tolerates no more failures than one fewer, so a fourth voter waits for a fifth.
         let odd = (self.members.configuration.voters.len() + more.len()) % 2 == 1;
         let more = &more[..more.len() - usize::from(!odd && !more.is_empty())];
-        let votes = takeovers.iter().chain(more).map(|id| (VOTER, *id));
+        let votes = takeovers.iter().chain(more).map(|id| (ADD_VOTER, *id));
         let changes: Vec<(u32, u64)> = votes
-            .chain(taken_over.into_iter().map(|id| (REMOVED, id)))
+            .chain(taken_over.into_iter().map(|id| (REMOVE_MEMBER, id)))
             .collect();
         if !changes.is_empty() {
             self.change_members(&change(JOINT, changes));

@@ -8,7 +8,7 @@ pub(super) struct Reads {
     member: u64,
     boot: u64,
     /// Ticks after which a read counts as lost. Until then raft-rs repeats a round's message with each heartbeat.
-    patience: u64,
+    timeout_ticks: u64,
     counter: u64,
     waiting: ReadBatch,
     waiting_since: u64,
@@ -36,11 +36,11 @@ impl ReadBatch {
 }
 
 impl Reads {
-    pub(super) fn new(member: u64, boot: u64, patience: u64) -> Reads {
+    pub(super) fn new(member: u64, boot: u64, timeout_ticks: u64) -> Reads {
         Reads {
             member,
             boot,
-            patience,
+            timeout_ticks,
             counter: 0,
             waiting: ReadBatch::default(),
             waiting_since: 0,
@@ -49,17 +49,17 @@ impl Reads {
     }
 
     pub(super) fn wait(&mut self, context: u64, now: u64) {
-        self.since(now).own.push(context);
+        self.waiting_batch(now).own.push(context);
     }
 
     /// Adds a follower's request to the next round, replacing any request of that follower that still waits.
     pub(super) fn wait_for(&mut self, member: u64, context: Vec<u8>, now: u64) {
-        let waiting = self.since(now);
+        let waiting = self.waiting_batch(now);
         waiting.of_followers.retain(|(other, _)| *other != member);
         waiting.of_followers.push((member, context));
     }
 
-    fn since(&mut self, now: u64) -> &mut ReadBatch {
+    fn waiting_batch(&mut self, now: u64) -> &mut ReadBatch {
         if self.waiting.is_empty() {
             self.waiting_since = now;
         }
@@ -142,11 +142,11 @@ impl Reads {
     pub(super) fn expire(&mut self, now: u64) -> Vec<u64> {
         let mut lost = Vec::new();
         while let Some(round) = self.rounds.first_entry()
-            && now - round.get().since >= self.patience
+            && now - round.get().since >= self.timeout_ticks
         {
             lost.append(&mut round.remove().waiting.own);
         }
-        if self.any_waiting() && now - self.waiting_since >= self.patience {
+        if self.any_waiting() && now - self.waiting_since >= self.timeout_ticks {
             lost.append(&mut std::mem::take(&mut self.waiting).own);
         }
         lost

@@ -42,9 +42,9 @@ impl Replica {
     fn follower(&self, id: u64) -> Follower {
         let raft = &self.node.raft;
         let active = self
-            .heard
+            .last_heard
             .get(&id)
-            .is_some_and(|heard| self.ticks - heard < self.patience());
+            .is_some_and(|heard| self.ticks - heard < self.election_ticks());
         let progress = raft
             .prs()
             .get(id)

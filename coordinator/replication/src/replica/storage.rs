@@ -23,7 +23,7 @@ pub(super) struct MemoryStorage {
     entries: VecDeque<Entry>,
     bytes: u64,
     snapshot: Option<SnapshotMetadata>,
-    wanted: Cell<bool>,
+    snapshot_wanted: Cell<bool>,
 }
 
 impl MemoryStorage {
@@ -36,7 +36,7 @@ impl MemoryStorage {
             entries: VecDeque::new(),
             bytes: 0,
             snapshot: recovered.snapshot,
-            wanted: Cell::new(false),
+            snapshot_wanted: Cell::new(false),
         };
         storage.append(
             recovered
@@ -61,8 +61,8 @@ impl MemoryStorage {
     }
 
     /// Whether a follower has needed a snapshot that wasn't available, since the last call.
-    pub(super) fn take_wanted(&self) -> bool {
-        self.wanted.take()
+    pub(super) fn take_snapshot_wanted(&self) -> bool {
+        self.snapshot_wanted.take()
     }
 
     pub(super) fn set_snapshot(&mut self, metadata: SnapshotMetadata) {
@@ -81,8 +81,11 @@ impl MemoryStorage {
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base_index, "the log would get a gap");
-        assert!(first.index <= self.last() + 1, "the log would get a gap");
-        while self.last() >= first.index {
+        assert!(
+            first.index <= self.last_entry_index() + 1,
+            "the log would get a gap"
+        );
+        while self.last_entry_index() >= first.index {
             let replaced = self
                 .entries
                 .pop_back()
@@ -105,7 +108,7 @@ impl MemoryStorage {
 
     /// The last entry to compact so that at most `trailing` of the entries covered by a snapshot stay.
     pub(super) fn trailing_base(&self, snapshot: u64, trailing: Trailing) -> u64 {
-        let mut base = snapshot.min(self.last());
+        let mut base = snapshot.min(self.last_entry_index());
         let mut entries = 0;
         let mut bytes = 0;
         while base > self.base_index
@@ -121,7 +124,7 @@ impl MemoryStorage {
         base
     }
 
-    fn last(&self) -> u64 {
+    fn last_entry_index(&self) -> u64 {
         self.base_index + self.entries.len() as u64
     }
 
@@ -182,7 +185,7 @@ impl Storage for MemoryStorage {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
     /// Returns only the metadata: the file is sent from the disk. A snapshot is unusable unless it lists `to`.
@@ -195,7 +198,7 @@ impl Storage for MemoryStorage {
                 Ok(convert::snapshot_to_raft(metadata))
             }
             _ => {
-                self.wanted.set(true);
+                self.snapshot_wanted.set(true);
                 Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }

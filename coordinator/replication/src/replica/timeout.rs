@@ -7,17 +7,17 @@ use crate::rng::SeededRng;
 
 /// A deterministic election timeout. raft-rs draws its own from the thread's generator at every change of term or role;
 /// this type draws from the seed on the same occasions, and overrides raft-rs after each step.
-pub(super) struct Timeout {
-    draw: SeededRng,
+pub(super) struct ElectionTimeout {
+    rng: SeededRng,
     election: usize,
     current: usize,
     seen: (u64, StateRole),
 }
 
-impl Timeout {
-    pub(super) fn new(seed: u64, election: usize) -> Timeout {
-        let mut timeout = Timeout {
-            draw: SeededRng::new(seed),
+impl ElectionTimeout {
+    pub(super) fn new(seed: u64, election: usize) -> ElectionTimeout {
+        let mut timeout = ElectionTimeout {
+            rng: SeededRng::new(seed),
             election,
             current: 0,
             seen: (0, StateRole::Follower),
@@ -33,7 +33,7 @@ impl Timeout {
         }
     }
 
-    pub(super) fn spread(&mut self, node: &mut RawNode<MemoryStorage>) {
+    pub(super) fn override_raft(&mut self, node: &mut RawNode<MemoryStorage>) {
         let now = (node.raft.term, node.raft.state);
         if now != self.seen {
             self.seen = now;
@@ -43,6 +43,6 @@ impl Timeout {
     }
 
     fn redraw(&mut self) {
-        self.current = self.election + self.draw.below(self.election as u64) as usize;
+        self.current = self.election + self.rng.below(self.election as u64) as usize;
     }
 }

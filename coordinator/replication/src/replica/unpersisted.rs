@@ -6,20 +6,20 @@ use raft::eraftpb::Message;
 
 /// Steps of the library that aren't known to be persisted, oldest first.
 #[derive(Default)]
-pub(super) struct UnpersistedSteps {
-    steps: VecDeque<Step>,
+pub(super) struct HeldMessages {
+    steps: VecDeque<UnpersistedReady>,
 }
 
-struct Step {
+struct UnpersistedReady {
     number: u64,
     /// Whether the step's pending write must be synced; `None` if no write is pending.
     write: Option<bool>,
     messages: Vec<Message>,
 }
 
-impl UnpersistedSteps {
+impl HeldMessages {
     pub(super) fn push(&mut self, number: u64, write: Option<bool>, messages: Vec<Message>) {
-        self.steps.push_back(Step {
+        self.steps.push_back(UnpersistedReady {
             number,
             write,
             messages,

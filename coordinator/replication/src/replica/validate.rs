@@ -8,8 +8,8 @@ use raft::{RawNode, StateRole, eraftpb::MessageType};
 use super::{convert, storage::MemoryStorage};
 
 /// The bound on terms and indexes: above any real value, and low enough that additions in raft-rs can't overflow.
-const HIGHEST: u64 = 1 << 62;
-const CONTEXT_BYTES: usize = 64;
+const MAX_TERM_OR_INDEX: u64 = 1 << 62;
+const MAX_CONTEXT_BYTES: usize = 64;
 
 /// The reason why a peer's message was refused. It changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -93,7 +93,7 @@ impl PeerMessageError {
 
 /// The kinds of message that peers send; the numbers are raft-rs's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum MessageKind {
     Append,
     AppendResponse,
     RequestVote,
@@ -102,29 +102,29 @@ pub(super) enum Kind {
     Heartbeat,
     HeartbeatResponse,
     TimeoutNow,
-    /// A follower's request for a read index; handled in `asked`, not by raft-rs.
+    /// A follower's request for a read index; handled in `on_read_asked`, not by raft-rs.
     ReadAsked,
-    /// The leader's answer with a read index; handled in `asked`, not by raft-rs.
+    /// The leader's answer with a read index; handled in `on_read_answered`, not by raft-rs.
     ReadAnswered,
     RequestPreVote,
     RequestPreVoteResponse,
 }
 
-impl Kind {
-    fn new(number: u32) -> Option<Kind> {
+impl MessageKind {
+    fn new(number: u32) -> Option<MessageKind> {
         Some(match number {
-            3 => Kind::Append,
-            4 => Kind::AppendResponse,
-            5 => Kind::RequestVote,
-            6 => Kind::RequestVoteResponse,
-            7 => Kind::Snapshot,
-            8 => Kind::Heartbeat,
-            9 => Kind::HeartbeatResponse,
-            14 => Kind::TimeoutNow,
-            15 => Kind::ReadAsked,
-            16 => Kind::ReadAnswered,
-            17 => Kind::RequestPreVote,
-            18 => Kind::RequestPreVoteResponse,
+            3 => MessageKind::Append,
+            4 => MessageKind::AppendResponse,
+            5 => MessageKind::RequestVote,
+            6 => MessageKind::RequestVoteResponse,
+            7 => MessageKind::Snapshot,
+            8 => MessageKind::Heartbeat,
+            9 => MessageKind::HeartbeatResponse,
+            14 => MessageKind::TimeoutNow,
+            15 => MessageKind::ReadAsked,
+            16 => MessageKind::ReadAnswered,
+            17 => MessageKind::RequestPreVote,
+            18 => MessageKind::RequestPreVoteResponse,
             // Proposals are not forwarded: their sender couldn't be told what became of them.
             _ => return None,
         })
@@ -134,18 +134,18 @@ impl Kind {
     /// names a term that may never begin.
     pub(super) fn has_durable_term(self) -> bool {
         match self {
-            Kind::Append
-            | Kind::AppendResponse
-            | Kind::RequestVote
-            | Kind::RequestVoteResponse
-            | Kind::Snapshot
-            | Kind::Heartbeat
-            | Kind::HeartbeatResponse => true,
-            Kind::TimeoutNow
-            | Kind::ReadAsked
-            | Kind::ReadAnswered
-            | Kind::RequestPreVote
-            | Kind::RequestPreVoteResponse => false,
+            MessageKind::Append
+            | MessageKind::AppendResponse
+            | MessageKind::RequestVote
+            | MessageKind::RequestVoteResponse
+            | MessageKind::Snapshot
+            | MessageKind::Heartbeat
+            | MessageKind::HeartbeatResponse => true,
+            MessageKind::TimeoutNow
+            | MessageKind::ReadAsked
+            | MessageKind::ReadAnswered
+            | MessageKind::RequestPreVote
+            | MessageKind::RequestPreVoteResponse => false,
         }
     }
 
@@ -155,18 +155,18 @@ impl Kind {
 
     pub(super) fn message_type(self) -> MessageType {
         match self {
-            Kind::Append => MessageType::MsgAppend,
-            Kind::AppendResponse => MessageType::MsgAppendResponse,
-            Kind::RequestVote => MessageType::MsgRequestVote,
-            Kind::RequestVoteResponse => MessageType::MsgRequestVoteResponse,
-            Kind::Snapshot => MessageType::MsgSnapshot,
-            Kind::Heartbeat => MessageType::MsgHeartbeat,
-            Kind::HeartbeatResponse => MessageType::MsgHeartbeatResponse,
-            Kind::TimeoutNow => MessageType::MsgTimeoutNow,
-            Kind::ReadAsked => MessageType::MsgReadIndex,
-            Kind::ReadAnswered => MessageType::MsgReadIndexResp,
-            Kind::RequestPreVote => MessageType::MsgRequestPreVote,
-            Kind::RequestPreVoteResponse => MessageType::MsgRequestPreVoteResponse,
+            MessageKind::Append => MessageType::MsgAppend,
+            MessageKind::AppendResponse => MessageType::MsgAppendResponse,
+            MessageKind::RequestVote => MessageType::MsgRequestVote,
+            MessageKind::RequestVoteResponse => MessageType::MsgRequestVoteResponse,
+            MessageKind::Snapshot => MessageType::MsgSnapshot,
+            MessageKind::Heartbeat => MessageType::MsgHeartbeat,
+            MessageKind::HeartbeatResponse => MessageType::MsgHeartbeatResponse,
+            MessageKind::TimeoutNow => MessageType::MsgTimeoutNow,
+            MessageKind::ReadAsked => MessageType::MsgReadIndex,
+            MessageKind::ReadAnswered => MessageType::MsgReadIndexResp,
+            MessageKind::RequestPreVote => MessageType::MsgRequestPreVote,
+            MessageKind::RequestPreVoteResponse => MessageType::MsgRequestPreVoteResponse,
         }
     }
 }
@@ -177,8 +177,9 @@ pub(super) fn check(
     message: &PeerMessage,
     id: u64,
     removed: &[u64],
-) -> Result<Kind, PeerMessageError> {
-    let kind = Kind::new(message.kind).ok_or(PeerMessageError::Kind { kind: message.kind })?;
+) -> Result<MessageKind, PeerMessageError> {
+    let kind =
+        MessageKind::new(message.kind).ok_or(PeerMessageError::Kind { kind: message.kind })?;
     if message.to != id {
         return Err(PeerMessageError::Receiver { to: message.to });
     }
@@ -186,7 +187,7 @@ pub(super) fn check(
         return Err(PeerMessageError::Sender { from: message.from });
     }
     // raft-rs treats a message of term 0 as a local one.
-    if message.term == 0 || message.term > HIGHEST {
+    if message.term == 0 || message.term > MAX_TERM_OR_INDEX {
         return Err(PeerMessageError::Field {
             field: "term",
             value: message.term,
@@ -201,7 +202,7 @@ pub(super) fn check(
         ("receiver_term", message.receiver_term),
     ];
     for (field, value) in numbers {
-        if value > HIGHEST {
+        if value > MAX_TERM_OR_INDEX {
             return Err(PeerMessageError::Field { field, value });
         }
     }
@@ -211,25 +212,25 @@ pub(super) fn check(
             value: message.request_snapshot,
         });
     }
-    if message.context.len() > CONTEXT_BYTES {
+    if message.context.len() > MAX_CONTEXT_BYTES {
         return Err(PeerMessageError::Field {
             field: "context",
             value: message.context.len() as u64,
         });
     }
-    if message.snapshot.is_some() != (kind == Kind::Snapshot) {
+    if message.snapshot.is_some() != (kind == MessageKind::Snapshot) {
         return Err(PeerMessageError::Field {
             field: "snapshot",
             value: u64::from(message.snapshot.is_some()),
         });
     }
-    if !message.entries.is_empty() && kind != Kind::Append {
+    if !message.entries.is_empty() && kind != MessageKind::Append {
         return Err(PeerMessageError::Field {
             field: "entries",
             value: message.entries.len() as u64,
         });
     }
-    if kind == Kind::Append {
+    if kind == MessageKind::Append {
         check_entries(message)?;
     }
     if let Some(metadata) = &message.snapshot {
@@ -241,7 +242,7 @@ pub(super) fn check(
 /// The checks against the replica's current state. `false` means that the message is stale and must be dropped.
 pub(super) fn check_against(
     message: &PeerMessage,
-    kind: Kind,
+    kind: MessageKind,
     node: &RawNode<MemoryStorage>,
     must_sync: bool,
     installing: bool,
@@ -256,13 +257,15 @@ pub(super) fn check_against(
         });
     }
     match kind {
-        Kind::Heartbeat if message.term >= raft.term && message.commit > last => {
+        MessageKind::Heartbeat if message.term >= raft.term && message.commit > last => {
             Err(PeerMessageError::Lost {
                 index: message.commit,
                 last,
             })
         }
-        Kind::AppendResponse if message.term == raft.term && raft.state == StateRole::Leader => {
+        MessageKind::AppendResponse
+            if message.term == raft.term && raft.state == StateRole::Leader =>
+        {
             let matched = raft
                 .prs()
                 .get(message.from)
@@ -278,10 +281,10 @@ pub(super) fn check_against(
             Ok(!(message.reject && (message.index <= matched || message.reject_hint < matched)))
         }
         // No peer can have answered a vote request that is still held back for a sync.
-        Kind::RequestVoteResponse if raft.state == StateRole::Candidate && must_sync => {
+        MessageKind::RequestVoteResponse if raft.state == StateRole::Candidate && must_sync => {
             Err(untimely)
         }
-        Kind::Snapshot | Kind::TimeoutNow if installing => Err(untimely),
+        MessageKind::Snapshot | MessageKind::TimeoutNow if installing => Err(untimely),
         _ => Ok(true),
     }
 }
@@ -350,7 +353,7 @@ pub(super) fn members_of(metadata: &SnapshotMetadata) -> BTreeSet<u64> {
 /// Whether an entry has a known kind and, if it changes the members, can be decoded.
 fn is_entry(kind: u32, data: &[u8]) -> bool {
     kind == 0
-        || (kind == convert::MEMBERS
+        || (kind == convert::MEMBERS_ENTRY
             && MembersChange::decode(data)
                 .is_ok_and(|change| convert::change_to_raft(&change).is_some()))
 }
@@ -386,7 +389,10 @@ fn check_entries(message: &PeerMessage) -> Result<(), PeerMessageError> {
 }
 
 fn check_snapshot(metadata: &SnapshotMetadata, term: u64, id: u64) -> Result<(), PeerMessageError> {
-    if metadata.index == 0 || metadata.index > HIGHEST || metadata.term == 0 || metadata.term > term
+    if metadata.index == 0
+        || metadata.index > MAX_TERM_OR_INDEX
+        || metadata.term == 0
+        || metadata.term > term
     {
         return Err(PeerMessageError::Snapshot {
             reason: "its index or term can't be",

@@ -23,7 +23,7 @@ pub struct FileVolume {
     path: PathBuf,
     directory: File,
     open: BTreeMap<String, File>,
-    room: LowSpacePolicy,
+    low_space_policy: LowSpacePolicy,
 }
 
 /// A volume's policy for a disk that is almost full.
@@ -64,7 +64,7 @@ impl FileVolume {
                 path: path.to_owned(),
                 directory,
                 open: BTreeMap::new(),
-                room: LowSpacePolicy::Disk,
+                low_space_policy: LowSpacePolicy::Disk,
             }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(ReplicaError::InUse {
                 path: path.to_owned(),
@@ -76,7 +76,7 @@ impl FileVolume {
     /// Makes the volume release a reserve rather than fail on a full disk.
     pub fn with_reserve(self, reserve: Option<Reserve>) -> FileVolume {
         FileVolume {
-            room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Reserve),
+            low_space_policy: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Reserve),
             ..self
         }
     }
@@ -85,14 +85,14 @@ impl FileVolume {
     /// can wait never take the space that the log needs.
     pub fn sparing(self, reserve: Option<Reserve>) -> FileVolume {
         FileVolume {
-            room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Spare),
+            low_space_policy: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Spare),
             ..self
         }
     }
 
     /// Releases the reserve if the error means a full disk; returns whether the operation may be retried.
-    fn made_room(&self, error: &io::Error) -> bool {
-        matches!(&self.room, LowSpacePolicy::Reserve(reserve) if reserve::is_full(error) && reserve.release())
+    fn release_reserve_if_full(&self, error: &io::Error) -> bool {
+        matches!(&self.low_space_policy, LowSpacePolicy::Reserve(reserve) if reserve::is_full(error) && reserve.release())
     }
 
     /// The file's handle for appending; kept open, because a log syncs the same file thousands of times a second.
@@ -126,7 +126,9 @@ impl Volume for FileVolume {
         let mut options = OpenOptions::new();
         options.append(true).create_new(true);
         let file = match options.open(self.path.join(name)) {
-            Err(error) if self.made_room(&error) => options.open(self.path.join(name))?,
+            Err(error) if self.release_reserve_if_full(&error) => {
+                options.open(self.path.join(name))?
+            }
             opened => opened?,
         };
         self.open.insert(name.to_owned(), file);
@@ -134,7 +136,7 @@ impl Volume for FileVolume {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        if let LowSpacePolicy::Spare(reserve) = &self.room
+        if let LowSpacePolicy::Spare(reserve) = &self.low_space_policy
             && reserve.free_bytes()? < reserve.bytes().saturating_add(bytes.len() as u64)
         {
             return Err(io::ErrorKind::StorageFull.into());
@@ -147,7 +149,7 @@ impl Volume for FileVolume {
                 Ok(written) => rest = &rest[written..],
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // Part of the bytes may be written already, so only the rest is retried.
-                Err(error) if self.made_room(&error) => {}
+                Err(error) if self.release_reserve_if_full(&error) => {}
                 Err(error) => return Err(error),
             }
         }

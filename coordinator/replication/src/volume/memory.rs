@@ -56,8 +56,8 @@ impl MemoryVolume {
     pub fn crash(&mut self, crash: Crash) {
         self.sync_fails = false;
         let Crash::Power { seed } = crash else { return };
-        let mut draw = SeededRng::new(seed);
-        let kept = draw.below(self.changes.len() as u64 + 1) as usize;
+        let mut rng = SeededRng::new(seed);
+        let kept = rng.below(self.changes.len() as u64 + 1) as usize;
         let mut names = std::mem::take(&mut self.durable_names);
         for change in self.changes.drain(..).take(kept) {
             change.apply(&mut names);
@@ -65,7 +65,7 @@ impl MemoryVolume {
         self.files
             .retain(|inode, _| names.values().any(|named| named == inode));
         for file in self.files.values_mut() {
-            file.lose_power(&mut draw);
+            file.lose_power(&mut rng);
         }
         self.durable_names = names.clone();
         self.names = names;
@@ -146,18 +146,18 @@ impl NameChange {
 }
 
 impl MemoryFile {
-    fn lose_power(&mut self, draw: &mut SeededRng) {
+    fn lose_power(&mut self, rng: &mut SeededRng) {
         let unsynced = self.bytes.len() - self.synced;
-        let kept = match draw.below(4) {
+        let kept = match rng.below(4) {
             0 => 0,
             1 => unsynced,
-            _ => draw.below(unsynced as u64 + 1) as usize,
+            _ => rng.below(unsynced as u64 + 1) as usize,
         };
         self.bytes.truncate(self.synced + kept);
         // Pages reach the disk in any order: the file may have grown while some of it never arrived.
-        if kept > 0 && draw.below(3) == 0 {
-            let from = draw.below(kept as u64) as usize;
-            let length = 1 + draw.below((kept - from) as u64) as usize;
+        if kept > 0 && rng.below(3) == 0 {
+            let from = rng.below(kept as u64) as usize;
+            let length = 1 + rng.below((kept - from) as u64) as usize;
             self.bytes[self.synced + from..self.synced + from + length].fill(0);
         }
         self.synced = self.bytes.len();
