@@ -2,28 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use proto::internal::{HardState, LogEntry, PeerMessage, SnapshotMetadata};
+use proto::internal::{HardState, PeerMessage};
 use raft::{
-    Config, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole,
-    eraftpb::{Entry, EntryType, Message, MessageType},
+    Config, RawNode, ReadOnlyOption, SnapshotStatus, StateRole,
+    eraftpb::{Entry, Message, MessageType},
 };
 
 use self::{
     members::Members, reads::Reads, storage::MemoryStorage, timeout::ElectionTimeout,
     unpersisted::HeldMessages, validate::MessageKind,
 };
-use crate::{
-    Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings,
-    Trailing, Write,
-};
+use crate::{Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing};
 
 mod batch;
+mod compaction;
 mod convert;
 mod follower_reads;
 mod logger;
 mod members;
 mod reads;
+mod ready;
 mod status;
 mod storage;
 #[cfg(test)]
@@ -44,8 +42,6 @@ const MESSAGE_BYTES: u64 = 1 << 20;
 const INFLIGHT_MESSAGES: usize = 256;
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
 const MAX_COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
-/// Ticks that a changed commit index waits for another write before it is written on its own.
-const LAZY_COMMIT_TICKS: u64 = 10;
 
 /// One member of the group, as a pure step function: feed it with [`Replica::step`] whatever waits, then take
 /// [`Replica::outputs`] until there are none. The same inputs give the same outputs, always.
@@ -354,50 +350,6 @@ impl Replica {
         self.timeout.override_raft(&mut self.node);
     }
 
-    fn snapshot_stored(&mut self, metadata: SnapshotMetadata) {
-        let newest = self.node.store().snapshot_index();
-        if metadata.index <= newest || metadata.index > self.applied_index {
-            return;
-        }
-        let base = self.compaction_base(metadata.index);
-        let storage = self.node.mut_store();
-        storage.set_snapshot(metadata.clone());
-        storage.compact(base);
-        let (base_index, base_term) = storage.base();
-        self.outputs.compact = Some(Compaction {
-            snapshot: metadata,
-            base_index,
-            base_term,
-        });
-    }
-
-    /// The last entry to compact. The trailing entries stay, and so do entries that an active follower still needs, up
-    /// to four times the trailing bytes.
-    fn compaction_base(&self, snapshot: u64) -> u64 {
-        let storage = self.node.store();
-        let usual = storage.trailing_base(snapshot, self.trailing);
-        let bytes = self.trailing.bytes.saturating_mul(4);
-        let most = storage.trailing_base(
-            snapshot,
-            Trailing {
-                entries: u64::MAX,
-                bytes,
-            },
-        );
-        let needed = self
-            .node
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, progress)| **id != self.id && progress.recent_active);
-        let needed = needed
-            .map(|(_, progress)| progress.matched)
-            .min()
-            .filter(|_| self.leading());
-        let base = needed.map_or(usual, |needed| usual.min(needed.max(most)));
-        base.min(self.node.raft.raft_log.applied)
-    }
-
     fn note_role(&mut self) {
         let raft = &self.node.raft;
         let leader = (raft.leader_id != 0).then_some(raft.leader_id);
@@ -418,136 +370,6 @@ impl Replica {
         self.told_commit.clear();
         self.role = role;
         self.outputs.role = Some(role);
-    }
-
-    fn take_ready(&mut self, mut ready: Ready) {
-        let number = ready.number();
-        let messages = ready.take_messages();
-        self.send(messages);
-        let snapshot = convert::snapshot_from_raft(ready.snapshot());
-        if let Some(metadata) = &snapshot {
-            self.node.mut_store().install(metadata.clone());
-            self.set_members(metadata.configuration.clone().unwrap_or_default());
-            self.undecided = self.undecided.split_off(&(metadata.index + 1));
-            self.installing = Some(number);
-            self.applied_goal = self.applied_goal.max(metadata.index);
-            self.outputs.install = Some(metadata.clone());
-        }
-        let entries: Vec<LogEntry> = ready
-            .entries()
-            .iter()
-            .map(convert::entry_from_raft)
-            .collect();
-        let new_entries = ready.take_entries();
-        self.node.mut_store().append(new_entries);
-        self.take_committed(ready.take_committed_entries());
-        for state in ready.take_read_states() {
-            self.release_reads(&state.request_ctx, state.index);
-        }
-        let write = self.write(&ready, entries, snapshot);
-        let messages = ready.take_persisted_messages();
-        self.held.push(
-            number,
-            write.as_ref().map(|write| write.must_sync),
-            messages,
-        );
-        self.outputs.write = write;
-        self.node.advance_append_async(ready);
-        let released = self.held.released();
-        self.release(released);
-    }
-
-    fn take_committed(&mut self, entries: Vec<Entry>) {
-        for entry in entries {
-            let mut proposal = None;
-            if let Some((term, id)) = self.undecided.remove(&entry.index) {
-                if term == entry.term {
-                    proposal = Some(id);
-                } else {
-                    self.outputs.dropped.push(id);
-                }
-            }
-            let changes = entry.get_entry_type() == EntryType::EntryConfChangeV2;
-            let Entry {
-                index, term, data, ..
-            } = entry;
-            let members = if changes {
-                self.apply_change(&data)
-            } else {
-                None
-            };
-            let data = if changes { Bytes::new() } else { data };
-            self.outputs.committed.push(Committed {
-                index,
-                term,
-                data,
-                members,
-                proposal,
-            });
-        }
-    }
-
-    /// The write for a `Ready`, if any. A change of only the commit index waits for the next write or a timeout.
-    fn write(
-        &mut self,
-        ready: &Ready,
-        entries: Vec<LogEntry>,
-        snapshot: Option<SnapshotMetadata>,
-    ) -> Option<Write> {
-        let hard_state = convert::hard_state_from_raft(&self.node.raft.hard_state());
-        let changed = hard_state != self.written;
-        let since = *self.unwritten_since.get_or_insert(self.ticks);
-        if !changed {
-            self.unwritten_since = None;
-        }
-        let due = changed && self.ticks - since >= LAZY_COMMIT_TICKS;
-        if !ready.must_sync() && !due {
-            return None;
-        }
-        self.unwritten_since = None;
-        self.written = hard_state;
-        let hard_state = changed.then_some(hard_state);
-        Some(Write {
-            number: ready.number(),
-            hard_state,
-            entries,
-            snapshot,
-            must_sync: ready.must_sync(),
-        })
-    }
-
-    /// Tells raft-rs what is persisted, then sends the held messages. In this order, no reply can elect a leader that
-    /// still has unpersisted entries.
-    fn release(&mut self, released: Option<(u64, Vec<Message>)>) {
-        let Some((number, messages)) = released else {
-            return;
-        };
-        self.node.on_persist_ready(number);
-        if self
-            .installing
-            .is_some_and(|installing| installing <= number)
-        {
-            self.installing = None;
-        }
-        self.send(messages);
-    }
-
-    fn send(&mut self, messages: Vec<Message>) {
-        for message in messages {
-            if matches!(
-                message.get_msg_type(),
-                MessageType::MsgAppend | MessageType::MsgHeartbeat
-            ) {
-                self.told_commit.insert(message.to, message.commit);
-            }
-            let mut message = convert::message_from_raft(message);
-            message.receiver_term = self.known_terms.get(&message.to).copied().unwrap_or(0);
-            if message.snapshot.is_some() {
-                self.outputs.send_snapshot.push(message);
-            } else {
-                batch::push(&mut self.outputs.messages, message, MESSAGE_BYTES);
-            }
-        }
     }
 }
 
