@@ -11,8 +11,10 @@ use proto::{
 pub use self::bootstrap::NewCluster;
 use crate::{
     FileLog, FileVolume, Log, LogSettings, Owner, Recovered, ReplicaError, Reserve, SnapshotFiles,
-    Snapshots, Volume, recover,
-    volume::{failed, read_whole, settle, sync_failed},
+    Snapshots, Volume,
+    error::corrupt,
+    recover,
+    volume::{failed, read_whole, rename_durably, settle},
 };
 
 mod bootstrap;
@@ -24,6 +26,9 @@ const IDENTITY: &str = "identity";
 const BOOTSTRAP: &str = "bootstrap";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
+
+const MAX_CLUSTER_ID_BYTES: usize = 64;
+const MAX_INITIAL_MEMBERS: usize = 7;
 
 /// The identity of a disk: drawn once, never used again for another disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +47,7 @@ pub struct Identity {
 /// log/        segments
 /// snapshots/  the newest two
 /// history/    segments of what has left the state; not this crate's
-/// reserve     room that the log gives up when the disk is full
+/// reserve     space that the log gives up when the disk is full
 /// former/     what was here before this disk began another cluster
 /// sync-failed only after a failed fsync, or of an old copy: nothing is started from this directory any more
 /// removed     only after this member was removed or replaced: likewise
@@ -73,39 +78,13 @@ impl DataDirectory {
                 path: path.to_owned(),
             });
         }
+
         bootstrap::finish(path)?;
         settle(&mut volume)?;
-        let identity = match read_record::<Member>(&volume, IDENTITY)? {
-            Some(member) if member.name == name => Identity {
-                member_id: member.id,
-                name: member.name,
-            },
-            Some(member) => {
-                let path = volume.path(IDENTITY);
-                return Err(ReplicaError::IdentityDiffers {
-                    path,
-                    found: member.name,
-                    wanted: name.to_owned(),
-                });
-            }
-            None if path.join(LOG).exists() || path.join(BOOTSTRAP).exists() => {
-                return Err(ReplicaError::IdentityMissing {
-                    path: path.to_owned(),
-                });
-            }
-            None => {
-                let identity = Identity {
-                    member_id: drawn_id,
-                    name: name.to_owned(),
-                };
-                let member = Member {
-                    id: drawn_id,
-                    name: name.to_owned(),
-                    ..Member::default()
-                };
-                write_record(&mut volume, IDENTITY, &member)?;
-                identity
-            }
+
+        let identity = match read_identity(&volume, name)? {
+            Some(identity) => identity,
+            None => create_identity(&mut volume, name, drawn_id)?,
         };
         let bootstrap = read_record(&volume, BOOTSTRAP)?;
         Ok(DataDirectory {
@@ -160,22 +139,21 @@ impl DataDirectory {
     /// [`ReplicaError::BootstrapInvalid`], naming the field; [`ReplicaError::BootstrapDiffers`] if it was bootstrapped
     /// with another content.
     pub fn bootstrap(&mut self, request: &BootstrapRequest) -> Result<(), ReplicaError> {
-        let request = canonical(request);
-        validate(&request, &self.identity)?;
+        let record = canonical(request);
+        validate(&record, &self.identity)?;
+
         if let Some(existing) = &self.bootstrap {
-            if *existing == request {
+            if *existing == record {
                 return Ok(());
             }
-            let cluster_id = existing.cluster_id.clone();
-            return Err(ReplicaError::BootstrapDiffers {
-                path: self.volume.path(""),
-                cluster_id,
-            });
+            return Err(self.already_bootstrapped(existing));
         }
-        let log = FileVolume::open(&self.volume.path(LOG))?;
-        Log::create(log, &self.owner(&request), &configuration(&request))?;
-        write_record(&mut self.volume, BOOTSTRAP, &request)?;
-        self.bootstrap = Some(request);
+
+        let log_volume = FileVolume::open(&self.volume.path(LOG))?;
+        Log::create(log_volume, &self.owner(&record), &configuration(&record))?;
+
+        write_record(&mut self.volume, BOOTSTRAP, &record)?;
+        self.bootstrap = Some(record);
         Ok(())
     }
 
@@ -184,9 +162,8 @@ impl DataDirectory {
     /// # Errors
     /// A disk failure.
     pub fn snapshots(&self) -> Result<SnapshotFiles, ReplicaError> {
-        Snapshots::open(
-            FileVolume::open(&self.volume.path(SNAPSHOTS))?.sparing(self.reserve.clone()),
-        )
+        let volume = FileVolume::open(&self.volume.path(SNAPSHOTS))?;
+        Snapshots::open(volume.sparing(self.reserve.clone()))
     }
 
     /// Joins an existing cluster, starting after a stored snapshot that lists this disk as a member. The change is
@@ -201,31 +178,27 @@ impl DataDirectory {
         snapshot: &SnapshotMetadata,
     ) -> Result<(), ReplicaError> {
         if let Some(existing) = &self.bootstrap {
-            let cluster_id = existing.cluster_id.clone();
-            return Err(ReplicaError::BootstrapDiffers {
-                path: self.volume.path(""),
-                cluster_id,
-            });
+            return Err(self.already_bootstrapped(existing));
         }
+
         let members = snapshot.configuration.clone().unwrap_or_default().members;
-        if !members
+        let lists_this_disk = members
             .iter()
-            .any(|member| member.id == self.identity.member_id)
-        {
-            return Err(ReplicaError::BootstrapInvalid {
-                field: "snapshot",
-                reason: "doesn't count this disk as a member",
-            });
+            .any(|member| member.id == self.identity.member_id);
+        if !lists_this_disk {
+            return Err(invalid("snapshot", "doesn't count this disk as a member"));
         }
-        let request = canonical(&BootstrapRequest {
+
+        let record = canonical(&BootstrapRequest {
             cluster_id: cluster_id.to_owned(),
             members,
             single: false,
         });
-        let log = FileVolume::open(&self.volume.path(LOG))?;
-        Log::create_behind(log, &self.owner(&request), snapshot)?;
-        write_record(&mut self.volume, BOOTSTRAP, &request)?;
-        self.bootstrap = Some(request);
+        let log_volume = FileVolume::open(&self.volume.path(LOG))?;
+        Log::create_behind(log_volume, &self.owner(&record), snapshot)?;
+
+        write_record(&mut self.volume, BOOTSTRAP, &record)?;
+        self.bootstrap = Some(record);
         Ok(())
     }
 
@@ -244,17 +217,25 @@ impl DataDirectory {
         if !path.join(LOG).is_dir() {
             return Err(ReplicaError::Wiped { path });
         }
+
         let volume = FileVolume::open(&path.join(LOG))?.with_reserve(self.reserve.clone());
         let (log, contents) = Log::open(volume, &self.owner(bootstrap), settings)?;
         let mut snapshots = self.snapshots()?;
         let mut recovered = recover(contents, &mut snapshots)?;
-        if recovered.configuration.members.is_empty() {
-            recovered
-                .configuration
-                .members
-                .clone_from(&bootstrap.members);
+
+        // A configuration may list only ids; names and addresses are then those of the bootstrap record.
+        let members = &mut recovered.configuration.members;
+        if members.is_empty() {
+            members.clone_from(&bootstrap.members);
         }
         Ok((log, snapshots, recovered))
+    }
+
+    fn already_bootstrapped(&self, existing: &BootstrapRequest) -> ReplicaError {
+        ReplicaError::BootstrapDiffers {
+            path: self.volume.path(""),
+            cluster_id: existing.cluster_id.clone(),
+        }
     }
 
     fn owner(&self, bootstrap: &BootstrapRequest) -> Owner {
@@ -263,6 +244,50 @@ impl DataDirectory {
             member_id: self.identity.member_id,
         }
     }
+}
+
+/// The directory's identity, which must have this name; `None` if it has none.
+fn read_identity(volume: &FileVolume, name: &str) -> Result<Option<Identity>, ReplicaError> {
+    let Some(member) = read_record::<Member>(volume, IDENTITY)? else {
+        return Ok(None);
+    };
+    if member.name != name {
+        return Err(ReplicaError::IdentityDiffers {
+            path: volume.path(IDENTITY),
+            found: member.name,
+            wanted: name.to_owned(),
+        });
+    }
+
+    Ok(Some(Identity {
+        member_id: member.id,
+        name: member.name,
+    }))
+}
+
+/// Gives a new directory its identity. A directory with a log or a bootstrap record is refused: it has lost its own.
+fn create_identity(
+    volume: &mut FileVolume,
+    name: &str,
+    member_id: u64,
+) -> Result<Identity, ReplicaError> {
+    let was_used = volume.path(LOG).exists() || volume.path(BOOTSTRAP).exists();
+    if was_used {
+        return Err(ReplicaError::IdentityMissing {
+            path: volume.path(""),
+        });
+    }
+
+    let member = Member {
+        id: member_id,
+        name: name.to_owned(),
+        ..Member::default()
+    };
+    write_record(volume, IDENTITY, &member)?;
+    Ok(Identity {
+        member_id,
+        name: member.name,
+    })
 }
 
 fn configuration(bootstrap: &BootstrapRequest) -> Configuration {
@@ -286,6 +311,7 @@ fn canonical(request: &BootstrapRequest) -> BootstrapRequest {
         })
         .collect();
     members.sort_by_key(|member| member.id);
+
     BootstrapRequest {
         cluster_id: request.cluster_id.clone(),
         members,
@@ -294,72 +320,87 @@ fn canonical(request: &BootstrapRequest) -> BootstrapRequest {
 }
 
 fn validate(request: &BootstrapRequest, identity: &Identity) -> Result<(), ReplicaError> {
-    let invalid = |field, reason| Err(ReplicaError::BootstrapInvalid { field, reason });
-    if request.cluster_id.is_empty() || request.cluster_id.len() > 64 {
-        return invalid("cluster_id", "has to have 1 to 64 bytes");
-    }
     let members = &request.members;
-    if members.is_empty() || members.len() > 7 {
-        return invalid("members", "has to name 1 to 7 members");
+    if request.cluster_id.is_empty() || request.cluster_id.len() > MAX_CLUSTER_ID_BYTES {
+        return Err(invalid("cluster_id", "has to have 1 to 64 bytes"));
     }
+    if members.is_empty() || members.len() > MAX_INITIAL_MEMBERS {
+        return Err(invalid("members", "has to name 1 to 7 members"));
+    }
+
     if members.iter().any(|member| member.id == 0) {
-        return invalid("members.id", "can't be 0; ask each member for its id first");
+        return Err(invalid(
+            "members.id",
+            "can't be 0; ask each member for its id first",
+        ));
     }
-    if members
+    let lacks_address = members
         .iter()
-        .any(|member| member.peer_address.is_empty() || member.address.is_empty())
-    {
-        return invalid("members.peer_address", "and members.address can't be empty");
+        .any(|member| member.peer_address.is_empty() || member.address.is_empty());
+    if lacks_address {
+        return Err(invalid(
+            "members.peer_address",
+            "and members.address can't be empty",
+        ));
     }
-    let distinct = |key: fn(&Member) -> String| {
-        members.iter().map(key).collect::<BTreeSet<_>>().len() == members.len()
-    };
-    if !distinct(|member| member.id.to_string()) {
-        return invalid("members.id", "names a member twice");
+
+    if has_duplicates(members.iter().map(|member| member.id)) {
+        return Err(invalid("members.id", "names a member twice"));
     }
-    if !distinct(|member| member.name.clone()) || !distinct(|member| member.peer_address.clone()) {
-        return invalid(
+    let repeats_name = has_duplicates(members.iter().map(|member| &member.name));
+    let repeats_address = has_duplicates(members.iter().map(|member| &member.peer_address));
+    if repeats_name || repeats_address {
+        return Err(invalid(
             "members",
             "has two members with one name or one peer address",
-        );
+        ));
     }
-    if !members
+
+    let lists_this_disk = members
         .iter()
-        .any(|member| member.id == identity.member_id && member.name == identity.name)
-    {
-        return invalid(
+        .any(|member| member.id == identity.member_id && member.name == identity.name);
+    if !lists_this_disk {
+        return Err(invalid(
             "members",
             "doesn't contain the member that is asked, under its id and name",
-        );
+        ));
     }
     Ok(())
 }
 
+fn has_duplicates<T: Ord>(values: impl ExactSizeIterator<Item = T>) -> bool {
+    let count = values.len();
+    let distinct: BTreeSet<T> = values.collect();
+    distinct.len() < count
+}
+
+fn invalid(field: &'static str, reason: &'static str) -> ReplicaError {
+    ReplicaError::BootstrapInvalid { field, reason }
+}
+
+/// Reads a file that [`write_record`] wrote; `None` if there is no such file.
 fn read_record<M: Message + Default>(
     volume: &FileVolume,
     name: &str,
 ) -> Result<Option<M>, ReplicaError> {
-    if !volume.path(name).exists() {
+    let path = volume.path(name);
+    if !path.exists() {
         return Ok(None);
     }
+
     let bytes = read_whole(volume, name)?;
-    let corrupt = |reason| ReplicaError::Corrupt {
-        path: volume.path(name),
-        offset: 0,
-        reason,
+    let Some((checksum, encoded)) = bytes.split_first_chunk() else {
+        return Err(corrupt(path, 0, "it is too short"));
     };
-    let (checksum, encoded) = bytes
-        .split_first_chunk::<4>()
-        .ok_or(corrupt("it is too short"))?;
     if u32::from_le_bytes(*checksum) != crc32c::crc32c(encoded) {
-        return Err(corrupt("it doesn't fit its checksum"));
+        return Err(corrupt(path, 0, "it doesn't fit its checksum"));
     }
-    M::decode(encoded)
-        .map(Some)
-        .map_err(|_| corrupt("it can't be read"))
+
+    let message = M::decode(encoded).map_err(|_| corrupt(path, 0, "it can't be read"))?;
+    Ok(Some(message))
 }
 
-/// Writes a record atomically and durably, by renaming a temporary file.
+/// Writes a checksum and a message atomically and durably, by renaming a temporary file.
 fn write_record<M: Message>(
     volume: &mut FileVolume,
     name: &str,
@@ -368,6 +409,7 @@ fn write_record<M: Message>(
     let encoded = message.encode_to_vec();
     let mut bytes = crc32c::crc32c(&encoded).to_le_bytes().to_vec();
     bytes.extend_from_slice(&encoded);
+
     let unfinished = format!("{name}.new");
     let path = volume.path(&unfinished);
     if path.exists() {
@@ -375,19 +417,12 @@ fn write_record<M: Message>(
             .remove(&unfinished)
             .map_err(failed("remove", path.clone()))?;
     }
+
     volume
         .create(&unfinished)
         .map_err(failed("create", path.clone()))?;
     volume
         .append(&unfinished, &bytes)
-        .map_err(failed("write", path.clone()))?;
-    volume
-        .sync(&unfinished)
-        .map_err(sync_failed(path.clone()))?;
-    volume
-        .rename(&unfinished, name)
-        .map_err(failed("rename", path))?;
-    volume
-        .sync_directory()
-        .map_err(sync_failed(volume.path("")))
+        .map_err(failed("write", path))?;
+    rename_durably(volume, &unfinished, name)
 }

@@ -169,3 +169,21 @@ impl ReplicaError {
         }
     }
 }
+
+/// A [`ReplicaError::Corrupt`] for the byte at `offset` of a file.
+pub(crate) fn corrupt(path: PathBuf, offset: u64, reason: &'static str) -> ReplicaError {
+    ReplicaError::Corrupt {
+        path,
+        offset,
+        reason,
+    }
+}
+
+/// A [`ReplicaError::Contradiction`] between the values `left` and `right`.
+pub(crate) fn contradiction(reason: &'static str, left: u64, right: u64) -> ReplicaError {
+    ReplicaError::Contradiction {
+        reason,
+        left,
+        right,
+    }
+}

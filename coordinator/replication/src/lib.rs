@@ -50,6 +50,7 @@ mod directory;
 mod error;
 mod inputs_outputs;
 mod log;
+mod position;
 mod recovered;
 mod replica;
 mod rng;

@@ -93,21 +93,17 @@ impl<V: Volume> Log<V> {
         configuration: &Configuration,
     ) -> Result<V, ReplicaError> {
         // The term starts at 1, because raft-rs can't send a rejection of a vote in term 0.
-        let hard_state = Some(HardState {
+        let hard_state = HardState {
             term: 1,
             vote: 0,
             commit: 0,
-        });
-        let configuration = Some(configuration.clone());
-        Self::create_with(
-            volume,
-            owner,
-            LogState {
-                hard_state,
-                configuration,
-                ..LogState::default()
-            },
-        )
+        };
+        let state = LogState {
+            hard_state: Some(hard_state),
+            configuration: Some(configuration.clone()),
+            ..LogState::default()
+        };
+        Self::create_with(volume, owner, state)
     }
 
     /// Like [`Log::create`], for a member that joins later: the log starts after a snapshot that is already stored.
@@ -136,6 +132,7 @@ impl<V: Volume> Log<V> {
                 .remove(&name)
                 .map_err(failed("remove", volume.path(&name)))?;
         }
+
         let mut log = Log {
             volume,
             owner: owner.clone(),
@@ -170,30 +167,32 @@ impl<V: Volume> Log<V> {
     /// Appends one step's write; durable after the next [`Log::sync`].
     pub fn append(&mut self, write: &Write) -> Result<(), ReplicaError> {
         self.refuse_if_poisoned()?;
+
         let content = LogWrite {
             hard_state: write.hard_state,
             entries: write.entries.clone(),
             snapshot: write.snapshot.clone(),
         };
         let payload = content.encode_to_vec();
+
         let current = self.current_segment();
-        if current.length + format::record_length(payload.len()) > self.settings.segment_bytes {
+        let new_length = current.length + format::record_length(payload.len());
+        if new_length > self.settings.segment_bytes {
             self.sync()?;
             self.begin_segment(current.number + 1)?;
         }
+
         if let Some(hard_state) = write.hard_state {
             self.state.hard_state = Some(hard_state);
         }
         if let Some(snapshot) = &write.snapshot {
-            self.state.base_index = snapshot.index;
-            self.state.base_term = snapshot.term;
-            self.state.configuration = snapshot.configuration.clone();
-            self.state.snapshot = Some(snapshot.clone());
+            rebase_on_snapshot(&mut self.state, snapshot.clone());
         }
         self.write_record(RecordKind::Write, &payload)?;
-        let last_index = write.entries.last().map_or(0, |entry| entry.index);
-        if let Some(segment) = self.segments.last_mut() {
-            segment.last_index = segment.last_index.max(last_index);
+
+        if let Some(last_entry) = write.entries.last() {
+            let segment = self.current_segment_mut();
+            segment.last_index = segment.last_index.max(last_entry.index);
         }
         Ok(())
     }
@@ -204,11 +203,13 @@ impl<V: Volume> Log<V> {
     /// After [`ReplicaError::Sync`] the process has to end: a second sync would say that all is well.
     pub fn sync(&mut self) -> Result<(), ReplicaError> {
         self.refuse_if_poisoned()?;
+
         let name = format::segment_name(self.current_segment().number);
         if let Err(error) = self.volume.sync(&name) {
             self.poisoned = true;
             return Err(sync_failed(self.volume.path(&name))(error));
         }
+
         self.synced_sequence = self.next_sequence - 1;
         Ok(())
     }
@@ -217,9 +218,10 @@ impl<V: Volume> Log<V> {
     /// a torn tail. The mark itself is not synced. Call this after about 100 ms without a write.
     pub fn idle(&mut self) -> Result<(), ReplicaError> {
         self.refuse_if_poisoned()?;
-        if self.marked_sequence < self.content_sequence
-            && self.content_sequence <= self.synced_sequence
-        {
+
+        let is_synced = self.content_sequence <= self.synced_sequence;
+        let is_marked = self.content_sequence <= self.marked_sequence;
+        if is_synced && !is_marked {
             self.write_record(RecordKind::Mark, &[])?;
         }
         Ok(())
@@ -228,20 +230,18 @@ impl<V: Volume> Log<V> {
     /// Drops entries that a durable snapshot covers, and removes the segments that hold nothing else.
     pub fn compact(&mut self, compaction: &Compaction) -> Result<(), ReplicaError> {
         self.refuse_if_poisoned()?;
-        if compaction.base_index > self.state.base_index {
-            self.state.base_index = compaction.base_index;
-            self.state.base_term = compaction.base_term;
+
+        let state = &mut self.state;
+        if compaction.base_index > state.base_index {
+            state.base_index = compaction.base_index;
+            state.base_term = compaction.base_term;
         }
-        let newest = self
-            .state
-            .snapshot
-            .as_ref()
-            .map_or(0, |snapshot| snapshot.index);
-        if compaction.snapshot.index > newest {
-            self.state.snapshot = Some(compaction.snapshot.clone());
+        let snapshot_index = state.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        if compaction.snapshot.index > snapshot_index {
+            state.snapshot = Some(compaction.snapshot.clone());
         }
-        let payload = self.state.encode_to_vec();
-        self.write_record(RecordKind::State, &payload)?;
+
+        self.write_state()?;
         self.sync()?;
         self.remove_compacted_segments()
     }
@@ -278,33 +278,52 @@ impl<V: Volume> Log<V> {
             .expect("a log is always in some segment")
     }
 
-    /// Starts a segment. Its file and header are durable before its first record is written.
+    fn current_segment_mut(&mut self) -> &mut Segment {
+        self.segments
+            .last_mut()
+            .expect("a log is always in some segment")
+    }
+
+    /// Starts a segment, whose first record is the log's state.
     fn begin_segment(&mut self, number: u64) -> Result<(), ReplicaError> {
-        let name = format::segment_name(number);
-        let path = self.volume.path(&name);
         let header = Header {
             number,
             first_sequence: self.next_sequence,
             owner: self.owner.clone(),
+        };
+        if let Err(error) = self.create_segment_file(&header) {
+            self.poisoned = true;
+            return Err(error);
         }
-        .encode();
-        self.poisoned = true;
-        self.volume
-            .create(&name)
-            .map_err(failed("create", path.clone()))?;
-        self.volume
-            .append(&name, &header)
-            .map_err(failed("write", path.clone()))?;
-        self.volume.sync(&name).map_err(sync_failed(path))?;
-        self.volume
-            .sync_directory()
-            .map_err(sync_failed(self.volume.path("")))?;
-        self.poisoned = false;
+
         self.segments.push(Segment {
             number,
-            length: header.len() as u64,
+            length: format::HEADER_BYTES as u64,
             last_index: 0,
         });
+        self.write_state()
+    }
+
+    /// Creates a file that holds only this header, and makes its bytes and its name durable.
+    fn create_segment_file(&mut self, header: &Header) -> Result<(), ReplicaError> {
+        let volume = &mut self.volume;
+        let name = format::segment_name(header.number);
+        let path = volume.path(&name);
+
+        volume
+            .create(&name)
+            .map_err(failed("create", path.clone()))?;
+        volume
+            .append(&name, &header.encode())
+            .map_err(failed("write", path.clone()))?;
+
+        volume.sync(&name).map_err(sync_failed(path))?;
+        volume
+            .sync_directory()
+            .map_err(sync_failed(volume.path("")))
+    }
+
+    fn write_state(&mut self) -> Result<(), ReplicaError> {
         let payload = self.state.encode_to_vec();
         self.write_record(RecordKind::State, &payload)
     }
@@ -319,42 +338,53 @@ impl<V: Volume> Log<V> {
             kind,
             payload,
         );
+
         let name = format::segment_name(current.number);
         if let Err(error) = self.volume.append(&name, &record) {
             // Part of the record may be in the file, so a record appended after it would look like corruption.
             self.poisoned = true;
             return Err(failed("write", self.volume.path(&name))(error));
         }
+
         self.next_sequence += 1;
         self.marked_sequence = self.synced_sequence;
         if kind != RecordKind::Mark {
             self.content_sequence = sequence;
         }
-        if let Some(segment) = self.segments.last_mut() {
-            segment.length += record.len() as u64;
-        }
+        self.current_segment_mut().length += record.len() as u64;
         Ok(())
     }
 
+    /// Removes the oldest segments for as long as they hold no entry after the base. The current segment always stays.
     fn remove_compacted_segments(&mut self) -> Result<(), ReplicaError> {
-        let base = self.state.base_index;
-        let old = self.segments.len() - 1;
-        let count = self.segments[..old]
+        let closed_segments = &self.segments[..self.segments.len() - 1];
+        let compacted_count = closed_segments
             .iter()
-            .take_while(|segment| segment.last_index <= base)
+            .take_while(|segment| segment.last_index <= self.state.base_index)
             .count();
-        if count == 0 {
+        if compacted_count == 0 {
             return Ok(());
         }
-        for segment in self.segments.drain(..count) {
+
+        for segment in self.segments.drain(..compacted_count) {
             let name = format::segment_name(segment.number);
             self.volume
                 .remove(&name)
                 .map_err(failed("remove", self.volume.path(&name)))?;
         }
-        self.volume.sync_directory().map_err(|error| {
+
+        if let Err(error) = self.volume.sync_directory() {
             self.poisoned = true;
-            sync_failed(self.volume.path(""))(error)
-        })
+            return Err(sync_failed(self.volume.path(""))(error));
+        }
+        Ok(())
     }
+}
+
+/// Makes the log start after a snapshot that was received from a leader.
+fn rebase_on_snapshot(state: &mut LogState, snapshot: SnapshotMetadata) {
+    state.base_index = snapshot.index;
+    state.base_term = snapshot.term;
+    state.configuration = snapshot.configuration.clone();
+    state.snapshot = Some(snapshot);
 }

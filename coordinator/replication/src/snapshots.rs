@@ -7,24 +7,31 @@
 //! The checksum of the content is in the metadata and travels with it, so that a receiver verifies what it wrote
 //! before the file gets its name.
 
-use std::{fs::File, io::Read, path::PathBuf};
+use std::{fs::File, io::Read, ops::Range, path::PathBuf};
 
 use proto::internal::{Configuration, SnapshotMetadata};
 
 use crate::{
     FileVolume, ReplicaError, Volume,
-    volume::{failed, settle, sync_failed},
+    error::corrupt,
+    position::LogPosition,
+    volume::{failed, rename_durably, settle},
 };
 
 #[cfg(test)]
 mod tests;
 
 const MAGIC: &[u8; 8] = b"MILLGSNP";
+/// The size of the footer, which follows the metadata.
 const FOOTER_BYTES: u64 = 16;
+const FOOTER_MAGIC: Range<usize> = 0..8;
+const FOOTER_METADATA_LENGTH: Range<usize> = 8..12;
+const FOOTER_CHECKSUM: Range<usize> = 12..16;
 const PIECE_BYTES: usize = 1 << 20;
 const UNFINISHED: &str = ".new";
 /// The number of snapshots kept: one may still be in transfer to a follower while the next is made.
 const RETAINED_SNAPSHOTS: usize = 2;
+const DAMAGED_CONTENT: &str = "the content doesn't fit its checksum";
 
 /// The snapshots on a volume of their own.
 #[derive(Debug)]
@@ -49,6 +56,18 @@ impl IncomingSnapshot {
     pub fn size(&self) -> u64 {
         self.metadata.size
     }
+
+    /// How the bytes written differ from those announced; `None` if they match, or nothing was announced.
+    fn mismatch(&self) -> Option<&'static str> {
+        let announced = self.announced.as_ref()?;
+        if announced.size != self.metadata.size {
+            return Some("its size is wrong");
+        }
+        if announced.checksum != self.metadata.checksum {
+            return Some("its checksum is wrong");
+        }
+        None
+    }
 }
 
 impl<V: Volume> Snapshots<V> {
@@ -63,17 +82,17 @@ impl<V: Volume> Snapshots<V> {
             stored: Vec::new(),
             begun: 0,
         };
+
         for name in &names {
             if name.ends_with(UNFINISHED) {
                 snapshots.remove(name)?;
             } else if is_snapshot_name(name) {
-                let metadata = snapshots.read_footer(name)?;
+                let metadata = snapshots.read_metadata(name)?;
                 snapshots.stored.push(metadata);
             }
         }
-        snapshots
-            .stored
-            .sort_by_key(|metadata| (metadata.index, metadata.term));
+
+        snapshots.stored.sort_by_key(LogPosition::of_snapshot);
         Ok(snapshots)
     }
 
@@ -129,40 +148,24 @@ impl<V: Volume> Snapshots<V> {
     /// # Errors
     /// [`ReplicaError::SnapshotDamaged`] if it isn't what was announced; it is removed then.
     pub fn finish(&mut self, incoming: IncomingSnapshot) -> Result<SnapshotMetadata, ReplicaError> {
-        let IncomingSnapshot {
-            name,
-            metadata,
-            announced,
-        } = incoming;
-        if let Some(announced) = announced
-            && (announced.size, announced.checksum) != (metadata.size, metadata.checksum)
-        {
-            self.remove(&name)?;
-            let reason = if announced.size == metadata.size {
-                "its checksum is wrong"
-            } else {
-                "its size is wrong"
-            };
+        if let Some(reason) = incoming.mismatch() {
+            self.remove(&incoming.name)?;
             return Err(ReplicaError::SnapshotDamaged {
-                index: metadata.index,
+                index: incoming.metadata.index,
                 reason,
             });
         }
-        let footer = encode_footer(&metadata);
-        let path = self.volume.path(&name);
-        self.append(&name, &footer)?;
-        self.volume.sync(&name).map_err(sync_failed(path.clone()))?;
-        self.volume
-            .rename(&name, &snapshot_name(&metadata))
-            .map_err(failed("rename", path))?;
-        self.volume
-            .sync_directory()
-            .map_err(sync_failed(self.volume.path("")))?;
+
+        let IncomingSnapshot { name, metadata, .. } = incoming;
+        self.append(&name, &encode_metadata_and_footer(&metadata))?;
+        rename_durably(&mut self.volume, &name, &snapshot_name(&metadata))?;
+
+        // The rename has replaced any earlier file of the same index and term.
+        let position = LogPosition::of_snapshot(&metadata);
         self.stored
-            .retain(|stored| (stored.index, stored.term) != (metadata.index, metadata.term));
+            .retain(|stored| LogPosition::of_snapshot(stored) != position);
         self.stored.push(metadata.clone());
-        self.stored
-            .sort_by_key(|metadata| (metadata.index, metadata.term));
+        self.stored.sort_by_key(LogPosition::of_snapshot);
         Ok(metadata)
     }
 
@@ -196,13 +199,12 @@ impl<V: Volume> Snapshots<V> {
             }
             content.extend_from_slice(&piece);
         }
-        if content.len() as u64 != metadata.size || crc32c::crc32c(&content) != metadata.checksum {
+
+        let is_intact =
+            content.len() as u64 == metadata.size && crc32c::crc32c(&content) == metadata.checksum;
+        if !is_intact {
             let path = self.volume.path(&snapshot_name(metadata));
-            return Err(ReplicaError::Corrupt {
-                path,
-                offset: 0,
-                reason: "the content doesn't fit its checksum",
-            });
+            return Err(corrupt(path, 0, DAMAGED_CONTENT));
         }
         Ok(content)
     }
@@ -218,36 +220,30 @@ impl<V: Volume> Snapshots<V> {
         offset: u64,
         length: usize,
     ) -> Result<Vec<u8>, ReplicaError> {
-        if !self
-            .stored
-            .iter()
-            .any(|stored| (stored.index, stored.term) == (metadata.index, metadata.term))
-        {
+        if !self.is_stored(LogPosition::of_snapshot(metadata)) {
             return Err(ReplicaError::SnapshotMissing {
                 index: metadata.index,
             });
         }
-        let length =
-            length.min(usize::try_from(metadata.size.saturating_sub(offset)).unwrap_or(usize::MAX));
-        let name = snapshot_name(metadata);
-        self.volume
-            .read(&name, offset, length)
-            .map_err(failed("read", self.volume.path(&name)))
+
+        // The metadata follows the content in the same file, and must not be read with it.
+        let content_left = metadata.size.saturating_sub(offset);
+        let length = length.min(usize::try_from(content_left).unwrap_or(usize::MAX));
+        self.read_file(&snapshot_name(metadata), offset, length)
     }
 
     /// Deletes old snapshots. The newest two up to `durable_index` (which the log has durably recorded) are kept, and
     /// so are all later snapshots, which may still have to be installed.
     pub fn prune(&mut self, durable_index: u64) -> Result<(), ReplicaError> {
-        let relied = self
+        let recorded_count = self
             .stored
             .iter()
             .filter(|metadata| metadata.index <= durable_index)
             .count();
-        let old: Vec<SnapshotMetadata> = self
-            .stored
-            .drain(..relied.saturating_sub(RETAINED_SNAPSHOTS))
-            .collect();
-        for metadata in old {
+        let surplus_count = recorded_count.saturating_sub(RETAINED_SNAPSHOTS);
+
+        let oldest: Vec<SnapshotMetadata> = self.stored.drain(..surplus_count).collect();
+        for metadata in oldest {
             self.remove(&snapshot_name(&metadata))?;
         }
         Ok(())
@@ -269,6 +265,12 @@ impl<V: Volume> Snapshots<V> {
         &mut self.volume
     }
 
+    fn is_stored(&self, position: LogPosition) -> bool {
+        self.stored
+            .iter()
+            .any(|stored| LogPosition::of_snapshot(stored) == position)
+    }
+
     fn begin_file(
         &mut self,
         metadata: SnapshotMetadata,
@@ -279,6 +281,7 @@ impl<V: Volume> Snapshots<V> {
         self.volume
             .create(&name)
             .map_err(failed("create", self.volume.path(&name)))?;
+
         Ok(IncomingSnapshot {
             name,
             metadata,
@@ -302,43 +305,39 @@ impl<V: Volume> Snapshots<V> {
             .map_err(failed("remove", self.volume.path(name)))
     }
 
-    fn read_footer(&self, name: &str) -> Result<SnapshotMetadata, ReplicaError> {
+    fn read_file(&self, name: &str, offset: u64, length: usize) -> Result<Vec<u8>, ReplicaError> {
+        self.volume
+            .read(name, offset, length)
+            .map_err(failed("read", self.volume.path(name)))
+    }
+
+    /// Reads the metadata at the end of a snapshot's file, and checks that it belongs to that file.
+    fn read_metadata(&self, name: &str) -> Result<SnapshotMetadata, ReplicaError> {
         let path = self.volume.path(name);
-        let length = self
+        let file_length = self
             .volume
             .length(name)
             .map_err(failed("measure", path.clone()))?;
-        let read = |offset, bytes| {
-            self.volume
-                .read(name, offset, bytes)
-                .map_err(failed("read", path.clone()))
+        let Some(footer_start) = file_length.checked_sub(FOOTER_BYTES) else {
+            return Err(corrupt(path, 0, "it is too short for a snapshot"));
         };
-        let corrupt = |offset, reason| ReplicaError::Corrupt {
-            path: path.clone(),
-            offset,
-            reason,
-        };
-        let at = length
-            .checked_sub(FOOTER_BYTES)
-            .ok_or(corrupt(0, "it is too short for a snapshot"))?;
-        let footer = read(at, FOOTER_BYTES as usize)?;
-        let damaged = || corrupt(at, "the footer is damaged");
-        let number = |range: std::ops::Range<usize>| {
-            footer
-                .get(range)
-                .and_then(|bytes| bytes.try_into().ok())
-                .map(u32::from_le_bytes)
-        };
-        let size = u64::from(number(8..12).ok_or_else(damaged)?);
-        let start = at.checked_sub(size).ok_or_else(damaged)?;
-        let encoded = read(start, size as usize)?;
-        let checksum = crc32c::crc32c_append(crc32c::crc32c(&encoded), &footer[..12]);
-        if footer[..8] != MAGIC[..] || number(12..16) != Some(checksum) {
-            return Err(damaged());
-        }
-        let metadata = SnapshotMetadata::decode(&*encoded).map_err(|_| damaged())?;
-        if metadata.size != start || snapshot_name(&metadata) != name {
-            return Err(corrupt(start, "the metadata is another snapshot's"));
+        let damaged = || corrupt(path.clone(), footer_start, "the footer is damaged");
+
+        let footer = self.read_file(name, footer_start, FOOTER_BYTES as usize)?;
+        let metadata_length = u32_at(&footer, FOOTER_METADATA_LENGTH).ok_or_else(damaged)?;
+        let content_length = footer_start
+            .checked_sub(u64::from(metadata_length))
+            .ok_or_else(damaged)?;
+
+        let encoded = self.read_file(name, content_length, metadata_length as usize)?;
+        let metadata = decode_metadata(&encoded, &footer).ok_or_else(damaged)?;
+
+        if metadata.size != content_length || snapshot_name(&metadata) != name {
+            return Err(corrupt(
+                path,
+                content_length,
+                "the metadata is another snapshot's",
+            ));
         }
         Ok(metadata)
     }
@@ -385,15 +384,12 @@ impl SnapshotContent {
         self.file
             .read_exact(&mut bytes)
             .map_err(failed("read", self.path.clone()))?;
+
         self.left -= bytes.len() as u64;
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
+
         if self.left == 0 && self.checksum != self.expected {
-            let reason = "the content doesn't fit its checksum";
-            return Err(ReplicaError::Corrupt {
-                path: self.path.clone(),
-                offset: 0,
-                reason,
-            });
+            return Err(corrupt(self.path.clone(), 0, DAMAGED_CONTENT));
         }
         Ok(bytes)
     }
@@ -407,12 +403,29 @@ fn is_snapshot_name(name: &str) -> bool {
     name.starts_with("snapshot-")
 }
 
-fn encode_footer(metadata: &SnapshotMetadata) -> Vec<u8> {
-    let mut footer = metadata.encode_to_vec();
-    let size = footer.len() as u32;
-    footer.extend_from_slice(MAGIC);
-    footer.extend_from_slice(&size.to_le_bytes());
-    let checksum = crc32c::crc32c(&footer);
-    footer.extend_from_slice(&checksum.to_le_bytes());
-    footer
+/// The bytes that follow a snapshot's content in its file.
+fn encode_metadata_and_footer(metadata: &SnapshotMetadata) -> Vec<u8> {
+    let mut bytes = metadata.encode_to_vec();
+    let metadata_length = bytes.len() as u32;
+    bytes.extend_from_slice(MAGIC);
+    bytes.extend_from_slice(&metadata_length.to_le_bytes());
+
+    let checksum = crc32c::crc32c(&bytes);
+    bytes.extend_from_slice(&checksum.to_le_bytes());
+    bytes
+}
+
+/// Decodes the metadata, if its footer has the right magic and checksum.
+fn decode_metadata(encoded: &[u8], footer: &[u8]) -> Option<SnapshotMetadata> {
+    let stored_checksum = u32_at(footer, FOOTER_CHECKSUM)?;
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(encoded), &footer[..FOOTER_CHECKSUM.start]);
+    if &footer[FOOTER_MAGIC] != MAGIC || checksum != stored_checksum {
+        return None;
+    }
+
+    SnapshotMetadata::decode(encoded).ok()
+}
+
+fn u32_at(bytes: &[u8], field: Range<usize>) -> Option<u32> {
+    Some(u32::from_le_bytes(bytes.get(field)?.try_into().ok()?))
 }

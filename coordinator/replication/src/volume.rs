@@ -41,12 +41,14 @@ pub trait Volume {
 /// crash of the process, the cache may hold data that never reached the disk.
 pub(crate) fn settle<V: Volume>(volume: &mut V) -> Result<Vec<String>, ReplicaError> {
     let names = volume.names().map_err(failed("list", volume.path("")))?;
+
     for name in &names {
         volume.sync(name).map_err(sync_failed(volume.path(name)))?;
     }
     volume
         .sync_directory()
         .map_err(sync_failed(volume.path("")))?;
+
     for name in &names {
         volume
             .forget_cached(name)
@@ -63,16 +65,30 @@ pub(crate) fn read_whole<V: Volume>(volume: &V, name: &str) -> Result<Vec<u8>, R
     let bytes = volume
         .read(name, 0, length as usize)
         .map_err(failed("read", volume.path(name)))?;
-    if bytes.len() as u64 == length {
-        Ok(bytes)
-    } else {
-        let source = io::Error::from(io::ErrorKind::UnexpectedEof);
-        Err(ReplicaError::Io {
+
+    if bytes.len() as u64 != length {
+        return Err(ReplicaError::Io {
             doing: "read",
             path: volume.path(name),
-            source,
-        })
+            source: io::ErrorKind::UnexpectedEof.into(),
+        });
     }
+    Ok(bytes)
+}
+
+/// Gives a complete file its final name. It is synced first, so a crash never leaves a partial file under that name.
+pub(crate) fn rename_durably<V: Volume>(
+    volume: &mut V,
+    from: &str,
+    to: &str,
+) -> Result<(), ReplicaError> {
+    volume.sync(from).map_err(sync_failed(volume.path(from)))?;
+    volume
+        .rename(from, to)
+        .map_err(failed("rename", volume.path(from)))?;
+    volume
+        .sync_directory()
+        .map_err(sync_failed(volume.path("")))
 }
 
 pub(crate) fn failed(doing: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> ReplicaError {

@@ -39,6 +39,42 @@ pub struct NewCluster {
     pub term: u64,
 }
 
+impl NewCluster {
+    /// The first member as the only voter, with the awaited members listed after it.
+    fn configuration(&self) -> Configuration {
+        let mut members = vec![self.first.clone()];
+        members.extend_from_slice(&self.awaited);
+        Configuration {
+            voters: vec![self.first.id],
+            members,
+            ..Configuration::default()
+        }
+    }
+
+    fn log_owner(&self) -> Owner {
+        Owner {
+            cluster_id: self.cluster_id.clone(),
+            member_id: self.first.id,
+        }
+    }
+
+    fn bootstrap_record(&self) -> BootstrapRequest {
+        canonical(&BootstrapRequest {
+            cluster_id: self.cluster_id.clone(),
+            members: vec![self.first.clone()],
+            single: false,
+        })
+    }
+
+    fn identity_record(&self) -> Member {
+        Member {
+            id: self.first.id,
+            name: self.first.name.clone(),
+            ..Member::default()
+        }
+    }
+}
+
 impl DataDirectory {
     /// Writes a new cluster's files beside the current ones, from a state given in chunks, and deletes the folder
     /// `former`. The new cluster takes effect only with [`Self::found`].
@@ -51,42 +87,20 @@ impl DataDirectory {
         state: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<(), ReplicaError> {
         let unfinished = self.volume.path(UNFINISHED);
-        for left in [&unfinished, &self.volume.path(FORMER)] {
-            remove(left)?;
-        }
-        let NewCluster {
-            cluster_id,
-            first,
-            awaited,
-            index,
-            term,
-        } = founding;
-        let members: Vec<Member> = std::iter::once(first).chain(awaited).cloned().collect();
-        let configuration = Configuration {
-            voters: vec![first.id],
-            members,
-            ..Configuration::default()
-        };
+        remove(&unfinished)?;
+        remove(&self.volume.path(FORMER))?;
         let mut volume = FileVolume::open(&unfinished)?;
-        let mut snapshots = Snapshots::open(FileVolume::open(&volume.path(SNAPSHOTS))?)?;
-        let snapshot = snapshots.store(*index, *term, &configuration, state)?;
-        let owner = Owner {
-            cluster_id: cluster_id.clone(),
-            member_id: first.id,
-        };
-        Log::create_behind(FileVolume::open(&volume.path(LOG))?, &owner, &snapshot)?;
-        let record = BootstrapRequest {
-            cluster_id: cluster_id.clone(),
-            members: vec![first.clone()],
-            single: false,
-        };
-        write_record(&mut volume, BOOTSTRAP, &canonical(&record))?;
-        let identity = Member {
-            id: first.id,
-            name: first.name.clone(),
-            ..Member::default()
-        };
-        write_record(&mut volume, IDENTITY, &identity)
+
+        let snapshot_volume = FileVolume::open(&volume.path(SNAPSHOTS))?;
+        let mut snapshots = Snapshots::open(snapshot_volume)?;
+        let configuration = founding.configuration();
+        let snapshot = snapshots.store(founding.index, founding.term, &configuration, state)?;
+
+        let log_volume = FileVolume::open(&volume.path(LOG))?;
+        Log::create_behind(log_volume, &founding.log_owner(), &snapshot)?;
+
+        write_record(&mut volume, BOOTSTRAP, &founding.bootstrap_record())?;
+        write_record(&mut volume, IDENTITY, &founding.identity_record())
     }
 
     /// Makes this disk the only member of the cluster that was prepared. The previous content moves to the folder
@@ -104,30 +118,38 @@ impl DataDirectory {
 
 /// Moves the files of a completely prepared cluster into place, if there is one. Safe to repeat after a crash.
 pub(super) fn finish(root: &Path) -> Result<(), ReplicaError> {
-    let whole = root.join(FOUNDED_MARKER);
-    let former = root.join(FORMER);
-    if !whole.is_dir() {
+    let founded = root.join(FOUNDED_MARKER);
+    if !founded.is_dir() {
         return Ok(());
     }
-    match fs::create_dir(&former) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            return Err(failed("create", former)(error));
-        }
-        _ => {}
-    }
+
+    let former = root.join(FORMER);
+    create_if_missing(&former)?;
+
     for name in [LOG, SNAPSHOTS, IDENTITY, BOOTSTRAP] {
-        let new = whole.join(name);
-        let place = root.join(name);
-        if new.exists() {
-            if place.exists() {
-                rename(&place, &former.join(name))?;
-            }
-            rename(&new, &place)?;
+        let prepared = founded.join(name);
+        if !prepared.exists() {
+            // It was moved before a crash.
+            continue;
         }
+
+        let destination = root.join(name);
+        if destination.exists() {
+            rename(&destination, &former.join(name))?;
+        }
+        rename(&prepared, &destination)?;
     }
+
     sync(&former)?;
     sync(root)?;
-    remove(&whole)
+    remove(&founded)
+}
+
+fn create_if_missing(folder: &Path) -> Result<(), ReplicaError> {
+    match fs::create_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        result => result.map_err(failed("create", folder.to_owned())),
+    }
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), ReplicaError> {

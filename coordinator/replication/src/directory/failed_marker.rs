@@ -25,7 +25,10 @@ pub(super) fn condemn(directory: &Path) -> io::Result<()> {
 
 /// Writes the marker of a removed member. The other marker follows, since older releases know only that one.
 pub(super) fn mark_removed(directory: &Path) -> io::Result<()> {
-    write(directory, REMOVED, REMOVED_TEXT).and(write(directory, MARK, REMOVED_TEXT))
+    // The second marker is tried even if the first one fails.
+    let removed = write(directory, REMOVED, REMOVED_TEXT);
+    let condemned = write(directory, MARK, REMOVED_TEXT);
+    removed.and(condemned)
 }
 
 /// Whether the mark is there.
@@ -39,17 +42,18 @@ pub(super) fn is_removed(directory: &Path) -> bool {
     directory.join(REMOVED).exists()
 }
 
+/// Writes a marker, unless it is there already.
 fn write(directory: &Path, name: &str, text: &str) -> io::Result<()> {
-    let mut file = match OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .open(directory.join(name))
-    {
+    let path = directory.join(name);
+    let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
+        Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
-        made => made?,
+        Err(error) => return Err(error),
     };
     file.write_all(text.as_bytes())?;
-    let written = file.sync_all();
-    let named = File::open(directory)?.sync_all();
-    written.and(named)
+
+    // The directory is synced even if the file's sync fails, because the name alone marks the disk.
+    let file_synced = file.sync_all();
+    let directory_synced = File::open(directory)?.sync_all();
+    file_synced.and(directory_synced)
 }

@@ -44,33 +44,20 @@ impl FileVolume {
     /// [`ReplicaError::InUse`] while another process, or another volume of this one, has it open.
     pub fn open(path: &Path) -> Result<FileVolume, ReplicaError> {
         match fs::create_dir(path) {
-            Ok(()) => {
-                let parent = path
-                    .parent()
-                    .filter(|parent| !parent.as_os_str().is_empty())
-                    .unwrap_or(Path::new("."));
-                let parent_directory =
-                    File::open(parent).map_err(failed("open", parent.to_owned()))?;
-                parent_directory
-                    .sync_all()
-                    .map_err(sync_failed(parent.to_owned()))?;
-            }
+            Ok(()) => sync_parent(path)?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(failed("create", path.to_owned())(error)),
         }
+
         let directory = File::open(path).map_err(failed("open", path.to_owned()))?;
-        match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(FileVolume {
-                path: path.to_owned(),
-                directory,
-                open: BTreeMap::new(),
-                low_space_policy: LowSpacePolicy::Disk,
-            }),
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(ReplicaError::InUse {
-                path: path.to_owned(),
-            }),
-            Err(error) => Err(failed("lock", path.to_owned())(error.into())),
-        }
+        lock(&directory, path)?;
+
+        Ok(FileVolume {
+            path: path.to_owned(),
+            directory,
+            open: BTreeMap::new(),
+            low_space_policy: LowSpacePolicy::Disk,
+        })
     }
 
     /// Makes the volume release a reserve rather than fail on a full disk.
@@ -92,7 +79,23 @@ impl FileVolume {
 
     /// Releases the reserve if the error means a full disk; returns whether the operation may be retried.
     fn release_reserve_if_full(&self, error: &io::Error) -> bool {
-        matches!(&self.low_space_policy, LowSpacePolicy::Reserve(reserve) if reserve::is_full(error) && reserve.release())
+        let LowSpacePolicy::Reserve(reserve) = &self.low_space_policy else {
+            return false;
+        };
+        reserve::is_full(error) && reserve.release()
+    }
+
+    /// Fails as a full disk does if `bytes` more would take space that this volume must leave free for the log.
+    fn check_spare_space(&self, bytes: u64) -> io::Result<()> {
+        let LowSpacePolicy::Spare(reserve) = &self.low_space_policy else {
+            return Ok(());
+        };
+
+        let needed_bytes = reserve.bytes().saturating_add(bytes);
+        if reserve.free_bytes()? < needed_bytes {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
     }
 
     /// The file's handle for appending; kept open, because a log syncs the same file thousands of times a second.
@@ -118,6 +121,7 @@ impl Volume for FileVolume {
                 names.push(name);
             }
         }
+
         names.sort();
         Ok(names)
     }
@@ -131,16 +135,14 @@ impl Volume for FileVolume {
             }
             opened => opened?,
         };
+
         self.open.insert(name.to_owned(), file);
         Ok(())
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        if let LowSpacePolicy::Spare(reserve) = &self.low_space_policy
-            && reserve.free_bytes()? < reserve.bytes().saturating_add(bytes.len() as u64)
-        {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        self.check_spare_space(bytes.len() as u64)?;
+
         let mut rest = bytes;
         while !rest.is_empty() {
             let mut file = self.handle(name)?;
@@ -173,6 +175,7 @@ impl Volume for FileVolume {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path.join(from), self.path.join(to))?;
+
         self.open.remove(to);
         if let Some(file) = self.open.remove(from) {
             self.open.insert(to.to_owned(), file);
@@ -192,7 +195,9 @@ impl Volume for FileVolume {
     fn read(&self, name: &str, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let file = File::open(self.path.join(name))?;
         let available = file.metadata()?.len().saturating_sub(offset);
-        let mut bytes = vec![0; length.min(usize::try_from(available).unwrap_or(usize::MAX))];
+        let available = usize::try_from(available).unwrap_or(usize::MAX);
+
+        let mut bytes = vec![0; length.min(available)];
         file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
@@ -219,5 +224,27 @@ impl Volume for FileVolume {
         } else {
             self.path.join(name)
         }
+    }
+}
+
+/// Makes the name of a new directory durable.
+fn sync_parent(path: &Path) -> Result<(), ReplicaError> {
+    let parent = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+
+    let directory = File::open(parent).map_err(failed("open", parent.to_owned()))?;
+    directory.sync_all().map_err(sync_failed(parent.to_owned()))
+}
+
+/// Locks a directory until its handle is closed, without waiting for another holder.
+fn lock(directory: &File, path: &Path) -> Result<(), ReplicaError> {
+    match flock(directory, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(ReplicaError::InUse {
+            path: path.to_owned(),
+        }),
+        Err(error) => Err(failed("lock", path.to_owned())(error.into())),
     }
 }

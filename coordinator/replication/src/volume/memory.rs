@@ -42,7 +42,7 @@ struct MemoryFile {
 
 #[derive(Clone, Debug)]
 enum NameChange {
-    Set(String, u64),
+    Set { name: String, inode: u64 },
     Remove(String),
 }
 
@@ -57,18 +57,17 @@ impl MemoryVolume {
         self.sync_fails = false;
         let Crash::Power { seed } = crash else { return };
         let mut rng = SeededRng::new(seed);
-        let kept = rng.below(self.changes.len() as u64 + 1) as usize;
-        let mut names = std::mem::take(&mut self.durable_names);
-        for change in self.changes.drain(..).take(kept) {
-            change.apply(&mut names);
+
+        let surviving_changes = rng.below(self.changes.len() as u64 + 1) as usize;
+        for change in self.changes.drain(..).take(surviving_changes) {
+            change.apply(&mut self.durable_names);
         }
-        self.files
-            .retain(|inode, _| names.values().any(|named| named == inode));
+        self.names = self.durable_names.clone();
+        self.drop_unnamed_files();
+
         for file in self.files.values_mut() {
             file.lose_power(&mut rng);
         }
-        self.durable_names = names.clone();
-        self.names = names;
     }
 
     /// The next append fails, as on a full disk.
@@ -122,6 +121,13 @@ impl MemoryVolume {
         self.changes.push(change);
     }
 
+    /// Frees the files that no durable name refers to.
+    fn drop_unnamed_files(&mut self) {
+        let names = &self.durable_names;
+        self.files
+            .retain(|inode, _| names.values().any(|named| named == inode));
+    }
+
     /// Applies injected faults; returns whether the sync is to take effect.
     fn begin_sync(&mut self) -> io::Result<bool> {
         if std::mem::take(&mut self.sync_fails) {
@@ -134,7 +140,7 @@ impl MemoryVolume {
 impl NameChange {
     fn apply(&self, names: &mut BTreeMap<String, u64>) {
         match self {
-            NameChange::Set(name, inode) => {
+            NameChange::Set { name, inode } => {
                 names.retain(|_, named| named != inode);
                 names.insert(name.clone(), *inode);
             }
@@ -146,6 +152,7 @@ impl NameChange {
 }
 
 impl MemoryFile {
+    /// Keeps none, all or the beginning of the unsynced bytes, and sometimes zeroes a range of those that it keeps.
     fn lose_power(&mut self, rng: &mut SeededRng) {
         let unsynced = self.bytes.len() - self.synced;
         let kept = match rng.below(4) {
@@ -154,12 +161,16 @@ impl MemoryFile {
             _ => rng.below(unsynced as u64 + 1) as usize,
         };
         self.bytes.truncate(self.synced + kept);
+
         // Pages reach the disk in any order: the file may have grown while some of it never arrived.
-        if kept > 0 && rng.below(3) == 0 {
+        let has_hole = kept > 0 && rng.below(3) == 0;
+        if has_hole {
+            let tail = &mut self.bytes[self.synced..];
             let from = rng.below(kept as u64) as usize;
             let length = 1 + rng.below((kept - from) as u64) as usize;
-            self.bytes[self.synced + from..self.synced + from + length].fill(0);
+            tail[from..from + length].fill(0);
         }
+
         self.synced = self.bytes.len();
     }
 }
@@ -173,9 +184,13 @@ impl Volume for MemoryVolume {
         if self.names.contains_key(name) {
             return Err(ErrorKind::AlreadyExists.into());
         }
+
         self.created += 1;
         self.files.insert(self.created, MemoryFile::default());
-        self.change(NameChange::Set(name.to_owned(), self.created));
+        self.change(NameChange::Set {
+            name: name.to_owned(),
+            inode: self.created,
+        });
         Ok(())
     }
 
@@ -199,16 +214,17 @@ impl Volume for MemoryVolume {
         if self.begin_sync()? {
             self.changes.clear();
             self.durable_names = self.names.clone();
-            let durable = &self.durable_names;
-            self.files
-                .retain(|inode, _| durable.values().any(|named| named == inode));
+            self.drop_unnamed_files();
         }
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let inode = *self.names.get(from).ok_or(ErrorKind::NotFound)?;
-        self.change(NameChange::Set(to.to_owned(), inode));
+        self.change(NameChange::Set {
+            name: to.to_owned(),
+            inode,
+        });
         Ok(())
     }
 

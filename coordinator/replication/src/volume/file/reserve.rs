@@ -1,7 +1,7 @@
 //! Space kept back on a disk, for what must be written when nothing else can.
 
 use std::{
-    fs::{self, OpenOptions},
+    fs::{self, File, OpenOptions},
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -10,7 +10,7 @@ use std::{
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// A file in a data directory that only occupies space. The log releases it when the disk is full, and the code that
-/// monitors the disk allocates it again when there is room; the two share this handle.
+/// monitors the disk allocates it again when there is space; the two share this handle.
 #[derive(Clone, Debug)]
 pub struct Reserve(Arc<Inner>);
 
@@ -61,18 +61,18 @@ impl Reserve {
         if *held {
             return Ok(());
         }
+
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
             .open(&self.0.file)?;
-        let made =
-            fallocate(&file, FallocateFlags::empty(), 0, self.0.bytes).map_err(io::Error::from);
-        if let Err(error) = made.and_then(|()| file.set_len(self.0.bytes)) {
+        if let Err(error) = allocate(&file, self.0.bytes) {
             // A partial reserve is of no use, so its space is freed.
             fs::remove_file(&self.0.file)?;
             return Err(error);
         }
+
         *held = true;
         Ok(())
     }
@@ -80,12 +80,23 @@ impl Reserve {
     /// Frees the reserve's space; returns whether any was freed.
     pub(super) fn release(&self) -> bool {
         let mut held = self.held();
-        std::mem::take(&mut *held) && fs::remove_file(&self.0.file).is_ok()
+        if !*held {
+            return false;
+        }
+
+        *held = false;
+        fs::remove_file(&self.0.file).is_ok()
     }
 
     fn held(&self) -> MutexGuard<'_, bool> {
         self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Gives a file exactly `bytes` bytes, all of them backed by blocks on the disk.
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    fallocate(file, FallocateFlags::empty(), 0, bytes)?;
+    file.set_len(bytes)
 }
 
 /// Whether the error means a full disk or an exceeded quota.
