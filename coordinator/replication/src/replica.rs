@@ -9,10 +9,17 @@ use raft::{
 };
 
 use self::{
-    members::Members, reads::Reads, storage::MemoryStorage, timeout::ElectionTimeout,
-    unpersisted::HeldMessages, validate::MessageKind,
+    members::Members,
+    reads::Reads,
+    storage::MemoryStorage,
+    timeout::ElectionTimeout,
+    unpersisted::HeldMessages,
+    validate::{Freshness, MessageKind, PendingWrites},
 };
-use crate::{Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing};
+use crate::{
+    Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing,
+    error::contradiction,
+};
 
 mod batch;
 mod compaction;
@@ -30,7 +37,7 @@ mod timeout;
 mod unpersisted;
 mod validate;
 
-pub(crate) use self::convert::{ADD_VOTER, MEMBERS_ENTRY, REMOVE_MEMBER};
+pub(crate) use self::convert::{ADD_VOTER, MEMBERS_ENTRY, NORMAL_ENTRY, REMOVE_MEMBER};
 pub use self::{
     members::{JoinState, MembershipError},
     validate::PeerMessageError,
@@ -52,8 +59,8 @@ pub struct Replica {
     members: Members,
     replace_after: u64,
     proposals: Vec<Proposal>,
-    /// Index -> (term, id) of this replica's own proposals that are in the log and not yet decided.
-    undecided: BTreeMap<u64, (u64, u64)>,
+    /// This replica's own proposals that are in the log and not yet decided, by index.
+    undecided: BTreeMap<u64, UndecidedProposal>,
     reads: Reads,
     held: HeldMessages,
     timeout: ElectionTimeout,
@@ -67,6 +74,7 @@ pub struct Replica {
     /// The number of the write that makes a received snapshot part of the log.
     installing: Option<u64>,
     ticks: u64,
+    /// The tick at which each other member was last heard.
     last_heard: BTreeMap<u64, u64>,
     /// The highest term that each other member has on its disk, as far as this one heard.
     known_terms: BTreeMap<u64, u64>,
@@ -74,6 +82,19 @@ pub struct Replica {
     told_commit: BTreeMap<u64, u64>,
     role: Role,
     outputs: Outputs,
+}
+
+/// A proposal in the log. It succeeds if the entry that is committed at its index has this term.
+struct UndecidedProposal {
+    term: u64,
+    id: u64,
+}
+
+/// A voter's fitness to take over leadership: first whether it is active, then how much of the log it has.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    is_active: bool,
+    matched_index: u64,
 }
 
 impl Replica {
@@ -84,38 +105,13 @@ impl Replica {
     /// If what was recovered contradicts itself, or `settings.id` is no member.
     pub fn new(settings: Settings, recovered: Recovered) -> Result<Replica, ReplicaError> {
         check_recovered(&settings, &recovered)?;
-        let applied = recovered
-            .snapshot
-            .as_ref()
-            .map_or(recovered.base_index, |snapshot| snapshot.index);
+
+        let applied_index = recovered.applied_index();
+        let hard_state = recovered.hard_state;
         let members = Members::new(recovered.configuration.clone());
-        let written = recovered.hard_state;
-        let election = settings.election.ticks();
-        let config = Config {
-            id: settings.id,
-            applied,
-            election_tick: election,
-            heartbeat_tick: HEARTBEAT_TICKS,
-            pre_vote: true,
-            check_quorum: true,
-            // raft-rs may batch entries onto an empty append for another log position, so `send` batches instead.
-            batch_append: false,
-            // Followers learn of a commit with the next append or heartbeat, or when they ask for a read. Nothing else
-            // waits for that, and extra messages would compete with the answers to callers.
-            skip_bcast_commit: true,
-            read_only_option: ReadOnlyOption::Safe,
-            max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: INFLIGHT_MESSAGES,
-            max_uncommitted_size: UNCOMMITTED_BYTES,
-            max_committed_size_per_ready: MAX_COMMITTED_BYTES_PER_READY,
-            ..Config::default()
-        };
-        let storage = MemoryStorage::new(recovered);
-        let logger = logger::logger(settings.log.clone());
-        let node =
-            RawNode::new(&config, storage, &logger).map_err(|source| ReplicaError::Consensus {
-                source: Box::new(source),
-            })?;
+        let node = start_node(&settings, recovered)?;
+
+        let election_ticks = settings.election.ticks();
         let mut replica = Replica {
             node,
             id: settings.id,
@@ -124,20 +120,20 @@ impl Replica {
             replace_after: settings.replace_after,
             proposals: Vec::new(),
             undecided: BTreeMap::new(),
-            reads: Reads::new(settings.id, settings.boot, election as u64),
+            reads: Reads::new(settings.id, settings.boot, election_ticks as u64),
             held: HeldMessages::default(),
-            timeout: ElectionTimeout::new(settings.seed, election),
-            written,
+            timeout: ElectionTimeout::new(settings.seed, election_ticks),
+            written: hard_state,
             unwritten_since: None,
-            applied_index: applied,
-            applied_goal: applied,
+            applied_index,
+            applied_goal: applied_index,
             installing: None,
             ticks: 0,
             last_heard: BTreeMap::new(),
             known_terms: BTreeMap::new(),
             told_commit: BTreeMap::new(),
             role: Role {
-                term: written.term,
+                term: hard_state.term,
                 leader: None,
                 leading: false,
             },
@@ -158,8 +154,8 @@ impl Replica {
             Input::Propose(proposal) => self.proposals.push(proposal),
             Input::Read { context } => self.reads.wait(context, self.ticks),
             Input::Persisted { number } => {
-                let released = self.held.persisted(number);
-                self.release(released);
+                self.held.mark_persisted(number);
+                self.release_persisted();
             }
             Input::Applied { index } => self.note_applied(index),
             Input::SnapshotStored { metadata } => self.snapshot_stored(metadata),
@@ -175,6 +171,7 @@ impl Replica {
             Input::Unreachable { to } => self.node.report_unreachable(to),
             Input::TransferLeader { to } => self.transfer_leadership(to),
         }
+
         self.after_raft_step();
         Ok(())
     }
@@ -193,19 +190,23 @@ impl Replica {
         self.propose_waiting();
         self.start_read_round();
         self.after_raft_step();
+
+        // A `Ready` may add nothing to the outputs, so they are taken until one does, or none is left.
         loop {
             self.note_role();
-            let more = self.node.has_ready();
-            if more {
+
+            let had_ready = self.node.has_ready();
+            if had_ready {
                 let ready = self.node.ready();
                 self.take_ready(ready);
                 self.after_raft_step();
             }
             self.outputs.want_snapshot |= self.node.store().take_snapshot_wanted();
+
             if self.outputs != Outputs::default() {
                 return Some(std::mem::take(&mut self.outputs));
             }
-            if !more {
+            if !had_ready {
                 return None;
             }
         }
@@ -215,32 +216,53 @@ impl Replica {
         self.node.raft.state == StateRole::Leader
     }
 
+    /// Whether this replica leads and has committed an entry of its term. Until then, its commit index and its members
+    /// may be older than what an earlier leader acknowledged.
+    fn is_established_leader(&self) -> bool {
+        self.leading() && self.node.raft.commit_to_current_term()
+    }
+
+    /// The leader's id, as far as known.
+    fn leader(&self) -> Option<u64> {
+        match self.node.raft.leader_id {
+            raft::INVALID_ID => None,
+            id => Some(id),
+        }
+    }
+
     fn tick(&mut self) {
         self.ticks += 1;
-        self.outputs
-            .lost_reads
-            .append(&mut self.reads.expire(self.ticks));
+
+        let expired_reads = self.reads.expire(self.ticks);
+        self.outputs.lost_reads.extend(expired_reads);
         self.repeat_read_requests();
+
         // raft-rs must not campaign during an install: it would read unapplied entries that the snapshot replaced.
         if self.installing.is_none() {
             self.node.tick();
             self.timeout.ticked(&self.node);
         }
+
         self.tick_members();
     }
 
     fn receive(&mut self, message: PeerMessage) -> Result<(), PeerMessageError> {
-        if let Some(kind) = self.examine(&message)? {
-            self.last_heard.insert(message.from, self.ticks);
-            if kind.has_durable_term() {
-                let known = self.known_terms.entry(message.from).or_default();
-                *known = message.term.max(*known);
-            }
-            match kind {
-                MessageKind::ReadAsked => self.on_read_asked(message),
-                MessageKind::ReadAnswered => self.on_read_answered(&message),
+        let Some(kind) = self.examine(&message)? else {
+            return Ok(());
+        };
+
+        self.last_heard.insert(message.from, self.ticks);
+        if kind.has_durable_term() {
+            let known_term = self.known_terms.entry(message.from).or_default();
+            *known_term = message.term.max(*known_term);
+        }
+
+        match kind {
+            MessageKind::ReadAsked => self.on_read_asked(message),
+            MessageKind::ReadAnswered => self.on_read_answered(&message),
+            _ => {
                 // The errors of raft-rs for a valid message (a dropped proposal, an unknown peer) need no handling.
-                _ => drop(self.node.step(convert::message_to_raft(message, kind))),
+                let _ = self.node.step(convert::message_to_raft(message, kind));
             }
         }
         Ok(())
@@ -249,90 +271,109 @@ impl Replica {
     /// Validates a message and returns its kind; `None` if the message is stale.
     fn examine(&self, message: &PeerMessage) -> Result<Option<MessageKind>, PeerMessageError> {
         let kind = validate::check(message, self.id, &self.members.configuration.removed)?;
-        let installing = self.installing.is_some();
-        let current =
-            validate::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
-        Ok(current.then_some(kind))
+
+        let pending = PendingWrites {
+            must_sync: self.held.must_sync(),
+            installs_snapshot: self.installing.is_some(),
+        };
+        match validate::check_against(message, kind, &self.node, pending)? {
+            Freshness::Current => Ok(Some(kind)),
+            Freshness::Stale => Ok(None),
+        }
     }
 
+    /// Appends all waiting proposals to the log in one step, or reports them as dropped. Empty ones are always dropped.
     fn propose_waiting(&mut self) {
-        let (proposals, empty): (Vec<_>, Vec<_>) = std::mem::take(&mut self.proposals)
-            .into_iter()
-            .partition(|proposal| !proposal.data.is_empty());
-        self.outputs
-            .dropped
-            .extend(empty.iter().map(|proposal| proposal.id));
+        let mut proposals = Vec::new();
+        for proposal in std::mem::take(&mut self.proposals) {
+            if proposal.data.is_empty() {
+                self.outputs.dropped.push(proposal.id);
+            } else {
+                proposals.push(proposal);
+            }
+        }
         if proposals.is_empty() {
             return;
         }
-        let entries: Vec<Entry> = proposals
-            .iter()
-            .map(|proposal| Entry {
-                data: proposal.data.clone(),
-                ..Entry::default()
-            })
-            .collect();
+
+        let entries = proposals.iter().map(convert::proposal_to_raft).collect();
+        // A follower would forward the proposals, and could then not report their outcome.
+        let is_appended = self.leading() && self.propose_entries(entries).is_ok();
+        if !is_appended {
+            let ids = proposals.iter().map(|proposal| proposal.id);
+            self.outputs.dropped.extend(ids);
+            return;
+        }
+
+        let term = self.node.raft.term;
+        let last_index = self.node.raft.raft_log.last_index();
+        let first_index = last_index + 1 - proposals.len() as u64;
+        for (index, Proposal { id, .. }) in (first_index..).zip(proposals) {
+            self.undecided.insert(index, UndecidedProposal { term, id });
+        }
+    }
+
+    /// Asks raft-rs to append entries to the log; it takes all of them or none.
+    fn propose_entries(&mut self, entries: Vec<Entry>) -> raft::Result<()> {
         let mut message = Message {
             from: self.id,
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
-        // A follower would forward the proposals, and could then not report their outcome.
-        if self.leading() && self.node.raft.step(message).is_ok() {
-            let term = self.node.raft.term;
-            let first = self.node.raft.raft_log.last_index() + 1 - proposals.len() as u64;
-            self.undecided.extend(
-                (first..)
-                    .zip(proposals)
-                    .map(|(index, proposal)| (index, (term, proposal.id))),
-            );
-        } else {
-            self.outputs
-                .dropped
-                .extend(proposals.iter().map(|proposal| proposal.id));
-        }
+        self.node.raft.step(message)
     }
 
-    /// Starts a round for the waiting reads. raft-rs silently drops reads unless it leads and has committed an entry in
-    /// its term, so it is asked only then.
+    /// Starts a round for the waiting reads, here or at the leader. Without a known leader the reads are lost.
     fn start_read_round(&mut self) {
         if !self.reads.any_waiting() {
             return;
         }
         if self.knows_another_leader() {
             self.ask_leader();
-        } else if !self.leading() {
-            self.outputs.lost_reads.append(&mut self.reads.lose());
-        } else if self.node.raft.commit_to_current_term() {
+            return;
+        }
+        if !self.leading() {
+            self.outputs.lost_reads.extend(self.reads.lose());
+            return;
+        }
+
+        // raft-rs silently drops reads until it has committed an entry of its term, so until then they keep waiting.
+        if self.node.raft.commit_to_current_term() {
             let context = self.reads.ask(self.ticks);
             self.node.read_index(context);
         }
     }
 
-    fn transfer_leadership(&mut self, to: Option<u64>) {
+    /// Hands leadership to `requested` if that is another voter, and otherwise to the best successor.
+    fn transfer_leadership(&mut self, requested: Option<u64>) {
         if !self.leading() {
             return;
         }
-        let voters = |id: &u64| *id != self.id && self.members.configuration.voters.contains(id);
-        let best = || {
-            let active = self
-                .members
-                .configuration
-                .voters
-                .iter()
-                .filter(|id| voters(id));
-            active.max_by_key(|id| {
-                self.node
-                    .raft
-                    .prs()
-                    .get(**id)
-                    .map(|progress| (progress.recent_active, progress.matched))
-            })
+
+        let voters = &self.members.configuration.voters;
+        let successor = match requested {
+            Some(id) if id != self.id && voters.contains(&id) => Some(id),
+            _ => self.best_successor(),
         };
-        if let Some(to) = to.filter(voters).or_else(|| best().copied()) {
-            self.node.transfer_leader(to);
+        if let Some(successor) = successor {
+            self.node.transfer_leader(successor);
         }
+    }
+
+    /// The other voter with the highest [`SuccessorRank`].
+    fn best_successor(&self) -> Option<u64> {
+        let voters = &self.members.configuration.voters;
+        let other_voters = voters.iter().copied().filter(|id| *id != self.id);
+        other_voters.max_by_key(|id| self.successor_rank(*id))
+    }
+
+    fn successor_rank(&self, id: u64) -> Option<SuccessorRank> {
+        let progress = self.node.raft.prs().get(id)?;
+        Some(SuccessorRank {
+            is_active: progress.recent_active,
+            matched_index: progress.matched,
+        })
     }
 
     fn note_applied(&mut self, index: u64) {
@@ -347,27 +388,30 @@ impl Replica {
         if applied > log.applied {
             self.node.advance_apply_to(applied);
         }
+
         self.timeout.override_raft(&mut self.node);
     }
 
+    /// Reports a change of term or leader in the outputs, and resets the state that belonged to the old role.
     fn note_role(&mut self) {
-        let raft = &self.node.raft;
-        let leader = (raft.leader_id != 0).then_some(raft.leader_id);
         let role = Role {
-            term: raft.term,
-            leader,
+            term: self.node.raft.term,
+            leader: self.leader(),
             leading: self.leading(),
         };
         if role == self.role {
             return;
         }
-        if role.term != self.role.term || !role.leading {
-            self.outputs.lost_reads.append(&mut self.reads.lose_asked());
+
+        let leads_in_same_term = role.leading && role.term == self.role.term;
+        if !leads_in_same_term {
+            self.outputs.lost_reads.extend(self.reads.lose_asked());
         }
         if role.leading {
             self.members.leads_since = self.ticks;
         }
         self.told_commit.clear();
+
         self.role = role;
         self.outputs.role = Some(role);
     }
@@ -375,39 +419,59 @@ impl Replica {
 
 /// Refuses a recovered state that would make raft-rs panic.
 fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), ReplicaError> {
-    let contradiction = |reason, left, right| {
-        Err(ReplicaError::Contradiction {
-            reason,
-            left,
-            right,
-        })
-    };
     let configuration = &recovered.configuration;
     if validate::check_configuration(configuration, settings.id).is_err() {
-        return contradiction(
-            "the member isn't part of its own group",
-            settings.id,
-            configuration.voters.len() as u64,
-        );
+        let reason = "the member isn't part of its own group";
+        let voter_count = configuration.voters.len() as u64;
+        return Err(contradiction(reason, settings.id, voter_count));
     }
-    let applied = recovered
-        .snapshot
-        .as_ref()
-        .map_or(recovered.base_index, |snapshot| snapshot.index);
-    let commit = recovered.hard_state.commit;
-    let last = recovered.last_index();
     if recovered.hard_state.term == 0 {
-        return contradiction("a member's term is never 0", 0, 0);
+        return Err(contradiction("a member's term is never 0", 0, 0));
     }
-    if commit > last {
-        return contradiction("more is committed than the log holds", commit, last);
+
+    let commit_index = recovered.hard_state.commit;
+    let last_index = recovered.last_index();
+    if commit_index > last_index {
+        let reason = "more is committed than the log holds";
+        return Err(contradiction(reason, commit_index, last_index));
     }
-    if applied > commit || applied < recovered.base_index {
-        return contradiction(
-            "the snapshot isn't between the log's base and its commit index",
-            applied,
-            commit,
-        );
+
+    let applied_index = recovered.applied_index();
+    if applied_index > commit_index || applied_index < recovered.base_index {
+        let reason = "the snapshot isn't between the log's base and its commit index";
+        return Err(contradiction(reason, applied_index, commit_index));
     }
     Ok(())
+}
+
+/// Starts raft-rs on the recovered log.
+fn start_node(
+    settings: &Settings,
+    recovered: Recovered,
+) -> Result<RawNode<MemoryStorage>, ReplicaError> {
+    let config = Config {
+        id: settings.id,
+        applied: recovered.applied_index(),
+        election_tick: settings.election.ticks(),
+        heartbeat_tick: HEARTBEAT_TICKS,
+        pre_vote: true,
+        check_quorum: true,
+        // raft-rs may batch entries onto an empty append for another log position, so `send` batches instead.
+        batch_append: false,
+        // Followers learn of a commit with the next append or heartbeat, or when they ask for a read. Nothing else
+        // waits for that, and extra messages would compete with the answers to callers.
+        skip_bcast_commit: true,
+        read_only_option: ReadOnlyOption::Safe,
+        max_size_per_msg: MESSAGE_BYTES,
+        max_inflight_msgs: INFLIGHT_MESSAGES,
+        max_uncommitted_size: UNCOMMITTED_BYTES,
+        max_committed_size_per_ready: MAX_COMMITTED_BYTES_PER_READY,
+        ..Config::default()
+    };
+
+    let storage = MemoryStorage::new(recovered);
+    let logger = logger::logger(settings.log.clone());
+    RawNode::new(&config, storage, &logger).map_err(|source| ReplicaError::Consensus {
+        source: Box::new(source),
+    })
 }

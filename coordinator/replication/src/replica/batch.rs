@@ -5,30 +5,45 @@
 
 use proto::internal::PeerMessage;
 
+use crate::position::LogPosition;
+
 const APPEND: u32 = 3;
 
-/// Adds a message to those that are to be sent; a batch stays under `bytes`.
-pub(super) fn push(messages: &mut Vec<PeerMessage>, mut message: PeerMessage, bytes: u64) {
-    if let Some(before) = messages.iter_mut().rfind(|before| before.to == message.to)
-        && continues(before, &message)
-        && (message.entries.is_empty() || data_bytes(before) + data_bytes(&message) <= bytes)
+/// Adds a message to those that are to be sent, merged into the last one for its receiver if possible. Merging never
+/// takes a message's data beyond `max_bytes`.
+pub(super) fn push(messages: &mut Vec<PeerMessage>, mut message: PeerMessage, max_bytes: u64) {
+    let previous = messages
+        .iter_mut()
+        .rfind(|previous| previous.to == message.to);
+
+    if let Some(previous) = previous
+        && continues(previous, &message)
+        && fits(previous, &message, max_bytes)
     {
-        before.entries.append(&mut message.entries);
-        before.commit = before.commit.max(message.commit);
+        previous.entries.append(&mut message.entries);
+        previous.commit = previous.commit.max(message.commit);
     } else {
         messages.push(message);
     }
 }
 
-fn continues(before: &PeerMessage, message: &PeerMessage) -> bool {
-    let appends = before.kind == APPEND && message.kind == APPEND && before.term == message.term;
-    let (end, end_term) = before
-        .entries
-        .last()
-        .map_or((before.index, before.log_term), |last| {
-            (last.index, last.term)
-        });
-    appends && (end, end_term) == (message.index, message.log_term)
+/// Whether both messages are appends of one term, and `message` begins where `previous` ends.
+fn continues(previous: &PeerMessage, message: &PeerMessage) -> bool {
+    let are_appends = previous.kind == APPEND && message.kind == APPEND;
+    if !are_appends || previous.term != message.term {
+        return false;
+    }
+
+    let previous_end = match previous.entries.last() {
+        Some(entry) => LogPosition::of_entry(entry),
+        None => LogPosition::before_append(previous),
+    };
+    previous_end == LogPosition::before_append(message)
+}
+
+/// Whether the entries of `message` can be added to `previous`. An empty append always fits.
+fn fits(previous: &PeerMessage, message: &PeerMessage, max_bytes: u64) -> bool {
+    message.entries.is_empty() || data_bytes(previous) + data_bytes(message) <= max_bytes
 }
 
 fn data_bytes(message: &PeerMessage) -> u64 {

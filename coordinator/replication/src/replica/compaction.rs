@@ -5,48 +5,60 @@ use proto::internal::SnapshotMetadata;
 use super::Replica;
 use crate::{Compaction, Trailing};
 
+/// For an active follower that lags, the log keeps up to this many times the trailing bytes.
+const LAGGING_FOLLOWER_FACTOR: u64 = 4;
+
 impl Replica {
+    /// Adopts a snapshot of this member's own state, compacts the log in memory, and asks for the same on the disk.
     pub(super) fn snapshot_stored(&mut self, metadata: SnapshotMetadata) {
-        let newest = self.node.store().snapshot_index();
-        if metadata.index <= newest || metadata.index > self.applied_index {
+        let is_newest = metadata.index > self.node.store().snapshot_index();
+        let is_applied = metadata.index <= self.applied_index;
+        if !is_newest || !is_applied {
             return;
         }
-        let base = self.compaction_base(metadata.index);
+
+        let base_index = self.compaction_base(metadata.index);
         let storage = self.node.mut_store();
         storage.set_snapshot(metadata.clone());
-        storage.compact(base);
-        let (base_index, base_term) = storage.base();
+        storage.compact(base_index);
+
+        let base = storage.base();
         self.outputs.compact = Some(Compaction {
             snapshot: metadata,
-            base_index,
-            base_term,
+            base_index: base.index,
+            base_term: base.term,
         });
     }
 
-    /// The last entry to compact. The trailing entries stay, and so do entries that an active follower still needs, up
-    /// to four times the trailing bytes.
-    fn compaction_base(&self, snapshot: u64) -> u64 {
+    /// The last entry to compact. The trailing entries stay, and so do entries that raft-rs doesn't count as applied.
+    /// Within a limit, a leader also keeps the entries that an active follower still needs.
+    fn compaction_base(&self, snapshot_index: u64) -> u64 {
         let storage = self.node.store();
-        let usual = storage.trailing_base(snapshot, self.trailing);
-        let bytes = self.trailing.bytes.saturating_mul(4);
-        let most = storage.trailing_base(
-            snapshot,
-            Trailing {
+        let mut base_index = storage.trailing_base(snapshot_index, self.trailing);
+
+        if let Some(matched_index) = self.slowest_follower_index() {
+            let limit = Trailing {
                 entries: u64::MAX,
-                bytes,
-            },
-        );
-        let needed = self
-            .node
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, progress)| **id != self.id && progress.recent_active);
-        let needed = needed
+                bytes: self.trailing.bytes.saturating_mul(LAGGING_FOLLOWER_FACTOR),
+            };
+            let lowest_base = storage.trailing_base(snapshot_index, limit);
+            let base_for_follower = matched_index.max(lowest_base);
+            base_index = base_index.min(base_for_follower);
+        }
+
+        base_index.min(self.node.raft.raft_log.applied)
+    }
+
+    /// The last entry that every active follower has; `None` if this replica doesn't lead, or no follower is active.
+    fn slowest_follower_index(&self) -> Option<u64> {
+        if !self.leading() {
+            return None;
+        }
+
+        let progress_by_id = self.node.raft.prs().iter();
+        progress_by_id
+            .filter(|(id, progress)| **id != self.id && progress.recent_active)
             .map(|(_, progress)| progress.matched)
             .min()
-            .filter(|_| self.leading());
-        let base = needed.map_or(usual, |needed| usual.min(needed.max(most)));
-        base.min(self.node.raft.raft_log.applied)
     }
 }

@@ -24,61 +24,54 @@ const REPEAT_TICKS: u64 = 2;
 impl Replica {
     /// Whether this replica follows a known leader.
     pub(super) fn knows_another_leader(&self) -> bool {
-        let raft = &self.node.raft;
-        raft.state == StateRole::Follower && raft.leader_id != 0 && raft.leader_id != self.id
+        let is_follower = self.node.raft.state == StateRole::Follower;
+        is_follower && self.leader().is_some_and(|leader| leader != self.id)
     }
 
     /// Asks the leader for all reads that wait.
     pub(super) fn ask_leader(&mut self) {
         let context = self.reads.ask(self.ticks);
-        self.send_read_message(self.node.raft.leader_id, MessageKind::ReadAsked, context, 0);
+        self.send_read_request(context);
     }
 
     /// Repeats the requests that were not answered in time.
     pub(super) fn repeat_read_requests(&mut self) {
-        if self.knows_another_leader() {
-            for context in self.reads.unanswered(self.ticks, REPEAT_TICKS) {
-                self.send_read_message(
-                    self.node.raft.leader_id,
-                    MessageKind::ReadAsked,
-                    context,
-                    0,
-                );
-            }
+        if !self.knows_another_leader() {
+            return;
+        }
+        for context in self.reads.unanswered(self.ticks, REPEAT_TICKS) {
+            self.send_read_request(context);
         }
     }
 
     /// Handles a follower's request for a read index.
-    pub(super) fn on_read_asked(&mut self, message: PeerMessage) {
-        // A request from another term is dropped; the follower asks again once it knows its leader. Until an entry of
-        // this term is committed, the commit index may be older than what an earlier leader acknowledged.
-        let raft = &self.node.raft;
-        if message.term != raft.term || !self.leading() || !raft.commit_to_current_term() {
+    pub(super) fn on_read_asked(&mut self, request: PeerMessage) {
+        // A request that can't be answered now is dropped; the follower repeats it.
+        if request.term != self.node.raft.term || !self.is_established_leader() {
             return;
         }
-        if raft
-            .prs()
-            .has_quorum(&[self.id, message.from].into_iter().collect())
-        {
-            let index = raft.raft_log.committed;
-            self.send_read_message(
-                message.from,
-                MessageKind::ReadAnswered,
-                message.context.to_vec(),
-                index,
-            );
-            self.send_commit_index(message.from, index);
-        } else {
-            self.reads
-                .wait_for(message.from, message.context.to_vec(), self.ticks);
+
+        let follower = request.from;
+        let context = request.context.to_vec();
+        let leader_and_follower = [self.id, follower].into_iter().collect();
+        if !self.node.raft.prs().has_quorum(&leader_and_follower) {
+            self.reads.wait_for(follower, context, self.ticks);
+            return;
         }
+
+        let commit_index = self.node.raft.raft_log.committed;
+        self.send_read_answer(follower, context, commit_index);
+        self.send_commit_index(follower, commit_index);
     }
 
     /// Sends the commit index to a follower whose read waits for it, unless it was sent already.
-    fn send_commit_index(&mut self, to: u64, commit: u64) {
-        if self.told_commit.get(&to).is_none_or(|told| *told < commit)
-            && self.node.raft.prs().get(to).is_some()
-        {
+    fn send_commit_index(&mut self, to: u64, commit_index: u64) {
+        let was_told = self
+            .told_commit
+            .get(&to)
+            .is_some_and(|told| *told >= commit_index);
+        let is_member = self.node.raft.prs().get(to).is_some();
+        if is_member && !was_told {
             self.node.raft.send_append(to);
         }
     }
@@ -91,32 +84,37 @@ impl Replica {
     }
 
     /// Releases all reads of a round that a quorum or the leader has confirmed.
-    pub(super) fn release_reads(&mut self, context: &[u8], index: u64) {
-        let answered = self.reads.answered(context);
-        self.outputs.reads.extend(
-            answered
-                .own
-                .into_iter()
-                .map(|context| ReadReady { context, index }),
-        );
-        for (member, context) in answered.of_followers {
-            self.send_read_message(member, MessageKind::ReadAnswered, context, index);
+    pub(super) fn release_reads(&mut self, round_context: &[u8], index: u64) {
+        let batch = self.reads.answered(round_context);
+
+        for context in batch.own {
+            self.outputs.reads.push(ReadReady { context, index });
+        }
+        for read in batch.of_followers {
+            self.send_read_answer(read.follower, read.context, index);
         }
     }
 
-    fn send_read_message(&mut self, to: u64, kind: MessageKind, context: Vec<u8>, index: u64) {
-        let from = self.id;
-        let term = self.node.raft.term;
-        let kind = kind.number();
-        let message = PeerMessage {
-            kind,
-            to,
-            from,
-            term,
+    fn send_read_request(&mut self, context: Vec<u8>) {
+        self.outputs.messages.push(PeerMessage {
+            kind: MessageKind::ReadAsked.number(),
+            to: self.node.raft.leader_id,
+            from: self.id,
+            term: self.node.raft.term,
+            context: context.into(),
+            ..PeerMessage::default()
+        });
+    }
+
+    fn send_read_answer(&mut self, follower: u64, context: Vec<u8>, index: u64) {
+        self.outputs.messages.push(PeerMessage {
+            kind: MessageKind::ReadAnswered.number(),
+            to: follower,
+            from: self.id,
+            term: self.node.raft.term,
             index,
             context: context.into(),
             ..PeerMessage::default()
-        };
-        self.outputs.messages.push(message);
+        });
     }
 }

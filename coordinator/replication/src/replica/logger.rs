@@ -25,10 +25,12 @@ impl Drain for Forward {
             Level::Warning => LogLevel::Warning,
             Level::Info | Level::Debug | Level::Trace => LogLevel::Info,
         };
+
         let mut line = Line(record.msg().to_string());
         // A line without some of its values is better than none.
         let _ = record.kv().serialize(record, &mut line);
         let _ = values.serialize(record, &mut line);
+
         (self.0)(level, &line.0);
         Ok(())
     }

@@ -8,27 +8,24 @@
 use std::collections::BTreeMap;
 
 use proto::{
-    internal::{Configuration, MemberChange, MembersChange},
+    internal::{Configuration, MembersChange},
     v1::Member,
 };
-use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{Entry, EntryType};
 
-use super::{
-    Replica,
-    convert::{self, ADD_LEARNER, ADD_VOTER, REMOVE_MEMBER},
-    validate,
-};
+use self::change::AppliedChange;
+use super::{Replica, convert, validate};
 
-/// The transition for joint consensus: both the old and the new majority are needed until another entry ends it.
-const JOINT: u32 = 2;
+mod change;
+
 /// A learner counts as caught up within this many entries of the commit index.
 const MAX_LEARNER_LAG: u64 = 1_000;
 /// Election timeouts (1 s or 0.5 s each) for which a learner must stay caught up before it becomes a voter.
 const STEADY_TIMEOUTS: u64 = 1;
 /// Ticks for which an invitation is valid: ten minutes.
 const INVITATION_TICKS: u64 = 12_000;
-/// The most removed ids remembered. A disk that was removed earlier has long learned of it, or never returns.
-const MAX_REMOVED_IDS: usize = 256;
+/// The most open invitations. Operators type them by hand, so this bound is not reached in practice.
+const MAX_INVITATIONS: usize = 256;
 
 /// The progress of a coordinator that asked to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,24 +103,51 @@ impl Members {
         validate::ids_of(&self.configuration).contains(&id)
     }
 
+    /// A member's name; empty if the id is unknown.
     fn name_of(&self, id: u64) -> &str {
-        self.configuration
-            .members
-            .iter()
-            .find(|member| member.id == id)
-            .map_or("", |member| &member.name)
+        let members = &self.configuration.members;
+        match members.iter().find(|member| member.id == id) {
+            Some(member) => &member.name,
+            None => "",
+        }
+    }
+
+    /// The ids of all listed members with this name.
+    fn ids_named(&self, name: &str) -> impl Iterator<Item = u64> {
+        let members = self.configuration.members.iter();
+        members
+            .filter(move |member| member.name == name)
+            .map(|member| member.id)
     }
 
     /// Another disk of the same name that has a vote.
     fn predecessor(&self, id: u64) -> Option<u64> {
-        let Configuration {
-            members, voters, ..
-        } = &self.configuration;
-        let name = self.name_of(id);
-        members
-            .iter()
-            .find(|one| one.id != id && one.name == name && voters.contains(&one.id))
-            .map(|one| one.id)
+        let voters = &self.configuration.voters;
+        self.ids_named(self.name_of(id))
+            .find(|namesake| *namesake != id && voters.contains(namesake))
+    }
+
+    /// Whether an invitation lets another disk replace this member. It displaces only a voter, not the learner that
+    /// joined by it.
+    fn is_displaced(&self, id: u64) -> bool {
+        self.configuration.voters.contains(&id) && self.invited.contains_key(self.name_of(id))
+    }
+
+    /// Adopts a configuration, and forgets the readiness and invitations that it makes obsolete.
+    fn adopt(&mut self, configuration: Configuration) {
+        self.ready
+            .retain(|id, _| configuration.learners.contains(id));
+
+        // An invitation is used up once its member votes.
+        for member in &configuration.members {
+            let voted_before = self.configuration.voters.contains(&member.id);
+            let votes_now = configuration.voters.contains(&member.id);
+            if votes_now && !voted_before {
+                self.invited.remove(&member.name);
+            }
+        }
+
+        self.configuration = configuration;
     }
 }
 
@@ -140,65 +164,56 @@ impl Replica {
     /// The reason why the coordinator can't join, now or ever.
     pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, MembershipError> {
         let id = member.id;
-        let name = member.name.clone();
-        let Configuration {
-            voters,
-            learners,
-            removed,
-            members,
-            ..
-        } = &self.members.configuration;
-        if removed.contains(&id) {
+        let configuration = &self.members.configuration;
+        if configuration.removed.contains(&id) {
             return Err(MembershipError::Removed { id });
         }
-        if !self.leading() || !self.node.raft.commit_to_current_term() {
+        if !self.is_established_leader() {
             return Err(MembershipError::NotLeading);
         }
-        if voters.contains(&id) {
+
+        if configuration.voters.contains(&id) {
             return Ok(JoinState::Voter);
         }
-        if learners.contains(&id) {
-            if self
-                .members
-                .predecessor(id)
-                .is_some_and(|old| self.keeps_place(old))
+
+        if configuration.learners.contains(&id) {
+            if let Some(predecessor) = self.members.predecessor(id)
+                && self.keeps_place(predecessor)
             {
-                return Err(MembershipError::NameInUse { name });
+                return Err(name_in_use(&member.name));
             }
             self.note_ready(id, ready);
             self.promote();
             return Ok(JoinState::Learner);
         }
-        let namesakes: Vec<u64> = members
-            .iter()
-            .filter(|other| other.name == name)
-            .map(|other| other.id)
-            .collect();
+
+        let change = self.admit_newcomer(member)?;
+        self.change_members(&change)?;
+        Ok(JoinState::Asked)
+    }
+
+    /// Checks that a new disk may join under its name, and returns the next change on its way to becoming a learner.
+    fn admit_newcomer(&self, newcomer: &Member) -> Result<MembersChange, MembershipError> {
+        let name = &newcomer.name;
+        let namesakes: Vec<u64> = self.members.ids_named(name).collect();
+        if namesakes.is_empty() && !self.members.invited.contains_key(name) {
+            return Err(MembershipError::Unknown { name: name.clone() });
+        }
+
         // A namesake that is neither voter nor learner is a placeholder from the founding of this group.
-        let present: Vec<u64> = namesakes
+        let is_name_taken = namesakes
             .iter()
-            .copied()
-            .filter(|other| self.members.takes_part(*other))
-            .collect();
-        if present.iter().any(|other| self.keeps_place(*other)) {
-            return Err(MembershipError::NameInUse { name });
+            .any(|id| self.members.takes_part(*id) && self.keeps_place(*id));
+        if is_name_taken {
+            return Err(name_in_use(name));
         }
-        if namesakes.is_empty() && !self.members.invited.contains_key(&name) {
-            return Err(MembershipError::Unknown { name });
+
+        // A learner of this name was lost before its promotion, and is removed first.
+        let learners = &self.members.configuration.learners;
+        if let Some(lost_learner) = namesakes.iter().find(|id| learners.contains(id)) {
+            return Ok(change::removal(*lost_learner));
         }
-        let change = match present.iter().find(|other| learners.contains(other)) {
-            // A learner of this name was lost before its promotion, and is removed first.
-            Some(lost) => change(0, [(REMOVE_MEMBER, *lost)]),
-            None => MembersChange {
-                context: member.encode_to_vec().into(),
-                ..change(0, [(ADD_LEARNER, id)])
-            },
-        };
-        if self.change_members(&change) {
-            Ok(JoinState::Asked)
-        } else {
-            Err(MembershipError::Busy)
-        }
+        Ok(change::addition_as_learner(newcomer))
     }
 
     /// Invites a name: for ten minutes a coordinator with another disk may join under it, even if no member has the
@@ -211,15 +226,12 @@ impl Replica {
             return Err(MembershipError::NotLeading);
         }
         if self.members.name_of(self.id) == name {
-            return Err(MembershipError::NameInUse {
-                name: name.to_owned(),
-            });
+            return Err(name_in_use(name));
         }
-        // Operators type invitations by hand, so this bound is not reached in practice.
-        if self.members.invited.len() < MAX_REMOVED_IDS {
-            self.members
-                .invited
-                .insert(name.to_owned(), self.ticks + INVITATION_TICKS);
+
+        if self.members.invited.len() < MAX_INVITATIONS {
+            let expiry = self.ticks + INVITATION_TICKS;
+            self.members.invited.insert(name.to_owned(), expiry);
         }
         Ok(())
     }
@@ -229,170 +241,127 @@ impl Replica {
     /// # Errors
     /// The reason why the member can't be removed.
     pub fn remove(&mut self, name: &str) -> Result<(), MembershipError> {
-        if !self.leading() || !self.node.raft.commit_to_current_term() {
+        if !self.is_established_leader() {
             return Err(MembershipError::NotLeading);
         }
-        let Configuration {
-            members, voters, ..
-        } = &self.members.configuration;
-        let unknown = MembershipError::Unknown {
-            name: name.to_owned(),
-        };
-        let id = members
-            .iter()
-            .find(|member| member.name == name)
-            .map(|member| member.id)
-            .ok_or(unknown)?;
-        if id == self.id {
-            return Err(MembershipError::NameInUse {
+        let Some(id) = self.members.ids_named(name).next() else {
+            return Err(MembershipError::Unknown {
                 name: name.to_owned(),
             });
+        };
+        if id == self.id {
+            return Err(name_in_use(name));
         }
-        let stay: Vec<u64> = voters
-            .iter()
-            .copied()
-            .filter(|voter| *voter != id)
-            .collect();
-        let answer = stay.iter().filter(|voter| self.is_active(**voter)).count();
-        if answer <= stay.len() / 2 {
+
+        if !self.has_active_quorum_without(id) {
             // A leader that was elected a moment ago may not have heard of everybody yet.
-            if self.ticks - self.members.leads_since < self.election_ticks() {
+            let is_new_leader = self.ticks - self.members.leads_since < self.election_ticks();
+            if is_new_leader {
                 return Err(MembershipError::Busy);
             }
             return Err(MembershipError::NoMajority {
                 name: name.to_owned(),
             });
         }
-        if self.change_members(&change(0, [(REMOVE_MEMBER, id)])) {
-            Ok(())
-        } else {
-            Err(MembershipError::Busy)
-        }
+
+        self.change_members(&change::removal(id))
     }
 
-    /// Ends a joint configuration as soon as it is applied, whoever began it.
+    /// Whether more than half of the voters other than `id` are active.
+    fn has_active_quorum_without(&self, id: u64) -> bool {
+        let voters = &self.members.configuration.voters;
+        let remaining: Vec<u64> = voters
+            .iter()
+            .copied()
+            .filter(|voter| *voter != id)
+            .collect();
+        let active_count = remaining
+            .iter()
+            .filter(|voter| self.is_active(**voter))
+            .count();
+        active_count > remaining.len() / 2
+    }
+
+    /// Expires invitations, and ends a joint configuration as soon as it is applied, whichever leader began it.
     pub(super) fn tick_members(&mut self) {
         let now = self.ticks;
-        self.members.invited.retain(|_, until| *until > now);
+        self.members.invited.retain(|_, expiry| *expiry > now);
+
         if self.leading() && self.members.is_joint() {
-            self.change_members(&MembersChange::default());
+            // An empty change ends the joint configuration. If it is refused, the next tick tries again.
+            let _ = self.change_members(&MembersChange::default());
         }
     }
 
     /// Applies a committed membership change; returns the new configuration, or `None` if the change is invalid.
     pub(super) fn apply_change(&mut self, data: &[u8]) -> Option<Box<Configuration>> {
         let change = MembersChange::decode(data).ok()?;
+        let raft_change = convert::change_to_raft(&change)?;
         // raft-rs refuses a change that doesn't fit the current members, identically on every replica.
-        let state = self
-            .node
-            .apply_conf_change(&convert::change_to_raft(&change)?)
-            .ok()?;
-        let before = self.members.configuration.clone();
-        let sorted = |ids: &[u64]| {
-            let mut ids = ids.to_vec();
-            ids.sort_unstable();
-            ids
-        };
-        let mut after = Configuration {
-            voters: sorted(&state.voters),
-            learners: sorted(&state.learners),
-            voters_outgoing: sorted(&state.voters_outgoing),
-            learners_next: sorted(&state.learners_next),
-            auto_leave: state.auto_leave,
-            ..Configuration::default()
-        };
-        let ids = validate::ids_of(&after);
-        let joins = Member::decode(&*change.context)
-            .ok()
-            .filter(|member| ids.contains(&member.id));
-        // An awaited member stays listed until a disk joins under its name, or it is removed.
-        let parted = validate::ids_of(&before);
-        let is_awaited = |one: &Member| {
-            !parted.contains(&one.id)
-                && joins.as_ref().is_none_or(|joins| joins.name != one.name)
-                && change.changes.iter().all(|change| change.member != one.id)
-        };
-        let known = before
-            .members
-            .iter()
-            .filter(|one| joins.as_ref().is_none_or(|joins| joins.id != one.id));
-        let stay = known.filter(|member| ids.contains(&member.id) || is_awaited(member));
-        after.members = stay.cloned().chain(joins.clone()).collect();
-        after.removed.clone_from(&before.removed);
-        after.removed.extend(parted.difference(&ids));
-        let surplus = after.removed.len().saturating_sub(MAX_REMOVED_IDS);
-        after.removed.drain(..surplus);
+        let raft_state = self.node.apply_conf_change(&raft_change).ok()?;
+
+        // raft-rs knows only ids, so the lists of members and of removed ids are updated here.
+        let before = &self.members.configuration;
+        let mut after = convert::configuration_from_raft(&raft_state);
+        let applied = AppliedChange::new(&change, before, &after);
+        after.members = applied.update_members(&before.members);
+        after.removed = applied.update_removed(&before.removed);
         self.set_members(after.clone());
+
         // A newcomer counts as just heard, because it must fetch a snapshot before it can answer.
-        self.last_heard
-            .extend(joins.map(|member| (member.id, self.ticks)));
+        if let Some(newcomer) = &applied.newcomer {
+            self.last_heard.insert(newcomer.id, self.ticks);
+        }
         Some(Box::new(after))
     }
 
     /// Adopts the configuration from an entry or a snapshot.
     pub(super) fn set_members(&mut self, configuration: Configuration) {
         let ids = validate::ids_of(&configuration);
-        self.members
-            .ready
-            .retain(|id, _| configuration.learners.contains(id));
-        // An invitation is used up once its member votes.
-        let before = std::mem::take(&mut self.members.configuration);
-        let votes_now =
-            |id: u64| configuration.voters.contains(&id) && !before.voters.contains(&id);
-        for member in configuration
-            .members
-            .iter()
-            .filter(|member| votes_now(member.id))
-        {
-            self.members.invited.remove(&member.name);
-        }
         self.last_heard.retain(|id, _| ids.contains(id));
         self.known_terms.retain(|id, _| ids.contains(id));
         self.told_commit.retain(|id, _| ids.contains(id));
-        self.members.configuration = configuration;
+
+        self.members.adopt(configuration);
     }
 
     /// Whether a member keeps its place: it is this replica, or it was heard recently and no replacement is invited.
     fn keeps_place(&self, id: u64) -> bool {
-        let heard = self
-            .last_heard
-            .get(&id)
-            .copied()
-            .unwrap_or(0)
-            .max(self.members.leads_since);
-        // An invitation displaces only a voter, not the learner that joined by it.
-        let Members {
-            configuration,
-            invited,
-            ..
-        } = &self.members;
-        let is_given_up =
-            configuration.voters.contains(&id) && invited.contains_key(self.members.name_of(id));
-        id == self.id || (self.ticks - heard < self.replace_after && !is_given_up)
+        if id == self.id {
+            return true;
+        }
+        if self.members.is_displaced(id) {
+            return false;
+        }
+
+        let last_heard = self.last_heard.get(&id).copied().unwrap_or(0);
+        let silent_since = last_heard.max(self.members.leads_since);
+        self.ticks - silent_since < self.replace_after
     }
 
-    fn is_active(&self, id: u64) -> bool {
-        id == self.id
-            || self
-                .last_heard
-                .get(&id)
-                .is_some_and(|heard| self.ticks - heard < self.election_ticks())
+    /// Whether a member is this replica, or was heard within an election timeout.
+    pub(super) fn is_active(&self, id: u64) -> bool {
+        if id == self.id {
+            return true;
+        }
+        let Some(last_heard) = self.last_heard.get(&id) else {
+            return false;
+        };
+        self.ticks - last_heard < self.election_ticks()
     }
 
     /// An election timeout, in ticks.
-    pub(super) fn election_ticks(&self) -> u64 {
+    fn election_ticks(&self) -> u64 {
         self.node.raft.election_timeout() as u64
     }
 
-    fn note_ready(&mut self, id: u64, ready: bool) {
-        let committed = self.node.raft.raft_log.committed;
-        let matched = self
-            .node
-            .raft
-            .prs()
-            .get(id)
-            .map_or(0, |progress| progress.matched);
-        if ready && self.is_active(id) && matched + MAX_LEARNER_LAG >= committed {
+    /// Tracks since when a learner has been ready: it reports that itself, is active, and has caught up with the log.
+    fn note_ready(&mut self, id: u64, reports_ready: bool) {
+        let raft = &self.node.raft;
+        let matched_index = raft.prs().get(id).map_or(0, |progress| progress.matched);
+        let has_caught_up = matched_index + MAX_LEARNER_LAG >= raft.raft_log.committed;
+
+        if reports_ready && self.is_active(id) && has_caught_up {
             self.members.ready.entry(id).or_insert(self.ticks);
         } else {
             self.members.ready.remove(&id);
@@ -401,69 +370,75 @@ impl Replica {
 
     /// Promotes learners that have been ready for long enough, and removes the voters that they replace.
     fn promote(&mut self) {
-        let due = self
-            .ticks
-            .saturating_sub(STEADY_TIMEOUTS * self.election_ticks());
-        let ready = self
-            .members
-            .ready
-            .iter()
-            .filter(|(id, since)| **since <= due && self.is_active(**id));
-        let (takeovers, more): (Vec<u64>, Vec<u64>) = ready
-            .map(|(id, _)| *id)
-            .partition(|id| self.members.predecessor(*id).is_some());
-        let taken_over = takeovers
-            .iter()
-            .filter_map(|id| self.members.predecessor(*id))
-            .collect::<Vec<_>>();
-        if taken_over.iter().any(|old| self.keeps_place(*old)) {
+        let mut successors = Vec::new();
+        let mut replaced_voters = Vec::new();
+        let mut additions = Vec::new();
+        for learner in self.steady_learners() {
+            match self.members.predecessor(learner) {
+                Some(predecessor) => {
+                    successors.push(learner);
+                    replaced_voters.push(predecessor);
+                }
+                None => additions.push(learner),
+            }
+        }
+
+        if replaced_voters.iter().any(|id| self.keeps_place(*id)) {
             return;
         }
+
         // An even number of voters tolerates no more failures than one fewer, so a fourth voter waits for a fifth.
-        let odd = (self.members.configuration.voters.len() + more.len()) % 2 == 1;
-        let more = &more[..more.len() - usize::from(!odd && !more.is_empty())];
-        let votes = takeovers.iter().chain(more).map(|id| (ADD_VOTER, *id));
-        let changes: Vec<(u32, u64)> = votes
-            .chain(taken_over.into_iter().map(|id| (REMOVE_MEMBER, id)))
-            .collect();
-        if !changes.is_empty() {
-            self.change_members(&change(JOINT, changes));
+        let voter_count = self.members.configuration.voters.len() + additions.len();
+        if voter_count.is_multiple_of(2) {
+            additions.pop();
+        }
+
+        let new_voters = [successors, additions].concat();
+        if !new_voters.is_empty() {
+            // If the change is refused, a learner's next request to join tries again.
+            let _ = self.change_members(&change::promotion(&new_voters, &replaced_voters));
         }
     }
 
-    /// Proposes a change; false while another one is under way, or leadership is handed over.
-    fn change_members(&mut self, change: &MembersChange) -> bool {
-        let raft = &mut self.node.raft;
-        let leaves = change.changes.is_empty();
-        if raft.has_pending_conf()
-            || raft.lead_transferee.is_some()
-            || leaves != self.members.is_joint()
-        {
-            return false;
+    /// The active learners that have been ready for long enough to get a vote, by id.
+    fn steady_learners(&self) -> Vec<u64> {
+        let steady_ticks = STEADY_TIMEOUTS * self.election_ticks();
+        let cutoff = self.ticks.saturating_sub(steady_ticks);
+
+        let mut learners = Vec::new();
+        for (&id, &ready_since) in &self.members.ready {
+            if ready_since <= cutoff && self.is_active(id) {
+                learners.push(id);
+            }
         }
+        learners
+    }
+
+    /// Proposes a change; [`MembershipError::Busy`] while another one is under way, or leadership is handed over.
+    fn change_members(&mut self, change: &MembersChange) -> Result<(), MembershipError> {
+        let raft = &self.node.raft;
+        if raft.has_pending_conf() || raft.lead_transferee.is_some() {
+            return Err(MembershipError::Busy);
+        }
+
+        // A joint configuration accepts only the empty change that ends it, which is valid nowhere else.
+        let ends_joint = change.changes.is_empty();
+        if ends_joint != self.members.is_joint() {
+            return Err(MembershipError::Busy);
+        }
+
         let mut entry = Entry {
             data: change.encode_to_vec().into(),
             ..Entry::default()
         };
         entry.set_entry_type(EntryType::EntryConfChangeV2);
-        let mut message = Message {
-            from: self.id,
-            ..Message::default()
-        };
-        message.set_msg_type(MessageType::MsgPropose);
-        message.set_entries(vec![entry].into());
-        raft.step(message).is_ok()
+        self.propose_entries(vec![entry])
+            .map_err(|_| MembershipError::Busy)
     }
 }
 
-fn change(transition: u32, changes: impl IntoIterator<Item = (u32, u64)>) -> MembersChange {
-    let changes = changes
-        .into_iter()
-        .map(|(kind, member)| MemberChange { kind, member })
-        .collect();
-    MembersChange {
-        transition,
-        changes,
-        context: Default::default(),
+fn name_in_use(name: &str) -> MembershipError {
+    MembershipError::NameInUse {
+        name: name.to_owned(),
     }
 }

@@ -25,8 +25,15 @@ struct Round {
 pub(super) struct ReadBatch {
     /// The callers' numbers.
     pub own: Vec<u64>,
-    /// Followers' ids, each with the context of its request. Followers repeat lost requests themselves.
-    pub of_followers: Vec<(u64, Vec<u8>)>,
+    /// Followers' requests. Followers repeat lost requests themselves.
+    pub of_followers: Vec<FollowerRead>,
+}
+
+/// A follower's request for a read index.
+pub(super) struct FollowerRead {
+    pub follower: u64,
+    /// The context of the request, which the answer repeats.
+    pub context: Vec<u8>,
 }
 
 impl ReadBatch {
@@ -53,12 +60,13 @@ impl Reads {
     }
 
     /// Adds a follower's request to the next round, replacing any request of that follower that still waits.
-    pub(super) fn wait_for(&mut self, member: u64, context: Vec<u8>, now: u64) {
-        let waiting = self.waiting_batch(now);
-        waiting.of_followers.retain(|(other, _)| *other != member);
-        waiting.of_followers.push((member, context));
+    pub(super) fn wait_for(&mut self, follower: u64, context: Vec<u8>, now: u64) {
+        let requests = &mut self.waiting_batch(now).of_followers;
+        requests.retain(|request| request.follower != follower);
+        requests.push(FollowerRead { follower, context });
     }
 
+    /// The batch for the next round, to add a read to. Its timeout runs from its first read.
     fn waiting_batch(&mut self, now: u64) -> &mut ReadBatch {
         if self.waiting.is_empty() {
             self.waiting_since = now;
@@ -70,25 +78,25 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
+    /// The number of this replica's own reads that have no answer yet.
     pub(super) fn count(&self) -> usize {
-        self.waiting.own.len()
-            + self
-                .rounds
-                .values()
-                .map(|round| round.waiting.own.len())
-                .sum::<usize>()
+        let in_rounds: usize = self
+            .rounds
+            .values()
+            .map(|round| round.waiting.own.len())
+            .sum();
+        self.waiting.own.len() + in_rounds
     }
 
     /// Starts one round for all waiting reads, and returns its context.
     pub(super) fn ask(&mut self, now: u64) -> Vec<u8> {
+        let round = Round {
+            waiting: std::mem::take(&mut self.waiting),
+            since: now,
+        };
+
         self.counter += 1;
-        self.rounds.insert(
-            self.counter,
-            Round {
-                waiting: std::mem::take(&mut self.waiting),
-                since: now,
-            },
-        );
+        self.rounds.insert(self.counter, round);
         self.context(self.counter)
     }
 
@@ -99,39 +107,45 @@ impl Reads {
             .collect()
     }
 
-    /// The contexts of the rounds whose age is a positive multiple of `ticks`.
-    pub(super) fn unanswered(&self, now: u64, ticks: u64) -> Vec<Vec<u8>> {
-        let old = |round: &Round| now > round.since && (now - round.since).is_multiple_of(ticks);
-        self.rounds
-            .iter()
-            .filter(|(_, round)| old(round))
-            .map(|(counter, _)| self.context(*counter))
-            .collect()
+    /// The counter in a context; `None` unless this process made the context.
+    fn counter_in(&self, context: &[u8]) -> Option<u64> {
+        let after_member = context.strip_prefix(&self.member.to_le_bytes())?;
+        let after_boot = after_member.strip_prefix(&self.boot.to_le_bytes())?;
+        Some(u64::from_le_bytes(after_boot.try_into().ok()?))
+    }
+
+    /// The contexts of the rounds whose age is a positive multiple of `interval_ticks`.
+    pub(super) fn unanswered(&self, now: u64, interval_ticks: u64) -> Vec<Vec<u8>> {
+        let mut contexts = Vec::new();
+        for (counter, round) in &self.rounds {
+            let age = now.saturating_sub(round.since);
+            if age > 0 && age.is_multiple_of(interval_ticks) {
+                contexts.push(self.context(*counter));
+            }
+        }
+        contexts
     }
 
     /// Ends the round with this context and returns its reads; empty if the round is unknown.
     pub(super) fn answered(&mut self, context: &[u8]) -> ReadBatch {
-        let own: Vec<u8> = [self.member, self.boot]
-            .iter()
-            .flat_map(|number| number.to_le_bytes())
-            .collect();
-        let counter = context
-            .strip_prefix(&*own)
-            .and_then(|counter| counter.try_into().ok())
-            .map(u64::from_le_bytes);
-        counter
-            .and_then(|counter| self.rounds.remove(&counter))
-            .map(|round| round.waiting)
-            .unwrap_or_default()
+        let Some(counter) = self.counter_in(context) else {
+            return ReadBatch::default();
+        };
+        match self.rounds.remove(&counter) {
+            Some(round) => round.waiting,
+            None => ReadBatch::default(),
+        }
     }
 
+    /// Gives up all reads, and returns the numbers of this replica's own.
     pub(super) fn lose(&mut self) -> Vec<u64> {
         let mut lost = self.lose_asked();
-        lost.append(&mut std::mem::take(&mut self.waiting).own);
+        let waiting = std::mem::take(&mut self.waiting);
+        lost.extend(waiting.own);
         lost
     }
 
-    /// The library forgets its rounds when its role changes.
+    /// Gives up the rounds under way, which raft-rs forgets when its role changes. Returns this replica's own reads.
     pub(super) fn lose_asked(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.rounds)
             .into_values()
@@ -139,15 +153,19 @@ impl Reads {
             .collect()
     }
 
+    /// Gives up the reads that have timed out, in rounds or before one, and returns the numbers of this replica's own.
     pub(super) fn expire(&mut self, now: u64) -> Vec<u64> {
         let mut lost = Vec::new();
-        while let Some(round) = self.rounds.first_entry()
-            && now - round.get().since >= self.timeout_ticks
+        while let Some(oldest) = self.rounds.first_entry()
+            && now - oldest.get().since >= self.timeout_ticks
         {
-            lost.append(&mut round.remove().waiting.own);
+            let round = oldest.remove();
+            lost.extend(round.waiting.own);
         }
+
         if self.any_waiting() && now - self.waiting_since >= self.timeout_ticks {
-            lost.append(&mut std::mem::take(&mut self.waiting).own);
+            let waiting = std::mem::take(&mut self.waiting);
+            lost.extend(waiting.own);
         }
         lost
     }

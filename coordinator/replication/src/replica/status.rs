@@ -10,55 +10,59 @@ impl Replica {
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
         let storage = self.node.store();
-        let learner = raft.prs().conf().learners().contains(&self.id);
-        let standing = match raft.state {
-            StateRole::Leader => RaftRole::Leader,
-            StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
-            StateRole::Follower if learner => RaftRole::Learner,
-            StateRole::Follower => RaftRole::Follower,
-        };
+
+        let member_ids = validate::ids_of(&self.members.configuration);
+        let other_ids = member_ids.into_iter().filter(|id| *id != self.id);
+        let followers = other_ids.map(|id| self.follower(id)).collect();
+
         Status {
             id: self.id,
             term: raft.term,
-            standing,
-            leader: (raft.leader_id != 0).then_some(raft.leader_id),
+            standing: self.raft_role(),
+            leader: self.leader(),
             commit_index: raft.raft_log.committed,
             applied_index: self.applied_index,
             last_index: raft.raft_log.last_index(),
             persisted_index: raft.raft_log.persisted,
-            first_index: storage.base().0 + 1,
+            first_index: storage.base().index + 1,
             log_bytes: storage.bytes(),
             uncommitted_bytes: raft.uncommitted_size() as u64,
             snapshot_index: storage.snapshot_index(),
             waiting_reads: self.reads.count(),
-            followers: validate::ids_of(&self.members.configuration)
-                .into_iter()
-                .filter(|id| *id != self.id)
-                .map(|id| self.follower(id))
-                .collect(),
+            followers,
         }
     }
 
-    fn follower(&self, id: u64) -> Follower {
+    fn raft_role(&self) -> RaftRole {
         let raft = &self.node.raft;
-        let active = self
-            .last_heard
-            .get(&id)
-            .is_some_and(|heard| self.ticks - heard < self.election_ticks());
-        let progress = raft
-            .prs()
-            .get(id)
-            .filter(|_| raft.state == StateRole::Leader);
-        let state = match progress.map(|progress| progress.state) {
-            None | Some(ProgressState::Probe) => FollowerState::Probe,
-            Some(ProgressState::Replicate) => FollowerState::Replicate,
-            Some(ProgressState::Snapshot) => FollowerState::Snapshot,
-        };
-        Follower {
-            id,
-            matched_index: progress.map_or(0, |progress| progress.matched),
-            active,
-            state,
+        let is_learner = raft.prs().conf().learners().contains(&self.id);
+        match raft.state {
+            StateRole::Leader => RaftRole::Leader,
+            StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
+            StateRole::Follower if is_learner => RaftRole::Learner,
+            StateRole::Follower => RaftRole::Follower,
         }
+    }
+
+    /// This replica's view of another member. Only a leader knows the member's progress.
+    fn follower(&self, id: u64) -> Follower {
+        let mut follower = Follower {
+            id,
+            matched_index: 0,
+            active: self.is_active(id),
+            state: FollowerState::Probe,
+        };
+
+        if self.leading()
+            && let Some(progress) = self.node.raft.prs().get(id)
+        {
+            follower.matched_index = progress.matched;
+            follower.state = match progress.state {
+                ProgressState::Probe => FollowerState::Probe,
+                ProgressState::Replicate => FollowerState::Replicate,
+                ProgressState::Snapshot => FollowerState::Snapshot,
+            };
+        }
+        follower
     }
 }

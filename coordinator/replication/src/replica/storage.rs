@@ -10,7 +10,7 @@ use raft::{
 };
 
 use super::{convert, validate};
-use crate::{Recovered, Trailing};
+use crate::{Recovered, Trailing, position::LogPosition};
 
 /// The overhead of an entry beside its data, in bytes; about what the library counts.
 const ENTRY_BYTES: u64 = 24;
@@ -38,18 +38,18 @@ impl MemoryStorage {
             snapshot: recovered.snapshot,
             snapshot_wanted: Cell::new(false),
         };
-        storage.append(
-            recovered
-                .entries
-                .into_iter()
-                .map(convert::entry_to_raft)
-                .collect(),
-        );
+
+        let entries = recovered.entries.into_iter().map(convert::entry_to_raft);
+        storage.append(entries.collect());
         storage
     }
 
-    pub(super) fn base(&self) -> (u64, u64) {
-        (self.base_index, self.base_term)
+    /// The last entry that is no longer in the log.
+    pub(super) fn base(&self) -> LogPosition {
+        LogPosition {
+            index: self.base_index,
+            term: self.base_term,
+        }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -78,6 +78,7 @@ impl MemoryStorage {
         self.snapshot = Some(metadata);
     }
 
+    /// Appends entries, which replace all existing entries from their first index on.
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base_index, "the log would get a gap");
@@ -85,13 +86,13 @@ impl MemoryStorage {
             first.index <= self.last_entry_index() + 1,
             "the log would get a gap"
         );
-        while self.last_entry_index() >= first.index {
-            let replaced = self
-                .entries
-                .pop_back()
-                .map_or(0, |entry| entry_bytes(&entry));
-            self.bytes -= replaced;
+
+        while self.last_entry_index() >= first.index
+            && let Some(replaced) = self.entries.pop_back()
+        {
+            self.bytes -= entry_bytes(&replaced);
         }
+
         self.bytes += entries.iter().map(entry_bytes).sum::<u64>();
         self.entries.extend(entries);
     }
@@ -107,16 +108,17 @@ impl MemoryStorage {
     }
 
     /// The last entry to compact so that at most `trailing` of the entries covered by a snapshot stay.
-    pub(super) fn trailing_base(&self, snapshot: u64, trailing: Trailing) -> u64 {
-        let mut base = snapshot.min(self.last_entry_index());
-        let mut entries = 0;
-        let mut bytes = 0;
+    pub(super) fn trailing_base(&self, snapshot_index: u64, trailing: Trailing) -> u64 {
+        let mut base = snapshot_index.min(self.last_entry_index());
+        let mut kept_entries = 0;
+        let mut kept_bytes = 0;
+
         while base > self.base_index
             && let Some(entry) = self.entry(base)
         {
-            entries += 1;
-            bytes += entry_bytes(entry);
-            if entries > trailing.entries || bytes > trailing.bytes {
+            kept_entries += 1;
+            kept_bytes += entry_bytes(entry);
+            if kept_entries > trailing.entries || kept_bytes > trailing.bytes {
                 break;
             }
             base -= 1;
@@ -129,8 +131,20 @@ impl MemoryStorage {
     }
 
     fn entry(&self, index: u64) -> Option<&Entry> {
-        self.entries
-            .get(usize::try_from(index.checked_sub(self.base_index + 1)?).ok()?)
+        let offset = index.checked_sub(self.base_index + 1)?;
+        self.entries.get(usize::try_from(offset).ok()?)
+    }
+
+    /// The stored snapshot, if it lists `follower`, covers `request_index`, and leaves no gap before the log.
+    fn snapshot_for(&self, follower: u64, request_index: u64) -> Option<&SnapshotMetadata> {
+        let metadata = self.snapshot.as_ref()?;
+        if metadata.index < request_index.max(self.base_index) {
+            return None;
+        }
+        if !validate::members_of(metadata).contains(&follower) {
+            return None;
+        }
+        Some(metadata)
     }
 }
 
@@ -152,6 +166,7 @@ impl Storage for MemoryStorage {
         if low <= self.base_index {
             return Err(Error::Store(StorageError::Compacted));
         }
+
         let max_size = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -160,6 +175,7 @@ impl Storage for MemoryStorage {
                 .entry(index)
                 .ok_or(Error::Store(StorageError::Unavailable))?;
             bytes += entry_bytes(entry);
+            // The first entry is returned whatever its size.
             if bytes > max_size && !entries.is_empty() {
                 break;
             }
@@ -175,6 +191,7 @@ impl Storage for MemoryStorage {
         if index < self.base_index {
             return Err(Error::Store(StorageError::Compacted));
         }
+
         self.entry(index)
             .map(|entry| entry.term)
             .ok_or(Error::Store(StorageError::Unavailable))
@@ -188,20 +205,13 @@ impl Storage for MemoryStorage {
         Ok(self.last_entry_index())
     }
 
-    /// Returns only the metadata: the file is sent from the disk. A snapshot is unusable unless it lists `to`.
+    /// Returns only the metadata: the file is sent from the disk. If no snapshot is usable, a new one is asked for.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let counts = |metadata: &SnapshotMetadata| validate::members_of(metadata).contains(&to);
-        match &self.snapshot {
-            Some(metadata)
-                if metadata.index >= request_index.max(self.base_index) && counts(metadata) =>
-            {
-                Ok(convert::snapshot_to_raft(metadata))
-            }
-            _ => {
-                self.snapshot_wanted.set(true);
-                Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
-            }
-        }
+        let Some(metadata) = self.snapshot_for(to, request_index) else {
+            self.snapshot_wanted.set(true);
+            return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
+        };
+        Ok(convert::snapshot_to_raft(metadata))
     }
 }
 

@@ -11,7 +11,9 @@ pub(super) struct ElectionTimeout {
     rng: SeededRng,
     election: usize,
     current: usize,
-    seen: (u64, StateRole),
+    /// The term and role that raft-rs had after its last step.
+    seen_term: u64,
+    seen_role: StateRole,
 }
 
 impl ElectionTimeout {
@@ -20,7 +22,8 @@ impl ElectionTimeout {
             rng: SeededRng::new(seed),
             election,
             current: 0,
-            seen: (0, StateRole::Follower),
+            seen_term: 0,
+            seen_role: StateRole::Follower,
         };
         timeout.redraw();
         timeout
@@ -33,13 +36,16 @@ impl ElectionTimeout {
         }
     }
 
+    /// Replaces the timeout that raft-rs drew by this one, which is drawn again if the term or the role has changed.
     pub(super) fn override_raft(&mut self, node: &mut RawNode<MemoryStorage>) {
-        let now = (node.raft.term, node.raft.state);
-        if now != self.seen {
-            self.seen = now;
+        let raft = &mut node.raft;
+        if raft.term != self.seen_term || raft.state != self.seen_role {
+            self.seen_term = raft.term;
+            self.seen_role = raft.state;
             self.redraw();
         }
-        node.raft.set_randomized_election_timeout(self.current);
+
+        raft.set_randomized_election_timeout(self.current);
     }
 
     fn redraw(&mut self) {

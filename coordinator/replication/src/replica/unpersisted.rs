@@ -4,22 +4,52 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::Message;
 
-/// Steps of the library that aren't known to be persisted, oldest first.
+use crate::Write;
+
+/// The messages of each `Ready` of raft-rs that isn't known to be persisted, oldest first.
 #[derive(Default)]
 pub(super) struct HeldMessages {
-    steps: VecDeque<UnpersistedReady>,
+    queue: VecDeque<UnpersistedReady>,
 }
 
 struct UnpersistedReady {
     number: u64,
-    /// Whether the step's pending write must be synced; `None` if no write is pending.
-    write: Option<bool>,
+    write: WriteState,
     messages: Vec<Message>,
 }
 
+/// The progress of the write that belongs to a `Ready`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteState {
+    /// The write is persisted, or there was nothing to write.
+    Done,
+    /// The write is on its way to the log, and needs no sync.
+    AwaitsAppend,
+    /// The write is on its way to the log, and must be synced.
+    AwaitsSync,
+}
+
+impl WriteState {
+    /// The state of a write that was just handed out, if there is one.
+    pub(super) fn of(write: Option<&Write>) -> WriteState {
+        match write {
+            None => WriteState::Done,
+            Some(write) if write.must_sync => WriteState::AwaitsSync,
+            Some(_) => WriteState::AwaitsAppend,
+        }
+    }
+}
+
+/// Messages that are now safe to send.
+pub(super) struct ReleasedMessages {
+    /// The number of the last `Ready` that is persisted.
+    pub last_number: u64,
+    pub messages: Vec<Message>,
+}
+
 impl HeldMessages {
-    pub(super) fn push(&mut self, number: u64, write: Option<bool>, messages: Vec<Message>) {
-        self.steps.push_back(UnpersistedReady {
+    pub(super) fn push(&mut self, number: u64, write: WriteState, messages: Vec<Message>) {
+        self.queue.push_back(UnpersistedReady {
             number,
             write,
             messages,
@@ -28,29 +58,36 @@ impl HeldMessages {
 
     /// Whether some write has to be synced still.
     pub(super) fn must_sync(&self) -> bool {
-        self.steps.iter().any(|step| step.write == Some(true))
+        self.queue
+            .iter()
+            .any(|ready| ready.write == WriteState::AwaitsSync)
     }
 
-    /// Marks all writes up to `number` as persisted. Returns the last released step's number and the messages to send.
-    pub(super) fn persisted(&mut self, number: u64) -> Option<(u64, Vec<Message>)> {
-        for step in self
-            .steps
-            .iter_mut()
-            .take_while(|step| step.number <= number)
+    /// Marks all writes up to `number` as persisted.
+    pub(super) fn mark_persisted(&mut self, number: u64) {
+        for ready in &mut self.queue {
+            if ready.number > number {
+                break;
+            }
+            ready.write = WriteState::Done;
+        }
+    }
+
+    /// Removes every `Ready` before the first one that still waits for its write; `None` if there is none to remove.
+    pub(super) fn release(&mut self) -> Option<ReleasedMessages> {
+        let mut last_number = None;
+        let mut messages = Vec::new();
+        while let Some(ready) = self
+            .queue
+            .pop_front_if(|ready| ready.write == WriteState::Done)
         {
-            step.write = None;
+            last_number = Some(ready.number);
+            messages.extend(ready.messages);
         }
-        self.released()
-    }
 
-    /// Steps with nothing to write are persisted as soon as those before them are.
-    pub(super) fn released(&mut self) -> Option<(u64, Vec<Message>)> {
-        let mut released: Option<(u64, Vec<Message>)> = None;
-        while let Some(step) = self.steps.pop_front_if(|step| step.write.is_none()) {
-            let (number, messages) = released.get_or_insert_default();
-            *number = step.number;
-            messages.extend(step.messages);
-        }
-        released
+        Some(ReleasedMessages {
+            last_number: last_number?,
+            messages,
+        })
     }
 }

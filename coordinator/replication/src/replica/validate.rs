@@ -6,6 +6,7 @@ use proto::internal::{Configuration, LogEntry, MembersChange, PeerMessage, Snaps
 use raft::{RawNode, StateRole, eraftpb::MessageType};
 
 use super::{convert, storage::MemoryStorage};
+use crate::position::LogPosition;
 
 /// The bound on terms and indexes: above any real value, and low enough that additions in raft-rs can't overflow.
 const MAX_TERM_OR_INDEX: u64 = 1 << 62;
@@ -171,28 +172,66 @@ impl MessageKind {
     }
 }
 
+/// The writes of a replica that are still on their way to the disk.
+#[derive(Clone, Copy)]
+pub(super) struct PendingWrites {
+    /// Whether one of them must be synced.
+    pub must_sync: bool,
+    /// Whether one of them makes a received snapshot part of the log.
+    pub installs_snapshot: bool,
+}
+
+/// Whether a valid message still applies.
+pub(super) enum Freshness {
+    Current,
+    /// Later messages have overtaken it, so it must be dropped.
+    Stale,
+}
+
 /// The checks that need no Raft state. An unknown sender is accepted: it may have joined by entries that this member
 /// lacks, and may need this member's vote to replicate them.
 pub(super) fn check(
     message: &PeerMessage,
-    id: u64,
+    own_id: u64,
     removed: &[u64],
 ) -> Result<MessageKind, PeerMessageError> {
-    let kind =
-        MessageKind::new(message.kind).ok_or(PeerMessageError::Kind { kind: message.kind })?;
-    if message.to != id {
+    let Some(kind) = MessageKind::new(message.kind) else {
+        return Err(PeerMessageError::Kind { kind: message.kind });
+    };
+    if message.to != own_id {
         return Err(PeerMessageError::Receiver { to: message.to });
     }
-    if message.from == 0 || message.from == id || removed.contains(&message.from) {
+    if message.from == 0 || message.from == own_id || removed.contains(&message.from) {
         return Err(PeerMessageError::Sender { from: message.from });
     }
+
+    check_bounds(message)?;
+
+    let has_snapshot = message.snapshot.is_some();
+    let needs_snapshot = kind == MessageKind::Snapshot;
+    if has_snapshot != needs_snapshot {
+        return Err(invalid_field("snapshot", u64::from(has_snapshot)));
+    }
+
+    if kind == MessageKind::Append {
+        check_entries(message)?;
+    } else if !message.entries.is_empty() {
+        return Err(invalid_field("entries", message.entries.len() as u64));
+    }
+
+    if let Some(metadata) = &message.snapshot {
+        check_snapshot(metadata, message.term, own_id)?;
+    }
+    Ok(kind)
+}
+
+/// Checks the bounds that hold for messages of every kind.
+fn check_bounds(message: &PeerMessage) -> Result<(), PeerMessageError> {
     // raft-rs treats a message of term 0 as a local one.
     if message.term == 0 || message.term > MAX_TERM_OR_INDEX {
-        return Err(PeerMessageError::Field {
-            field: "term",
-            value: message.term,
-        });
+        return Err(invalid_field("term", message.term));
     }
+
     let numbers = [
         ("log_term", message.log_term),
         ("index", message.index),
@@ -203,90 +242,86 @@ pub(super) fn check(
     ];
     for (field, value) in numbers {
         if value > MAX_TERM_OR_INDEX {
-            return Err(PeerMessageError::Field { field, value });
+            return Err(invalid_field(field, value));
         }
     }
+
     if message.request_snapshot != 0 {
-        return Err(PeerMessageError::Field {
-            field: "request_snapshot",
-            value: message.request_snapshot,
-        });
+        return Err(invalid_field("request_snapshot", message.request_snapshot));
     }
     if message.context.len() > MAX_CONTEXT_BYTES {
-        return Err(PeerMessageError::Field {
-            field: "context",
-            value: message.context.len() as u64,
-        });
+        return Err(invalid_field("context", message.context.len() as u64));
     }
-    if message.snapshot.is_some() != (kind == MessageKind::Snapshot) {
-        return Err(PeerMessageError::Field {
-            field: "snapshot",
-            value: u64::from(message.snapshot.is_some()),
-        });
-    }
-    if !message.entries.is_empty() && kind != MessageKind::Append {
-        return Err(PeerMessageError::Field {
-            field: "entries",
-            value: message.entries.len() as u64,
-        });
-    }
-    if kind == MessageKind::Append {
-        check_entries(message)?;
-    }
-    if let Some(metadata) = &message.snapshot {
-        check_snapshot(metadata, message.term, id)?;
-    }
-    Ok(kind)
+    Ok(())
 }
 
-/// The checks against the replica's current state. `false` means that the message is stale and must be dropped.
+/// The checks against the replica's current state.
 pub(super) fn check_against(
     message: &PeerMessage,
     kind: MessageKind,
     node: &RawNode<MemoryStorage>,
-    must_sync: bool,
-    installing: bool,
-) -> Result<bool, PeerMessageError> {
+    pending: PendingWrites,
+) -> Result<Freshness, PeerMessageError> {
     let raft = &node.raft;
-    let last = raft.raft_log.last_index();
-    let untimely = PeerMessageError::Untimely { kind: message.kind };
     if message.receiver_term > raft.term {
         return Err(PeerMessageError::Forgotten {
             known: message.receiver_term,
             term: raft.term,
         });
     }
-    match kind {
-        MessageKind::Heartbeat if message.term >= raft.term && message.commit > last => {
-            Err(PeerMessageError::Lost {
-                index: message.commit,
-                last,
-            })
-        }
-        MessageKind::AppendResponse
-            if message.term == raft.term && raft.state == StateRole::Leader =>
-        {
-            let matched = raft
-                .prs()
-                .get(message.from)
-                .map_or(0, |progress| progress.matched);
-            if !message.reject && message.index > last {
-                return Err(PeerMessageError::Field {
-                    field: "index",
-                    value: message.index,
-                });
-            }
-            // A rejection of an index that the follower has matched in this term is stale. Stepping it would move the
-            // probe below the matched index (raft-rs issue 557).
-            Ok(!(message.reject && (message.index <= matched || message.reject_hint < matched)))
-        }
-        // No peer can have answered a vote request that is still held back for a sync.
-        MessageKind::RequestVoteResponse if raft.state == StateRole::Candidate && must_sync => {
-            Err(untimely)
-        }
-        MessageKind::Snapshot | MessageKind::TimeoutNow if installing => Err(untimely),
-        _ => Ok(true),
+
+    // A heartbeat's commit index never exceeds what its receiver has acknowledged.
+    let last_index = raft.raft_log.last_index();
+    let is_leaders_heartbeat = kind == MessageKind::Heartbeat && message.term >= raft.term;
+    if is_leaders_heartbeat && message.commit > last_index {
+        return Err(PeerMessageError::Lost {
+            index: message.commit,
+            last: last_index,
+        });
     }
+
+    if is_untimely(kind, raft.state, pending) {
+        return Err(PeerMessageError::Untimely { kind: message.kind });
+    }
+
+    let leads_in_its_term = raft.state == StateRole::Leader && message.term == raft.term;
+    if kind == MessageKind::AppendResponse && leads_in_its_term {
+        return check_append_response(message, node);
+    }
+    Ok(Freshness::Current)
+}
+
+/// Whether a message of this kind can't be taken before the pending writes are on the disk.
+fn is_untimely(kind: MessageKind, role: StateRole, pending: PendingWrites) -> bool {
+    match kind {
+        // No peer can have answered a vote request that is still held back for a sync.
+        MessageKind::RequestVoteResponse => role == StateRole::Candidate && pending.must_sync,
+        MessageKind::Snapshot | MessageKind::TimeoutNow => pending.installs_snapshot,
+        _ => false,
+    }
+}
+
+/// Checks a follower's answer to an append that this leader sent in its current term.
+fn check_append_response(
+    response: &PeerMessage,
+    node: &RawNode<MemoryStorage>,
+) -> Result<Freshness, PeerMessageError> {
+    let raft = &node.raft;
+    if !response.reject {
+        if response.index > raft.raft_log.last_index() {
+            return Err(invalid_field("index", response.index));
+        }
+        return Ok(Freshness::Current);
+    }
+
+    // A rejection of an index that the follower has matched in this term is stale. Stepping it would move the
+    // probe below the matched index (raft-rs issue 557).
+    let progress = raft.prs().get(response.from);
+    let matched_index = progress.map_or(0, |progress| progress.matched);
+    if response.index <= matched_index || response.reject_hint < matched_index {
+        return Ok(Freshness::Stale);
+    }
+    Ok(Freshness::Current)
 }
 
 /// Checks that raft-rs accepts the configuration, and that `id` is a member.
@@ -294,35 +329,50 @@ pub(super) fn check_configuration(
     configuration: &Configuration,
     id: u64,
 ) -> Result<(), PeerMessageError> {
-    let refuse = |reason| Err(PeerMessageError::Snapshot { reason });
+    let ids = ids_of(configuration);
+    if ids.contains(&0) || !is_well_formed(configuration) {
+        return Err(invalid_snapshot("its members can't be"));
+    }
+    if !ids.contains(&id) {
+        return Err(invalid_snapshot("this member isn't in it"));
+    }
+    Ok(())
+}
+
+/// Whether the lists of voters and learners fit together.
+fn is_well_formed(configuration: &Configuration) -> bool {
     let Configuration {
         voters,
         learners,
-        voters_outgoing: outgoing,
+        voters_outgoing,
         learners_next,
         auto_leave,
         ..
     } = configuration;
-    let all = ids_of(configuration);
-    let repeats = |ids: &[u64]| ids.iter().collect::<BTreeSet<_>>().len() < ids.len();
-    let votes = |id: &u64| voters.contains(id) || outgoing.contains(id);
-    if voters.is_empty()
-        || all.contains(&0)
-        || [voters, learners, outgoing, learners_next]
-            .into_iter()
-            .any(|ids| repeats(ids))
-        || learners.iter().any(votes)
-        || learners_next
-            .iter()
-            .any(|id| !outgoing.contains(id) || voters.contains(id))
-        || *auto_leave
-    {
-        return refuse("its members can't be");
+
+    // A joint configuration is always ended by an entry that the leader proposes, never automatically.
+    if voters.is_empty() || *auto_leave {
+        return false;
     }
-    if !all.contains(&id) {
-        return refuse("this member isn't in it");
+
+    for ids in [voters, learners, voters_outgoing, learners_next] {
+        let distinct: BTreeSet<&u64> = ids.iter().collect();
+        if distinct.len() < ids.len() {
+            return false;
+        }
     }
-    Ok(())
+
+    let has_voting_learner = learners
+        .iter()
+        .any(|id| voters.contains(id) || voters_outgoing.contains(id));
+    if has_voting_learner {
+        return false;
+    }
+
+    // Only a voter that loses its vote waits to become a learner.
+    learners_next
+        .iter()
+        .all(|id| voters_outgoing.contains(id) && !voters.contains(id))
 }
 
 /// The ids of all voters and learners.
@@ -351,57 +401,61 @@ pub(super) fn members_of(metadata: &SnapshotMetadata) -> BTreeSet<u64> {
 }
 
 /// Whether an entry has a known kind and, if it changes the members, can be decoded.
-fn is_entry(kind: u32, data: &[u8]) -> bool {
-    kind == 0
-        || (kind == convert::MEMBERS_ENTRY
-            && MembersChange::decode(data)
-                .is_ok_and(|change| convert::change_to_raft(&change).is_some()))
+fn is_readable(entry: &LogEntry) -> bool {
+    match entry.kind {
+        convert::NORMAL_ENTRY => true,
+        convert::MEMBERS_ENTRY => {
+            let Ok(change) = MembersChange::decode(&*entry.data) else {
+                return false;
+            };
+            convert::change_to_raft(&change).is_some()
+        }
+        _ => false,
+    }
 }
 
-fn check_entries(message: &PeerMessage) -> Result<(), PeerMessageError> {
-    // raft-rs reports term 0 for any index beyond its log, so a `log_term` of 0 would match there.
-    if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
-        return Err(PeerMessageError::Field {
-            field: "log_term",
-            value: message.log_term,
-        });
+/// Checks that an append's entries continue the log from the position that it names, with no term above its own.
+fn check_entries(append: &PeerMessage) -> Result<(), PeerMessageError> {
+    let mut previous = LogPosition::before_append(append);
+
+    // Only index 0 has term 0. raft-rs reports term 0 for any index beyond its log, so that term would match there.
+    let term_fits_index = (previous.index == 0) == (previous.term == 0);
+    if !term_fits_index || previous.term > append.term {
+        return Err(invalid_field("log_term", previous.term));
     }
-    let mut before = (message.index, message.log_term);
-    for LogEntry {
-        kind,
-        term,
-        index,
-        data,
-        ..
-    } in &message.entries
-    {
-        if !is_entry(*kind, data)
-            || *index != before.0 + 1
-            || *term == 0
-            || *term < before.1
-            || *term > message.term
-        {
-            return Err(PeerMessageError::Entries { index: *index });
+
+    for entry in &append.entries {
+        let is_next = entry.index == previous.index + 1;
+        let has_valid_term = entry.term != 0 && (previous.term..=append.term).contains(&entry.term);
+        if !is_readable(entry) || !is_next || !has_valid_term {
+            return Err(PeerMessageError::Entries { index: entry.index });
         }
-        before = (*index, *term);
+        previous = LogPosition::of_entry(entry);
     }
     Ok(())
 }
 
-fn check_snapshot(metadata: &SnapshotMetadata, term: u64, id: u64) -> Result<(), PeerMessageError> {
-    if metadata.index == 0
-        || metadata.index > MAX_TERM_OR_INDEX
-        || metadata.term == 0
-        || metadata.term > term
-    {
-        return Err(PeerMessageError::Snapshot {
-            reason: "its index or term can't be",
-        });
+fn check_snapshot(
+    metadata: &SnapshotMetadata,
+    message_term: u64,
+    own_id: u64,
+) -> Result<(), PeerMessageError> {
+    let has_valid_index = (1..=MAX_TERM_OR_INDEX).contains(&metadata.index);
+    let has_valid_term = (1..=message_term).contains(&metadata.term);
+    if !has_valid_index || !has_valid_term {
+        return Err(invalid_snapshot("its index or term can't be"));
     }
-    match &metadata.configuration {
-        Some(configuration) => check_configuration(configuration, id),
-        None => Err(PeerMessageError::Snapshot {
-            reason: "its members are missing",
-        }),
-    }
+
+    let Some(configuration) = &metadata.configuration else {
+        return Err(invalid_snapshot("its members are missing"));
+    };
+    check_configuration(configuration, own_id)
+}
+
+fn invalid_field(field: &'static str, value: u64) -> PeerMessageError {
+    PeerMessageError::Field { field, value }
+}
+
+fn invalid_snapshot(reason: &'static str) -> PeerMessageError {
+    PeerMessageError::Snapshot { reason }
 }
