@@ -2,28 +2,33 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use proto::internal::{HardState, LogEntry, PeerMessage, SnapshotMetadata};
+use proto::internal::{HardState, PeerMessage};
 use raft::{
-    Config, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole,
-    eraftpb::{Entry, EntryType, Message, MessageType},
+    Config, RawNode, ReadOnlyOption, SnapshotStatus, StateRole,
+    eraftpb::{Entry, Message, MessageType},
 };
 
 use self::{
-    members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout,
-    unpersisted::UnpersistedSteps, validate::Kind,
+    members::Members,
+    reads::Reads,
+    storage::MemoryStorage,
+    timeout::ElectionTimeout,
+    unpersisted::HeldMessages,
+    validate::{Freshness, MessageKind, PendingWrites},
 };
 use crate::{
-    Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings,
-    Trailing, Write,
+    Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing,
+    error::contradiction,
 };
 
 mod batch;
+mod compaction;
 mod convert;
 mod follower_reads;
 mod logger;
 mod members;
 mod reads;
+mod ready;
 mod status;
 mod storage;
 #[cfg(test)]
@@ -32,7 +37,7 @@ mod timeout;
 mod unpersisted;
 mod validate;
 
-pub(crate) use self::convert::{MEMBERS, REMOVED, VOTER};
+pub(crate) use self::convert::{ADD_VOTER, MEMBERS_ENTRY, NORMAL_ENTRY, REMOVE_MEMBER};
 pub use self::{
     members::{JoinState, MembershipError},
     validate::PeerMessageError,
@@ -44,8 +49,6 @@ const MESSAGE_BYTES: u64 = 1 << 20;
 const INFLIGHT_MESSAGES: usize = 256;
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
 const MAX_COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
-/// Ticks that a changed commit index waits for another write before it is written on its own.
-const LAZY_COMMIT_TICKS: u64 = 10;
 
 /// One member of the group, as a pure step function: feed it with [`Replica::step`] whatever waits, then take
 /// [`Replica::outputs`] until there are none. The same inputs give the same outputs, always.
@@ -56,11 +59,11 @@ pub struct Replica {
     members: Members,
     replace_after: u64,
     proposals: Vec<Proposal>,
-    /// Index -> (term, id) of this replica's own proposals that are in the log and not yet decided.
-    undecided: BTreeMap<u64, (u64, u64)>,
+    /// This replica's own proposals that are in the log and not yet decided, by index.
+    undecided: BTreeMap<u64, UndecidedProposal>,
     reads: Reads,
-    held: UnpersistedSteps,
-    timeout: Timeout,
+    held: HeldMessages,
+    timeout: ElectionTimeout,
     /// The hard state last handed to the log, and the tick since which it is out of date.
     written: HardState,
     unwritten_since: Option<u64>,
@@ -71,13 +74,27 @@ pub struct Replica {
     /// The number of the write that makes a received snapshot part of the log.
     installing: Option<u64>,
     ticks: u64,
-    heard: BTreeMap<u64, u64>,
+    /// The tick at which each other member was last heard.
+    last_heard: BTreeMap<u64, u64>,
     /// The highest term that each other member has on its disk, as far as this one heard.
     known_terms: BTreeMap<u64, u64>,
     /// On a leader: the commit index last sent to each follower.
     told_commit: BTreeMap<u64, u64>,
     role: Role,
     outputs: Outputs,
+}
+
+/// A proposal in the log. It succeeds if the entry that is committed at its index has this term.
+struct UndecidedProposal {
+    term: u64,
+    id: u64,
+}
+
+/// A voter's fitness to take over leadership: first whether it is active, then how much of the log it has.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    is_active: bool,
+    matched_index: u64,
 }
 
 impl Replica {
@@ -88,38 +105,13 @@ impl Replica {
     /// If what was recovered contradicts itself, or `settings.id` is no member.
     pub fn new(settings: Settings, recovered: Recovered) -> Result<Replica, ReplicaError> {
         check_recovered(&settings, &recovered)?;
-        let applied = recovered
-            .snapshot
-            .as_ref()
-            .map_or(recovered.base_index, |snapshot| snapshot.index);
+
+        let applied_index = recovered.applied_index();
+        let hard_state = recovered.hard_state;
         let members = Members::new(recovered.configuration.clone());
-        let written = recovered.hard_state;
-        let election = settings.election.ticks();
-        let config = Config {
-            id: settings.id,
-            applied,
-            election_tick: election,
-            heartbeat_tick: HEARTBEAT_TICKS,
-            pre_vote: true,
-            check_quorum: true,
-            // raft-rs may batch entries onto an empty append for another log position, so `send` batches instead.
-            batch_append: false,
-            // Followers learn of a commit with the next append or heartbeat, or when they ask for a read. Nothing else
-            // waits for that, and extra messages would compete with the answers to callers.
-            skip_bcast_commit: true,
-            read_only_option: ReadOnlyOption::Safe,
-            max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: INFLIGHT_MESSAGES,
-            max_uncommitted_size: UNCOMMITTED_BYTES,
-            max_committed_size_per_ready: MAX_COMMITTED_BYTES_PER_READY,
-            ..Config::default()
-        };
-        let storage = MemoryStorage::new(recovered);
-        let logger = logger::logger(settings.log.clone());
-        let node =
-            RawNode::new(&config, storage, &logger).map_err(|source| ReplicaError::Consensus {
-                source: Box::new(source),
-            })?;
+        let node = start_node(&settings, recovered)?;
+
+        let election_ticks = settings.election.ticks();
         let mut replica = Replica {
             node,
             id: settings.id,
@@ -128,26 +120,26 @@ impl Replica {
             replace_after: settings.replace_after,
             proposals: Vec::new(),
             undecided: BTreeMap::new(),
-            reads: Reads::new(settings.id, settings.boot, election as u64),
-            held: UnpersistedSteps::default(),
-            timeout: Timeout::new(settings.seed, election),
-            written,
+            reads: Reads::new(settings.id, settings.boot, election_ticks as u64),
+            held: HeldMessages::default(),
+            timeout: ElectionTimeout::new(settings.seed, election_ticks),
+            written: hard_state,
             unwritten_since: None,
-            applied_index: applied,
-            applied_goal: applied,
+            applied_index,
+            applied_goal: applied_index,
             installing: None,
             ticks: 0,
-            heard: BTreeMap::new(),
+            last_heard: BTreeMap::new(),
             known_terms: BTreeMap::new(),
             told_commit: BTreeMap::new(),
             role: Role {
-                term: written.term,
+                term: hard_state.term,
                 leader: None,
                 leading: false,
             },
             outputs: Outputs::default(),
         };
-        replica.timeout.spread(&mut replica.node);
+        replica.timeout.override_raft(&mut replica.node);
         Ok(replica)
     }
 
@@ -162,12 +154,12 @@ impl Replica {
             Input::Propose(proposal) => self.proposals.push(proposal),
             Input::Read { context } => self.reads.wait(context, self.ticks),
             Input::Persisted { number } => {
-                let released = self.held.persisted(number);
-                self.release(released);
+                self.held.mark_persisted(number);
+                self.release_persisted();
             }
-            Input::Applied { index } => self.applied(index),
+            Input::Applied { index } => self.note_applied(index),
             Input::SnapshotStored { metadata } => self.snapshot_stored(metadata),
-            Input::Installed { metadata } => self.applied(metadata.index),
+            Input::Installed { metadata } => self.note_applied(metadata.index),
             Input::SnapshotReport { to, delivered } => {
                 let status = if delivered {
                     SnapshotStatus::Finish
@@ -177,9 +169,10 @@ impl Replica {
                 self.node.report_snapshot(to, status);
             }
             Input::Unreachable { to } => self.node.report_unreachable(to),
-            Input::TransferLeader { to } => self.transfer(to),
+            Input::TransferLeader { to } => self.transfer_leadership(to),
         }
-        self.settle();
+
+        self.after_raft_step();
         Ok(())
     }
 
@@ -194,22 +187,26 @@ impl Replica {
     /// The outputs to carry out now; `None` when there is nothing more until the next step. All proposals that wait
     /// become one message, all reads one round.
     pub fn outputs(&mut self) -> Option<Outputs> {
-        self.propose();
-        self.ask_reads();
-        self.settle();
+        self.propose_waiting();
+        self.start_read_round();
+        self.after_raft_step();
+
+        // A `Ready` may add nothing to the outputs, so they are taken until one does, or none is left.
         loop {
             self.note_role();
-            let more = self.node.has_ready();
-            if more {
+
+            let had_ready = self.node.has_ready();
+            if had_ready {
                 let ready = self.node.ready();
                 self.take_ready(ready);
-                self.settle();
+                self.after_raft_step();
             }
-            self.outputs.want_snapshot |= self.node.store().take_wanted();
+            self.outputs.want_snapshot |= self.node.store().take_snapshot_wanted();
+
             if self.outputs != Outputs::default() {
                 return Some(std::mem::take(&mut self.outputs));
             }
-            if !more {
+            if !had_ready {
                 return None;
             }
         }
@@ -219,373 +216,262 @@ impl Replica {
         self.node.raft.state == StateRole::Leader
     }
 
+    /// Whether this replica leads and has committed an entry of its term. Until then, its commit index and its members
+    /// may be older than what an earlier leader acknowledged.
+    fn is_established_leader(&self) -> bool {
+        self.leading() && self.node.raft.commit_to_current_term()
+    }
+
+    /// The leader's id, as far as known.
+    fn leader(&self) -> Option<u64> {
+        match self.node.raft.leader_id {
+            raft::INVALID_ID => None,
+            id => Some(id),
+        }
+    }
+
     fn tick(&mut self) {
         self.ticks += 1;
-        self.outputs
-            .lost_reads
-            .append(&mut self.reads.expire(self.ticks));
-        self.ask_again();
+
+        let expired_reads = self.reads.expire(self.ticks);
+        self.outputs.lost_reads.extend(expired_reads);
+        self.repeat_read_requests();
+
         // raft-rs must not campaign during an install: it would read unapplied entries that the snapshot replaced.
         if self.installing.is_none() {
             self.node.tick();
             self.timeout.ticked(&self.node);
         }
+
         self.tick_members();
     }
 
     fn receive(&mut self, message: PeerMessage) -> Result<(), PeerMessageError> {
-        if let Some(kind) = self.examine(&message)? {
-            self.heard.insert(message.from, self.ticks);
-            if kind.has_durable_term() {
-                let known = self.known_terms.entry(message.from).or_default();
-                *known = message.term.max(*known);
-            }
-            match kind {
-                Kind::ReadAsked => self.asked(message),
-                Kind::ReadAnswered => self.answered(&message),
+        let Some(kind) = self.examine(&message)? else {
+            return Ok(());
+        };
+
+        self.last_heard.insert(message.from, self.ticks);
+        if kind.has_durable_term() {
+            let known_term = self.known_terms.entry(message.from).or_default();
+            *known_term = message.term.max(*known_term);
+        }
+
+        match kind {
+            MessageKind::ReadAsked => self.on_read_asked(message),
+            MessageKind::ReadAnswered => self.on_read_answered(&message),
+            _ => {
                 // The errors of raft-rs for a valid message (a dropped proposal, an unknown peer) need no handling.
-                _ => drop(self.node.step(convert::message_to_raft(message, kind))),
+                let _ = self.node.step(convert::message_to_raft(message, kind));
             }
         }
         Ok(())
     }
 
     /// Validates a message and returns its kind; `None` if the message is stale.
-    fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, PeerMessageError> {
+    fn examine(&self, message: &PeerMessage) -> Result<Option<MessageKind>, PeerMessageError> {
         let kind = validate::check(message, self.id, &self.members.configuration.removed)?;
-        let installing = self.installing.is_some();
-        let current =
-            validate::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
-        Ok(current.then_some(kind))
+
+        let pending = PendingWrites {
+            must_sync: self.held.must_sync(),
+            installs_snapshot: self.installing.is_some(),
+        };
+        match validate::check_against(message, kind, &self.node, pending)? {
+            Freshness::Current => Ok(Some(kind)),
+            Freshness::Stale => Ok(None),
+        }
     }
 
-    fn propose(&mut self) {
-        let (proposals, empty): (Vec<_>, Vec<_>) = std::mem::take(&mut self.proposals)
-            .into_iter()
-            .partition(|proposal| !proposal.data.is_empty());
-        self.outputs
-            .dropped
-            .extend(empty.iter().map(|proposal| proposal.id));
+    /// Appends all waiting proposals to the log in one step, or reports them as dropped. Empty ones are always dropped.
+    fn propose_waiting(&mut self) {
+        let mut proposals = Vec::new();
+        for proposal in std::mem::take(&mut self.proposals) {
+            if proposal.data.is_empty() {
+                self.outputs.dropped.push(proposal.id);
+            } else {
+                proposals.push(proposal);
+            }
+        }
         if proposals.is_empty() {
             return;
         }
-        let entries: Vec<Entry> = proposals
-            .iter()
-            .map(|proposal| Entry {
-                data: proposal.data.clone(),
-                ..Entry::default()
-            })
-            .collect();
+
+        let entries = proposals.iter().map(convert::proposal_to_raft).collect();
+        // A follower would forward the proposals, and could then not report their outcome.
+        let is_appended = self.leading() && self.propose_entries(entries).is_ok();
+        if !is_appended {
+            let ids = proposals.iter().map(|proposal| proposal.id);
+            self.outputs.dropped.extend(ids);
+            return;
+        }
+
+        let term = self.node.raft.term;
+        let last_index = self.node.raft.raft_log.last_index();
+        let first_index = last_index + 1 - proposals.len() as u64;
+        for (index, Proposal { id, .. }) in (first_index..).zip(proposals) {
+            self.undecided.insert(index, UndecidedProposal { term, id });
+        }
+    }
+
+    /// Asks raft-rs to append entries to the log; it takes all of them or none.
+    fn propose_entries(&mut self, entries: Vec<Entry>) -> raft::Result<()> {
         let mut message = Message {
             from: self.id,
             ..Message::default()
         };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
-        // A follower would forward the proposals, and could then not report their outcome.
-        if self.leading() && self.node.raft.step(message).is_ok() {
-            let term = self.node.raft.term;
-            let first = self.node.raft.raft_log.last_index() + 1 - proposals.len() as u64;
-            self.undecided.extend(
-                (first..)
-                    .zip(proposals)
-                    .map(|(index, proposal)| (index, (term, proposal.id))),
-            );
-        } else {
-            self.outputs
-                .dropped
-                .extend(proposals.iter().map(|proposal| proposal.id));
-        }
+        self.node.raft.step(message)
     }
 
-    /// Starts a round for the waiting reads. raft-rs silently drops reads unless it leads and has committed an entry in
-    /// its term, so it is asked only then.
-    fn ask_reads(&mut self) {
+    /// Starts a round for the waiting reads, here or at the leader. Without a known leader the reads are lost.
+    fn start_read_round(&mut self) {
         if !self.reads.any_waiting() {
             return;
         }
         if self.knows_another_leader() {
             self.ask_leader();
-        } else if !self.leading() {
-            self.outputs.lost_reads.append(&mut self.reads.lose());
-        } else if self.node.raft.commit_to_current_term() {
+            return;
+        }
+        if !self.leading() {
+            self.outputs.lost_reads.extend(self.reads.lose());
+            return;
+        }
+
+        // raft-rs silently drops reads until it has committed an entry of its term, so until then they keep waiting.
+        if self.node.raft.commit_to_current_term() {
             let context = self.reads.ask(self.ticks);
             self.node.read_index(context);
         }
     }
 
-    fn transfer(&mut self, to: Option<u64>) {
+    /// Hands leadership to `requested` if that is another voter, and otherwise to the best successor.
+    fn transfer_leadership(&mut self, requested: Option<u64>) {
         if !self.leading() {
             return;
         }
-        let voters = |id: &u64| *id != self.id && self.members.configuration.voters.contains(id);
-        let best = || {
-            let active = self
-                .members
-                .configuration
-                .voters
-                .iter()
-                .filter(|id| voters(id));
-            active.max_by_key(|id| {
-                self.node
-                    .raft
-                    .prs()
-                    .get(**id)
-                    .map(|progress| (progress.recent_active, progress.matched))
-            })
+
+        let voters = &self.members.configuration.voters;
+        let successor = match requested {
+            Some(id) if id != self.id && voters.contains(&id) => Some(id),
+            _ => self.best_successor(),
         };
-        if let Some(to) = to.filter(voters).or_else(|| best().copied()) {
-            self.node.transfer_leader(to);
+        if let Some(successor) = successor {
+            self.node.transfer_leader(successor);
         }
     }
 
-    fn applied(&mut self, index: u64) {
+    /// The other voter with the highest [`SuccessorRank`].
+    fn best_successor(&self) -> Option<u64> {
+        let voters = &self.members.configuration.voters;
+        let other_voters = voters.iter().copied().filter(|id| *id != self.id);
+        other_voters.max_by_key(|id| self.successor_rank(*id))
+    }
+
+    fn successor_rank(&self, id: u64) -> Option<SuccessorRank> {
+        let progress = self.node.raft.prs().get(id)?;
+        Some(SuccessorRank {
+            is_active: progress.recent_active,
+            matched_index: progress.matched,
+        })
+    }
+
+    fn note_applied(&mut self, index: u64) {
         self.applied_index = self.applied_index.max(index);
         self.applied_goal = self.applied_goal.max(index);
     }
 
     /// Reports the applied index to raft-rs and overrides its random election timeout. Must follow each of its steps.
-    fn settle(&mut self) {
+    fn after_raft_step(&mut self) {
         let log = &self.node.raft.raft_log;
         let applied = self.applied_goal.min(log.committed).min(log.persisted);
         if applied > log.applied {
             self.node.advance_apply_to(applied);
         }
-        self.timeout.spread(&mut self.node);
+
+        self.timeout.override_raft(&mut self.node);
     }
 
-    fn snapshot_stored(&mut self, metadata: SnapshotMetadata) {
-        let newest = self.node.store().snapshot_index();
-        if metadata.index <= newest || metadata.index > self.applied_index {
-            return;
-        }
-        let base = self.compaction_base(metadata.index);
-        let storage = self.node.mut_store();
-        storage.set_snapshot(metadata.clone());
-        storage.compact(base);
-        let (base_index, base_term) = storage.base();
-        self.outputs.compact = Some(Compaction {
-            snapshot: metadata,
-            base_index,
-            base_term,
-        });
-    }
-
-    /// The last entry to compact. The trailing entries stay, and so do entries that an active follower still needs, up
-    /// to four times the trailing bytes.
-    fn compaction_base(&self, snapshot: u64) -> u64 {
-        let storage = self.node.store();
-        let usual = storage.trailing_base(snapshot, self.trailing);
-        let bytes = self.trailing.bytes.saturating_mul(4);
-        let most = storage.trailing_base(
-            snapshot,
-            Trailing {
-                entries: u64::MAX,
-                bytes,
-            },
-        );
-        let needed = self
-            .node
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, progress)| **id != self.id && progress.recent_active);
-        let needed = needed
-            .map(|(_, progress)| progress.matched)
-            .min()
-            .filter(|_| self.leading());
-        let base = needed.map_or(usual, |needed| usual.min(needed.max(most)));
-        base.min(self.node.raft.raft_log.applied)
-    }
-
+    /// Reports a change of term or leader in the outputs, and resets the state that belonged to the old role.
     fn note_role(&mut self) {
-        let raft = &self.node.raft;
-        let leader = (raft.leader_id != 0).then_some(raft.leader_id);
         let role = Role {
-            term: raft.term,
-            leader,
+            term: self.node.raft.term,
+            leader: self.leader(),
             leading: self.leading(),
         };
         if role == self.role {
             return;
         }
-        if role.term != self.role.term || !role.leading {
-            self.outputs.lost_reads.append(&mut self.reads.lose_asked());
+
+        let leads_in_same_term = role.leading && role.term == self.role.term;
+        if !leads_in_same_term {
+            self.outputs.lost_reads.extend(self.reads.lose_asked());
         }
         if role.leading {
             self.members.leads_since = self.ticks;
         }
         self.told_commit.clear();
+
         self.role = role;
         self.outputs.role = Some(role);
-    }
-
-    fn take_ready(&mut self, mut ready: Ready) {
-        let number = ready.number();
-        let messages = ready.take_messages();
-        self.send(messages);
-        let snapshot = convert::snapshot_from_raft(ready.snapshot());
-        if let Some(metadata) = &snapshot {
-            self.node.mut_store().install(metadata.clone());
-            self.set_members(metadata.configuration.clone().unwrap_or_default());
-            self.undecided = self.undecided.split_off(&(metadata.index + 1));
-            self.installing = Some(number);
-            self.applied_goal = self.applied_goal.max(metadata.index);
-            self.outputs.install = Some(metadata.clone());
-        }
-        let entries: Vec<LogEntry> = ready
-            .entries()
-            .iter()
-            .map(convert::entry_from_raft)
-            .collect();
-        let new_entries = ready.take_entries();
-        self.node.mut_store().append(new_entries);
-        self.take_committed(ready.take_committed_entries());
-        for state in ready.take_read_states() {
-            self.confirmed(&state.request_ctx, state.index);
-        }
-        let write = self.write(&ready, entries, snapshot);
-        let messages = ready.take_persisted_messages();
-        self.held.push(
-            number,
-            write.as_ref().map(|write| write.must_sync),
-            messages,
-        );
-        self.outputs.write = write;
-        self.node.advance_append_async(ready);
-        let released = self.held.released();
-        self.release(released);
-    }
-
-    fn take_committed(&mut self, entries: Vec<Entry>) {
-        for entry in entries {
-            let mut proposal = None;
-            if let Some((term, id)) = self.undecided.remove(&entry.index) {
-                if term == entry.term {
-                    proposal = Some(id);
-                } else {
-                    self.outputs.dropped.push(id);
-                }
-            }
-            let changes = entry.get_entry_type() == EntryType::EntryConfChangeV2;
-            let Entry {
-                index, term, data, ..
-            } = entry;
-            let members = if changes {
-                self.apply_change(&data)
-            } else {
-                None
-            };
-            let data = if changes { Bytes::new() } else { data };
-            self.outputs.committed.push(Committed {
-                index,
-                term,
-                data,
-                members,
-                proposal,
-            });
-        }
-    }
-
-    /// The write for a `Ready`, if any. A change of only the commit index waits for the next write or a timeout.
-    fn write(
-        &mut self,
-        ready: &Ready,
-        entries: Vec<LogEntry>,
-        snapshot: Option<SnapshotMetadata>,
-    ) -> Option<Write> {
-        let hard_state = convert::hard_state_from_raft(&self.node.raft.hard_state());
-        let changed = hard_state != self.written;
-        let since = *self.unwritten_since.get_or_insert(self.ticks);
-        if !changed {
-            self.unwritten_since = None;
-        }
-        let due = changed && self.ticks - since >= LAZY_COMMIT_TICKS;
-        if !ready.must_sync() && !due {
-            return None;
-        }
-        self.unwritten_since = None;
-        self.written = hard_state;
-        let hard_state = changed.then_some(hard_state);
-        Some(Write {
-            number: ready.number(),
-            hard_state,
-            entries,
-            snapshot,
-            must_sync: ready.must_sync(),
-        })
-    }
-
-    /// Tells raft-rs what is persisted, then sends the held messages. In this order, no reply can elect a leader that
-    /// still has unpersisted entries.
-    fn release(&mut self, released: Option<(u64, Vec<Message>)>) {
-        let Some((number, messages)) = released else {
-            return;
-        };
-        self.node.on_persist_ready(number);
-        if self
-            .installing
-            .is_some_and(|installing| installing <= number)
-        {
-            self.installing = None;
-        }
-        self.send(messages);
-    }
-
-    fn send(&mut self, messages: Vec<Message>) {
-        for message in messages {
-            if matches!(
-                message.get_msg_type(),
-                MessageType::MsgAppend | MessageType::MsgHeartbeat
-            ) {
-                self.told_commit.insert(message.to, message.commit);
-            }
-            let mut message = convert::message_from_raft(message);
-            message.receiver_term = self.known_terms.get(&message.to).copied().unwrap_or(0);
-            if message.snapshot.is_some() {
-                self.outputs.send_snapshot.push(message);
-            } else {
-                batch::push(&mut self.outputs.messages, message, MESSAGE_BYTES);
-            }
-        }
     }
 }
 
 /// Refuses a recovered state that would make raft-rs panic.
 fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), ReplicaError> {
-    let contradiction = |reason, left, right| {
-        Err(ReplicaError::Contradiction {
-            reason,
-            left,
-            right,
-        })
-    };
     let configuration = &recovered.configuration;
     if validate::check_configuration(configuration, settings.id).is_err() {
-        return contradiction(
-            "the member isn't part of its own group",
-            settings.id,
-            configuration.voters.len() as u64,
-        );
+        let reason = "the member isn't part of its own group";
+        let voter_count = configuration.voters.len() as u64;
+        return Err(contradiction(reason, settings.id, voter_count));
     }
-    let applied = recovered
-        .snapshot
-        .as_ref()
-        .map_or(recovered.base_index, |snapshot| snapshot.index);
-    let commit = recovered.hard_state.commit;
-    let last = recovered.last_index();
     if recovered.hard_state.term == 0 {
-        return contradiction("a member's term is never 0", 0, 0);
+        return Err(contradiction("a member's term is never 0", 0, 0));
     }
-    if commit > last {
-        return contradiction("more is committed than the log holds", commit, last);
+
+    let commit_index = recovered.hard_state.commit;
+    let last_index = recovered.last_index();
+    if commit_index > last_index {
+        let reason = "more is committed than the log holds";
+        return Err(contradiction(reason, commit_index, last_index));
     }
-    if applied > commit || applied < recovered.base_index {
-        return contradiction(
-            "the snapshot isn't between the log's base and its commit index",
-            applied,
-            commit,
-        );
+
+    let applied_index = recovered.applied_index();
+    if applied_index > commit_index || applied_index < recovered.base_index {
+        let reason = "the snapshot isn't between the log's base and its commit index";
+        return Err(contradiction(reason, applied_index, commit_index));
     }
     Ok(())
+}
+
+/// Starts raft-rs on the recovered log.
+fn start_node(
+    settings: &Settings,
+    recovered: Recovered,
+) -> Result<RawNode<MemoryStorage>, ReplicaError> {
+    let config = Config {
+        id: settings.id,
+        applied: recovered.applied_index(),
+        election_tick: settings.election.ticks(),
+        heartbeat_tick: HEARTBEAT_TICKS,
+        pre_vote: true,
+        check_quorum: true,
+        // raft-rs may batch entries onto an empty append for another log position, so `send` batches instead.
+        batch_append: false,
+        // Followers learn of a commit with the next append or heartbeat, or when they ask for a read. Nothing else
+        // waits for that, and extra messages would compete with the answers to callers.
+        skip_bcast_commit: true,
+        read_only_option: ReadOnlyOption::Safe,
+        max_size_per_msg: MESSAGE_BYTES,
+        max_inflight_msgs: INFLIGHT_MESSAGES,
+        max_uncommitted_size: UNCOMMITTED_BYTES,
+        max_committed_size_per_ready: MAX_COMMITTED_BYTES_PER_READY,
+        ..Config::default()
+    };
+
+    let storage = MemoryStorage::new(recovered);
+    let logger = logger::logger(settings.log.clone());
+    RawNode::new(&config, storage, &logger).map_err(|source| ReplicaError::Consensus {
+        source: Box::new(source),
+    })
 }
