@@ -16,7 +16,7 @@ const ARRAY: &str = "/dev/md/millgrid";
 
 /// The next step in setting up the instance stores.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum ScratchStep {
     /// The machine has no instance stores.
     Nothing,
     /// Use this device: the only store, or the array of all.
@@ -38,10 +38,10 @@ pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, MountError> 
             contents.push(disks::content(path.clone()).await?);
         }
         match next(&disks, &paths, &contents) {
-            Step::Nothing => return Ok(None),
-            Step::Use(name) => return Ok(Some(host.at(format!("/dev/{name}")))),
-            Step::Join(call) => call.run().await?,
-            Step::Occupied(index) => {
+            ScratchStep::Nothing => return Ok(None),
+            ScratchStep::Use(name) => return Ok(Some(host.at(format!("/dev/{name}")))),
+            ScratchStep::Join(call) => call.run().await?,
+            ScratchStep::Occupied(index) => {
                 let content = format!("{}, and can't be joined with the others", contents[index]);
                 return Err(MountError::Occupied {
                     device: paths[index].clone(),
@@ -53,25 +53,25 @@ pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, MountError> 
     Err(DeviceError::NotJoined.into())
 }
 
-fn next(disks: &[Disk], paths: &[PathBuf], contents: &[Content]) -> Step {
+fn next(disks: &[Disk], paths: &[PathBuf], contents: &[Content]) -> ScratchStep {
     if let Some(array) = disks.iter().find_map(|disk| disk.array.clone()) {
-        return Step::Use(array);
+        return ScratchStep::Use(array);
     }
     let count = disks.len().to_string();
     match disks {
-        [] => Step::Nothing,
-        [one] => Step::Use(one.name.clone()),
+        [] => ScratchStep::Nothing,
+        [one] => ScratchStep::Use(one.name.clone()),
         _ if contents
             .iter()
             .all(|content| *content == Content::ArrayMember) =>
         {
-            Step::Join(Call::new("mdadm", ["--assemble", ARRAY]).with(paths))
+            ScratchStep::Join(Call::new("mdadm", ["--assemble", ARRAY]).with(paths))
         }
         _ => match contents
             .iter()
             .position(|content| *content != Content::Blank)
         {
-            Some(index) => Step::Occupied(index),
+            Some(index) => ScratchStep::Occupied(index),
             None => {
                 let create = [
                     "--create",
@@ -81,7 +81,7 @@ fn next(disks: &[Disk], paths: &[PathBuf], contents: &[Content]) -> Step {
                     "--raid-devices",
                     &count,
                 ];
-                Step::Join(Call::new("mdadm", create).with(paths))
+                ScratchStep::Join(Call::new("mdadm", create).with(paths))
             }
         },
     }
@@ -102,10 +102,10 @@ mod tests {
             .map(|disk| format!("/dev/{}", disk.name).into())
             .collect();
         let step = match next(&disks, &paths, contents) {
-            Step::Nothing => "nothing".to_owned(),
-            Step::Use(name) => format!("use {name}"),
-            Step::Join(call) => call.to_string(),
-            Step::Occupied(index) => format!("occupied {index}"),
+            ScratchStep::Nothing => "nothing".to_owned(),
+            ScratchStep::Use(name) => format!("use {name}"),
+            ScratchStep::Join(call) => call.to_string(),
+            ScratchStep::Occupied(index) => format!("occupied {index}"),
         };
         assert_eq!(step, expected);
     }

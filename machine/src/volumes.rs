@@ -14,7 +14,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 pub use orphans::delete_orphans;
-pub use step::{Step, USED, next};
+pub use step::{USED, VolumeStep, next};
 
 use crate::{
     aws::AwsError,
@@ -193,16 +193,16 @@ impl Search<'_> {
             .instances(&asked.into_iter().collect::<Vec<_>>())
             .await?;
         let reason = match next(&volumes, &instances, me, purpose.ends_with_machine) {
-            Step::Use(volume) => return Ok(Progress::Found(volume)),
-            Step::Wait(reason) => reason,
-            Step::Ambiguous(volumes) => {
+            VolumeStep::Use(volume) => return Ok(Progress::Found(volume)),
+            VolumeStep::Wait(reason) => reason,
+            VolumeStep::Ambiguous(volumes) => {
                 return Err(VolumeError::Ambiguous {
                     tag: purpose.tag,
                     value: purpose.value.clone(),
                     volumes,
                 });
             }
-            Step::Create => {
+            VolumeStep::Create => {
                 if let Some((last, _)) = self.made.get(MAX_CREATED_VOLUMES - 1) {
                     return Err(VolumeError::Failing(last.clone()));
                 }
@@ -219,15 +219,15 @@ impl Search<'_> {
                 self.made.push((id.clone(), Instant::now()));
                 format!("made {id}")
             }
-            Step::Mark(volume) => {
+            VolumeStep::Mark(volume) => {
                 ec2.tag_volume(&volume, USED, "true").await?;
                 format!("takes {volume}")
             }
-            Step::Detach { volume, instance } => {
+            VolumeStep::Detach { volume, instance } => {
                 ec2.detach_volume(&volume, &instance).await?;
                 format!("detaching {volume} from {instance}, which is stopped")
             }
-            Step::Attach(volume) => {
+            VolumeStep::Attach(volume) => {
                 let taken = instances
                     .get(me)
                     .map(|instance| instance.devices.as_slice())
@@ -243,7 +243,7 @@ impl Search<'_> {
                 ec2.attach_volume(&volume, me, device).await?;
                 format!("attaching {volume} as {device}")
             }
-            Step::EndWithMachine { volume, device } => {
+            VolumeStep::EndWithMachine { volume, device } => {
                 ec2.end_with_instance(me, &device).await?;
                 format!("{volume} will be deleted when this machine terminates")
             }

@@ -9,7 +9,7 @@ pub const USED: &str = "millgrid:used";
 
 /// One step, after which the state is read again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum VolumeStep {
     /// The volume is attached to this instance and ready.
     Use(String),
     /// Wait, for this reason.
@@ -44,51 +44,51 @@ pub fn next(
     instances: &BTreeMap<String, Instance>,
     me: &str,
     ends_with_machine: bool,
-) -> Step {
+) -> VolumeStep {
     let volume = match choose(volumes, me) {
         Ok(Some(volume)) => volume,
-        Ok(None) => return Step::Create,
-        Err(volumes) => return Step::Ambiguous(volumes),
+        Ok(None) => return VolumeStep::Create,
+        Err(volumes) => return VolumeStep::Ambiguous(volumes),
     };
     let id = volume.id.clone();
     let Some(attachment) = &volume.attachment else {
         return match volume.state {
-            VolumeState::Creating => Step::Wait(format!("{id} is being created")),
-            VolumeState::InUse => Step::Wait(format!("{id} is being detached")),
+            VolumeState::Creating => VolumeStep::Wait(format!("{id} is being created")),
+            VolumeState::InUse => VolumeStep::Wait(format!("{id} is being detached")),
             VolumeState::Available | VolumeState::Gone if volume.tags.contains_key(USED) => {
-                Step::Attach(id)
+                VolumeStep::Attach(id)
             }
-            VolumeState::Available | VolumeState::Gone => Step::Mark(id),
+            VolumeState::Available | VolumeState::Gone => VolumeStep::Mark(id),
         };
     };
     let holder = &attachment.instance;
     if !attachment.settled {
-        return Step::Wait(format!(
+        return VolumeStep::Wait(format!(
             "{id} is being attached to or detached from {holder}"
         ));
     }
     if holder == me {
         return match ends_with_machine && !attachment.ends_with_it {
-            true => Step::EndWithMachine {
+            true => VolumeStep::EndWithMachine {
                 volume: id,
                 device: attachment.device.clone(),
             },
-            false => Step::Use(id),
+            false => VolumeStep::Use(id),
         };
     }
     match instances
         .get(holder)
         .map(|instance| instance.state.as_str())
     {
-        Some("stopped") => Step::Detach {
+        Some("stopped") => VolumeStep::Detach {
             volume: id,
             instance: holder.clone(),
         },
         // EC2 detaches the volume once the instance is terminated.
-        Some(state) => Step::Wait(format!(
+        Some(state) => VolumeStep::Wait(format!(
             "{id} belongs to {holder}, which is {state}; stop or terminate that one"
         )),
-        None => Step::Wait(format!("{id} belongs to {holder}, which EC2 doesn't list")),
+        None => VolumeStep::Wait(format!("{id} belongs to {holder}, which EC2 doesn't list")),
     }
 }
 
@@ -173,14 +173,14 @@ mod tests {
             .map(|state| (format!("i-{state}"), instance(state)))
             .into();
         let step = match next(&volumes, &instances, "me", false) {
-            Step::Use(id) => format!("use {id}"),
-            Step::Wait(_) => "wait".to_owned(),
-            Step::Create => "create".to_owned(),
-            Step::Mark(id) => format!("mark {id}"),
-            Step::Detach { volume, instance } => format!("detach {volume} from {instance}"),
-            Step::Attach(id) => format!("attach {id}"),
-            Step::EndWithMachine { volume, .. } => format!("end {volume}"),
-            Step::Ambiguous(ids) => format!("which of {}", ids.join(" ")),
+            VolumeStep::Use(id) => format!("use {id}"),
+            VolumeStep::Wait(_) => "wait".to_owned(),
+            VolumeStep::Create => "create".to_owned(),
+            VolumeStep::Mark(id) => format!("mark {id}"),
+            VolumeStep::Detach { volume, instance } => format!("detach {volume} from {instance}"),
+            VolumeStep::Attach(id) => format!("attach {id}"),
+            VolumeStep::EndWithMachine { volume, .. } => format!("end {volume}"),
+            VolumeStep::Ambiguous(ids) => format!("which of {}", ids.join(" ")),
         };
         assert_eq!(step, expected, "{volumes:?}");
     }
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_workers_own_volume_is_gone_with_it() {
-        let end = Step::EndWithMachine {
+        let end = VolumeStep::EndWithMachine {
             volume: "v1".to_owned(),
             device: "/dev/sdf".to_owned(),
         };
@@ -239,7 +239,7 @@ mod tests {
         );
         assert_eq!(
             next(&[volume("v1 used me ends")], &BTreeMap::new(), "me", true),
-            Step::Use("v1".to_owned())
+            VolumeStep::Use("v1".to_owned())
         );
     }
 }

@@ -9,14 +9,14 @@ pub struct Block {
     /// The line of its fence in the file, from 1.
     pub line: usize,
     /// The block's commands, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ConsoleStep>,
     /// Whether the block follows the line `<!-- sample -->`.
     pub is_sample: bool,
 }
 
 impl Block {
     /// Whether a step has printed what the block shows.
-    pub fn accepts(&self, step: &Step, output: &str) -> bool {
+    pub fn accepts(&self, step: &ConsoleStep, output: &str) -> bool {
         let expected: Vec<&str> = step.expected.iter().map(String::as_str).collect();
         let found: Vec<&str> = output.lines().collect();
         if self.is_sample {
@@ -29,7 +29,7 @@ impl Block {
 
 /// A command and what it prints.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct ConsoleStep {
     /// The command, without the prompt.
     pub command: String,
     /// Lines; `...` stands for any number of them, and inside a line for any text.
@@ -55,7 +55,7 @@ pub fn blocks(text: &str) -> Vec<Block> {
             Some(_) if line == "```" => blocks.extend(open.take()),
             Some(block) => match line.strip_prefix("$ ") {
                 Some(command) => {
-                    block.steps.push(Step {
+                    block.steps.push(ConsoleStep {
                         command: command.to_owned(),
                         expected: Vec::new(),
                     });
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn blocks_are_found_with_their_commands() {
         let text = "a\n```console\n$ one\nx\n...\n$ two\n```\n```sh\n$ three\n```\n";
-        let step = |command: &str, expected: &[&str]| Step {
+        let step = |command: &str, expected: &[&str]| ConsoleStep {
             command: command.to_owned(),
             expected: expected.iter().map(|&line| line.to_owned()).collect(),
         };
