@@ -30,6 +30,9 @@ const OUTSIDE: [&str; 9] = [
     "tracing",
 ];
 
+/// The crate that the tests of every layer may import.
+const TEST_NEEDS: &str = "test-needs";
+
 /// One crate's allowed dependencies. A crate without a row has no place in the architecture yet.
 struct Layer {
     package: &'static str,
@@ -46,7 +49,7 @@ enum ExternalCrates {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 24] = [
+const LAYERS: [Layer; 25] = [
     Layer {
         package: "proto",
         members: &[],
@@ -173,11 +176,16 @@ const LAYERS: [Layer; 24] = [
         members: &["proto", "scheduler", "coordinator-core"],
         others: ExternalCrates::Pure(&["csv", "clap"]),
     },
+    Layer {
+        package: TEST_NEEDS,
+        members: &[],
+        others: ExternalCrates::Not(&OUTSIDE),
+    },
     // These crates drive the programs from outside and must not know what is inside; attacks speak to them as clients
     // and workers can.
     Layer {
         package: "e2e",
-        members: &["client", "proto"],
+        members: &["client", "proto", TEST_NEEDS],
         others: ExternalCrates::Not(&["tokio", "tonic", "raft"]),
     },
     Layer {
@@ -203,6 +211,7 @@ const LAYERS: [Layer; 24] = [
             "millgrid-http",
             "proto",
             "scheduler",
+            TEST_NEEDS,
         ],
         others: ExternalCrates::Not(&["raft"]),
     },
@@ -219,7 +228,7 @@ const LAYERS: [Layer; 24] = [
     },
     Layer {
         package: "xtask",
-        members: &[],
+        members: &[TEST_NEEDS],
         others: ExternalCrates::Not(&["tokio", "tonic", "raft"]),
     },
 ];
@@ -254,6 +263,9 @@ pub fn check(packages: &[Package]) -> Vec<Violation> {
 impl Layer {
     fn refuses(&self, dependency: &Dependency, members: &[&str]) -> Option<String> {
         let name = dependency.name.as_str();
+        if name == TEST_NEEDS && dependency.kind == Kind::Dev {
+            return None;
+        }
         if members.contains(&name) {
             // Tests may not reach across a layer either: what they need from there belongs in `e2e`.
             if !self.members.contains(&name) {
@@ -305,7 +317,13 @@ mod tests {
             name: name.to_owned(),
             dependencies: Vec::new(),
         };
-        let found = check(&[with, plain("proto"), plain("scheduler"), plain("client")]);
+        let found = check(&[
+            with,
+            plain("proto"),
+            plain("scheduler"),
+            plain("client"),
+            plain(TEST_NEEDS),
+        ]);
         found.into_iter().map(|broken| broken.problem).collect()
     }
 
@@ -335,6 +353,15 @@ mod tests {
             ["it may not import `scheduler`"]
         );
         assert!(check_one("millgrid", "client", Kind::Normal, &[]).is_empty());
+    }
+
+    #[test]
+    fn every_crate_may_probe_the_machine_but_only_in_its_tests() {
+        assert!(check_one("scheduler", TEST_NEEDS, Kind::Dev, &[]).is_empty());
+        assert_eq!(
+            check_one("millgrid", TEST_NEEDS, Kind::Normal, &[]),
+            ["it may not import `test-needs`"]
+        );
     }
 
     #[test]
