@@ -5,7 +5,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::ensure;
+use anyhow::Context;
+use test_needs::Need;
 
 use crate::{
     process::{self, Interrupt},
@@ -35,11 +36,13 @@ pub fn run(
     interrupt: &Interrupt,
     options: &Options,
 ) -> anyhow::Result<ExitCode> {
-    let is_root = rustix::process::geteuid().is_root();
-    ensure!(
-        is_root || options.minutes == 0,
-        "partitions need root; `--minutes 0` runs only the simulation"
-    );
+    if options.minutes > 0 {
+        // The sandbox takes the same capabilities as the partitions, and its probe works before `ip` is installed.
+        Need::Sandbox
+            .probe()
+            .context("can't partition real processes; `--minutes 0` runs only the simulation")?;
+    }
+
     workspace.build(
         BINARIES.into_iter().chain(["simulation", "proof"]),
         interrupt,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use test_needs::Need;
 
 use crate::{
     process::{self, Interrupt},
@@ -109,10 +110,7 @@ pub fn unpack(
 /// The root file system of a minimal Debian. Tests share it, so they copy it and never change it.
 pub fn debian_root(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
     cached(workspace.cache("debian-root"), DEBOOTSTRAP, |directory| {
-        ensure!(
-            rustix::process::geteuid().is_root(),
-            "debootstrap needs root"
-        );
+        Need::Mounts.probe().context("can't run debootstrap")?;
         script(
             directory,
             DEBOOTSTRAP,

@@ -14,6 +14,7 @@ use std::{
 
 use e2e::{bare, until};
 use fake::Aws;
+use test_needs::Need;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const WORKER: &str = r#"
@@ -114,17 +115,16 @@ impl Machine {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    /// Has a volume's device appear, if this system can have one.
-    fn plug_in(&mut self, volume: &str) -> bool {
+    /// Makes a volume's device appear.
+    fn plug_in(&mut self, volume: &str) {
         let image = self.folder.path().join("image");
         fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
         let made = Command::new("/sbin/losetup")
             .args(["--find", "--show"])
             .arg(image)
-            .output();
-        let Some(made) = made.ok().filter(|made| made.status.success()) else {
-            return false;
-        };
+            .output()
+            .unwrap();
+        assert!(made.status.success(), "{made:?}");
         let device = String::from_utf8(made.stdout).unwrap().trim().to_owned();
         for folder in ["sys/block/nvme1n1/device", "dev", "etc"] {
             fs::create_dir_all(self.at(folder)).unwrap();
@@ -136,7 +136,6 @@ impl Machine {
         .unwrap();
         symlink(&device, self.at("dev/nvme1n1")).unwrap();
         self.device = Some(device);
-        true
     }
 
     fn unmount(&self) {
@@ -240,11 +239,16 @@ fn wrong_user_data_is_no_reason_to_try_again() {
 
 #[test]
 fn a_coordinators_volume_comes_back_with_what_was_on_it() {
-    let mut machine = Machine::new(COORDINATOR);
-    if !machine.plug_in("vol-1") {
-        println!("SKIPPED: loop devices need root, and a system that has them");
+    if !test_needs::are_met(&[
+        Need::Mounts,
+        Need::LoopDevices,
+        Need::Program("/sbin/mkfs.ext4"),
+    ]) {
         return;
     }
+
+    let mut machine = Machine::new(COORDINATOR);
+    machine.plug_in("vol-1");
     let shared = machine.folder.path().join("shared");
     fs::create_dir(&shared).unwrap();
     let log = machine.folder.path().join("mounts");

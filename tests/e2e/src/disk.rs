@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, process::Command, thread};
 
-use crate::permission::skip;
+use test_needs::Need;
 
 /// A mounted tmpfs; dropping it unmounts it.
 pub struct Disk(PathBuf);
@@ -11,19 +11,17 @@ impl Disk {
     /// Mounts a disk of `mib` MiB on a folder. Where that isn't permitted it reports a skip and returns `None`.
     #[track_caller]
     pub fn mount(folder: PathBuf, mib: u64) -> Option<Self> {
+        if !Need::Mounts.is_met() {
+            return None;
+        }
+
         let size = format!("size={mib}m");
         let output = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
             .arg(&folder)
             .output()
             .unwrap();
-        if !output.status.success() {
-            skip(
-                "a disk of its own (root)",
-                String::from_utf8_lossy(&output.stderr).trim(),
-            );
-            return None;
-        }
+        assert!(output.status.success(), "{output:?}");
         Some(Self(folder))
     }
 }

@@ -14,11 +14,11 @@ use std::{
 
 use serde_json::Value;
 use tempfile::TempDir;
+use test_needs::Need;
 
 use crate::{
     command_line::{COORDINATORS, CommandLine},
     output::{Finished, Running, show_end},
-    permission::skip,
     ports, processes,
     programs::Environment,
 };
@@ -92,12 +92,10 @@ impl Grid {
         }
     }
 
-    /// A grid of the test's own whose tasks have users of their own; `None` where that isn't permitted, which is said and
-    /// under `CI=true` is a failure.
+    /// A grid of the test's own whose tasks run in sandboxes. Where they can't, it reports a skip and returns `None`.
     #[track_caller]
     pub fn start_sandboxed(options: Options) -> Option<Test> {
-        if !rustix::process::geteuid().is_root() {
-            skip("root", "no other can give tasks other users");
+        if !Need::Sandbox.is_met() {
             return None;
         }
         Some(Self::start(Options {

@@ -16,8 +16,7 @@ use std::{
 };
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-
-use crate::permission::skip;
+use test_needs::Need;
 
 /// The folder in which `ip netns` keeps its names.
 const NAMES: &str = "/run/netns";
@@ -53,11 +52,15 @@ struct Host {
 }
 
 impl Network {
-    /// Hosts of these names, at most 15 letters each; `None` where namespaces aren't permitted, which is said and
-    /// under `CI=true` is a failure.
+    /// Hosts of these names, at most 15 letters each. Where namespaces aren't permitted, it reports a skip and
+    /// returns `None`.
     #[track_caller]
     pub fn of(names: &[&str]) -> Option<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        if !Need::NetworkNamespaces.is_met() {
+            return None;
+        }
+
         sweep();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         // From here on whatever was made is removed, also when the rest fails.
@@ -71,10 +74,7 @@ impl Network {
                 .iter()
                 .map(|name| format!("netns add {}", network.namespace(name))),
         );
-        if let Err(reason) = ip(None, &make) {
-            skip("network namespaces (root, and `ip` of iproute2)", &reason);
-            return None;
-        }
+        must(None, &make);
         network.wire(names);
         Some(network)
     }

@@ -159,7 +159,6 @@ mod tests {
             Need::Mounts,
             Need::NetworkNamespaces,
             Need::Sandbox,
-            Need::LoopDevices,
         ] {
             // `--nocapture` shows what this machine allows.
             match need.probe() {

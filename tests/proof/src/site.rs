@@ -42,8 +42,7 @@ pub struct Site<'s3> {
 impl<'s3> Site<'s3> {
     pub fn start(s3: &'s3 Grid, has_accounting: bool) -> anyhow::Result<Self> {
         let hosts = [&COORDINATORS[..], &WORKERS, &[CLIENT]].concat();
-        let network =
-            Network::of(&hosts).context("network namespaces need root, and `ip` of iproute2")?;
+        let network = Network::of(&hosts).context("can't create network namespaces")?;
         let relay = S3Relay::start(s3);
         let uplinks = hosts
             .iter()

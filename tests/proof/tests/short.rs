@@ -2,10 +2,12 @@
 
 use std::process::Command;
 
+use test_needs::Need;
+
 #[test]
 fn a_few_faults_lose_and_double_nothing() {
-    if !rustix::process::geteuid().is_root() {
-        return e2e::skip("root", "no other can make network namespaces");
+    if !Need::NetworkNamespaces.is_met() {
+        return;
     }
     let evidence = concat!(env!("CARGO_TARGET_TMPDIR"), "/proof");
     let mut proof = Command::new(env!("CARGO_BIN_EXE_proof"));

@@ -14,6 +14,7 @@ use e2e::{CommandLine, Options};
 use millgrid_http::Service;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use test_needs::Need;
 use tokio::time::sleep;
 
 use super::{milliseconds, shrunk, submits};
@@ -61,10 +62,7 @@ pub async fn rates(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
 /// Runs one job after the other on a sandboxed worker. The first pulls the image, and doesn't count.
 pub fn latency() -> anyhow::Result<Vec<Figure>> {
-    ensure!(
-        rustix::process::geteuid().is_root(),
-        "a sandboxed worker needs root"
-    );
+    Need::Sandbox.probe()?;
     let grid = Loaded::start_with(Options {
         workers: 1,
         cpus: 2,

@@ -62,7 +62,7 @@ pub const PEERS: [(&str, &str); 7] = [
 
 fn isolated(measure: fn() -> anyhow::Result<Vec<Figure>>) -> anyhow::Result<Vec<Figure>> {
     Network::of(&["peers"])
-        .context("a network namespace needs root, and `ip` of iproute2")?
+        .context("can't create a network namespace")?
         .on("peers", measure)
 }
 

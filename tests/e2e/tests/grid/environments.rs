@@ -1,8 +1,9 @@
 //! Environments mean what their files mean to uv, micromamba and pixi. No test needs an index or a remote channel.
 
-use std::{env, fs, path::Path};
+use std::fs;
 
 use e2e::{CommandLine, Grid, Options, Test};
+use test_needs::Need;
 
 use crate::access::User;
 
@@ -18,14 +19,8 @@ const CHANNEL: &str = r#"set -e; mkdir -p channel/{noarch,linux-64,linux-aarch64
     echo "{\"packages\":{\"greet-1-0.tar.bz2\":$record}}" > noarch/repodata.json"#;
 
 /// A sandboxed worker that has the tool, and the files that a script writes; `None` where that can't run.
-fn start(tool: &str, files: &str) -> Option<Test> {
-    let has_tool =
-        env::split_paths(&env::var_os("PATH")?).any(|directory| directory.join(tool).is_file());
-    if !has_tool || !Path::new("/usr/bin/python3").exists() {
-        e2e::skip(
-            &format!("{tool} and /usr/bin/python3"),
-            "`cargo xtask test --only e2e` installs uv and pixi",
-        );
+fn start(tool: &'static str, files: &str) -> Option<Test> {
+    if !test_needs::are_met(&[Need::Program(tool), Need::Program("/usr/bin/python3")]) {
         return None;
     }
     let grid = Grid::start_sandboxed(Options {

@@ -8,6 +8,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 
 use e2e::{CommandLine, Finished, Grid, Machine, Options, Test, text, until};
 use serde_json::json;
+use test_needs::Need;
 
 use crate::{SHORT_TIMEOUT, access::User};
 use layouts::{CREDENTIALS, Layout, PROGRAMS, Registry};
@@ -24,9 +25,9 @@ fn fetched(name: &str) -> Option<PathBuf> {
         .join("xtask")
         .join(name);
     if !path.exists() {
-        e2e::skip(
+        test_needs::skip(
             name,
-            "`cargo xtask test --only e2e` gets it, as root on Debian",
+            "`cargo xtask test --only e2e` gets it on Debian, as root with CAP_SYS_ADMIN",
         );
         return None;
     }
@@ -319,8 +320,8 @@ fn a_hostile_image_gains_nothing() {
 
 #[test]
 fn the_unpacker_has_no_rights_when_it_begins_to_read() {
-    if !rustix::process::geteuid().is_root() {
-        return e2e::skip("root", "no other can become a task's user");
+    if !Need::OtherUsers.is_met() {
+        return;
     }
     let mut command = e2e::bare("millgrid-worker");
     let user = "2000997001";

@@ -174,6 +174,7 @@ fn where_tasks_can_have_no_users_or_no_way_to_their_files_it_is_refused() {
     let output = Running::start(command.args(["dev", "--sandbox", "--detach", "--state", &state]))
         .output()
         .exits(2);
+    // `dev --sandbox` checks the user id, not the capabilities, so root gets this far in any container.
     let expected = match rustix::process::geteuid().is_root() {
         true => format!("`{}` is closed", home.path().display()),
         false => "needs root".to_owned(),

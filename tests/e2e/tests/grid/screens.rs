@@ -5,7 +5,8 @@
 
 use std::{fs, path::Path};
 
-use e2e::{CommandLine, Grid, Options, skip, until};
+use e2e::{CommandLine, Grid, Options, until};
+use test_needs::Need;
 
 use crate::SHORT_TIMEOUT;
 
@@ -92,9 +93,6 @@ fn check(columns: usize) {
         workers: 1,
         ..Options::default()
     });
-    if grid.shell("command -v tmux").code != 0 {
-        return skip("tmux", "install it with `apt-get install tmux`");
-    }
     fs::write(grid.file("align.sh"), SCRIPT).unwrap();
     let ann = grid
         .dev("env", &["--user", "ann", "--role", "admin"])
@@ -142,6 +140,10 @@ fn check(columns: usize) {
 
 #[test]
 fn a_failing_array_and_its_retry_look_as_recorded_at_80_and_200_columns() {
+    if !Need::Program("tmux").is_met() {
+        return;
+    }
+
     check(80);
     check(200);
 }

@@ -20,7 +20,7 @@ fn two_workers() -> Test {
 fn python() -> Option<String> {
     let python = env::var("MILLGRID_TEST_TORCH_PYTHON");
     python
-        .inspect_err(|_| e2e::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set"))
+        .inspect_err(|_| test_needs::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set"))
         .ok()
 }
 

@@ -6,12 +6,12 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    process::Command,
     time::{Duration, SystemTime},
 };
 
 use e2e::{CommandLine, Grid, Machine, Network, Options, Test, Uplink, until};
 use serde_json::json;
+use test_needs::Need;
 
 use crate::layouts::Layout;
 
@@ -72,8 +72,7 @@ impl ThreeWorkers {
 
     /// Also builds `allreduce` in the shared directory.
     fn start_with_mpi() -> Option<Self> {
-        if Command::new("mpicc").arg("--version").output().is_err() {
-            e2e::skip("Open MPI", "`mpicc` is not installed");
+        if !Need::Program("mpicc").is_met() {
             return None;
         }
         let rack = Self::start(None)?;
@@ -185,7 +184,7 @@ fn srun_starts_an_mpi_program_on_the_nodes_of_a_batch_script() {
 #[test]
 fn torchrun_needs_no_options() {
     let Some(python) = env::var_os("MILLGRID_TEST_TORCH_PYTHON").map(PathBuf::from) else {
-        return e2e::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set");
+        return test_needs::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set");
     };
     let Some(rack) = ThreeWorkers::start(python.ancestors().nth(2)) else {
         return;

@@ -27,7 +27,7 @@ fn the_nightly_report_sums_the_overdue_invoices() {
 fn follow_with_torch(recipe: &str, workers: u32) {
     match env::var_os("MILLGRID_TEST_TORCH_PYTHON") {
         Some(python) => follow(recipe, workers, Path::new(&python).parent()),
-        None => e2e::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set"),
+        None => test_needs::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set"),
     }
 }
 

@@ -50,7 +50,7 @@ fn run(grid: &Grid, command: &str) -> String {
 #[test]
 fn toil_runs_a_workflow() {
     let Ok(python) = env::var("MILLGRID_TEST_TOIL_PYTHON") else {
-        return e2e::skip("Toil", "MILLGRID_TEST_TOIL_PYTHON is not set");
+        return test_needs::skip("Toil", "MILLGRID_TEST_TOIL_PYTHON is not set");
     };
     let grid = Grid::start(Options {
         workers: 1,
@@ -77,7 +77,7 @@ fn rslurm_applies_a_function_and_waits_for_it() {
         .stdout
         == "missing\n"
     {
-        return e2e::skip("R with rslurm", "it is not installed");
+        return test_needs::skip("R with rslurm", "it is not installed");
     }
     fs::write(grid.file("apply.R"), RSLURM).unwrap();
     assert_eq!(run(&grid, "Rscript apply.R"), "total 210 TRUE \n");

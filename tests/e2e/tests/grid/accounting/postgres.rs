@@ -48,7 +48,7 @@ impl Postgres {
             .map(|version| version.path().join("bin"))
             .find(|bin| bin.join("initdb").exists())
         else {
-            e2e::skip("PostgreSQL", "install the package `postgresql`");
+            test_needs::skip("PostgreSQL", "install the package `postgresql`");
             return None;
         };
         let host =

@@ -10,6 +10,7 @@ use std::{
 use e2e::{CommandLine, Finished, Grid, Network, Options, Running, Test, eventually, text};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_needs::Need;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -24,13 +25,17 @@ pub struct Podman {
 impl Podman {
     /// Moves the calling thread into a new network. `None` if that, podman or the `needed` path is unavailable.
     pub fn start(needed: &Path) -> Option<Self> {
-        if !needed.exists() || Command::new("podman").arg("--version").output().is_err() {
-            e2e::skip(
-                "podman and the container image",
-                "`cargo xtask test` and `soak` get them, as root on Debian",
+        if !test_needs::are_met(&[Need::Sandbox, Need::Program("podman")]) {
+            return None;
+        }
+        if !needed.exists() {
+            test_needs::skip(
+                "the container image",
+                "`cargo xtask test` and `soak` build it, on Debian or Ubuntu",
             );
             return None;
         }
+
         let network = Network::of(&["grid"])?;
         network.enter("grid");
         let grid = Grid::start(Options {

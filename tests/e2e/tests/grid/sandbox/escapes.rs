@@ -11,8 +11,9 @@ use std::{
     process::Command,
 };
 
-use e2e::{CommandLine, Grid, Machine, Options, skip, text};
+use e2e::{CommandLine, Grid, Machine, Options, text};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
+use test_needs::Need;
 
 use super::{pid_in, start_waiting, succeeds};
 use crate::SHORT_TIMEOUT;
@@ -26,10 +27,14 @@ fn shell(script: &str) {
 #[test]
 #[allow(unsafe_code)]
 fn every_attempt_to_get_out_is_refused() {
-    // SAFETY: the thread keeps its table of descriptors. The namespace is its own, and that of the processes it starts.
-    let apart = std::thread::spawn(|| match unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {
-        Ok(()) => try_to_get_out(),
-        Err(error) => skip("a network namespace (root)", &error.to_string()),
+    if !Need::NetworkNamespaces.is_met() {
+        return;
+    }
+
+    let apart = std::thread::spawn(|| {
+        // SAFETY: the thread keeps its table of descriptors. The namespace is its own, and that of the processes it starts.
+        unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.unwrap();
+        try_to_get_out();
     });
     apart.join().unwrap();
 }

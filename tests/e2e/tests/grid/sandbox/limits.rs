@@ -25,7 +25,10 @@ fn has_cgroups(grid: &Test) -> bool {
     let worker = grid.worker("small");
     let found = text(&worker["labels"], "sandbox_limits") != "watched";
     if !found {
-        eprintln!("SKIPPED in part: the worker may make no cgroups here");
+        test_needs::skip(
+            "cgroups for some of its checks",
+            "the worker can't create any",
+        );
     }
     found
 }

@@ -1,20 +1,15 @@
 //! `--uv` and `--requirements`.
 
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
 use e2e::{CommandLine, Finished, Grid, Options, Test};
+use test_needs::Need;
 
 use crate::access::User;
 
 /// A sandboxed worker, and a project in the test's directory; `None` where that can't run.
 fn start() -> Option<Test> {
-    let has_uv = std::env::split_paths(&std::env::var_os("PATH")?)
-        .any(|directory| directory.join("uv").is_file());
-    if !has_uv || !Path::new("/usr/bin/python3").exists() {
-        e2e::skip(
-            "uv and /usr/bin/python3",
-            "`cargo xtask test --only e2e` installs uv",
-        );
+    if !test_needs::are_met(&[Need::Program("uv"), Need::Program("/usr/bin/python3")]) {
         return None;
     }
     let grid = Grid::start_sandboxed(Options {
