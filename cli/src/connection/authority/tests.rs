@@ -1,5 +1,7 @@
 use std::os::unix::fs::PermissionsExt;
 
+use test_needs::Need;
+
 use super::*;
 
 #[test]
@@ -15,38 +17,41 @@ fn a_certificate_says_who_its_holder_is() {
     )
     .unwrap();
     assert!(files.cert.ends_with("out/w1.pem"));
-    // rcgen reads only authorities; openssl, where it is there, reads all.
     for key in [&files.key, &dir.path().join("ca.key")] {
         assert_eq!(
             fs::metadata(key).unwrap().permissions().mode() & 0o777,
             0o600
         );
     }
+
+    // rcgen can parse only the certificates of CAs.
+    if !Need::Program("openssl").is_met() {
+        return;
+    }
     let shown = std::process::Command::new("openssl")
         .args(["x509", "-noout", "-text", "-in"])
         .arg(&files.cert)
-        .output();
-    if let Ok(shown) = shown {
-        let text = String::from_utf8(shown.stdout).unwrap();
-        for expected in [
-            "O = millgrid, OU = worker, CN = w1",
-            "TLS Web Client Authentication",
-            "IP Address:10.0.0.1",
-        ] {
-            let plain = text
-                .replace("O=", "O = ")
-                .replace("OU=", "OU = ")
-                .replace("CN=", "CN = ");
-            assert!(plain.contains(expected), "{expected} is not in {text}");
-        }
-        assert!(!text.contains("TLS Web Server Authentication"));
-        let verify = std::process::Command::new("openssl")
-            .args(["verify", "-CAfile"])
-            .arg(dir.path().join("ca.pem"))
-            .arg(&files.cert)
-            .output();
-        assert!(verify.unwrap().status.success());
+        .output()
+        .unwrap();
+    let text = String::from_utf8(shown.stdout).unwrap();
+    for expected in [
+        "O = millgrid, OU = worker, CN = w1",
+        "TLS Web Client Authentication",
+        "IP Address:10.0.0.1",
+    ] {
+        let plain = text
+            .replace("O=", "O = ")
+            .replace("OU=", "OU = ")
+            .replace("CN=", "CN = ");
+        assert!(plain.contains(expected), "{expected} is not in {text}");
     }
+    assert!(!text.contains("TLS Web Server Authentication"));
+    let verify = std::process::Command::new("openssl")
+        .args(["verify", "-CAfile"])
+        .arg(dir.path().join("ca.pem"))
+        .arg(&files.cert)
+        .output();
+    assert!(verify.unwrap().status.success());
 }
 
 #[test]

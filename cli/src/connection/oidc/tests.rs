@@ -1,10 +1,12 @@
 use std::{
     env,
-    io::{BufRead, BufReader, ErrorKind},
+    io::{BufRead, BufReader},
     net::TcpListener,
     process::{Child, Command, Stdio},
     thread,
 };
+
+use test_needs::Need;
 
 use super::*;
 
@@ -170,6 +172,10 @@ struct Certified {
 impl Certified {
     /// Starts the provider; `None` where it cannot run.
     fn start() -> Option<Self> {
+        if !test_needs::are_met(&[Need::Downloads, Need::Program("node")]) {
+            return None;
+        }
+
         let script = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../tests/e2e/oidc/provider.mjs"
@@ -181,22 +187,16 @@ impl Certified {
             .arg(program.ancestors().nth(2).unwrap())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let mut process = match node.spawn() {
-            Ok(process) => process,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                eprintln!("SKIPPED: it needs Node.js");
-                return None;
-            }
-            Err(error) => panic!("{error}"),
-        };
+        let mut process = node.spawn().unwrap();
         let mut issuer = String::new();
         BufReader::new(process.stdout.take().unwrap())
             .read_line(&mut issuer)
             .unwrap();
         if issuer.is_empty() {
             let ended = process.wait().unwrap();
-            eprintln!(
-                "SKIPPED: it needs `oidc-provider` of the npm registry, which ended with {ended}"
+            test_needs::skip(
+                "`oidc-provider` of the npm registry",
+                format!("node ended with {ended}"),
             );
             return None;
         }

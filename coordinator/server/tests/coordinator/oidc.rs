@@ -2,13 +2,14 @@
 
 use std::{
     env,
-    io::{BufRead, BufReader, ErrorKind},
+    io::{BufRead, BufReader},
     process::{Child, Command, Stdio},
 };
 
 use coordinator::auth::issuing::oidc::{Provider, Settings};
 use millgrid_http::Service;
 use serde_json::Value;
+use test_needs::Need;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/oidc");
 
@@ -67,27 +68,29 @@ struct Certified {
 impl Certified {
     /// Starts the provider. Prints a notice and returns `None` if it can't run here.
     fn start() -> Option<Self> {
+        if !test_needs::are_met(&[Need::Downloads, Need::Program("node")]) {
+            return None;
+        }
+
         // npm's packages are kept beside cargo's output; this program is in `release/deps/`.
         let program = env::current_exe().unwrap();
         let mut node = Command::new("node");
         node.arg(format!("{FOLDER}/provider.mjs"))
             .arg(program.ancestors().nth(2).unwrap());
-        let mut process = match node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn() {
-            Ok(process) => process,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                eprintln!("SKIPPED: it needs Node.js");
-                return None;
-            }
-            Err(error) => panic!("{error}"),
-        };
+        let mut process = node
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let mut issuer = String::new();
         BufReader::new(process.stdout.take().unwrap())
             .read_line(&mut issuer)
             .unwrap();
         if issuer.is_empty() {
             let ended = process.wait().unwrap();
-            eprintln!(
-                "SKIPPED: it needs `oidc-provider` of the npm registry, which can't be had ({ended})"
+            test_needs::skip(
+                "`oidc-provider` of the npm registry",
+                format!("node ended with {ended}"),
             );
             return None;
         }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use e2e::{CommandLine, Grid, Options};
+use test_needs::Need;
 
 const CODE: &str = r#"set -e; mkdir -p src/lab
     printf '[project]\nname = "lab"\nversion = "1"\ndependencies = ["six"]\n' > pyproject.toml
@@ -18,6 +19,10 @@ const MANIFEST: &str = "[workspace]\nchannels = ['conda-forge']\nplatforms = ['l
 
 #[test]
 fn a_sweep_of_a_conda_project_builds_one_environment_for_each_worker() {
+    if !test_needs::are_met(&[Need::Program("micromamba"), Need::PyPi]) {
+        return;
+    }
+
     sweep(
         &format!("echo '{ENVIRONMENT}' > environment.yml"),
         "--conda environment.yml",
@@ -26,6 +31,10 @@ fn a_sweep_of_a_conda_project_builds_one_environment_for_each_worker() {
 
 #[test]
 fn a_sweep_of_a_locked_pixi_project_builds_one_environment_for_each_worker() {
+    if !test_needs::are_met(&[Need::Program("pixi"), Need::PyPi]) {
+        return;
+    }
+
     sweep(
         &format!("echo {{}} > names.json; echo \"{MANIFEST}\" > pixi.toml; pixi lock"),
         "--pixi",

@@ -3,6 +3,7 @@
 use std::{fs, net::TcpListener, time::Duration};
 
 use e2e::{CommandLine, Grid, Options, Running, eventually};
+use test_needs::Need;
 
 /// Starts a kernel over HTTP, and has it evaluate an expression over a WebSocket.
 const CLIENT: &str = r#"
@@ -23,6 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_jupyter_kernel_answers_through_a_forwarded_port() {
+    if !Need::PyPi.is_met() {
+        return;
+    }
+
     let Some(grid) = Grid::start_sandboxed(Options {
         workers: 1,
         ..Options::default()

@@ -3,6 +3,7 @@
 use std::{env, path::Path};
 
 use e2e::{Grid, Options, follow_pages};
+use test_needs::Need;
 
 #[test]
 fn the_pytorch_sweep_trains_a_model_for_each_learning_rate() {
@@ -16,6 +17,10 @@ fn multi_node_training_resumes_after_a_spot_interruption() {
 
 #[test]
 fn the_sample_sheet_is_measured_with_a_conda_tool_and_merged() {
+    if !test_needs::are_met(&[Need::Program("micromamba"), Need::Downloads]) {
+        return;
+    }
+
     follow("sample-sheet", 1, None);
 }
 

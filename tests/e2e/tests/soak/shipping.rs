@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs, time::Duration};
 
 use e2e::{CommandLine, Grid, Options, text, until};
+use test_needs::Need;
 
 const PROJECT: &str = r#"set -e; mkdir -p src/lab data
     printf '[project]\nname = "lab"\nversion = "1"\nrequires-python = ">=3.9"\ndependencies = ["pandas"]\n' > pyproject.toml
@@ -31,6 +32,10 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_sweep_of_a_uv_project_uploads_once_and_builds_one_environment() {
+    if !Need::PyPi.is_met() {
+        return;
+    }
+
     let Some(grid) = Grid::start_sandboxed(Options {
         workers: 1,
         cpus: 8,

@@ -8,6 +8,7 @@ use std::{
 };
 
 use e2e::{CommandLine, Grid, Options, Running, bare, text, until};
+use test_needs::Need;
 
 use super::Needs;
 use crate::SHORT_TIMEOUT;
@@ -82,17 +83,16 @@ fn the_examples_of_logins_run() {
             );
         } else if provider.is_some() {
             logs_in_as(BY_BROWSER);
-        } else {
-            eprintln!(
-                "SKIPPED: `{example}` needs Node.js, and `oidc-provider` of the npm registry"
-            );
         }
     }
 }
 
-/// The provider of `tests/e2e/oidc` and its issuer; `None` where it can't be installed.
+/// The provider of `tests/e2e/oidc` and its issuer; where it can't be installed, this reports a skip.
 fn start_provider() -> Option<(Running, String)> {
-    Command::new("node").arg("--version").output().ok()?;
+    if !test_needs::are_met(&[Need::Downloads, Need::Program("node")]) {
+        return None;
+    }
+
     let (reader, writer) = io::pipe().unwrap();
     let mut node = Command::new("node");
     // npm's packages are kept beside the built programs.
@@ -105,8 +105,14 @@ fn start_provider() -> Option<(Running, String)> {
     );
     // The command's copy of the pipe would hide the end of a provider that fails.
     drop(node);
-    let issuer = BufReader::new(reader).lines().next()?.unwrap();
-    Some((provider, issuer))
+    let Some(issuer) = BufReader::new(reader).lines().next() else {
+        test_needs::skip(
+            "`oidc-provider` of the npm registry",
+            "the provider didn't start",
+        );
+        return None;
+    };
+    Some((provider, issuer.unwrap()))
 }
 
 /// A grid that trusts AWS and this issuer, and has a role for the one user of each.
