@@ -22,6 +22,7 @@ from typing import Any
 import pytest
 
 import millgrid
+import needs
 from conftest import PORTS
 from millgrid._dev import DevGrid
 
@@ -83,14 +84,14 @@ def make_layout(folder: Path, marks: list[str]) -> None:
 LOOK = "(os := __import__('os')).getuid(), os.path.exists('/bin/ls'), open('/proc/self/environ').read().split(chr(0))"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="images need a worker that root starts")
 def test_each_image_has_a_fork_server_of_its_own(client: millgrid.DevClient, tmp_path: Path) -> None:
+    needs.SANDBOX.require()
     make_layout(tmp_path, ["a", "b"])
     check_fork_servers(client, f"oci:{tmp_path}")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give tasks other users")
 def test_fork_servers_run_in_images_under_the_sandbox_too(client: millgrid.DevClient) -> None:
+    needs.SANDBOX.require()
     # Tasks run as other users, to whom the folders of pytest are closed.
     with tempfile.TemporaryDirectory(prefix="millgrid-dev-") as folder:
         Path(folder).chmod(0o711)

@@ -8,15 +8,18 @@ import images
 import pytest
 import sts
 from checked import Api
+from emulator import needs
 from emulator.isolation import is_isolated, isolate
 from harness import Gateway, container, dev_grid
 
 
 @pytest.fixture(scope="session", autouse=True)
 def network():
-    if os.geteuid() != 0:
-        pytest.skip("sandboxed workers need root")
-    isolate()
+    needs.SANDBOX.require()
+    try:
+        isolate()
+    except OSError as error:
+        pytest.skip(f"it needs a network namespace (CAP_NET_ADMIN): {error}")
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ try:
     isolation.isolate()
     UNISOLATED = None
 except OSError as error:
-    UNISOLATED = f"the tests need root or unprivileged user namespaces: {error}"
+    UNISOLATED = f"it needs CAP_SYS_ADMIN and CAP_NET_ADMIN, or user namespaces: {error}"
 
 
 @pytest.fixture(autouse=True, scope="session")

@@ -1,9 +1,9 @@
-import os
 import shutil
 from contextlib import closing
 
 import pytest
 from control_plane import HOST, ControlPlane, run
+from emulator import needs
 from emulator.isolation import isolate
 
 
@@ -11,8 +11,7 @@ from emulator.isolation import isolate
 def network():
     if not all(shutil.which(tool) for tool in ("helm", "kube-apiserver", "etcd", "ip")):
         pytest.skip("needs helm, kube-apiserver, etcd and iproute2")
-    if os.geteuid() != 0:
-        pytest.skip("the tests' network needs root")
+    needs.NETWORK_NAMESPACES.require()
     isolate()
     # Without an address of its own, a bridge changes its address when pods come and go.
     run("ip", "link", "add", "name", "pods", "address", "02:00:00:00:00:01", "up", "type", "bridge")

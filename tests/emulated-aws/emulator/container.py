@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from . import provider
+from . import needs, provider
 
 TOOLS = ["ip", "losetup", "pgrep", "strip", "terraform", "unshare"]
 #: Names the container's cgroup, inside it.
@@ -30,11 +30,15 @@ def cgroup() -> Path:
 
 def missing() -> list[str]:
     """What this machine lacks for booting emulated ones."""
-    needs: dict[str, object] = {tool: shutil.which(tool) for tool in TOOLS}
-    needs |= {"root and loop devices": os.access("/dev/loop-control", os.W_OK) and os.geteuid() == 0}
-    needs |= {"cgroup version 2": _cgroups(), "Terraform's AWS provider": provider.program()}
-    needs |= {"a Debian root": os.environ.get("MILLGRID_BUILDER"), "the programs": os.environ.get("MILLGRID_PROGRAMS")}
-    return [name for name, found in needs.items() if not found]
+    found: dict[str, object] = {tool: shutil.which(tool) for tool in TOOLS}
+    found["a writable cgroup tree of version 2"] = _cgroups()
+    found["Terraform's AWS provider"] = provider.program()
+    found["a Debian root"] = os.environ.get("MILLGRID_BUILDER")
+    found["the programs"] = os.environ.get("MILLGRID_PROGRAMS")
+
+    privileges = [needs.SANDBOX, needs.NETWORK_NAMESPACES, needs.LOOP_DEVICES]
+    unmet = [need.unmet for need in privileges if need.unmet]
+    return unmet + [name for name, value in found.items() if not value]
 
 
 def call(command: list[str]) -> int:
@@ -60,4 +64,4 @@ def call(command: list[str]) -> int:
 
 def _cgroups() -> list[Path]:
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
-    return [Path(mount[1]) for mount in mounts if mount[2] == "cgroup2"]
+    return [Path(mount[1]) for mount in mounts if mount[2] == "cgroup2" and os.access(mount[1], os.W_OK)]

@@ -18,12 +18,13 @@ MARK = "MILLGRID_ISOLATED_NETWORK"
 def isolate() -> None:
     """Moves this thread and its future children to a new network namespace that has only loopback.
 
-    Without root this needs a user namespace, which the kernel grants only to a process with one thread.
+    Without CAP_SYS_ADMIN this needs a user namespace, which the kernel grants only to a process with one thread.
     """
     user, group = os.geteuid(), os.getegid()
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET | (CLONE_NEWUSER if user else 0)) != 0:
-        raise OSError(ctypes.get_errno(), "can't create a network namespace")
-    if user:
+    unshare = ctypes.CDLL(None, use_errno=True).unshare
+    if unshare(CLONE_NEWNET) != 0:
+        if unshare(CLONE_NEWNET | CLONE_NEWUSER) != 0:
+            raise OSError(ctypes.get_errno(), "can't create a network namespace")
         for name, text in [("setgroups", "deny"), ("uid_map", f"0 {user} 1"), ("gid_map", f"0 {group} 1")]:
             Path("/proc/self", name).write_text(text)
     with socket.socket() as any_socket:
