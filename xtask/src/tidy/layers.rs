@@ -152,6 +152,7 @@ const LAYERS: [Layer; 25] = [
             "millgrid-aws",
             "millgrid-config",
             "dev-s3",
+            "e2e",
         ],
         others: ExternalCrates::Not(&["raft"]),
     },

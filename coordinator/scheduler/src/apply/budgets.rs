@@ -6,12 +6,13 @@ use proto::{
     v1::BudgetPeriod,
 };
 
-use super::{Step, queues::admit_name};
+use super::{Transition, queues::admit_name};
 use crate::{
-    Code, Outcome, Rejection, State,
-    budgets::{Budget, Scope, period_end_ms},
-    limits,
-    preemption::Eviction,
+    Code, Outcome, Rejection, State, limits,
+    sharing::{
+        budgets::{Budget, Scope, period_end_ms},
+        preemption::Eviction,
+    },
 };
 
 /// A clock that steps back by less than this, just after a reset, doesn't bring the same reset a second time.
@@ -99,7 +100,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_budget(&mut self, set: &SetBudget) -> Outcome {
         let mut budget = self
             .state

@@ -9,7 +9,7 @@ use proto::{
 };
 
 use super::{
-    Step,
+    Transition,
     cancel::{admit_selection, cut, selected},
     ends::Ending,
 };
@@ -17,9 +17,11 @@ use crate::{
     Event, Feature, Outcome, Rejection, State,
     job::{EndedAttempt, Job, Kill, Phase},
     limits,
-    preemption::{Claim, Eviction, EvictionRight, RemainingLoad},
-    queue::{DEFAULT, Load},
-    shape::Shape,
+    resources::shape::Shape,
+    sharing::{
+        preemption::{Claim, Eviction, EvictionRight, RemainingLoad},
+        queue::{DEFAULT, Load},
+    },
 };
 
 /// A claim that was found valid.
@@ -38,7 +40,7 @@ struct Review<'s> {
     /// The number of claims of each job, and of each of its tasks whose memory has grown.
     claims: BTreeMap<(u64, Option<u32>), u32>,
     /// By session: the room that is free or will be, and the part of it that is claimed.
-    rooms: BTreeMap<u64, (Shape, Shape)>,
+    capacities: BTreeMap<u64, (Shape, Shape)>,
     taken: BTreeSet<(u64, u32)>,
 }
 
@@ -110,7 +112,7 @@ impl State {
             });
         };
         admit_selection(job, &requeue.tasks)?;
-        if job.terms.at_most_once {
+        if job.settings.at_most_once {
             let message = format!("job {id} may run at most once, so it can't be requeued");
             return Err(Rejection::conflict(ErrorReason::AtMostOnce, message)
                 .hint("cancel it, and submit it again"));
@@ -159,7 +161,7 @@ impl<'s> Review<'s> {
                 continue;
             };
             claimed
-                .entry(&job.terms.queue)
+                .entry(&job.settings.queue)
                 .or_default()
                 .lease(&claim.shape, false);
             *claims.entry((claim.job, claim.grown)).or_default() += 1;
@@ -169,7 +171,7 @@ impl<'s> Review<'s> {
             staying: RemainingLoad::of(state),
             claimed,
             claims,
-            rooms: BTreeMap::new(),
+            capacities: BTreeMap::new(),
             taken: BTreeSet::new(),
         }
     }
@@ -178,7 +180,7 @@ impl<'s> Review<'s> {
     fn approve(&mut self, asked: &preempt::Claim) -> Option<ValidClaim> {
         let state = self.state;
         let job = state.jobs.get(asked.job_id)?;
-        let name = &*job.terms.queue;
+        let name = &*job.settings.queue;
         let count = asked.sessions.len() as u32;
         let shape = self.shape_of(job, asked)?;
         let queue = state
@@ -190,13 +192,17 @@ impl<'s> Review<'s> {
         load.running += claimed.running;
         load.used.add(&claimed.used);
         let allowed = queue
-            .room(&load, &shape)
+            .remaining_capacity(&load, &shape)
+            .min(queue.quotas.remaining_capacity(
+                &job.settings.owner,
+                &queue.load_of(&job.settings.owner),
+                &shape,
+            ))
             .min(
-                queue
-                    .quotas
-                    .room(&job.terms.owner, &queue.load_of(&job.terms.owner), &shape),
+                state
+                    .licenses
+                    .remaining_capacity(&job.settings.requirements.licenses),
             )
-            .min(state.licenses.room(&job.terms.ask.licenses))
             .min((limits::CLAIMS_OF_A_QUEUE as u64).saturating_sub(claimed.running));
         if u64::from(count) > allowed {
             return None;
@@ -207,7 +213,7 @@ impl<'s> Review<'s> {
         let mut staying = self.staying.clone();
         let mut taken = BTreeSet::new();
         let mut victims = Vec::new();
-        let mut rooms = BTreeMap::new();
+        let mut capacities = BTreeMap::new();
         for key in &asked.victims {
             // An attempt that has ended or is stopping needs no eviction. The check of the room decides.
             let victim = state
@@ -218,14 +224,16 @@ impl<'s> Review<'s> {
             if self.taken.contains(&task) || !taken.insert(task) {
                 continue;
             }
-            let allowed = grounds.hold_against(&victim.job.terms.queue, victim.queue)
+            let allowed = grounds.hold_against(&victim.job.settings.queue, victim.queue)
                 && victim.safe_until_ms <= state.time_ms
                 && !victim.is_among(&ancestors);
             if !allowed || !staying.remove(&victim) {
                 return None;
             }
             for (_, lease) in victim.leases() {
-                self.room(&mut rooms, lease.session)?.0.add(&victim.shape());
+                self.session_capacity(&mut capacities, lease.session)?
+                    .0
+                    .add(&victim.shape());
             }
             victims.push((
                 key.job_id,
@@ -234,18 +242,23 @@ impl<'s> Review<'s> {
         }
         for id in &asked.sessions {
             state.sessions.get(id).filter(|session| {
-                session.accepts() && job.terms.ask.unmet(&session.about).is_none()
+                session.accepts()
+                    && job
+                        .settings
+                        .requirements
+                        .unmet(&session.descriptor)
+                        .is_none()
             })?;
-            let (room, claimed) = self.room(&mut rooms, *id)?;
+            let (capacity, claimed) = self.session_capacity(&mut capacities, *id)?;
             claimed.add(&shape);
-            if !claimed.fits(room) {
+            if !claimed.fits(capacity) {
                 return None;
             }
         }
 
         self.staying = staying;
         self.taken.extend(taken);
-        self.rooms.extend(rooms);
+        self.capacities.extend(capacities);
         self.claimed.insert(name, claimed.with(&shape, count));
         *self.claims.entry((asked.job_id, asked.grown)).or_default() += count;
         Some(ValidClaim { shape, victims })
@@ -269,9 +282,14 @@ impl<'s> Review<'s> {
             .copied()
             .unwrap_or_default();
         let count = asked.sessions.len() as u32;
-        let nodes = job.terms.nodes();
-        let waits = job.startable() && count > 0 && claims + count <= waiting.min(job.room());
-        let shape = job.terms.ask.shapes.get(asked.alternative as usize)?;
+        let nodes = job.settings.nodes();
+        let waits =
+            job.startable() && count > 0 && claims + count <= waiting.min(job.remaining_capacity());
+        let shape = job
+            .settings
+            .requirements
+            .shapes
+            .get(asked.alternative as usize)?;
         let shape = Shape {
             memory_mib: shape.memory_mib.max(memory_mib),
             ..*shape
@@ -279,27 +297,27 @@ impl<'s> Review<'s> {
         (waits && (nodes <= 1 || count == nodes)).then_some(shape)
     }
 
-    /// A session's entry in `rooms`, the copy that one claim changes.
-    fn room<'r>(
+    /// A session's entry in `capacities`, the copy that one claim changes.
+    fn session_capacity<'r>(
         &self,
-        rooms: &'r mut BTreeMap<u64, (Shape, Shape)>,
+        capacities: &'r mut BTreeMap<u64, (Shape, Shape)>,
         id: u64,
     ) -> Option<&'r mut (Shape, Shape)> {
         let session = self.state.sessions.get(&id)?;
         let from_state = || {
-            let mut room = session.free();
-            room.add(&self.state.leaving(session).0);
-            (room, session.claimed())
+            let mut capacity = session.free();
+            capacity.add(&self.state.leaving(session).0);
+            (capacity, session.claimed())
         };
         Some(
-            rooms
+            capacities
                 .entry(id)
-                .or_insert_with(|| self.rooms.get(&id).copied().unwrap_or_else(from_state)),
+                .or_insert_with(|| self.capacities.get(&id).copied().unwrap_or_else(from_state)),
         )
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     /// Returns the number of tasks that got a claim.
     pub fn preempt(&mut self, preempt: &Preempt) -> Outcome {
         for release in &preempt.releases {
@@ -362,12 +380,12 @@ impl Step<'_> {
         let by = jobs
             .get(claimant)
             .expect("it was looked up")
-            .terms
+            .settings
             .queue
             .clone();
         let job = jobs.get_mut(id).expect("it was looked up");
         let queue = queues
-            .get_mut(&job.terms.queue)
+            .get_mut(&job.settings.queue)
             .expect("a job's queue exists");
         // An attempt that is stopping anyway only loses some of its grace.
         if ordinals.iter().any(|ordinal| {
@@ -541,11 +559,11 @@ impl Step<'_> {
             .jobs
             .get_mut(key.job_id)
             .expect("an attempt is of a job");
-        if !job.terms.has_checkpoint {
+        if !job.settings.has_checkpoint {
             let queue = self
                 .state
                 .queues
-                .get_mut(&job.terms.queue)
+                .get_mut(&job.settings.queue)
                 .expect("a job's queue exists");
             for losses in [&mut queue.losses, &mut job.extra_mut().losses] {
                 losses.cpu_ms = losses.cpu_ms.saturating_add(cpu_ms);

@@ -10,12 +10,14 @@ use proto::{
     v1::{Placement, QueueSettings},
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
     Code, Outcome, Rejection, State, limits,
-    preemption::{self, admit_policy},
-    queue::{DEFAULT, Queue},
-    usage::Usage,
+    sharing::{
+        preemption::{self, admit_policy},
+        queue::{DEFAULT, Queue},
+        usage::Usage,
+    },
 };
 
 impl State {
@@ -130,7 +132,7 @@ impl State {
         let in_it = |(_, id): &(i32, u64)| {
             self.jobs
                 .get(*id)
-                .is_some_and(|job| *job.terms.queue == *queue)
+                .is_some_and(|job| *job.settings.queue == *queue)
         };
         self.indexes
             .open
@@ -227,7 +229,7 @@ fn admit_settings(settings: &QueueSettings) -> Result<(), Rejection> {
     admit_policy(settings)
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn create_queue(&mut self, create: &CreateQueue) -> Outcome {
         let mut queue = Queue::new();
         queue.usage.at_ms = self.state.time_ms;
@@ -321,7 +323,7 @@ impl Step<'_> {
         licenses.entry(set.name.as_str().into()).or_default().total = set.total;
         if licenses
             .get(set.name.as_str())
-            .is_some_and(|license| *license == crate::licenses::License::default())
+            .is_some_and(|license| *license == crate::resources::licenses::License::default())
         {
             licenses.remove(set.name.as_str());
         }

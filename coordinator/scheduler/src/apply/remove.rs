@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use proto::{ErrorReason, internal::RemoveJob};
 
-use super::Step;
-use crate::{Outcome, Rejection, State, history::Cut};
+use super::Transition;
+use crate::{Outcome, Rejection, State, retention::history::Cut};
 
 impl State {
     /// Whether a job of this number existed and was removed.
@@ -82,7 +82,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn remove(&mut self, remove: &RemoveJob) -> Outcome {
         let id = remove.job_id;
         let State {
@@ -95,9 +95,9 @@ impl Step<'_> {
             Some(job) => {
                 history.void(id, job);
                 history.set_free(*rules, id, job, false);
-                let terms = Arc::clone(&job.terms);
+                let settings = Arc::clone(&job.settings);
                 self.leave(id, Cut::NOWHERE);
-                self.state.indexes.drop_if_unused(terms);
+                self.state.indexes.drop_if_unused(settings);
             }
             None => jobs.remove_from_history(id),
         }

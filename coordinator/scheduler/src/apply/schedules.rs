@@ -12,13 +12,11 @@ use proto::{
     v1::SlotReason,
 };
 
-use super::Step;
+use super::Transition;
 use crate::{
-    Code, Outcome, Rejection, ScheduleOutcome, State,
-    blobs::Hash,
-    limits,
-    owners::{Holdings, share},
-    schedules::holdings_of,
+    Code, Outcome, Rejection, ScheduleOutcome, State, limits,
+    retention::owners::{Holdings, share},
+    submission::{blobs::Hash, schedules::holdings_of},
 };
 
 /// A last slot that lies this far ahead was recorded under a wrong clock: 1 hour.
@@ -156,7 +154,7 @@ impl State {
     }
 }
 
-impl Step<'_> {
+impl Transition<'_> {
     pub fn set_schedule(&mut self, set: &SetSchedule) -> Outcome {
         let owner = owner_of(&set.request);
         let wall_ms = self.state.wall_ms;

@@ -18,8 +18,11 @@ use super::{
     worker::{ReservedCapacity, Worker},
 };
 use crate::{
-    State, job::Job, limits, preemption::EvictionRight, requirements::Requirements,
-    reservations::Precedence, shape::Shape,
+    State,
+    job::Job,
+    limits,
+    resources::{requirements::Requirements, shape::Shape},
+    sharing::{preemption::EvictionRight, reservations::Precedence},
 };
 
 /// The pause after a search, in milliseconds, is the number of leases divided by this. It bounds the cost of claimants
@@ -56,7 +59,7 @@ pub(crate) struct Claimant<'c> {
     /// The job's id; 0 in a dry run.
     pub id: u64,
     pub queue: &'c str,
-    pub ask: &'c Requirements,
+    pub requirements: &'c Requirements,
     /// The number of nodes of a multi-node job; otherwise 0 or 1.
     pub nodes: u32,
     /// The encoded spec.
@@ -64,12 +67,12 @@ pub(crate) struct Claimant<'c> {
 }
 
 impl<'c> Claimant<'c> {
-    pub fn of(id: u64, job: &'c Job, ask: &'c Requirements) -> Self {
+    pub fn of(id: u64, job: &'c Job, requirements: &'c Requirements) -> Self {
         Self {
             id,
-            queue: &job.terms.queue,
-            ask,
-            nodes: job.terms.nodes(),
+            queue: &job.settings.queue,
+            requirements,
+            nodes: job.settings.nodes(),
             spec: job.text.spec(),
         }
     }
@@ -91,11 +94,11 @@ impl State {
     pub(crate) fn forecast_evictions(&self, claimant: &Claimant, most: u64) -> Forecast {
         let mut planner = Planner::of_responsive(self);
         let mut forecast = Forecast::default();
-        for shape in &claimant.ask.shapes {
+        for shape in &claimant.requirements.shapes {
             let queue = &self.queues[claimant.queue];
             let most = (most - forecast.tasks as u64)
-                .min(queue.room(&planner.loads[claimant.queue].0, shape));
-            for found in planner.find_room(claimant, shape, most) {
+                .min(queue.remaining_capacity(&planner.loads[claimant.queue].0, shape));
+            for found in planner.find_capacity(claimant, shape, most) {
                 found
                     .workers
                     .iter()
@@ -113,7 +116,7 @@ impl State {
         let Some(since_ms) = job.waiting_since_ms() else {
             return (0, None);
         };
-        match self.queues[&job.terms.queue].policy.after_ms {
+        match self.queues[&job.settings.queue].policy.after_ms {
             Some(after_ms) => (since_ms + after_ms, None),
             None => self
                 .pool_that_grows_for(job)
@@ -154,10 +157,10 @@ impl<'s> Planner<'s> {
             self.wake_at(Some(from_ms));
             return false;
         }
-        let claimant = Claimant::of(id, job, &head.bucket.ask);
-        for (alternative, shape) in head.bucket.ask.shapes.iter().enumerate() {
+        let claimant = Claimant::of(id, job, &head.bucket.requirements);
+        for (alternative, shape) in head.bucket.requirements.shapes.iter().enumerate() {
             let most = u64::from(self.pending(head)).min(self.allowance(head, shape));
-            for found in self.find_room(&claimant, shape, most) {
+            for found in self.find_capacity(&claimant, shape, most) {
                 self.wake_at(found.later_ms);
                 if found.workers.is_empty() {
                     continue;
@@ -203,7 +206,12 @@ impl<'s> Planner<'s> {
     }
 
     /// Looks for room for up to `most` tasks: first for those within their queue's guarantee, then for the others.
-    fn find_room(&mut self, claimant: &Claimant, shape: &Shape, most: u64) -> Vec<FoundCapacity> {
+    fn find_capacity(
+        &mut self,
+        claimant: &Claimant,
+        shape: &Shape,
+        most: u64,
+    ) -> Vec<FoundCapacity> {
         let state = self.state;
         let queue = &state.queues[claimant.queue];
         let claims = self
@@ -270,7 +278,7 @@ impl<'s> Planner<'s> {
         for (at, worker) in workers.iter().enumerate().filter(|_| is_first) {
             let (claimed, mut free) = held.get(&at).copied().unwrap_or_default();
             free.add(&worker.free);
-            search.set_room(at, free, claimed);
+            search.set_capacity(at, free, claimed);
         }
         if claimant.nodes <= 1 {
             return search.for_tasks(want, &eligible, count);
@@ -278,7 +286,7 @@ impl<'s> Planner<'s> {
         let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for at in eligible {
             zones
-                .entry((&workers[at].about.pool, workers[at].about.zone()))
+                .entry((&workers[at].descriptor.pool, workers[at].descriptor.zone()))
                 .or_default()
                 .push(at);
         }
@@ -292,16 +300,16 @@ impl<'s> Planner<'s> {
                 guaranteed: want.grounds.guaranteed,
                 tier: want.grounds.tier,
             };
-            kept.admits(claimant.ask)
+            kept.admits(claimant.requirements)
                 || self.passes(
                     &Contender {
                         standing,
-                        ..self.contender(claimant.id, claimant.ask)
+                        ..self.contender(claimant.id, claimant.requirements)
                     },
                     &kept.held,
                 )
         };
-        worker.could_hold(claimant.ask, &want.shape) && worker.kept.iter().all(is_open)
+        worker.could_hold(claimant.requirements, &want.shape) && worker.kept.iter().all(is_open)
     }
 
     /// Keeps other tasks out of a claim's room.

@@ -13,7 +13,7 @@ use super::{
     Worker, WorkerLifetime,
     packing::{FreeCapacity, Packing},
 };
-use crate::{requirements::Requirements, shape::Shape};
+use crate::resources::{requirements::Requirements, shape::Shape};
 
 /// A heap of the workers that one shape fits, the best first. An entry goes stale when other shapes are placed on its
 /// worker, and is reinserted when popped. (When packing, such a worker is found a little late, which only makes the
@@ -66,20 +66,22 @@ fn share(worker: &Worker, placement: Placement) -> f64 {
 impl Spread {
     pub fn new(
         workers: &[Worker],
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         placement: Placement,
     ) -> Self {
         let fitting = workers.iter().enumerate().filter(|(_, worker)| {
             // The cheapest question first: most workers are full most of the time.
-            shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape)
+            shape.fits(&worker.free)
+                && requirements.unmet(worker.descriptor).is_none()
+                && worker.fits(requirements, shape)
         });
         let mut entries = Vec::new();
-        let mut rooms = Vec::new();
+        let mut capacities = Vec::new();
         for (position, worker) in fitting {
-            let preference_score = ask.preference_score(worker.about);
+            let preference_score = requirements.preference_score(worker.descriptor);
             if worker.tenure == WorkerLifetime::Pooled {
-                rooms.push(FreeCapacity::new(position, worker, shape, preference_score));
+                capacities.push(FreeCapacity::new(position, worker, shape, preference_score));
             } else {
                 entries.push(Entry {
                     preference_score,
@@ -91,7 +93,7 @@ impl Spread {
         }
         Self {
             heap: entries.into(),
-            machines: Packing::new(rooms),
+            machines: Packing::new(capacities),
             placement,
         }
     }
@@ -101,7 +103,7 @@ impl Spread {
     pub fn of_holders(
         &self,
         workers: &[Worker],
-        ask: &Requirements,
+        requirements: &Requirements,
         held_mib: &BTreeMap<u64, u32>,
     ) -> Self {
         let best = self
@@ -114,8 +116,8 @@ impl Spread {
                 .binary_search_by_key(session, |worker| worker.session)
                 .ok()?;
             let worker = &workers[position];
-            let suits =
-                ask.unmet(worker.about).is_none() && ask.preference_score(worker.about) >= best?;
+            let suits = requirements.unmet(worker.descriptor).is_none()
+                && requirements.preference_score(worker.descriptor) >= best?;
             let share = share(worker, self.placement);
             suits.then_some(Entry {
                 preference_score: *mib as usize,
@@ -132,7 +134,7 @@ impl Spread {
     }
 
     /// The approximate number of tasks that still fit, counted up to `most`.
-    pub fn room(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
+    pub fn remaining_capacity(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
         let mut positions = self
             .heap
             .iter()
@@ -154,7 +156,7 @@ impl Spread {
     pub fn take(
         &mut self,
         workers: &mut [Worker],
-        ask: &Requirements,
+        requirements: &Requirements,
         shape: &Shape,
         wanted: usize,
         avoided: &[usize],
@@ -164,19 +166,24 @@ impl Spread {
         let mut skipped_machines = Vec::new();
         let mut skipped_workers = Vec::new();
         while left > 0 {
-            if let Some(room) = self.next_machine(workers, left) {
-                if avoided.contains(&room.worker) {
-                    skipped_machines.push(room);
+            if let Some(capacity) = self.next_machine(workers, left) {
+                if avoided.contains(&capacity.worker) {
+                    skipped_machines.push(capacity);
                     continue;
                 }
-                let taken = self.fill(room, &mut workers[room.worker], (ask, shape), left);
-                shares.extend((taken > 0).then_some((room.worker, taken)));
+                let taken = self.fill(
+                    capacity,
+                    &mut workers[capacity.worker],
+                    (requirements, shape),
+                    left,
+                );
+                shares.extend((taken > 0).then_some((capacity.worker, taken)));
                 left -= taken;
                 continue;
             }
             let Some(top) = self.heap.pop() else { break };
             let worker = &mut workers[top.worker];
-            if !worker.fits(ask, shape) {
+            if !worker.fits(requirements, shape) {
                 continue;
             }
             if avoided.contains(&top.worker) {
@@ -196,7 +203,7 @@ impl Spread {
             worker.leases += 1;
             shares.push((top.worker, 1));
             left -= 1;
-            if worker.fits(ask, shape) {
+            if worker.fits(requirements, shape) {
                 self.heap.push(Entry {
                     share: share(worker, self.placement),
                     leases: worker.leases,
@@ -206,7 +213,7 @@ impl Spread {
         }
         skipped_machines
             .into_iter()
-            .for_each(|room| self.machines.push(room));
+            .for_each(|capacity| self.machines.push(capacity));
         self.heap.extend(skipped_workers);
         // One run of consecutive tasks per worker keeps the log entry small.
         shares.sort_unstable();
@@ -237,25 +244,25 @@ impl Spread {
     /// is only sorted anew.
     fn fill(
         &mut self,
-        room: FreeCapacity,
+        capacity: FreeCapacity,
         worker: &mut Worker,
-        (ask, shape): (&Requirements, &Shape),
+        (requirements, shape): (&Requirements, &Shape),
         wanted: usize,
     ) -> usize {
-        let is_current =
-            room == FreeCapacity::new(room.worker, worker, shape, room.preference_score);
+        let is_current = capacity
+            == FreeCapacity::new(capacity.worker, worker, shape, capacity.preference_score);
         let mut taken = 0;
-        while is_current && taken < wanted && worker.fits(ask, shape) {
+        while is_current && taken < wanted && worker.fits(requirements, shape) {
             worker.free = worker.free.less(shape);
             worker.leases += 1;
             taken += 1;
         }
-        if worker.fits(ask, shape) {
+        if worker.fits(requirements, shape) {
             self.machines.push(FreeCapacity::new(
-                room.worker,
+                capacity.worker,
                 worker,
                 shape,
-                room.preference_score,
+                capacity.preference_score,
             ));
         }
         taken

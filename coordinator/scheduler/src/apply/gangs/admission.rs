@@ -12,10 +12,8 @@ use crate::{
     Feature, Rejection, State,
     job::{Job, Span},
     limits,
-    pools::Pool,
-    queue::Load,
-    session::WorkerDescriptor,
-    shape::Shape,
+    resources::{pools::Pool, session::WorkerDescriptor, shape::Shape},
+    sharing::queue::Load,
 };
 
 impl State {
@@ -115,18 +113,18 @@ impl State {
         else {
             return Ok(());
         };
-        let is_fixed = |about: &&WorkerDescriptor| {
+        let is_fixed = |descriptor: &&WorkerDescriptor| {
             self.pools
-                .get(about.pool.as_str())
-                .is_none_or(|pool| pool.machine_of(about).is_none())
+                .get(descriptor.pool.as_str())
+                .is_none_or(|pool| pool.machine_of(descriptor).is_none())
         };
-        let workers = self.sessions.values().map(|session| &*session.about);
+        let workers = self.sessions.values().map(|session| &*session.descriptor);
         let mut fixed = workers
-            .filter(|about| shape.fits(&about.capacity))
+            .filter(|descriptor| shape.fits(&descriptor.capacity))
             .filter(is_fixed);
         let is_enough = most >= nodes
-            || fixed.any(|about| {
-                let size = sizes.entry(&about.pool).or_default();
+            || fixed.any(|descriptor| {
+                let size = sizes.entry(&descriptor.pool).or_default();
                 *size += 1;
                 *size >= nodes
             });
@@ -172,10 +170,10 @@ impl State {
                 "license set".to_owned(),
             )
         });
-        let by_quota = queue.quotas.room(owner, &idle, shape);
+        let by_quota = queue.quotas.remaining_capacity(owner, &idle, shape);
         let mut bounds = [
             (
-                queue.room(&idle, shape),
+                queue.remaining_capacity(&idle, shape),
                 format!("the limits of queue `{name}`"),
                 format!("queue set {name}"),
             ),
@@ -211,7 +209,7 @@ impl Job {
         verb: &str,
     ) -> Result<(), Rejection> {
         let is_selected = |rank| selection.iter().map(Span::from).any(|span| span.has(rank));
-        if selection.is_empty() || (0..self.terms.nodes()).all(is_selected) {
+        if selection.is_empty() || (0..self.settings.nodes()).all(is_selected) {
             return Ok(());
         }
         let message = "the nodes of a multi-node job start and stop together";
