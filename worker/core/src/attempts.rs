@@ -34,7 +34,7 @@ use crate::{
 /// attempt at an earlier stage is granted again by the coordinator.
 #[derive(Debug)]
 enum AttemptState {
-    /// The attempt is granted; entered by an instruction, left when there is room, by a return or by a kill.
+    /// The attempt is granted; entered by an instruction, left when there is capacity, by a return or by a kill.
     Waiting { task: Arc<Task> },
     /// The attempt's directory and its inputs are being made.
     Preparing { task: Arc<Task> },
@@ -65,7 +65,7 @@ enum AttemptState {
 struct Attempt {
     stage: AttemptState,
     resources: Resources,
-    outputs: bool,
+    has_outputs: bool,
     checkpoint: Option<Checkpointing>,
     limit: Limit,
     /// The reason why the attempt was told to stop; reported as the cause of its end.
@@ -77,9 +77,9 @@ struct Attempt {
     /// The grid's order to start the node.
     start: Option<Box<StartNode>>,
     /// Whether the keeper has an entry for the attempt.
-    kept: bool,
+    known_to_keeper: bool,
     /// The attempt has a directory.
-    directory: bool,
+    has_directory: bool,
 }
 
 #[derive(Debug, Default)]
@@ -162,15 +162,15 @@ impl Attempts {
         let attempt = Attempt {
             stage,
             resources: process.resources,
-            outputs: process.outputs,
+            has_outputs: process.outputs,
             checkpoint: process.checkpoint,
             limit: Limit::default(),
             kill: process.is_lost().then_some(Cause::WorkerLost),
             bound: None,
             is_node: process.is_node,
             start: None,
-            kept: true,
-            directory: true,
+            known_to_keeper: true,
+            has_directory: true,
         };
         self.all.insert(process.key, attempt);
         match process.after {
@@ -191,7 +191,7 @@ impl Attempts {
         ahead.into_iter().chain(young).chain(bound).min()
     }
 
-    /// The number of attempts that are queued to start as soon as there is room.
+    /// The number of attempts that are queued to start as soon as there is capacity.
     pub(crate) fn backlog(&self) -> usize {
         self.waiting.len() + self.ahead.len()
     }
@@ -289,7 +289,7 @@ impl Core {
             cpu_milli: 1000,
             ..Default::default()
         });
-        let outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
+        let has_outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
         let limit = Limit::granted(job.time_limit_ms);
         let is_node = spec.is_some_and(|spec| spec.nodes > 0);
         let task = Arc::new(Task {
@@ -301,7 +301,7 @@ impl Core {
         });
         let attempt = Attempt {
             resources,
-            outputs,
+            has_outputs,
             // Only node 0 saves the checkpoint of a multi-node job.
             checkpoint: spec
                 .filter(|_| !is_node || key.ordinal == 0)
@@ -312,8 +312,8 @@ impl Core {
             bound: None,
             is_node,
             start: None,
-            kept: false,
-            directory: false,
+            known_to_keeper: false,
+            has_directory: false,
         };
         self.attempts.all.insert(key, attempt);
         if grant.ahead {
@@ -346,7 +346,7 @@ impl Core {
         }
     }
 
-    /// Begins an attempt; false when there is no room.
+    /// Begins an attempt; false when there is no capacity.
     fn begin(&mut self, key: Key) -> bool {
         let waits = self.attempts.waits(&key);
         let Some(attempt) = self.attempts.all.get_mut(&key).filter(|_| waits) else {
@@ -361,7 +361,7 @@ impl Core {
         };
         let task = Arc::clone(task);
         self.slots.take(&attempt.resources);
-        attempt.directory = true;
+        attempt.has_directory = true;
         attempt.stage = AttemptState::Preparing {
             task: Arc::clone(&task),
         };
@@ -385,7 +385,7 @@ impl Core {
 
     pub(crate) fn prepared(&mut self, key: Key, result: Result<(), AttemptError>) {
         // The keeper may have dropped the predecessor from its chain already, and would then start this attempt at once.
-        if self.follows_leaver(&key) {
+        if self.follows_dropped_predecessor(&key) {
             return self.give_back(key);
         }
         let Some(attempt) = self.attempts.all.get(&key) else {
@@ -412,7 +412,7 @@ impl Core {
         attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered {
             after,
         });
-        attempt.kept = true;
+        attempt.known_to_keeper = true;
         let time_limit_ms = attempt.limit.milliseconds;
         self.effects.push(Effect::Spawn {
             task,

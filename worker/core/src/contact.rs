@@ -58,7 +58,7 @@ impl Core {
         }
         let present: BTreeMap<Key, ()> =
             processes.iter().map(|process| (process.key, ())).collect();
-        // Ended processes come first, as their exits would have: a successor may have their room by now.
+        // Ended processes come first, as their exits would have: a successor may have their capacity by now.
         processes.sort_by_key(|process| process.exit.is_none());
         for process in processes {
             self.meet_process(process, inherited.is_some());
@@ -90,13 +90,13 @@ impl Core {
         if inherited {
             self.attempts.adopt(&process, self.now_ms);
         } else if !known {
-            let room = process
+            let hold = process
                 .after
                 .map_or(ResourceHold::Held, ResourceHold::Awaited);
             self.dying.insert(
                 key,
                 DyingProcess {
-                    room,
+                    hold,
                     resources: process.resources,
                 },
             );
@@ -139,8 +139,8 @@ impl Core {
             .copied()
             .collect();
         for key in dead {
-            if let Some(DyingProcess { room, resources }) = self.dying.remove(&key) {
-                self.leave_room(key, room, &resources);
+            if let Some(DyingProcess { hold, resources }) = self.dying.remove(&key) {
+                self.release_capacity(key, hold, &resources);
                 self.effects.push(Effect::Discard { key, logs: false });
             }
         }

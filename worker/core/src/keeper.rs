@@ -133,14 +133,14 @@ pub struct Table<T> {
     processes: BTreeMap<Key, Process<T>>,
     waiting: VecDeque<Key>,
     /// For each process that hasn't ended, the successors that wait for it.
-    next: BTreeMap<Key, Vec<Key>>,
-    /// The latest refused orders that named a predecessor. They had no room to pass on.
+    successors: BTreeMap<Key, Vec<Key>>,
+    /// The latest refused orders that named a predecessor. They had no capacity to pass on.
     refused: VecDeque<Key>,
     timers: BTreeSet<(u64, Key)>,
     /// Sum of the weights, and its bound.
-    kept: usize,
-    max_kept: usize,
-    deeds: VecDeque<Effect>,
+    total_weight: usize,
+    max_weight: usize,
+    effects: VecDeque<Effect>,
 }
 
 impl<T> Table<T> {
@@ -152,18 +152,18 @@ impl<T> Table<T> {
             ending: false,
             processes: BTreeMap::new(),
             waiting: VecDeque::new(),
-            next: BTreeMap::new(),
+            successors: BTreeMap::new(),
             refused: VecDeque::new(),
             timers: BTreeSet::new(),
-            kept: 0,
-            max_kept,
-            deeds: VecDeque::new(),
+            total_weight: 0,
+            max_weight: max_kept,
+            effects: VecDeque::new(),
         }
     }
 
     /// The driver's next action.
     pub fn next_deed(&mut self) -> Option<Effect> {
-        self.deeds.pop_front()
+        self.effects.pop_front()
     }
 
     // Requests of the agent.
@@ -182,8 +182,8 @@ impl<T> Table<T> {
     pub fn set_session(&mut self, standing: KeptSession, now: Now) {
         self.standing = Some(standing).filter(|standing| standing.session != 0);
         self.expired = false;
-        for key in
-            self.keys(|process| standing.session == 0 || process.order.session != standing.session)
+        for key in self
+            .live_keys(|process| standing.session == 0 || process.order.session != standing.session)
         {
             self.end(key, End::Expired, Signal::Kill, now);
         }
@@ -201,13 +201,13 @@ impl<T> Table<T> {
                 self.refused.truncate(REFUSED);
             }
             return self
-                .deeds
+                .effects
                 .push_back(Effect::Exited(key, not_started(refusal)));
         }
-        self.kept += order.weight;
+        self.total_weight += order.weight;
         order.after = order.after.filter(|after| self.lives(after));
         match order.after {
-            Some(after) => self.next.entry(after).or_default().push(key),
+            Some(after) => self.successors.entry(after).or_default().push(key),
             None => self.waiting.push_back(key),
         }
         let phase = Phase::Waiting;
@@ -233,18 +233,18 @@ impl<T> Table<T> {
             return false;
         };
         match &process.phase {
-            Phase::Waiting if at_once => self.wait_no_more(key),
+            Phase::Waiting if at_once => self.stop_waiting(key),
             Phase::Waiting | Phase::Starting | Phase::Leaving => {}
             Phase::Running(number) => {
                 let start_time_ms = process.start_time_ms;
                 let process = *number;
-                self.deeds.push_back(Effect::Started {
+                self.effects.push_back(Effect::Started {
                     key,
                     process,
                     start_time_ms,
                 });
             }
-            Phase::Ended(exit) => self.deeds.push_back(Effect::Exited(key, exit.clone())),
+            Phase::Ended(exit) => self.effects.push_back(Effect::Exited(key, exit.clone())),
         }
         true
     }
@@ -259,7 +259,7 @@ impl<T> Table<T> {
             Some(standing) if now_ms >= standing.deadline_ms => {
                 Some("the session's deadline has passed")
             }
-            Some(_) if self.kept + order.weight > self.max_kept => {
+            Some(_) if self.total_weight + order.weight > self.max_weight => {
                 Some("too many processes whose ends were not acknowledged")
             }
             Some(_) if order.after.is_some_and(|after| self.was_refused(&after)) => {
@@ -302,7 +302,7 @@ impl<T> Table<T> {
                 ..
             }) = self.processes.get(&key)
             {
-                self.kept -= order.weight;
+                self.total_weight -= order.weight;
                 self.processes.remove(&key);
             }
         }
@@ -311,7 +311,7 @@ impl<T> Table<T> {
     /// Kills everything and starts nothing more.
     pub fn end_all(&mut self, now: Now) {
         self.ending = true;
-        for key in self.keys(|_| true) {
+        for key in self.live_keys(|_| true) {
             self.end(key, End::Stopped, Signal::Kill, now);
         }
     }
@@ -403,7 +403,7 @@ impl<T> Table<T> {
         let due = process.limit_due_ms();
         let start_time_ms = process.start_time_ms;
         self.set_timer(key, due);
-        self.deeds.push_back(Effect::Started {
+        self.effects.push_back(Effect::Started {
             key,
             process: number,
             start_time_ms,
@@ -461,7 +461,7 @@ impl<T> Table<T> {
 
     /// The number of processes that live, or are about to.
     pub fn alive(&self) -> usize {
-        self.keys(|process| !matches!(process.phase, Phase::Waiting))
+        self.live_keys(|process| !matches!(process.phase, Phase::Waiting))
             .len()
     }
 
@@ -485,8 +485,8 @@ impl<T> Table<T> {
                 .is_some_and(|standing| now.boot_ms >= standing.deadline_ms)
         {
             self.expired = true;
-            self.deeds.push_back(Effect::Expired);
-            for key in self.keys(|_| true) {
+            self.effects.push_back(Effect::Expired);
+            for key in self.live_keys(|_| true) {
                 self.end(key, End::Expired, Signal::Kill, now);
             }
         }
@@ -532,7 +532,7 @@ impl<T> Table<T> {
                 }
                 process.reason.get_or_insert(reason);
                 let first = process.signal.replace(signal).is_none();
-                self.deeds.push_back(Effect::Signal {
+                self.effects.push_back(Effect::Signal {
                     key,
                     process: number,
                     signal,
@@ -548,7 +548,7 @@ impl<T> Table<T> {
         }
     }
 
-    fn keys(&self, of: impl Fn(&Process<T>) -> bool) -> Vec<Key> {
+    fn live_keys(&self, of: impl Fn(&Process<T>) -> bool) -> Vec<Key> {
         let wanted =
             |process: &Process<T>| !matches!(process.phase, Phase::Ended(_)) && of(process);
         self.processes
@@ -578,8 +578,8 @@ impl<T> Table<T> {
             .truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
         process.phase = Phase::Ended(exit.clone());
         let after = process.order.after.take();
-        self.deeds.push_back(Effect::Exited(key, exit));
-        self.over(key, after);
+        self.effects.push_back(Effect::Exited(key, exit));
+        self.release_successors(key, after);
     }
 }
 

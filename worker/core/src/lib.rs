@@ -36,7 +36,7 @@ use proto::v1::{
     AttemptUsage, CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message,
 };
 use publications::Publications;
-use recent::{Ended, Specs};
+use recent::{EndedAttempts, Specs};
 use reclaim::Reclaim;
 use session::Session;
 use slots::Slots;
@@ -76,7 +76,7 @@ pub struct Core {
     reclaim: Option<Reclaim>,
     disks: Disks,
     specs: Specs,
-    ended: Ended,
+    ended: EndedAttempts,
     forget: Vec<Key>,
     effects: Vec<Effect>,
 }
@@ -104,7 +104,7 @@ impl Core {
             reclaim: None,
             disks: Disks::default(),
             specs: Specs::default(),
-            ended: Ended::default(),
+            ended: EndedAttempts::default(),
             forget: Vec::new(),
             effects: Vec::new(),
             settings,

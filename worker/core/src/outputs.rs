@@ -10,14 +10,14 @@ use globset::{GlobBuilder, GlobMatcher};
 pub struct Glob {
     matcher: GlobMatcher,
     folder: String,
-    steps: Option<Vec<Step>>,
+    components: Option<Vec<GlobComponent>>,
     /// Whether a directory that matches stands for all files below it.
     has_directories: bool,
 }
 
-/// One path component of a glob. A glob with braces that span folders has no steps.
+/// One path component of a glob. A glob with braces that span folders has no components.
 #[derive(Debug)]
-enum Step {
+enum GlobComponent {
     /// Any number of folders.
     Deep,
     Named(GlobMatcher),
@@ -31,18 +31,18 @@ impl Glob {
     pub fn parse(glob: &str) -> Result<Glob, String> {
         let glob = relative(glob).ok_or("an output must be relative and without `..`")?;
         let matcher = |glob: &str| GlobBuilder::new(glob).literal_separator(true).build();
-        let step = |part: &str| match part {
-            "**" => Some(Step::Deep),
+        let component = |part: &str| match part {
+            "**" => Some(GlobComponent::Deep),
             part => matcher(part)
                 .ok()
-                .map(|glob| Step::Named(glob.compile_matcher())),
+                .map(|glob| GlobComponent::Named(glob.compile_matcher())),
         };
         Ok(Glob {
             folder: literal_folder(&glob),
             matcher: matcher(&glob)
                 .map_err(|error| error.kind().to_string())?
                 .compile_matcher(),
-            steps: glob.split('/').map(step).collect(),
+            components: glob.split('/').map(component).collect(),
             has_directories: false,
         })
     }
@@ -73,19 +73,19 @@ impl Glob {
 
     /// Whether any file below this folder can be an output.
     pub fn reaches(&self, folder: &Path) -> bool {
-        let Some(steps) = &self.steps else {
+        let Some(components) = &self.components else {
             return true;
         };
-        let mut steps = steps.iter();
+        let mut components = components.iter();
         for name in folder.components() {
-            match steps.next() {
-                Some(Step::Deep) => return true,
-                Some(Step::Named(matcher)) if matcher.is_match(name.as_os_str()) => {}
-                Some(Step::Named(_)) => return false,
+            match components.next() {
+                Some(GlobComponent::Deep) => return true,
+                Some(GlobComponent::Named(matcher)) if matcher.is_match(name.as_os_str()) => {}
+                Some(GlobComponent::Named(_)) => return false,
                 None => return self.has_directories,
             }
         }
-        self.has_directories || steps.next().is_some()
+        self.has_directories || components.next().is_some()
     }
 }
 

@@ -79,12 +79,12 @@ impl Specs {
 
 /// Attempts whose end was acknowledged, so that a late repeat of their grant starts nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Ended {
+pub(crate) struct EndedAttempts {
     keys: BTreeSet<Key>,
     order: VecDeque<Key>,
 }
 
-impl Ended {
+impl EndedAttempts {
     pub(crate) fn insert(&mut self, key: Key) {
         if self.keys.insert(key) {
             self.order.push_back(key);
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn memories_are_bounded_and_forget_the_oldest() {
         let mut specs = Specs::default();
-        let mut ended = Ended::default();
+        let mut ended = EndedAttempts::default();
         for job in 1..=(SPECS as u64 + 1) {
             specs.insert(GrantedJob {
                 job_id: job,

@@ -25,8 +25,8 @@ impl Slots {
         }
     }
 
-    /// Whether there is room. An idle machine has room for anything: whether it is large enough at all was the
-    /// coordinator's question, and a task that nobody starts would wait for ever.
+    /// Whether the free capacity is enough. An idle machine takes any task: the coordinator has decided that the machine
+    /// is large enough, and a task that nobody starts would wait for ever.
     pub(crate) fn fits(&self, wanted: &Resources) -> bool {
         self.tasks == 0
             || (self.cpu_milli + wanted.cpu_milli <= self.capacity.cpu_milli
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_counted_in_every_dimension() {
+    fn capacity_is_counted_in_every_dimension() {
         let mut slots = Slots::new(Capacity {
             cpu_milli: 2000,
             memory_mib: 100,

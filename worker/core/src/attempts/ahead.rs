@@ -1,9 +1,9 @@
-//! Ordering ahead: a waiting attempt is ordered to start when a running one ends, and inherits its room (its share of
-//! the machine). The keeper starts it without a round trip to the agent. Tiny tasks form a chain, each behind the one
+//! Ordering ahead: a waiting attempt is ordered to start when a running one ends, and inherits its capacity (its share
+//! of the machine). The keeper starts it without a round trip to the agent. Tiny tasks form a chain, each behind the one
 //! before, so that agent and keeper wake each other once for several of them.
 //!
-//! *Invariant*: an attempt that awaits a room holds none; it is the only one that awaits that room, and gets it in the
-//! step in which it is left.
+//! *Invariant*: an attempt that awaits capacity holds none; it is the only one that awaits that capacity, and gets it in
+//! the step in which it is released.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,18 +19,18 @@ pub(crate) enum ResourceHold {
     None,
     /// The resources that the attempt asks for.
     Held,
-    /// No resources yet: the attempt inherits this predecessor's room when the predecessor ends.
+    /// No resources yet: the attempt inherits this predecessor's capacity when the predecessor ends.
     Awaited(Key),
 }
 
 /// A process that was ordered to be killed and belongs to no attempt of ours.
 #[derive(Debug)]
 pub(crate) struct DyingProcess {
-    pub(crate) room: ResourceHold,
+    pub(crate) hold: ResourceHold,
     pub(crate) resources: Resources,
 }
 
-/// Maps an attempt to the single successor that awaits its room.
+/// Maps an attempt to the single successor that awaits its capacity.
 #[derive(Debug, Default)]
 pub(crate) struct Successors(BTreeMap<Key, Key>);
 
@@ -45,7 +45,7 @@ impl Successors {
 }
 
 impl AttemptState {
-    pub(super) fn room(&self) -> ResourceHold {
+    pub(super) fn hold(&self) -> ResourceHold {
         match self {
             Self::Waiting { .. } | Self::Reported => ResourceHold::None,
             Self::PreparingAhead { after, .. }
@@ -69,7 +69,7 @@ impl Attempt {
             self.stage,
             AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. }
         ) && self.kill.is_none()
-            && !self.outputs
+            && !self.has_outputs
             && !self.is_node
             && self.checkpoint.is_none()
             && self.resources == *resources
@@ -119,9 +119,9 @@ impl Attempts {
         }
     }
 
-    /// An attempt whose room nobody awaits, and behind which a chain would be no longer than `length`.
+    /// An attempt whose capacity nobody awaits, and behind which a chain would be no longer than `length`.
     fn predecessor(&self, resources: &Resources, length: usize) -> Option<Key> {
-        let before = |key: &Key| match self.all.get(key)?.stage.room() {
+        let before = |key: &Key| match self.all.get(key)?.stage.hold() {
             ResourceHold::Awaited(before) => Some(before),
             ResourceHold::None | ResourceHold::Held => None,
         };
@@ -146,7 +146,7 @@ impl Core {
             } else {
                 most.min(1)
             };
-            // Each chain begins at an attempt that holds a room.
+            // Each chain begins at an attempt that holds capacity.
             if self.attempts.successors.0.len() >= self.slots.taken() * length
                 || !attempt.is_plain(task)
             {
@@ -158,7 +158,7 @@ impl Core {
             let task = Arc::clone(task);
             self.attempts.successors.insert(after, key);
             if let Some(attempt) = self.attempts.all.get_mut(&key) {
-                attempt.directory = true;
+                attempt.has_directory = true;
                 attempt.stage = AttemptState::PreparingAhead {
                     task: Arc::clone(&task),
                     after,
@@ -168,9 +168,9 @@ impl Core {
         }
     }
 
-    /// Frees the room of an attempt that has ended or won't start, or passes it to the successor.
-    pub(crate) fn leave_room(&mut self, key: Key, room: ResourceHold, resources: &Resources) {
-        match room {
+    /// Frees the capacity of an attempt that has ended or won't start, or passes it to the successor.
+    pub(crate) fn release_capacity(&mut self, key: Key, hold: ResourceHold, resources: &Resources) {
+        match hold {
             ResourceHold::None => {}
             ResourceHold::Awaited(predecessor) => {
                 self.attempts.successors.remove(predecessor);
@@ -182,24 +182,24 @@ impl Core {
                 self.slots.give(resources);
                 if let Some(successor) = self.attempts.successors.remove(key) {
                     self.slots.take(resources);
-                    self.succeed(successor);
+                    self.mark_as_holding(successor);
                 }
             }
         }
     }
 
     /// Whether an attempt is being prepared to follow one that was withdrawn or stopped before its turn.
-    pub(super) fn follows_leaver(&self, key: &Key) -> bool {
+    pub(super) fn follows_dropped_predecessor(&self, key: &Key) -> bool {
         self.attempts
             .prepared_after(key)
             .is_some_and(|after| match self.attempts.all.get(&after) {
                 Some(attempt) => {
-                    attempt.stage.room() != ResourceHold::Held && !self.attempts.waits(&after)
+                    attempt.stage.hold() != ResourceHold::Held && !self.attempts.waits(&after)
                 }
                 None => self
                     .dying
                     .get(&after)
-                    .is_some_and(|dying| dying.room != ResourceHold::Held),
+                    .is_some_and(|dying| dying.hold != ResourceHold::Held),
             })
     }
 
@@ -218,12 +218,12 @@ impl Core {
         {
             *after = predecessor;
         } else if let Some(dying) = self.dying.get_mut(&key) {
-            dying.room = ResourceHold::Awaited(predecessor);
+            dying.hold = ResourceHold::Awaited(predecessor);
         }
     }
 
-    /// Marks a successor as holding the room that it awaited.
-    fn succeed(&mut self, key: Key) {
+    /// Marks a successor as holding the capacity that it awaited.
+    fn mark_as_holding(&mut self, key: Key) {
         if let Some(attempt) = self.attempts.all.get_mut(&key) {
             attempt.stage = match std::mem::replace(&mut attempt.stage, AttemptState::Reported) {
                 AttemptState::PreparingAhead { task, .. } => AttemptState::Preparing { task },
@@ -233,18 +233,18 @@ impl Core {
                 stage => unreachable!("{key} awaits no room: {stage:?}"),
             };
         } else if let Some(dying) = self.dying.get_mut(&key) {
-            dying.room = ResourceHold::Held;
+            dying.hold = ResourceHold::Held;
         }
     }
 
-    /// Gives a free room to an attempt that was waiting for its predecessor's.
+    /// Gives free capacity to an attempt that was waiting for its predecessor's.
     pub(super) fn start_now(&mut self, key: Key) {
         let ordered = self
             .attempts
             .all
             .get(&key)
             .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Ordered { .. }));
-        self.take_own_room(key);
+        self.take_own_capacity(key);
         if ordered {
             self.order_now(key);
         }
@@ -258,21 +258,21 @@ impl Core {
             .get(&key)
             .is_some_and(|attempt| attempt.stage.has_process())
         {
-            self.take_own_room(key);
+            self.take_own_capacity(key);
         }
     }
 
-    /// Lets an attempt that awaits a room hold one of its own.
-    fn take_own_room(&mut self, key: Key) {
+    /// Lets an attempt that awaits its predecessor's capacity take free capacity instead.
+    fn take_own_capacity(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get(&key) else {
             return;
         };
-        let ResourceHold::Awaited(predecessor) = attempt.stage.room() else {
+        let ResourceHold::Awaited(predecessor) = attempt.stage.hold() else {
             return;
         };
         self.slots.take(&attempt.resources);
         self.attempts.successors.remove(predecessor);
-        self.succeed(key);
+        self.mark_as_holding(key);
     }
 
     /// Tells the keeper to start an attempt now that was ordered for later.

@@ -16,8 +16,8 @@ use crate::{
 
 impl Core {
     pub(crate) fn exited(&mut self, key: Key, mut exit: Exit) {
-        if let Some(DyingProcess { room, resources }) = self.dying.remove(&key) {
-            self.leave_room(key, room, &resources);
+        if let Some(DyingProcess { hold, resources }) = self.dying.remove(&key) {
+            self.release_capacity(key, hold, &resources);
             self.forget.push(key);
             self.effects.push(Effect::Discard { key, logs: false });
             return;
@@ -36,7 +36,7 @@ impl Core {
         let withdrawn =
             matches!(attempt.stage, AttemptState::Withdrawn { .. }) && exit.end == End::NotStarted;
         if withdrawn && attempt.kill.is_none_or(may_be_retried) {
-            attempt.kept = false;
+            attempt.known_to_keeper = false;
             return self.report(key, Item::Returned(Returned {}));
         }
         if exit.end == End::OutOfMemory {
@@ -71,7 +71,7 @@ impl Core {
             && exit.exit_code == 0
             && exit.lost_bytes == 0;
         self.attempts.tiny_job = (success && exit.run_ms <= TINY_MS).then_some(key.job);
-        if success && attempt.outputs && attempt.kill != Some(Cause::Gang) {
+        if success && attempt.has_outputs && attempt.kill != Some(Cause::Gang) {
             attempt.stage = AttemptState::StagingOut { exit };
             self.effects.push(Effect::StageOut { key });
         } else if !success
@@ -82,7 +82,7 @@ impl Core {
             attempt.stage = AttemptState::Saving { exit, kill };
             self.effects.push(Effect::SaveCheckpoint { key });
             self.renew_bound(key);
-        } else if success && attempt.outputs {
+        } else if success && attempt.has_outputs {
             // Another node has failed, so nothing will be published.
             self.report_exit(key, exit, Some(Cause::Gang));
         } else {
@@ -126,7 +126,7 @@ impl Core {
         result: Result<Manifest, AttemptError>,
     ) {
         let unproven = exit.unproven;
-        let mut ended = ended(exit, None);
+        let mut ended = end_of_process(exit, None);
         match result {
             Ok(manifest) => ended.manifest = Some(manifest),
             Err(failure) => {
@@ -140,7 +140,7 @@ impl Core {
     /// Reports the end of a process; `kill` is why it was told to stop.
     pub(super) fn report_exit(&mut self, key: Key, exit: Exit, kill: Option<Cause>) {
         let unproven = exit.unproven;
-        let ended = ended(exit, kill);
+        let ended = end_of_process(exit, kill);
         let ended = if kill.is_none() {
             self.disks.blamed(ended)
         } else {
@@ -197,7 +197,7 @@ impl Core {
                 stderr_bytes,
                 log_bundle,
                 log_proof,
-                ..unstarted(failure, self.wall_ms)
+                ..end_without_exit(failure, self.wall_ms)
             };
             let ended = self.disks.blamed(ended);
             self.report(key, Item::Ended(ended));
@@ -209,7 +209,7 @@ impl Core {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
         };
-        attempt.kept = false;
+        attempt.known_to_keeper = false;
         let cause = attempt
             .kill
             .filter(|cause| !matches!(cause, Cause::ExitCode | Cause::Gang));
@@ -233,7 +233,7 @@ impl Core {
         };
         let ended = self.disks.blamed(Ended {
             start_time_ms,
-            ..unstarted(failure, self.wall_ms)
+            ..end_without_exit(failure, self.wall_ms)
         });
         self.report(key, Item::Ended(ended));
     }
@@ -256,10 +256,10 @@ impl Core {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return false;
         };
-        let room = attempt.stage.room();
+        let hold = attempt.stage.hold();
         let resources = attempt.resources;
         attempt.stage = AttemptState::Reported;
-        self.leave_room(key, room, &resources);
+        self.release_capacity(key, hold, &resources);
         true
     }
 
@@ -279,10 +279,10 @@ impl Core {
             return;
         };
         self.ended.insert(key);
-        if attempt.kept {
+        if attempt.known_to_keeper {
             self.forget.push(key);
         }
-        if attempt.directory {
+        if attempt.has_directory {
             self.effects.push(Effect::Discard { key, logs });
         }
     }
@@ -293,10 +293,10 @@ impl Core {
             return;
         };
         if matches!(attempt.stage, AttemptState::StagingOut { .. }) {
-            let room = attempt.stage.room();
+            let hold = attempt.stage.hold();
             let resources = attempt.resources;
             self.effects.push(Effect::BreakOff { key });
-            self.leave_room(key, room, &resources);
+            self.release_capacity(key, hold, &resources);
             self.let_go(key, true);
         }
     }
@@ -307,14 +307,14 @@ impl Core {
             return;
         };
         self.ended.insert(key);
-        let room = attempt.stage.room();
+        let hold = attempt.stage.hold();
         match attempt.stage {
             AttemptState::Waiting { .. } => {}
             AttemptState::Preparing { .. }
             | AttemptState::PreparingAhead { .. }
             | AttemptState::Ready { .. } => {
                 self.effects.push(Effect::BreakOff { key });
-                self.leave_room(key, room, &attempt.resources);
+                self.release_capacity(key, hold, &attempt.resources);
                 self.effects.push(Effect::Discard { key, logs: false });
             }
             AttemptState::Ordered { .. }
@@ -329,7 +329,7 @@ impl Core {
                 self.dying.insert(
                     key,
                     DyingProcess {
-                        room,
+                        hold,
                         resources: attempt.resources,
                     },
                 );
@@ -338,15 +338,15 @@ impl Core {
             | AttemptState::Saving { .. }
             | AttemptState::KeepingFiles { .. } => {
                 self.effects.push(Effect::BreakOff { key });
-                self.leave_room(key, room, &attempt.resources);
+                self.release_capacity(key, hold, &attempt.resources);
                 self.forget.push(key);
                 self.effects.push(Effect::Discard { key, logs: false });
             }
             AttemptState::Reported => {
-                if attempt.kept {
+                if attempt.known_to_keeper {
                     self.forget.push(key);
                 }
-                if attempt.directory {
+                if attempt.has_directory {
                     // The attempt's end may have been accepted, and then somebody may want to read its logs.
                     self.effects.push(Effect::Discard { key, logs: true });
                 }
@@ -356,7 +356,7 @@ impl Core {
 }
 
 /// The report of a process that ended, or could not be started; `kill` is why it was told to stop.
-fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
+fn end_of_process(exit: Exit, kill: Option<Cause>) -> Ended {
     let (cause, retryable) = match (kill, exit.end) {
         (Some(cause), _) => (cause, may_be_retried(cause)),
         // The task succeeded but this machine lost some of its output; a retry may work.
@@ -395,7 +395,7 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
     }
 }
 
-pub(super) fn unstarted(failure: AttemptError, wall_ms: i64) -> Ended {
+pub(super) fn end_without_exit(failure: AttemptError, wall_ms: i64) -> Ended {
     Ended {
         cause: failure.cause.into(),
         detail: clip(failure.detail),

@@ -11,7 +11,7 @@ impl Core {
     /// Reports the end of a process, and has its files kept if it has failed.
     pub(super) fn keep_files_and_report(&mut self, key: Key, ended: Ended, unproven: bool) {
         if let Some(attempt) = self.attempts.all.get_mut(&key)
-            && attempt.outputs
+            && attempt.has_outputs
             && (attempt.kill.is_none_or(|cause| cause == Cause::TimeLimit) || attempt.is_node)
             && self.reclaim.is_none()
             && leaves_files(&ended)

@@ -2,7 +2,7 @@
 
 use proto::v1::{Cause, Kill, Resources};
 
-use super::{Attempt, AttemptState, ends::unstarted, limits::Limit};
+use super::{Attempt, AttemptState, ends::end_without_exit, limits::Limit};
 use crate::{AttemptError, Core, Effect, Key};
 
 impl Core {
@@ -33,18 +33,18 @@ impl Core {
             let attempt = Attempt {
                 stage: AttemptState::Reported,
                 resources: Resources::default(),
-                outputs: false,
+                has_outputs: false,
                 checkpoint: None,
                 limit: Limit::default(),
                 kill: Some(cause),
                 bound: None,
                 is_node: false,
                 start: None,
-                kept: false,
-                directory: false,
+                known_to_keeper: false,
+                has_directory: false,
             };
             self.attempts.all.insert(key, attempt);
-            self.push_end(key, unstarted(failure(), self.wall_ms));
+            self.push_end(key, end_without_exit(failure(), self.wall_ms));
             return;
         };
         let first = attempt.kill.is_none();

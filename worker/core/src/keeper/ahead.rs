@@ -1,4 +1,4 @@
-//! Orders ahead: processes that wait for the end of a predecessor and take its room. No round trip to the agent is
+//! Orders ahead: processes that wait for the end of a predecessor and take its capacity. No round trip to the agent is
 //! needed between the two.
 
 use super::{Effect, Order, Phase, Process, Table, not_started};
@@ -20,13 +20,13 @@ impl<T> Table<T> {
             return;
         };
         let after = *after;
-        self.kept -= weight;
+        self.total_weight -= weight;
         self.processes.remove(&key);
-        self.deeds.push_back(Effect::Exited(
+        self.effects.push_back(Effect::Exited(
             key,
             not_started("withdrawn before its turn came"),
         ));
-        self.over(key, after);
+        self.release_successors(key, after);
     }
 
     /// Whether the process is known and has not ended.
@@ -42,47 +42,47 @@ impl<T> Table<T> {
     }
 
     /// Orders a process that waited for another, if it did.
-    pub(super) fn wait_no_more(&mut self, key: Key) {
+    pub(super) fn stop_waiting(&mut self, key: Key) {
         if let Some(after) = self
             .processes
             .get_mut(&key)
             .and_then(|waiting| waiting.order.after.take())
         {
-            self.remove_next(after, key);
+            self.remove_successor(after, key);
             self.waiting.push_back(key);
         }
     }
 
     /// Whether at least so many processes wait behind this one, each for the one before.
     pub fn has_chain(&self, key: Key, length: usize) -> bool {
-        std::iter::successors(Some(key), |key| self.next.get(key)?.first().copied())
+        std::iter::successors(Some(key), |key| self.successors.get(key)?.first().copied())
             .nth(length)
             .is_some()
     }
 
     /// A process has ended or won't start. Its successors start now, unless it was still waiting `after` another process:
     /// then they wait for that one.
-    pub(super) fn over(&mut self, key: Key, after: Option<Key>) {
-        let successors = self.next.remove(&key).unwrap_or_default();
+    pub(super) fn release_successors(&mut self, key: Key, after: Option<Key>) {
+        let successors = self.successors.remove(&key).unwrap_or_default();
         let Some(after) = after else {
             return successors
                 .into_iter()
-                .for_each(|next| self.wait_no_more(next));
+                .for_each(|next| self.stop_waiting(next));
         };
-        self.remove_next(after, key);
+        self.remove_successor(after, key);
         for next in successors {
             self.processes
                 .entry(next)
                 .and_modify(|process| process.order.after = Some(after));
-            self.next.entry(after).or_default().push(next);
+            self.successors.entry(after).or_default().push(next);
         }
     }
 
-    fn remove_next(&mut self, process: Key, key: Key) {
-        if let Some(next) = self.next.get_mut(&process) {
+    fn remove_successor(&mut self, process: Key, key: Key) {
+        if let Some(next) = self.successors.get_mut(&process) {
             next.retain(|one| *one != key);
             if next.is_empty() {
-                self.next.remove(&process);
+                self.successors.remove(&process);
             }
         }
     }

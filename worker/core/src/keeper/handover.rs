@@ -66,11 +66,11 @@ impl<T> Table<T> {
             .unwrap_or(Phase::Waiting);
         if matches!(phase, Phase::Waiting) {
             match order.after {
-                Some(after) => self.next.entry(after).or_default().push(key),
+                Some(after) => self.successors.entry(after).or_default().push(key),
                 None => self.waiting.push_back(key),
             }
         }
-        self.kept += order.weight;
+        self.total_weight += order.weight;
         self.processes.insert(
             key,
             Process {
