@@ -7,12 +7,14 @@
 
 mod ahead;
 mod handover;
+mod lifecycle;
+mod stops;
 
 pub use handover::OrderProgress;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::{End, Exit, KeptSession, Key, details};
+use crate::{End, Exit, KeptSession, Key};
 
 /// Longest text about an end, bytes.
 pub const MAX_DETAIL: usize = 512;
@@ -166,8 +168,6 @@ impl<T> Table<T> {
         self.effects.pop_front()
     }
 
-    // Requests of the agent.
-
     /// The session as the agent last set it; a restarted agent resumes it.
     pub fn standing(&self) -> Option<KeptSession> {
         self.standing
@@ -269,30 +269,6 @@ impl<T> Table<T> {
         }
     }
 
-    /// Changes how long a process may take; [`Table::on_time`] finds one that is over its new limit.
-    pub fn set_time_limit(&mut self, key: Key, time_limit_ms: u64) {
-        let Some(process) = self.processes.get_mut(&key) else {
-            return;
-        };
-        process.order.time_limit_ms = time_limit_ms;
-        // An unstarted process gets its timer when it starts; a signalled one keeps its grace timer.
-        if matches!(process.phase, Phase::Running(_)) && process.signal.is_none() {
-            let due = process.limit_due_ms();
-            self.set_timer(key, due);
-        }
-    }
-
-    /// Leaves a process at most this much of its grace period, whatever has begun that period.
-    pub fn limit_grace(&mut self, key: Key, max_grace_ms: u64, now: Now) {
-        let Some(process) = self.processes.get_mut(&key) else {
-            return;
-        };
-        process.order.grace_ms = process.order.grace_ms.min(max_grace_ms);
-        if let (Some(Signal::Ask), Some(due)) = (process.signal, process.timer) {
-            self.set_timer(key, Some(due.min(now.boot_ms.saturating_add(max_grace_ms))));
-        }
-    }
-
     /// Drops acknowledged ends.
     pub fn forget(&mut self, keys: impl IntoIterator<Item = Key>) {
         for key in keys {
@@ -321,233 +297,6 @@ impl<T> Table<T> {
         self.ending
     }
 
-    // Calls of the driver.
-
-    /// The number of processes that wait to be made.
-    pub fn orders(&self) -> usize {
-        self.waiting.len()
-    }
-
-    /// The order that [`Table::next_order`] would return, unless the session has expired.
-    pub fn peek_order(&self) -> Option<&T> {
-        let mut waiting = self
-            .waiting
-            .iter()
-            .filter_map(|key| self.processes.get(key));
-        waiting
-            .find(|process| matches!(process.phase, Phase::Waiting))
-            .map(|process| &process.order.what)
-    }
-
-    /// The next process to make, answered by [`Table::made`] or [`Table::not_made`].
-    pub fn next_order(&mut self, now: Now) -> Option<(Key, &mut T)> {
-        let key = loop {
-            let key = self.waiting.pop_front()?;
-            // The order was stopped meanwhile, or even forgotten.
-            if !matches!(
-                self.processes.get(&key),
-                Some(Process {
-                    phase: Phase::Waiting,
-                    ..
-                })
-            ) {
-                continue;
-            }
-            if self
-                .standing
-                .is_some_and(|standing| now.boot_ms < standing.deadline_ms)
-            {
-                break key;
-            }
-            self.finish(
-                key,
-                Exit {
-                    end: End::Expired,
-                    ..Exit::default()
-                },
-                now,
-            );
-        };
-        let process = self.processes.get_mut(&key)?;
-        process.phase = Phase::Starting;
-        (process.start_time_ms, process.start_boot_ms) = (now.wall_ms, now.boot_ms);
-        Some((key, &mut process.order.what))
-    }
-
-    /// Records that the process could not be created, and reports that as its end.
-    pub fn not_made(&mut self, key: Key, end: End, detail: String, now: Now) {
-        // The process's end may have been asked for while it was tried; the reason it failed is the better answer.
-        self.finish(
-            key,
-            Exit {
-                end,
-                detail,
-                ..Exit::default()
-            },
-            now,
-        );
-    }
-
-    /// Records that the process was created, and has `number` until [`Table::leave`]; it may have exited already. No
-    /// start is reported if it failed to execute its program (`runs` is false).
-    pub fn made(&mut self, key: Key, number: u32, runs: bool, now: Now) {
-        let Some(process) = self.processes.get_mut(&key) else {
-            return;
-        };
-        process.phase = Phase::Running(number);
-        if !runs {
-            return;
-        }
-        // A stop may have been requested while the process was being created.
-        let asked = process.reason.take().zip(process.signal.take());
-        let due = process.limit_due_ms();
-        let start_time_ms = process.start_time_ms;
-        self.set_timer(key, due);
-        self.effects.push_back(Effect::Started {
-            key,
-            process: number,
-            start_time_ms,
-        });
-        if let Some((reason, signal)) = asked {
-            self.end(key, reason, signal, now);
-        }
-    }
-
-    /// The number of a process that runs.
-    pub fn number(&self, key: &Key) -> Option<u32> {
-        self.processes.get(key)?.number()
-    }
-
-    /// The strongest signal sent to a process. After [`Signal::Ask`] its descendants get the grace period too.
-    pub fn signal(&self, key: &Key) -> Option<Signal> {
-        self.processes.get(key)?.signal
-    }
-
-    /// Records that the process exited before the first signal, which therefore isn't the cause of its end.
-    pub fn ended_before(&mut self, key: Key) {
-        if let Some(process) = self.processes.get_mut(&key) {
-            (process.reason, process.signal) = (None, None);
-            self.set_timer(key, None);
-        }
-    }
-
-    /// The main process has ended. What it left may live on until [`Table::ended`].
-    pub fn leave(&mut self, key: &Key) {
-        if let Some(process) = self.processes.get_mut(key) {
-            process.phase = Phase::Leaving;
-        }
-    }
-
-    /// Records that a process and its descendants are gone. The reason of a stop, if any, overrides `exit.end`.
-    pub fn ended(&mut self, key: Key, exit: Exit, now: Now) {
-        let Some(process) = self.processes.get(&key) else {
-            return;
-        };
-        let mut exit = Exit {
-            end: process.reason.unwrap_or(exit.end),
-            killed: process.signal == Some(Signal::Kill),
-            start_time_ms: process.start_time_ms,
-            run_ms: now.boot_ms.saturating_sub(process.start_boot_ms),
-            ..exit
-        };
-        if exit.end == End::TimeLimit && process.order.time_limit_ms > 0 {
-            exit.detail = details::join(
-                &details::time_limit(exit.run_ms, process.order.time_limit_ms),
-                &exit.detail,
-            );
-        }
-        self.finish(key, exit, now);
-    }
-
-    /// The number of processes that live, or are about to.
-    pub fn alive(&self) -> usize {
-        self.live_keys(|process| !matches!(process.phase, Phase::Waiting))
-            .len()
-    }
-
-    // Time.
-
-    /// The time when [`Table::on_time`] has something to do, by `CLOCK_BOOTTIME`.
-    pub fn next_due_ms(&self) -> Option<u64> {
-        let deadline = self
-            .standing
-            .filter(|_| !self.expired)
-            .map(|standing| standing.deadline_ms);
-        let timer = self.timers.first().map(|(due, _)| *due);
-        deadline.into_iter().chain(timer).min()
-    }
-
-    /// Does what is due: the session's deadline, time limits, graces.
-    pub fn on_time(&mut self, now: Now) {
-        if !self.expired
-            && self
-                .standing
-                .is_some_and(|standing| now.boot_ms >= standing.deadline_ms)
-        {
-            self.expired = true;
-            self.effects.push_back(Effect::Expired);
-            for key in self.live_keys(|_| true) {
-                self.end(key, End::Expired, Signal::Kill, now);
-            }
-        }
-        while let Some((due, key)) = self.timers.first().copied()
-            && due <= now.boot_ms
-        {
-            self.timers.pop_first();
-            let Some(process) = self.processes.get_mut(&key) else {
-                continue;
-            };
-            process.timer = None;
-            let signal = if process.signal.is_none() {
-                Signal::Ask
-            } else {
-                Signal::Kill
-            };
-            self.end(key, End::TimeLimit, signal, now);
-        }
-    }
-
-    /// Ends a process for this reason, unless it was told to end before.
-    pub fn end(&mut self, key: Key, reason: End, signal: Signal, now: Now) {
-        let Some(process) = self.processes.get_mut(&key) else {
-            return;
-        };
-        match process.phase {
-            Phase::Ended(_) => {}
-            Phase::Waiting => self.finish(
-                key,
-                Exit {
-                    end: reason,
-                    ..Exit::default()
-                },
-                now,
-            ),
-            Phase::Starting => {
-                process.reason.get_or_insert(reason);
-                process.signal = process.signal.max(Some(signal));
-            }
-            Phase::Running(number) => {
-                if process.signal >= Some(signal) {
-                    return;
-                }
-                process.reason.get_or_insert(reason);
-                let first = process.signal.replace(signal).is_none();
-                self.effects.push_back(Effect::Signal {
-                    key,
-                    process: number,
-                    signal,
-                    first,
-                });
-                if signal == Signal::Ask {
-                    let due = now.boot_ms.saturating_add(process.order.grace_ms);
-                    self.set_timer(key, Some(due));
-                }
-            }
-            // Only an earlier signal is escalated, which ends the grace period of the descendants.
-            Phase::Leaving => process.signal = process.signal.map(|sent| sent.max(signal)),
-        }
-    }
-
     fn live_keys(&self, of: impl Fn(&Process<T>) -> bool) -> Vec<Key> {
         let wanted =
             |process: &Process<T>| !matches!(process.phase, Phase::Ended(_)) && of(process);
@@ -556,30 +305,6 @@ impl<T> Table<T> {
             .filter(|(_, process)| wanted(process))
             .map(|(key, _)| *key)
             .collect()
-    }
-
-    fn set_timer(&mut self, key: Key, due: Option<u64>) {
-        let Some(process) = self.processes.get_mut(&key) else {
-            return;
-        };
-        if let Some(old) = std::mem::replace(&mut process.timer, due) {
-            self.timers.remove(&(old, key));
-        }
-        self.timers.extend(due.map(|due| (due, key)));
-    }
-
-    fn finish(&mut self, key: Key, mut exit: Exit, now: Now) {
-        self.set_timer(key, None);
-        let Some(process) = self.processes.get_mut(&key) else {
-            return;
-        };
-        exit.end_time_ms = now.wall_ms;
-        exit.detail
-            .truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
-        process.phase = Phase::Ended(exit.clone());
-        let after = process.order.after.take();
-        self.effects.push_back(Effect::Exited(key, exit));
-        self.release_successors(key, after);
     }
 }
 
