@@ -18,19 +18,18 @@ impl CachedInputs {
         inputs
     }
 
+    /// Makes an input the most recently used one, and forgets the least recently used ones that no longer fit.
     fn add(&mut self, input: CachedInput, cache_mib: u64) {
         self.0.retain(|held| held.fingerprint != input.fingerprint);
         self.0.push_back(input);
-        while self.0.len() > CACHED_INPUTS
-            || self
-                .0
-                .iter()
-                .map(|held| u64::from(held.size_mib))
-                .sum::<u64>()
-                > cache_mib
-        {
+
+        while self.0.len() > CACHED_INPUTS || self.total_mib() > cache_mib {
             self.0.pop_front();
         }
+    }
+
+    fn total_mib(&self) -> u64 {
+        self.0.iter().map(|held| u64::from(held.size_mib)).sum()
     }
 }
 
@@ -42,10 +41,11 @@ impl Core {
 
     pub(crate) fn inputs_cached(&mut self, inputs: Vec<CachedInput>, cache_mib: u64) {
         let before = self.cached.list();
-        inputs
-            .into_iter()
-            .for_each(|input| self.cached.add(input, cache_mib));
-        // The leader then knows before the task ends, and so before the jobs that follow it are placed.
+        for input in inputs {
+            self.cached.add(input, cache_mib);
+        }
+
+        // The leader learns of a change before the task ends, and so before the jobs that follow it are placed.
         if self.cached.list() != before {
             self.renew_now();
         }

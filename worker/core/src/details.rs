@@ -30,20 +30,23 @@ pub(crate) fn time_limit(run_ms: u64, limit_ms: u64) -> String {
 
 /// A time as `--time` takes it, in whole seconds from one second on.
 fn span(milliseconds: u64) -> String {
-    let seconds = milliseconds / 1000;
-    if seconds == 0 {
+    let total_seconds = milliseconds / 1000;
+    if total_seconds == 0 {
         return format!("{milliseconds}ms");
     }
-    let parts = [
-        (seconds / 3600, "h"),
-        (seconds / 60 % 60, "m"),
-        (seconds % 60, "s"),
-    ];
-    parts
-        .iter()
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, unit)| count.to_string() + unit)
-        .collect()
+
+    let hours = total_seconds / 3600;
+    let minutes = total_seconds / 60 % 60;
+    let seconds = total_seconds % 60;
+
+    let mut text = String::new();
+    for (count, unit) in [(hours, 'h'), (minutes, 'm'), (seconds, 's')] {
+        if count > 0 {
+            text.push_str(&count.to_string());
+            text.push(unit);
+        }
+    }
+    text
 }
 
 #[cfg(test)]

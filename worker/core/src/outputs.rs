@@ -23,26 +23,29 @@ enum GlobComponent {
     Named(GlobMatcher),
 }
 
+impl GlobComponent {
+    /// Reads one component; `None` if it is no glob by itself, such as one half of `{a/b,c}`.
+    fn parse(part: &str) -> Option<Self> {
+        if part == "**" {
+            return Some(Self::Deep);
+        }
+        compile(part).ok().map(Self::Named)
+    }
+}
+
 impl Glob {
     /// Reads a glob; one that ends with a slash names everything below that folder.
     ///
     /// # Errors
     /// In a sentence what is wrong: it leaves the task's directory, or is malformed.
     pub fn parse(glob: &str) -> Result<Glob, String> {
-        let glob = relative(glob).ok_or("an output must be relative and without `..`")?;
-        let matcher = |glob: &str| GlobBuilder::new(glob).literal_separator(true).build();
-        let component = |part: &str| match part {
-            "**" => Some(GlobComponent::Deep),
-            part => matcher(part)
-                .ok()
-                .map(|glob| GlobComponent::Named(glob.compile_matcher())),
-        };
+        let normalized = relative(glob).ok_or("an output must be relative and without `..`")?;
+        let matcher = compile(&normalized).map_err(|error| error.kind().to_string())?;
+
         Ok(Glob {
-            folder: literal_folder(&glob),
-            matcher: matcher(&glob)
-                .map_err(|error| error.kind().to_string())?
-                .compile_matcher(),
-            components: glob.split('/').map(component).collect(),
+            matcher,
+            folder: literal_folder(&normalized),
+            components: normalized.split('/').map(GlobComponent::parse).collect(),
             has_directories: false,
         })
     }
@@ -62,30 +65,40 @@ impl Glob {
 
     /// Whether this file, relative to the task's directory, is an output.
     pub fn names(&self, file: &Path) -> bool {
+        if self.matcher.is_match(file) {
+            return true;
+        }
+        if !self.has_directories {
+            return false;
+        }
+
         let mut directories = file
             .ancestors()
             .skip(1)
             .filter(|directory| !directory.as_os_str().is_empty());
-        self.matcher.is_match(file)
-            || (self.has_directories
-                && directories.any(|directory| self.matcher.is_match(directory)))
+        directories.any(|directory| self.matcher.is_match(directory))
     }
 
     /// Whether any file below this folder can be an output.
     pub fn reaches(&self, folder: &Path) -> bool {
+        // A glob that can't be split into components rules out no folder.
         let Some(components) = &self.components else {
             return true;
         };
-        let mut components = components.iter();
+
+        let mut remaining = components.iter();
         for name in folder.components() {
-            match components.next() {
+            match remaining.next() {
                 Some(GlobComponent::Deep) => return true,
                 Some(GlobComponent::Named(matcher)) if matcher.is_match(name.as_os_str()) => {}
                 Some(GlobComponent::Named(_)) => return false,
+                // The whole glob has matched a directory above this folder.
                 None => return self.has_directories,
             }
         }
-        self.has_directories || components.next().is_some()
+
+        let goes_deeper = remaining.next().is_some();
+        goes_deeper || self.has_directories
     }
 }
 
@@ -108,15 +121,20 @@ pub fn escaped(text: &str) -> String {
 
 /// The parts of a relative path that stays below where it starts; `None` for any other.
 pub fn parts(path: &str) -> Option<Vec<&str>> {
-    let parts: Option<Vec<&str>> = Path::new(path)
-        .components()
-        .filter(|component| *component != Component::CurDir)
-        .map(|component| match component {
-            Component::Normal(part) => part.to_str(),
-            _ => None,
-        })
-        .collect();
-    parts.filter(|parts| !parts.is_empty() && !path.contains('\0'))
+    if path.contains('\0') {
+        return None;
+    }
+
+    let mut parts = Vec::new();
+    for component in Path::new(path).components() {
+        match component {
+            Component::Normal(part) => parts.push(part.to_str()?),
+            Component::CurDir => {}
+            Component::ParentDir | Component::RootDir | Component::Prefix(_) => return None,
+        }
+    }
+
+    if parts.is_empty() { None } else { Some(parts) }
 }
 
 /// Normalizes a glob; `None` if it leaves the directory.
@@ -128,12 +146,20 @@ fn relative(glob: &str) -> Option<String> {
     Some(relative)
 }
 
+/// Compiles a glob whose `*` and `?` don't match a slash.
+fn compile(pattern: &str) -> Result<GlobMatcher, globset::Error> {
+    let glob = GlobBuilder::new(pattern).literal_separator(true).build()?;
+    Ok(glob.compile_matcher())
+}
+
+/// The folders of a glob before its first wildcard, each with its slash.
 fn literal_folder(glob: &str) -> String {
-    let folders: Vec<&str> = glob.split('/').collect();
-    let literal = folders[..folders.len() - 1]
-        .iter()
-        .map_while(|part| literal(part));
-    literal.map(|name| name + "/").collect()
+    let Some((folders, _file_name)) = glob.rsplit_once('/') else {
+        return String::new();
+    };
+
+    let names = folders.split('/').map_while(literal);
+    names.map(|name| name + "/").collect()
 }
 
 /// The one name that a part of a glob stands for; `None` if there may be others.

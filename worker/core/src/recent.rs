@@ -30,32 +30,36 @@ struct Spec {
 }
 
 impl Specs {
+    /// Stores a job's spec as the newest one, and forgets the oldest ones while the cache is over its bounds.
     pub(crate) fn insert(&mut self, job: GrantedJob) {
         let id = job.job_id;
-        let length = job.encoded_len();
         self.remove(id);
+
         self.arrivals += 1;
-        let arrival = self.arrivals;
-        self.order.insert(arrival, id);
-        self.jobs.insert(
-            id,
-            Spec {
-                job: Arc::new(job),
-                arrival,
-                length,
-            },
-        );
-        self.bytes += length;
-        while (self.jobs.len() > SPECS || self.bytes > SPEC_BYTES)
-            && let Some(oldest) = self
-                .order
-                .values()
-                .next()
-                .copied()
-                .filter(|oldest| *oldest != id)
+        let spec = Spec {
+            arrival: self.arrivals,
+            length: job.encoded_len(),
+            job: Arc::new(job),
+        };
+        self.bytes += spec.length;
+        self.order.insert(spec.arrival, id);
+        self.jobs.insert(id, spec);
+
+        // The new spec stays, even if it alone is over the bounds.
+        while self.is_over_bounds()
+            && let Some(oldest) = self.oldest_job()
+            && oldest != id
         {
             self.remove(oldest);
         }
+    }
+
+    fn is_over_bounds(&self) -> bool {
+        self.jobs.len() > SPECS || self.bytes > SPEC_BYTES
+    }
+
+    fn oldest_job(&self) -> Option<u64> {
+        self.order.values().next().copied()
     }
 
     fn remove(&mut self, job: u64) {

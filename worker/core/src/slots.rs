@@ -28,11 +28,14 @@ impl Slots {
     /// Whether the free capacity is enough. An idle machine takes any task: the coordinator has decided that the machine
     /// is large enough, and a task that nobody starts would wait for ever.
     pub(crate) fn fits(&self, wanted: &Resources) -> bool {
-        self.tasks == 0
-            || (self.cpu_milli + wanted.cpu_milli <= self.capacity.cpu_milli
-                && self.memory_mib + wanted.memory_mib <= self.capacity.memory_mib
-                && self.gpus + u64::from(wanted.gpus) <= u64::from(self.capacity.gpus)
-                && self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib)
+        if self.tasks == 0 {
+            return true;
+        }
+
+        self.cpu_milli + wanted.cpu_milli <= self.capacity.cpu_milli
+            && self.memory_mib + wanted.memory_mib <= self.capacity.memory_mib
+            && self.gpus + u64::from(wanted.gpus) <= u64::from(self.capacity.gpus)
+            && self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib
     }
 
     /// The number of attempts that hold a slot.
