@@ -11,7 +11,7 @@ mod stops;
 
 pub(crate) use ahead::{DyingProcess, ResourceHold, Successors};
 pub use checkpoints::Checkpointing;
-pub(crate) use ends::clip;
+pub(crate) use ends::{LogRetention, clip};
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,7 +19,7 @@ use std::{
 };
 
 use proto::v1::{
-    Cause, Ended, Grant, Instructions, ReportItem, Resources, StartNode, Started, report_item::Item,
+    Cause, Ended, Grant, GrantedJob, Instructions, Resources, StartNode, Started, report_item::Item,
 };
 
 use bounds::Bound;
@@ -27,8 +27,13 @@ use limits::Limit;
 
 use crate::{
     Adopted, AttemptError, Core, Effect, Exit, Key, Task,
+    link::{NO_MIN_DELAY, NextCoordinator},
+    timer::{Timer, earliest},
     timing::{AHEAD_TIMEOUT_MS, STARTED_AFTER_MS},
 };
+
+/// The CPU share of an attempt for which neither its grant nor its job names resources: one CPU.
+const DEFAULT_CPU_MILLI: u64 = 1000;
 
 /// The stage of an attempt. After an agent crash, an attempt with a process is recovered from the keeper's list; an
 /// attempt at an earlier stage is granted again by the coordinator.
@@ -88,16 +93,73 @@ pub(crate) struct Attempts {
     /// Attempts granted for a free slot; they only wait for killed processes to exit.
     waiting: VecDeque<Key>,
     /// Attempts granted ahead of a free slot, each with the time at which it is returned.
-    ahead: VecDeque<(u64, Key)>,
+    ahead: VecDeque<Timer>,
     /// Running attempts whose start is not reported yet, each with the time at which the report is due.
-    young: VecDeque<(u64, Key)>,
+    young: VecDeque<Timer>,
     pub(crate) successors: Successors,
     /// The job of the task that ended last, if that task succeeded within [`crate::timing::TINY_MS`].
     tiny_job: Option<u64>,
     /// Ends that are held back until the proof of their long logs is computed.
     unproven: BTreeMap<Key, Ended>,
     /// The times at which the bounds of stopping attempts are checked.
-    bounds: BTreeSet<(u64, Key)>,
+    bounds: BTreeSet<Timer>,
+}
+
+/// A grant names a job whose spec this worker doesn't have.
+#[derive(Debug)]
+struct UnknownJob;
+
+/// The free capacity is too small for an attempt.
+#[derive(Debug)]
+struct NoCapacity;
+
+impl Attempt {
+    /// An attempt that has just been granted.
+    fn waiting(task: Task) -> Self {
+        let spec = task.job.spec.as_ref();
+        let is_node = spec.is_some_and(|spec| spec.nodes > 0);
+        let has_outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
+
+        // Only node 0 saves the checkpoint of a multi-node job.
+        let checkpoint = if is_node && task.key.ordinal != 0 {
+            None
+        } else {
+            spec.and_then(Checkpointing::of)
+        };
+
+        Self {
+            resources: task.resources,
+            has_outputs,
+            checkpoint,
+            limit: Limit::granted(task.job.time_limit_ms),
+            kill: None,
+            bound: None,
+            is_node,
+            start: None,
+            known_to_keeper: false,
+            has_directory: false,
+            stage: AttemptState::Waiting {
+                task: Arc::new(task),
+            },
+        }
+    }
+
+    /// Whether the attempt still waits for a slot.
+    fn waits(&self) -> bool {
+        match self.stage {
+            AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
+            AttemptState::Ordered { .. } => self.kill.is_none(),
+            AttemptState::Preparing { .. }
+            | AttemptState::Ready { .. }
+            | AttemptState::Withdrawn { .. }
+            | AttemptState::Spawning
+            | AttemptState::Running { .. }
+            | AttemptState::StagingOut { .. }
+            | AttemptState::Saving { .. }
+            | AttemptState::KeepingFiles { .. }
+            | AttemptState::Reported => false,
+        }
+    }
 }
 
 impl Attempts {
@@ -113,19 +175,10 @@ impl Attempts {
     pub(crate) fn take_unstarted(&mut self) -> Vec<Key> {
         self.waiting.clear();
         self.ahead.clear();
-        let unstarted = |attempt: &Attempt| {
-            matches!(
-                attempt.stage,
-                AttemptState::Waiting { .. }
-                    | AttemptState::Preparing { .. }
-                    | AttemptState::PreparingAhead { .. }
-                    | AttemptState::Ready { .. }
-                    | AttemptState::Ordered { .. }
-            )
-        };
+
         self.all
             .iter()
-            .filter(|(_, attempt)| unstarted(attempt))
+            .filter(|(_, attempt)| attempt.stage.is_unstarted())
             .map(|(key, _)| *key)
             .collect()
     }
@@ -140,18 +193,15 @@ impl Attempts {
 
     /// Whether the attempt should start now, even if the keeper still has it waiting behind another.
     pub(crate) fn begun(&self, key: &Key) -> bool {
-        self.all
-            .get(key)
-            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Spawning))
+        matches!(self.stage(key), Some(AttemptState::Spawning))
     }
 
     /// Whether the keeper was asked not to start the attempt after all.
     pub(crate) fn withdrawn(&self, key: &Key) -> bool {
-        self.all
-            .get(key)
-            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Withdrawn { .. }))
+        matches!(self.stage(key), Some(AttemptState::Withdrawn { .. }))
     }
 
+    /// Adds an attempt for a process that a previous agent has ordered.
     pub(crate) fn adopt(&mut self, process: &Adopted, now_ms: u64) {
         let stage = match process.after {
             None => AttemptState::Running {
@@ -173,22 +223,32 @@ impl Attempts {
             has_directory: true,
         };
         self.all.insert(process.key, attempt);
+
         match process.after {
-            None => self
-                .young
-                .push_back((now_ms + STARTED_AFTER_MS, process.key)),
+            None => self.plan_start_report(process.key, now_ms),
             // The original grant is lost, so the attempt is treated as granted ahead.
-            Some(_) => self
-                .ahead
-                .push_back((now_ms + AHEAD_TIMEOUT_MS, process.key)),
+            Some(_) => self.queue_ahead(process.key, now_ms),
         }
     }
 
+    /// Queues an attempt that was granted ahead of a free slot, until [`AHEAD_TIMEOUT_MS`] from now.
+    fn queue_ahead(&mut self, key: Key, now_ms: u64) {
+        let due_ms = now_ms + AHEAD_TIMEOUT_MS;
+        self.ahead.push_back(Timer { due_ms, key });
+    }
+
+    /// Plans to report an attempt's start if it still runs [`STARTED_AFTER_MS`] from now.
+    fn plan_start_report(&mut self, key: Key, now_ms: u64) {
+        let due_ms = now_ms + STARTED_AFTER_MS;
+        self.young.push_back(Timer { due_ms, key });
+    }
+
     pub(crate) fn timer_ms(&self) -> Option<u64> {
-        let ahead = self.ahead.front().map(|(at_ms, _)| *at_ms);
-        let young = self.young.front().map(|(at_ms, _)| *at_ms);
-        let bound = self.bounds.first().map(|(at_ms, _)| *at_ms);
-        ahead.into_iter().chain(young).chain(bound).min()
+        earliest([
+            self.ahead.front().map(|timer| timer.due_ms),
+            self.young.front().map(|timer| timer.due_ms),
+            self.bounds.first().map(|timer| timer.due_ms),
+        ])
     }
 
     /// The number of attempts that are queued to start as soon as there is capacity.
@@ -196,27 +256,37 @@ impl Attempts {
         self.waiting.len() + self.ahead.len()
     }
 
-    /// Whether the attempt still waits for a slot.
+    /// Whether the attempt is held and still waits for a slot.
     fn waits(&self, key: &Key) -> bool {
-        self.all
-            .get(key)
-            .is_some_and(|attempt| match attempt.stage {
-                AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
-                AttemptState::Ordered { .. } => attempt.kill.is_none(),
-                AttemptState::Preparing { .. }
-                | AttemptState::Ready { .. }
-                | AttemptState::Withdrawn { .. }
-                | AttemptState::Spawning
-                | AttemptState::Running { .. }
-                | AttemptState::StagingOut { .. }
-                | AttemptState::Saving { .. }
-                | AttemptState::KeepingFiles { .. }
-                | AttemptState::Reported => false,
-            })
+        self.all.get(key).is_some_and(Attempt::waits)
+    }
+
+    fn stage(&self, key: &Key) -> Option<&AttemptState> {
+        self.all.get(key).map(|attempt| &attempt.stage)
+    }
+
+    /// The start time of an attempt, while it runs.
+    fn start_time_ms(&self, key: &Key) -> Option<i64> {
+        match self.stage(key)? {
+            AttemptState::Running { start_time_ms } => Some(*start_time_ms),
+            _ => None,
+        }
     }
 }
 
 impl AttemptState {
+    /// Whether no process is ordered yet, or one is ordered only for later.
+    fn is_unstarted(&self) -> bool {
+        matches!(
+            self,
+            Self::Waiting { .. }
+                | Self::Preparing { .. }
+                | Self::PreparingAhead { .. }
+                | Self::Ready { .. }
+                | Self::Ordered { .. }
+        )
+    }
+
     fn has_process(&self) -> bool {
         match self {
             Self::Ordered { .. }
@@ -236,18 +306,24 @@ impl AttemptState {
 }
 
 impl Core {
+    /// Carries out the grid's instructions. Specs come first, because grants need them.
     pub(crate) fn instructed(&mut self, instructions: Instructions) {
         let Some(session) = &mut self.session else {
             return;
         };
         session.instructions_index = session.instructions_index.max(instructions.index);
+
         for job in instructions.jobs {
             self.specs.insert(job);
         }
-        let mut unknown_job = false;
+
+        let mut lacks_spec = false;
         for grant in instructions.grants {
-            unknown_job |= !self.granted(grant);
+            if let Err(UnknownJob) = self.granted(grant) {
+                lacks_spec = true;
+            }
         }
+
         for limit in instructions.time_limits {
             self.set_time_limit(limit);
         }
@@ -260,205 +336,196 @@ impl Core {
         for publish in instructions.publications {
             self.publish(publish);
         }
-        if unknown_job {
-            // A new stream begins with a comparison: what isn't held is granted again, with its spec.
-            self.reconnect(false, 0);
+
+        // On a new stream, the grid grants every attempt again that this worker doesn't hold, with its spec.
+        if lacks_spec {
+            self.reconnect(NextCoordinator::Same, NO_MIN_DELAY);
         }
     }
 
-    /// Accepts a grant; returns false if the job's spec is unknown. A repeated grant changes nothing.
-    fn granted(&mut self, grant: Grant) -> bool {
+    /// Accepts a grant and queues its attempt. A repeated grant changes nothing.
+    fn granted(&mut self, grant: Grant) -> Result<(), UnknownJob> {
         let Some(key) = grant.attempt.map(Key::from) else {
-            return true;
+            return Ok(());
         };
-        if self.attempts.contains(&key)
-            || self.dying.contains_key(&key)
-            || self.ended.contains(&key)
-        {
-            return true;
+        let is_repeat = self.is_tracked(&key) || self.ended.contains(&key);
+        if is_repeat {
+            return Ok(());
         }
-        let Some(job) = self.specs.get(key.job) else {
-            return false;
-        };
-        let spec = job.spec.as_ref();
-        let asked = grant
-            .resources
-            .or(job.resources)
-            .or_else(|| spec.and_then(|spec| spec.resources));
-        let resources = asked.unwrap_or(Resources {
-            cpu_milli: 1000,
-            ..Default::default()
-        });
-        let has_outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
-        let limit = Limit::granted(job.time_limit_ms);
-        let is_node = spec.is_some_and(|spec| spec.nodes > 0);
-        let task = Arc::new(Task {
+
+        let job = self.specs.get(key.job).ok_or(UnknownJob)?;
+        let resources = granted_resources(&grant, job);
+        let task = Task {
             key,
             index: grant.task_index,
             row: grant.row,
             resources,
             job: Arc::clone(job),
-        });
-        let attempt = Attempt {
-            resources,
-            has_outputs,
-            // Only node 0 saves the checkpoint of a multi-node job.
-            checkpoint: spec
-                .filter(|_| !is_node || key.ordinal == 0)
-                .and_then(Checkpointing::of),
-            limit,
-            stage: AttemptState::Waiting { task },
-            kill: None,
-            bound: None,
-            is_node,
-            start: None,
-            known_to_keeper: false,
-            has_directory: false,
         };
-        self.attempts.all.insert(key, attempt);
+        self.attempts.all.insert(key, Attempt::waiting(task));
+
         if grant.ahead {
-            self.attempts
-                .ahead
-                .push_back((self.now_ms + AHEAD_TIMEOUT_MS, key));
+            self.attempts.queue_ahead(key, self.now_ms);
         } else {
             self.attempts.waiting.push_back(key);
         }
-        true
+        Ok(())
     }
 
     /// Starts the waiting attempts that fit: first those granted a slot, then those granted ahead. The next attempts in
     /// line are ordered to start behind running ones.
     pub(crate) fn start_waiting(&mut self) {
         while let Some(key) = self.attempts.waiting.front().copied() {
-            if !self.begin(key) {
+            if let Err(NoCapacity) = self.begin(key) {
                 return self.prepare_ahead();
             }
             self.attempts.waiting.pop_front();
         }
-        while let Some((at_ms, key)) = self.attempts.ahead.front().copied() {
-            if at_ms <= self.now_ms {
+
+        while let Some(timeout) = self.attempts.ahead.front().copied() {
+            // An overdue attempt is left to `return_overdue`.
+            if timeout.is_due(self.now_ms) {
                 return;
             }
-            if !self.begin(key) {
+            if let Err(NoCapacity) = self.begin(timeout.key) {
                 return self.prepare_ahead();
             }
             self.attempts.ahead.pop_front();
         }
     }
 
-    /// Begins an attempt; false when there is no capacity.
-    fn begin(&mut self, key: Key) -> bool {
-        let waits = self.attempts.waits(&key);
-        let Some(attempt) = self.attempts.all.get_mut(&key).filter(|_| waits) else {
-            return true;
+    /// Gives free capacity to a queued attempt. An attempt that no longer waits for a slot needs nothing.
+    fn begin(&mut self, key: Key) -> Result<(), NoCapacity> {
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return Ok(());
         };
-        if !self.slots.fits(&attempt.resources) {
-            return false;
+        if !attempt.waits() {
+            return Ok(());
         }
+        if !self.slots.fits(&attempt.resources) {
+            return Err(NoCapacity);
+        }
+
         let AttemptState::Waiting { task } = &attempt.stage else {
+            // The attempt is lined up behind a predecessor, and need not wait for that any more.
             self.start_now(key);
-            return true;
+            return Ok(());
         };
         let task = Arc::clone(task);
+
         self.slots.take(&attempt.resources);
         attempt.has_directory = true;
         attempt.stage = AttemptState::Preparing {
             task: Arc::clone(&task),
         };
         self.effects.push(Effect::Prepare { task });
-        true
+        Ok(())
     }
 
     /// Gives back the attempts that were granted ahead and found no slot in time.
     pub(crate) fn return_overdue(&mut self) {
-        while let Some((at_ms, key)) = self.attempts.ahead.front().copied() {
-            let waits = self.attempts.waits(&key);
-            if waits && self.now_ms < at_ms {
+        while let Some(timeout) = self.attempts.ahead.front().copied() {
+            if !self.attempts.waits(&timeout.key) {
+                self.attempts.ahead.pop_front();
+                continue;
+            }
+            if !timeout.is_due(self.now_ms) {
                 return;
             }
+
             self.attempts.ahead.pop_front();
-            if waits {
-                self.give_back(key);
-            }
+            self.give_back(timeout.key);
         }
     }
 
+    /// Orders the process of an attempt whose preparation is done, or ends the attempt if that has failed.
     pub(crate) fn prepared(&mut self, key: Key, result: Result<(), AttemptError>) {
         // The keeper may have dropped the predecessor from its chain already, and would then start this attempt at once.
         if self.follows_dropped_predecessor(&key) {
             return self.give_back(key);
         }
-        let Some(attempt) = self.attempts.all.get(&key) else {
-            return;
-        };
-        let (task, after) = match &attempt.stage {
-            AttemptState::Preparing { task } => (Arc::clone(task), None),
-            AttemptState::PreparingAhead { task, after } => (Arc::clone(task), Some(*after)),
+
+        let (task, predecessor) = match self.attempts.stage(&key) {
+            Some(AttemptState::Preparing { task }) => (Arc::clone(task), None),
+            Some(AttemptState::PreparingAhead { task, after }) => (Arc::clone(task), Some(*after)),
             _ => return,
         };
+
         match result {
-            Ok(()) => self.spawn(task, after),
+            Ok(()) => self.spawn(task, predecessor),
             Err(failure) => self.end_with(key, failure),
         }
     }
 
-    /// Orders the process of a prepared attempt.
-    fn spawn(&mut self, task: Arc<Task>, after: Option<Key>) {
+    /// Orders the process of a prepared attempt, for now or for when its `predecessor` has ended.
+    fn spawn(&mut self, task: Arc<Task>, predecessor: Option<Key>) {
         // Without a session there is no attempt: `lose_session` took them all.
-        let (Some(attempt), Some(session)) = (self.attempts.all.get_mut(&task.key), &self.session)
-        else {
+        let Some(session) = &self.session else {
             return;
         };
-        attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered {
-            after,
-        });
+        let Some(attempt) = self.attempts.all.get_mut(&task.key) else {
+            return;
+        };
+
+        attempt.stage = match predecessor {
+            None => AttemptState::Spawning,
+            Some(after) => AttemptState::Ordered { after },
+        };
         attempt.known_to_keeper = true;
-        let time_limit_ms = attempt.limit.milliseconds;
+
         self.effects.push(Effect::Spawn {
             task,
             session: session.id,
-            time_limit_ms,
-            after,
+            time_limit_ms: attempt.limit.milliseconds,
+            after: predecessor,
         });
     }
 
+    /// Marks an attempt as running, because the keeper has started its process. A repeat changes nothing.
     pub(crate) fn started(&mut self, key: Key, start_time_ms: i64) {
         self.note_start(key);
-        let Some(attempt) = self.attempts.all.get_mut(&key) else {
-            return;
-        };
-        if matches!(attempt.stage, AttemptState::Spawning) {
+
+        if let Some(attempt) = self.attempts.all.get_mut(&key)
+            && matches!(attempt.stage, AttemptState::Spawning)
+        {
             attempt.stage = AttemptState::Running { start_time_ms };
-            self.attempts
-                .young
-                .push_back((self.now_ms + STARTED_AFTER_MS, key));
+            self.attempts.plan_start_report(key, self.now_ms);
         }
     }
 
     /// Reports the starts of attempts that have run for [`STARTED_AFTER_MS`].
     pub(crate) fn report_starts(&mut self) {
-        while let Some((at_ms, key)) = self.attempts.young.front().copied() {
-            let running = match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
-                Some(AttemptState::Running { start_time_ms }) => Some(*start_time_ms),
-                _ => None,
+        while let Some(timer) = self.attempts.young.front().copied() {
+            let Some(start_time_ms) = self.attempts.start_time_ms(&timer.key) else {
+                // The attempt no longer runs, and the report of its end carries its start.
+                self.attempts.young.pop_front();
+                continue;
             };
-            if running.is_some() && self.now_ms < at_ms {
+            if !timer.is_due(self.now_ms) {
                 return;
             }
+
             self.attempts.young.pop_front();
-            if let Some(start_time_ms) = running {
-                let item = Some(Item::Started(Started {
-                    start_time_ms,
-                    ..Default::default()
-                }));
-                self.upstream.push(
-                    ReportItem {
-                        attempt: Some(key.into()),
-                        item,
-                    },
-                    self.now_ms,
-                );
-            }
+            let started = Started {
+                start_time_ms,
+                ..Default::default()
+            };
+            self.queue_report(timer.key, Item::Started(started));
         }
     }
+}
+
+/// The resources of an attempt: those of its grant, or else of its job, or else of the job's spec, or else one CPU.
+fn granted_resources(grant: &Grant, job: &GrantedJob) -> Resources {
+    let of_spec = job.spec.as_ref().and_then(|spec| spec.resources);
+    let one_cpu = Resources {
+        cpu_milli: DEFAULT_CPU_MILLI,
+        ..Default::default()
+    };
+
+    grant
+        .resources
+        .or(job.resources)
+        .or(of_spec)
+        .unwrap_or(one_cpu)
 }

@@ -9,9 +9,13 @@ pub const OVER_LIMIT: &str = "killed: ";
 /// The prefix of the detail when a task has failed by itself on a disk that it had filled.
 pub const FILLED_DISK: &str = "out of space: ";
 
+/// The reserve of a disk is its size divided by this, up to [`MAX_RESERVE_BYTES`].
+const RESERVE_DIVISOR: u64 = 20;
+const MAX_RESERVE_BYTES: u64 = 1 << 30;
+
 /// The bytes that are to stay free on a disk of this size: a twentieth, 1 GiB at most. Below that the keeper kills a task.
 pub fn disk_reserve(disk_bytes: u64) -> u64 {
-    (disk_bytes / 20).min(1 << 30)
+    (disk_bytes / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES)
 }
 
 /// The driver's latest report on the disks. A restarted agent measures again.
@@ -28,33 +32,45 @@ impl Disks {
         &self.full
     }
 
+    /// Whether the driver has reported a full disk, which pauses all starts.
+    pub(crate) fn is_full(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    /// Whether the report only pauses grants while a keeper of the first build finishes its tasks: no disk is full.
+    fn is_pause_for_old_keeper(&self) -> bool {
+        self.full == proto::legacy::OLD_KEEPER
+    }
+
     /// Blames a failure on the worker while a disk is full: a task that can't write may fail in any way.
     pub(crate) fn blamed(&self, ended: Ended) -> Ended {
-        let how = match ended.cause() {
+        if !self.is_full() || self.is_pause_for_old_keeper() {
+            return ended;
+        }
+
+        // A task that has filled the disk itself gets no free attempt to fill the next one.
+        let is_culprit =
+            ended.detail.starts_with(OVER_LIMIT) || ended.detail.starts_with(FILLED_DISK);
+        if is_culprit {
+            return ended;
+        }
+
+        let failure = match ended.cause() {
             Cause::ExitCode if ended.exit_code != 0 => format!("exit code {}", ended.exit_code),
             Cause::Signal => format!("signal {}", ended.signal),
             Cause::StageIn if ended.retryable => ended.detail.clone(),
             _ => return ended,
         };
-        if self.full == proto::legacy::OLD_KEEPER {
-            return ended;
-        }
-        // A task that has filled the disk itself gets no free attempt to fill the next one.
-        if self.full.is_empty()
-            || ended.detail.starts_with(OVER_LIMIT)
-            || ended.detail.starts_with(FILLED_DISK)
-        {
-            return ended;
-        }
-        let detail = clip(format!(
-            "its worker's disk was full ({}), it ended with {how}",
+        let detail = format!(
+            "its worker's disk was full ({}), it ended with {failure}",
             self.full
-        ));
+        );
+
         Ended {
             cause: Cause::WorkerLost.into(),
             exit_code: 0,
             signal: 0,
-            detail,
+            detail: clip(detail),
             retryable: true,
             ..ended
         }
@@ -73,17 +89,20 @@ impl Core {
 
     /// Returns unstarted attempts, rate-limited: a coordinator that ignores full disks grants them again.
     pub(crate) fn return_from_full_disk(&mut self) {
-        if self.disks.full.is_empty() || self.now_ms < self.disks.return_ms {
+        if !self.disks.is_full() || self.now_ms < self.disks.return_ms {
             return;
         }
+
         for key in self.attempts.take_unstarted() {
             self.disks.return_ms = self.now_ms + FULL_DISK_RETURN_MS;
             self.give_back(key);
         }
     }
 
+    /// The time when [`Self::return_from_full_disk`] is due, if it has attempts to return.
     pub(crate) fn disks_timer_ms(&self) -> Option<u64> {
-        (!self.disks.full.is_empty() && self.attempts.backlog() > 0).then_some(self.disks.return_ms)
+        let has_attempts_to_return = self.disks.is_full() && self.attempts.backlog() > 0;
+        has_attempts_to_return.then_some(self.disks.return_ms)
     }
 }
 

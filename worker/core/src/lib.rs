@@ -23,6 +23,7 @@ mod recent;
 mod reclaim;
 mod session;
 mod slots;
+mod timer;
 pub mod timing;
 mod upstream;
 
@@ -31,15 +32,17 @@ use std::collections::BTreeMap;
 use attempts::{Attempts, DyingProcess};
 use cached::CachedInputs;
 use disks::Disks;
-use link::{Link, LinkState};
+use link::{Link, LinkState, NO_MIN_DELAY, NewStream, NextCoordinator};
 use proto::v1::{
-    AttemptUsage, CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message,
+    AttemptUsage, CoordinatorMessage, ReportItem, Staging, WorkerMessage, coordinator_message,
+    report_item::Item, worker_message,
 };
 use publications::Publications;
 use recent::{EndedAttempts, Specs};
 use reclaim::Reclaim;
 use session::Session;
 use slots::Slots;
+use timer::earliest;
 use upstream::Upstream;
 
 pub use attempts::Checkpointing;
@@ -117,31 +120,26 @@ impl Core {
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.wall_ms = wall_ms;
+
         // Fence first: inputs that queued up while the agent was suspended must start nothing past the deadline.
         self.fence_if_due();
+
         match input {
             Input::Tick => {}
             Input::KeeperConnected {
                 standing,
                 processes,
                 follows,
-            } => {
-                self.keeper_connected(standing, processes, follows);
-            }
+            } => self.keeper_connected(standing, processes, follows),
             Input::KeeperLost => self.keeper = self.keeper.lost(),
             Input::Started { key, start_time_ms } => self.started(key, start_time_ms),
             Input::Exited { key, exit } => self.exited(key, exit),
             Input::Expired => {
-                if self.session.is_some() {
-                    self.lose_session("the keeper's timer fired before a renewal was answered", 0);
-                }
+                let reason = "the keeper's timer fired before a renewal was answered";
+                self.lose_session(reason, NO_MIN_DELAY);
             }
             Input::StreamOpened { stream } => self.stream_opened(stream),
-            Input::StreamClosed { stream, elsewhere } => {
-                if self.link.stream() == Some(stream) {
-                    self.link.retire(self.now_ms, elsewhere, 0);
-                }
-            }
+            Input::StreamClosed { stream, elsewhere } => self.stream_closed(stream, elsewhere),
             Input::Received { stream, message } => self.received(stream, message),
             Input::Prepared { key, result } => self.prepared(key, result),
             Input::NodeReady { key, ready } => self.node_ready(key, ready),
@@ -165,51 +163,46 @@ impl Core {
     /// effects.
     pub fn effects(&mut self, now_ms: u64) -> Vec<Effect> {
         self.now_ms = self.now_ms.max(now_ms);
+
         self.fence_if_due();
         self.tick_reclaim();
         self.enforce_bounds();
         self.return_overdue();
         self.return_from_full_disk();
+
         if self.keeper.here() {
-            if self.reclaim.is_none() && self.disks.full().is_empty() {
+            let may_start_tasks = self.reclaim.is_none() && !self.disks.is_full();
+            if may_start_tasks {
                 self.start_waiting();
             }
             self.tick_link();
         }
+
         self.report_starts();
         self.publish_again();
         self.renew_if_due();
         self.send_reports();
+
         if !self.forget.is_empty() {
             let keys = std::mem::take(&mut self.forget);
             self.effects.push(Effect::Forget { keys });
         }
+
         self.leave_if_due();
         std::mem::take(&mut self.effects)
     }
 
     /// The time when `Input::Tick` is due; `None`: never, as things stand.
     pub fn next_timer_ms(&self) -> Option<u64> {
-        let link = self.keeper.here().then(|| self.link.timer_ms()).flatten();
-        let session = self
-            .session
-            .as_ref()
-            .map(|session| session.timer_ms(self.link.open().is_some()));
-        let reports = self
-            .link
-            .open()
-            .and_then(|_| self.upstream.timer_ms(self.attempts.backlog()));
-        let reclaim = self.reclaim.as_ref().and_then(Reclaim::timer_ms);
-        let attempts = [
+        earliest([
+            self.link_timer_ms(),
+            self.session_timer_ms(),
+            self.reports_timer_ms(),
+            self.reclaim.as_ref().and_then(Reclaim::timer_ms),
             self.attempts.timer_ms(),
             self.publications.timer_ms(),
             self.disks_timer_ms(),
-        ];
-        [link, session, reports, reclaim]
-            .into_iter()
-            .chain(attempts)
-            .flatten()
-            .min()
+        ])
     }
 
     /// The current session, and until when tasks may be started for it (`CLOCK_BOOTTIME`, milliseconds).
@@ -239,33 +232,49 @@ impl Core {
         self.publications.keys().collect()
     }
 
-    fn received(&mut self, stream: u64, message: CoordinatorMessage) {
-        use coordinator_message::Message;
-        let Some(message) = message.message else {
+    /// Handles a coordinator's message, if it came on the newest stream.
+    fn received(&mut self, stream: u64, envelope: CoordinatorMessage) {
+        let Some(message) = envelope.message else {
             return;
         };
-        if let LinkState::Opening {
-            stream: opening,
-            sent_ms,
-        } = self.link.stage
-            && stream == opening
-        {
-            match message {
-                Message::Opened(opened) => self.session_opened(stream, sent_ms, opened),
-                Message::Ended(ended) => self.session_refused(ended),
-                // Other messages are ignored until the session is open.
-                Message::Renewed(_)
-                | Message::Acknowledged(_)
-                | Message::Instructions(_)
-                | Message::ReadLog(_)
-                | Message::Exec(_)
-                | Message::Input(_) => {}
+        if self.link.stream() != Some(stream) {
+            return;
+        }
+
+        match self.link.stage {
+            LinkState::Opening { sent_ms, .. } => {
+                self.received_while_opening(stream, sent_ms, message)
             }
-            return;
+            LinkState::Open { .. } => self.received_in_session(stream, message),
+            LinkState::Idle { .. } | LinkState::Connecting { .. } => {}
         }
-        if self.link.open() != Some(stream) {
-            return;
+    }
+
+    /// Handles the answer to the `OpenSession` that was sent at `sent_ms`.
+    fn received_while_opening(
+        &mut self,
+        stream: u64,
+        sent_ms: u64,
+        message: coordinator_message::Message,
+    ) {
+        use coordinator_message::Message;
+
+        match message {
+            Message::Opened(opened) => self.session_opened(stream, sent_ms, opened),
+            Message::Ended(ended) => self.session_refused(ended),
+            // Other messages are ignored until the session is open.
+            Message::Renewed(_)
+            | Message::Acknowledged(_)
+            | Message::Instructions(_)
+            | Message::ReadLog(_)
+            | Message::Exec(_)
+            | Message::Input(_) => {}
         }
+    }
+
+    fn received_in_session(&mut self, stream: u64, message: coordinator_message::Message) {
+        use coordinator_message::Message;
+
         match message {
             Message::Opened(_) => {}
             Message::Renewed(renewed) => self.renewed(renewed.nonce),
@@ -278,32 +287,72 @@ impl Core {
         }
     }
 
+    /// Plans another stream if the newest one has closed.
+    fn stream_closed(&mut self, stream: u64, elsewhere: bool) {
+        if self.link.stream() != Some(stream) {
+            return;
+        }
+
+        let coordinator = if elsewhere {
+            NextCoordinator::Another
+        } else {
+            NextCoordinator::Same
+        };
+        self.link.retire(self.now_ms, coordinator, NO_MIN_DELAY);
+    }
+
+    /// Gives up a stream that takes too long to open, and begins a new one when that is due.
     fn tick_link(&mut self) {
         if self.link.overdue(self.now_ms) {
-            self.reconnect(true, 0);
+            self.reconnect(NextCoordinator::Another, NO_MIN_DELAY);
         }
-        if let Some((stream, elsewhere)) = self.link.connect_if_due(self.now_ms) {
+
+        if let Some(NewStream { stream, elsewhere }) = self.link.connect_if_due(self.now_ms) {
             self.effects.push(Effect::Connect { stream, elsewhere });
         }
     }
 
-    /// Gives up the stream, if there is one, and plans another, `least_ms` from now or later.
-    fn reconnect(&mut self, elsewhere: bool, least_ms: u64) {
+    /// The time when [`Self::tick_link`] is due. It only runs while the keeper is connected.
+    fn link_timer_ms(&self) -> Option<u64> {
+        if !self.keeper.here() {
+            return None;
+        }
+        self.link.timer_ms()
+    }
+
+    /// Gives up the stream, if there is one, and plans another, `min_delay_ms` from now or later.
+    fn reconnect(&mut self, coordinator: NextCoordinator, min_delay_ms: u64) {
         if let Some(stream) = self.link.stream() {
             self.effects.push(Effect::Disconnect { stream });
         }
-        self.link.retire(self.now_ms, elsewhere, least_ms);
+        self.link.retire(self.now_ms, coordinator, min_delay_ms);
+    }
+
+    /// Queues an item about an attempt for the next report to the grid.
+    fn queue_report(&mut self, key: Key, item: Item) {
+        let report_item = ReportItem {
+            attempt: Some(key.into()),
+            item: Some(item),
+        };
+        self.upstream.push(report_item, self.now_ms);
     }
 
     fn send_reports(&mut self) {
         let Some(stream) = self.link.open() else {
             return;
         };
-        while let Some(report) = self
-            .upstream
-            .next_report(self.now_ms, self.attempts.backlog())
-        {
+
+        let backlog = self.attempts.backlog();
+        while let Some(report) = self.upstream.next_report(self.now_ms, backlog) {
             self.send(stream, worker_message::Message::Report(report));
+        }
+    }
+
+    /// The time when [`Self::send_reports`] is due. Reports need an open stream.
+    fn reports_timer_ms(&self) -> Option<u64> {
+        match self.link.open() {
+            Some(_) => self.upstream.timer_ms(self.attempts.backlog()),
+            None => None,
         }
     }
 

@@ -1,6 +1,31 @@
 //! The stream to a coordinator: when to open one, and when to give one up.
 
-use crate::timing::{MAX_RECONNECT_MS, MIN_RECONNECT_MS, UNANSWERED_MS};
+use crate::timing::{MAX_DOUBLINGS, MAX_RECONNECT_MS, MIN_RECONNECT_MS, UNANSWERED_MS};
+
+/// The minimum delay of a reconnection that waits only for its backoff.
+pub(crate) const NO_MIN_DELAY: u64 = 0;
+
+/// The multiplier of Fibonacci hashing: 2^64 divided by the golden ratio.
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+/// The low bits of that hash are poorly mixed, so this many are dropped.
+const HASH_DROPPED_BITS: u32 = 33;
+
+/// The coordinator that the next stream should go to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NextCoordinator {
+    /// The last one, unless another was asked for since it was connected.
+    Same,
+    /// Another one than the last.
+    Another,
+}
+
+/// A stream that the driver is to open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NewStream {
+    pub(crate) stream: u64,
+    /// Whether to take another coordinator than the last time.
+    pub(crate) elsewhere: bool,
+}
 
 /// The state of the newest stream. A crash of the agent leaves nothing of it: the next one starts at `Idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,19 +80,24 @@ impl Link {
         }
     }
 
-    /// Begins a stream when one is due: its number, and whether another coordinator is wanted.
-    pub(crate) fn connect_if_due(&mut self, now_ms: u64) -> Option<(u64, bool)> {
-        match self.stage {
-            LinkState::Idle { at_ms } if at_ms <= now_ms => {
-                self.newest += 1;
-                self.stage = LinkState::Connecting {
-                    stream: self.newest,
-                    since_ms: now_ms,
-                };
-                Some((self.newest, std::mem::take(&mut self.elsewhere)))
-            }
-            _ => None,
+    /// Begins a stream if there is none and the delay before the next one is over.
+    pub(crate) fn connect_if_due(&mut self, now_ms: u64) -> Option<NewStream> {
+        let LinkState::Idle { at_ms } = self.stage else {
+            return None;
+        };
+        if now_ms < at_ms {
+            return None;
         }
+
+        self.newest += 1;
+        self.stage = LinkState::Connecting {
+            stream: self.newest,
+            since_ms: now_ms,
+        };
+        Some(NewStream {
+            stream: self.newest,
+            elsewhere: std::mem::take(&mut self.elsewhere),
+        })
     }
 
     /// Records that the session is open on this stream, and resets the backoff.
@@ -76,28 +106,36 @@ impl Link {
         self.failures = 0;
     }
 
-    /// Plans another stream, `least_ms` from now or later: at once after the first failure.
-    pub(crate) fn retire(&mut self, now_ms: u64, elsewhere: bool, least_ms: u64) {
-        let delay_ms = match self.failures {
+    /// Plans another stream after a backoff, and at least `min_delay_ms` from now. The first failure has no backoff.
+    pub(crate) fn retire(&mut self, now_ms: u64, coordinator: NextCoordinator, min_delay_ms: u64) {
+        let backoff_ms = match self.failures {
             0 => 0,
             failures => self.delay_ms(failures - 1),
         };
         self.failures = self.failures.saturating_add(1);
-        self.elsewhere |= elsewhere;
+
+        if coordinator == NextCoordinator::Another {
+            self.elsewhere = true;
+        }
         self.stage = LinkState::Idle {
-            at_ms: now_ms + delay_ms.max(least_ms),
+            at_ms: now_ms + backoff_ms.max(min_delay_ms),
         };
     }
 
     /// Exponential backoff from [`MIN_RECONNECT_MS`], plus up to 50 % of jitter.
     pub(crate) fn delay_ms(&self, doublings: u32) -> u64 {
-        let base = (MIN_RECONNECT_MS << doublings.min(20)).min(MAX_RECONNECT_MS);
-        let mixed = self
-            .jitter
-            .wrapping_add(self.newest)
-            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
-            >> 33;
-        base + mixed % (base / 2 + 1)
+        let doubled_ms = MIN_RECONNECT_MS << doublings.min(MAX_DOUBLINGS);
+        let base_ms = doubled_ms.min(MAX_RECONNECT_MS);
+
+        let max_jitter_ms = base_ms / 2;
+        let jitter_ms = self.pseudo_random() % (max_jitter_ms + 1);
+        base_ms + jitter_ms
+    }
+
+    /// A number that differs between workers, and between the streams of one worker.
+    fn pseudo_random(&self) -> u64 {
+        let seed = self.jitter.wrapping_add(self.newest);
+        seed.wrapping_mul(HASH_MULTIPLIER) >> HASH_DROPPED_BITS
     }
 
     /// Whether opening the stream takes too long.
@@ -128,15 +166,27 @@ mod tests {
     #[test]
     fn the_first_failure_is_retried_at_once_and_later_ones_ever_more_slowly() {
         let mut link = Link::new(7);
-        assert_eq!(link.connect_if_due(0), Some((1, false)));
+        assert_eq!(
+            link.connect_if_due(0),
+            Some(NewStream {
+                stream: 1,
+                elsewhere: false
+            })
+        );
         let mut now_ms = 0;
         let mut delays = Vec::new();
         for _ in 0..8 {
-            link.retire(now_ms, true, 0);
+            link.retire(now_ms, NextCoordinator::Another, NO_MIN_DELAY);
             let at_ms = link.timer_ms().unwrap_or_default();
             delays.push(at_ms - now_ms);
             now_ms = at_ms;
-            assert!(matches!(link.connect_if_due(now_ms), Some((_, true))));
+            assert!(matches!(
+                link.connect_if_due(now_ms),
+                Some(NewStream {
+                    elsewhere: true,
+                    ..
+                })
+            ));
         }
         assert_eq!(delays[0], 0);
         for (doublings, delay_ms) in delays[1..].iter().enumerate() {

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1::{Manifest, PublicationFailed, Publish, Published, ReportItem, report_item::Item};
+use proto::v1::{Manifest, PublicationFailed, Publish, Published, report_item::Item};
 
 use crate::{
     Core, Effect, Key, PublishFailure,
-    timing::{MAX_PUBLISH_RETRY_MS, MIN_PUBLISH_RETRY_MS},
+    attempts::clip,
+    timer::Timer,
+    timing::{MAX_DOUBLINGS, MAX_PUBLISH_RETRY_MS, MIN_PUBLISH_RETRY_MS},
 };
 
 /// A publication is entered by an instruction; left when the report of its end is acknowledged, or with the session.
@@ -30,11 +32,19 @@ struct Publication {
     has_checkpoint: bool,
 }
 
+impl Publication {
+    /// The delay before the next try, which doubles with each transient failure.
+    fn retry_delay_ms(&self) -> u64 {
+        let doubled_ms = MIN_PUBLISH_RETRY_MS << self.tries.min(MAX_DOUBLINGS);
+        doubled_ms.min(MAX_PUBLISH_RETRY_MS)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Publications {
     all: BTreeMap<Key, Publication>,
     /// The publications in [`PublicationState::Waiting`], by the time of their next try.
-    again: BTreeSet<(u64, Key)>,
+    again: BTreeSet<Timer>,
 }
 
 impl Publications {
@@ -47,7 +57,7 @@ impl Publications {
     }
 
     pub(crate) fn timer_ms(&self) -> Option<u64> {
-        self.again.first().map(|(at_ms, _)| *at_ms)
+        self.again.first().map(|timer| timer.due_ms)
     }
 }
 
@@ -57,15 +67,21 @@ impl Core {
         !self.publications.all.is_empty()
     }
 
+    /// Takes the grid's order to complete an attempt's uploads; a repeat changes nothing.
     pub(crate) fn publish(&mut self, publish: Publish) {
-        let (Some(key), Some(manifest)) = (publish.attempt.map(Key::from), publish.manifest) else {
+        let Some(key) = publish.attempt.map(Key::from) else {
+            return;
+        };
+        let Some(manifest) = publish.manifest else {
             return;
         };
         if self.publications.all.contains_key(&key) {
             return;
         }
+
         // An agent that was restarted doesn't know that this end was accepted, and may be uploading once more.
         self.end_was_accepted(key);
+
         let publication = Publication {
             stage: PublicationState::Working,
             tries: 0,
@@ -81,6 +97,7 @@ impl Core {
         });
     }
 
+    /// Reports the result of a publication, or plans another try after a transient failure.
     pub(crate) fn publish_ended(&mut self, key: Key, result: Result<Vec<String>, PublishFailure>) {
         let Some(publication) = self.publications.all.get_mut(&key) else {
             return;
@@ -88,65 +105,51 @@ impl Core {
         if !matches!(publication.stage, PublicationState::Working) {
             return;
         }
+
         let item = match result {
             Ok(etags) => Item::Published(Published { etags }),
             Err(PublishFailure::Final { detail, retryable }) => {
                 Item::PublicationFailed(PublicationFailed {
-                    detail: crate::attempts::clip(detail),
+                    detail: clip(detail),
                     retryable,
                 })
             }
             Err(PublishFailure::Passing { .. }) => {
-                let delay_ms =
-                    (MIN_PUBLISH_RETRY_MS << publication.tries.min(20)).min(MAX_PUBLISH_RETRY_MS);
+                let due_ms = self.now_ms + publication.retry_delay_ms();
                 publication.tries += 1;
                 publication.stage = PublicationState::Waiting;
-                self.publications
-                    .again
-                    .insert((self.now_ms + delay_ms, key));
+                self.publications.again.insert(Timer { due_ms, key });
                 return;
             }
         };
+
         publication.stage = PublicationState::Reported;
-        self.upstream.push(
-            ReportItem {
-                attempt: Some(key.into()),
-                item: Some(item),
-            },
-            self.now_ms,
-        );
+        self.queue_report(key, item);
     }
 
-    /// The grid knows that the outputs are published: their task has succeeded.
+    /// Forgets a publication that the grid has accepted. Its task has succeeded, and needs no checkpoints any more.
     pub(crate) fn publication_accepted(&mut self, key: Key) {
-        if self
-            .publications
-            .all
-            .remove(&key)
-            .is_some_and(|publication| publication.has_checkpoint)
+        if let Some(publication) = self.publications.all.remove(&key)
+            && publication.has_checkpoint
         {
             self.effects.push(Effect::DeleteCheckpoints { key });
         }
     }
 
+    /// Retries the publications whose delay is over.
     pub(crate) fn publish_again(&mut self) {
-        while let Some((at_ms, key)) = self
-            .publications
-            .again
-            .first()
-            .copied()
-            .filter(|(at_ms, _)| *at_ms <= self.now_ms)
+        while let Some(timer) = self.publications.again.first().copied()
+            && timer.is_due(self.now_ms)
         {
-            self.publications.again.remove(&(at_ms, key));
-            let Some(publication) = self.publications.all.get_mut(&key) else {
-                continue;
-            };
-            if matches!(publication.stage, PublicationState::Waiting) {
+            self.publications.again.pop_first();
+
+            if let Some(publication) = self.publications.all.get_mut(&timer.key)
+                && matches!(publication.stage, PublicationState::Waiting)
+            {
                 publication.stage = PublicationState::Working;
-                let manifest = publication.manifest.clone();
                 self.effects.push(Effect::Publish {
-                    key,
-                    manifest,
+                    key: timer.key,
+                    manifest: publication.manifest.clone(),
                     index: publication.index,
                 });
             }

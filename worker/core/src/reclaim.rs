@@ -41,6 +41,7 @@ impl Reclaim {
         let margin_ms = RECLAIM_MARGIN_MS.min(notice_ms / RECLAIM_MARGIN_SHARE);
         let kill_ms = ends_ms - margin_ms;
         let stop_ms = kill_ms.saturating_sub(RECLAIM_GRACE_MS).max(now_ms);
+
         Self {
             stage: ReclaimState::Noticed,
             noticed_ms: now_ms,
@@ -60,6 +61,16 @@ impl Reclaim {
         }
     }
 
+    /// Enters the latest stage whose time has come, up to `Killed`. It may skip `Stopping`.
+    fn advance(&mut self, now_ms: u64) {
+        if self.stop_ms <= now_ms {
+            self.stage = self.stage.max(ReclaimState::Stopping);
+        }
+        if self.kill_ms <= now_ms {
+            self.stage = self.stage.max(ReclaimState::Killed);
+        }
+    }
+
     /// Has the stop orders repeated after a reconnect to the keeper, which may have missed them.
     pub(crate) fn order_again(&mut self) {
         self.stage = match self.stage {
@@ -72,15 +83,14 @@ impl Reclaim {
 }
 
 impl Core {
-    /// The machine goes at `ends_ms`. A later notice can only shorten the time.
+    /// Begins a reclaim that ends with the machine's termination at `ends_ms`. A later notice can only shorten the time.
     pub(crate) fn spot_notice(&mut self, ends_ms: u64) {
-        if self
-            .reclaim
-            .as_ref()
-            .is_none_or(|reclaim| ends_ms < reclaim.ends_ms)
+        if let Some(reclaim) = &self.reclaim
+            && reclaim.ends_ms <= ends_ms
         {
-            self.reclaim = Some(Reclaim::new(self.now_ms, ends_ms));
+            return;
         }
+        self.reclaim = Some(Reclaim::new(self.now_ms, ends_ms));
     }
 
     /// Whether the worker can vanish unnoticed by any task: it holds no attempt, and gets no more, because the grid has
@@ -89,39 +99,40 @@ impl Core {
         let Some(reclaim) = &self.reclaim else {
             return false;
         };
-        self.attempts.keys().next().is_none()
-            && self
-                .session
-                .as_ref()
-                .is_none_or(|session| session.is_renewed_after(reclaim.noticed_ms))
+
+        let holds_attempts = self.attempts.keys().next().is_some();
+        if holds_attempts {
+            return false;
+        }
+
+        match &self.session {
+            Some(session) => session.is_renewed_after(reclaim.noticed_ms),
+            None => true,
+        }
     }
 
-    /// Does what the notice asks for by now.
+    /// During a reclaim, tells the coordinator, returns unstarted attempts, and stops or kills running ones when it is time.
     pub(crate) fn tick_reclaim(&mut self) {
-        let open = self.link.open();
-        let now_ms = self.now_ms;
         let Some(reclaim) = &mut self.reclaim else {
             return;
         };
+
         let before = reclaim.stage;
-        // The stages run in order, so that one that was missed is made up for.
-        for (stage, at_ms) in [
-            (ReclaimState::Stopping, reclaim.stop_ms),
-            (ReclaimState::Killed, reclaim.kill_ms),
-        ] {
-            if reclaim.stage < stage && at_ms <= now_ms {
-                reclaim.stage = stage;
-            }
-        }
+        reclaim.advance(self.now_ms);
         let after = reclaim.stage;
-        let untold = open.is_some() && reclaim.told != open;
-        if untold {
+
+        if let Some(stream) = self.link.open()
+            && reclaim.told != Some(stream)
+        {
             self.send_reclaim_notice();
         }
+
         // This precedes any end, so that no freed slot is taken again.
         for key in self.attempts.take_unstarted() {
             self.give_back(key);
         }
+
+        // A late tick may pass both stages, and then does the work of both.
         if before < ReclaimState::Stopping && after >= ReclaimState::Stopping {
             self.reclaim_running();
         }
@@ -132,19 +143,21 @@ impl Core {
 
     /// Emits `Effect::Leave` once the machine's time is up. Called last, so that all other outputs come before.
     pub(crate) fn leave_if_due(&mut self) {
-        if let Some(reclaim) = self
-            .reclaim
-            .as_mut()
-            .filter(|reclaim| reclaim.ends_ms <= self.now_ms)
-            && std::mem::replace(&mut reclaim.stage, ReclaimState::Left) != ReclaimState::Left
-        {
+        let Some(reclaim) = &mut self.reclaim else {
+            return;
+        };
+
+        if reclaim.ends_ms <= self.now_ms && reclaim.stage != ReclaimState::Left {
+            reclaim.stage = ReclaimState::Left;
             self.effects.push(Effect::Leave);
         }
     }
 
     /// Sends the Spot notice, so that the coordinator grants nothing more. It is repeated with each renewal.
     pub(crate) fn send_reclaim_notice(&mut self) {
-        if let (Some(stream), Some(reclaim)) = (self.link.open(), &mut self.reclaim) {
+        if let Some(reclaim) = &mut self.reclaim
+            && let Some(stream) = self.link.open()
+        {
             reclaim.told = Some(stream);
             self.send(stream, worker_message::Message::SpotNotice(SpotNotice {}));
         }

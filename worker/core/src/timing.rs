@@ -32,6 +32,8 @@ pub const MAX_RECONNECT_MS: u64 = 1_000;
 pub const MIN_PUBLISH_RETRY_MS: u64 = 1_000;
 /// Longest delay between two tries of one publication.
 pub const MAX_PUBLISH_RETRY_MS: u64 = 30_000;
+/// The most doublings of a backoff's first delay, so that the shift can't overflow.
+pub(crate) const MAX_DOUBLINGS: u32 = 20;
 /// Specs of jobs kept for grants to come. A grant whose spec is gone costs a new connection, no more.
 pub const SPECS: usize = 16_384;
 /// Bytes of these specs, four times what a coordinator takes a worker to remember.

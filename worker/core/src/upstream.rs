@@ -4,9 +4,12 @@ use std::collections::VecDeque;
 
 use proto::v1::{Cause, Report, ReportItem, report_item::Item};
 
-use crate::timing::{
-    REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS, TINY_BACKLOG,
-    TINY_MS, TINY_REPORT_DELAY_MS,
+use crate::{
+    timer::earliest,
+    timing::{
+        REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS,
+        TINY_BACKLOG, TINY_MS, TINY_REPORT_DELAY_MS,
+    },
 };
 
 /// Items get their numbers from their position behind what was acknowledged, so that a restarted agent can collect
@@ -27,35 +30,47 @@ pub(crate) struct Upstream {
     progress_ms: u64,
 }
 
+/// An item that the grid has applied, with its number in the session.
+#[derive(Debug)]
+pub(crate) struct AppliedItem {
+    pub(crate) sequence: u64,
+    pub(crate) item: ReportItem,
+}
+
 impl Upstream {
     pub(crate) fn push(&mut self, item: ReportItem, now_ms: u64) {
-        if self.sent == self.items.len() {
+        let begins_batch = self.unsent() == 0;
+        if begins_batch {
             self.waiting_since_ms = now_ms;
             self.only_tiny = true;
         }
+
         self.only_tiny &= is_tiny_success(&item);
         self.items.push_back(item);
     }
 
-    /// Removes and returns the items up to `sequence`, which the grid has applied, with their numbers.
-    pub(crate) fn acknowledge(&mut self, sequence: u64, now_ms: u64) -> Vec<(u64, ReportItem)> {
-        let first = self.acknowledged + 1;
-        let count = sequence
-            .saturating_sub(self.acknowledged)
-            .min(self.items.len() as u64) as usize;
+    /// Removes and returns the items up to `applied`, which the grid has applied.
+    pub(crate) fn acknowledge(&mut self, applied: u64, now_ms: u64) -> Vec<AppliedItem> {
+        let first_sequence = self.acknowledged + 1;
+        let newly_applied = applied.saturating_sub(self.acknowledged);
+        let count = newly_applied.min(self.items.len() as u64) as usize;
+
         self.acknowledged += count as u64;
         self.sent = self.sent.saturating_sub(count);
-        while self
-            .in_flight
-            .front()
-            .is_some_and(|last| *last <= self.acknowledged)
-        {
-            self.in_flight.pop_front();
-        }
         if count > 0 {
             self.progress_ms = now_ms;
         }
-        (first..).zip(self.items.drain(..count)).collect()
+
+        while let Some(last_of_report) = self.in_flight.front().copied()
+            && last_of_report <= self.acknowledged
+        {
+            self.in_flight.pop_front();
+        }
+
+        (first_sequence..)
+            .zip(self.items.drain(..count))
+            .map(|(sequence, item)| AppliedItem { sequence, item })
+            .collect()
     }
 
     /// Restarts on a new stream: nothing is in flight, and the grid has applied all items up to `applied`. Call
@@ -88,58 +103,89 @@ impl Upstream {
     /// The next report that is due, including items whose acknowledgement is overdue. `backlog` counts the attempts
     /// that wait to start. While there are any, items are held back briefly to share one report and one log entry.
     pub(crate) fn next_report(&mut self, now_ms: u64, backlog: usize) -> Option<Report> {
-        if self.sent > 0 && self.progress_ms + RESEND_AFTER_MS <= now_ms {
+        let must_resend = self.resend_ms().is_some_and(|due_ms| due_ms <= now_ms);
+        if must_resend {
             self.send_again(now_ms);
         }
-        let unsent = self.items.len() - self.sent;
-        let ready = (backlog == 0 && self.in_flight.len() < REPORTS_IN_FLIGHT)
-            || unsent >= REPORT_ITEMS
-            || self.due_ms(backlog) <= now_ms;
-        if unsent == 0 || !ready {
+        if !self.is_report_due(now_ms, backlog) {
             return None;
         }
-        let mut bytes = 0;
-        let items: Vec<ReportItem> = self
-            .items
-            .range(self.sent..)
-            .take(REPORT_ITEMS)
-            .take_while(|item| {
-                let fits = bytes < REPORT_BYTES;
-                bytes += item.encoded_len();
-                fits
-            })
-            .cloned()
-            .collect();
-        let first_sequence = self.acknowledged + self.sent as u64 + 1;
+
+        // The wait for an acknowledgement begins with the first item in flight.
         if self.sent == 0 {
             self.progress_ms = now_ms;
         }
+
+        let first_sequence = self.last_sent_sequence() + 1;
+        let items = self.next_batch();
         self.sent += items.len();
-        self.in_flight
-            .push_back(self.acknowledged + self.sent as u64);
+        self.in_flight.push_back(self.last_sent_sequence());
+
         Some(Report {
             first_sequence,
             items,
         })
     }
 
+    /// Whether there are unsent items, and no reason to hold them back any longer.
+    fn is_report_due(&self, now_ms: u64, backlog: usize) -> bool {
+        if self.unsent() == 0 {
+            return false;
+        }
+
+        let is_batching = backlog > 0 || self.in_flight.len() >= REPORTS_IN_FLIGHT;
+        let is_batch_full = self.unsent() >= REPORT_ITEMS;
+        !is_batching || is_batch_full || self.due_ms(backlog) <= now_ms
+    }
+
+    /// Copies the oldest unsent items for one report. The last of them may cross [`REPORT_BYTES`].
+    fn next_batch(&self) -> Vec<ReportItem> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        for item in self.items.range(self.sent..).take(REPORT_ITEMS) {
+            if bytes >= REPORT_BYTES {
+                break;
+            }
+            bytes += item.encoded_len();
+            batch.push(item.clone());
+        }
+        batch
+    }
+
+    /// The time when the next report is due, of unsent items or of unacknowledged ones.
     pub(crate) fn timer_ms(&self, backlog: usize) -> Option<u64> {
-        let unsent = (self.sent < self.items.len()).then_some(self.due_ms(backlog));
-        let again = (self.sent > 0).then_some(self.progress_ms + RESEND_AFTER_MS);
-        unsent.into_iter().chain(again).min()
+        if self.unsent() == 0 {
+            return self.resend_ms();
+        }
+        earliest([Some(self.due_ms(backlog)), self.resend_ms()])
+    }
+
+    /// The time at which the items in flight are sent again, if there are any.
+    fn resend_ms(&self) -> Option<u64> {
+        if self.sent == 0 {
+            return None;
+        }
+        Some(self.progress_ms + RESEND_AFTER_MS)
     }
 
     /// The time at which the unsent items are reported at the latest. The grid grants more only after a report, so tiny
     /// tasks wait longer only until two thirds of the worker's attempts have ended.
     fn due_ms(&self, backlog: usize) -> u64 {
-        let unsent = self.items.len() - self.sent;
-        let can_wait = self.only_tiny && backlog >= TINY_BACKLOG && 2 * backlog > unsent;
-        self.waiting_since_ms
-            + if can_wait {
-                TINY_REPORT_DELAY_MS
-            } else {
-                REPORT_DELAY_MS
-            }
+        let has_enough_work = backlog >= TINY_BACKLOG && 2 * backlog > self.unsent();
+        let delay_ms = if self.only_tiny && has_enough_work {
+            TINY_REPORT_DELAY_MS
+        } else {
+            REPORT_DELAY_MS
+        };
+        self.waiting_since_ms + delay_ms
+    }
+
+    fn unsent(&self) -> usize {
+        self.items.len() - self.sent
+    }
+
+    fn last_sent_sequence(&self) -> u64 {
+        self.acknowledged + self.sent as u64
     }
 }
 
@@ -317,7 +363,7 @@ mod tests {
             upstream
                 .acknowledge(1, 10)
                 .iter()
-                .map(|(number, _)| *number)
+                .map(|applied| applied.sequence)
                 .collect::<Vec<_>>(),
             [1]
         );

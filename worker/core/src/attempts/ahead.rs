@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use proto::v1::{Cause, Resources, Returned, report_item::Item};
+use proto::v1::{Cause, JobSpec, Resources, Returned, report_item::Item};
 
 use super::{Attempt, AttemptState, Attempts};
 use crate::{AttemptError, Core, Effect, Key, Task};
@@ -42,6 +42,21 @@ impl Successors {
     fn remove(&mut self, predecessor: Key) -> Option<Key> {
         self.0.remove(&predecessor)
     }
+
+    fn has_successor(&self, predecessor: &Key) -> bool {
+        self.0.contains_key(predecessor)
+    }
+
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+}
+
+/// A waiting attempt that has no predecessor yet.
+struct NextInLine<'a> {
+    key: Key,
+    attempt: &'a Attempt,
+    task: &'a Arc<Task>,
 }
 
 impl AttemptState {
@@ -60,112 +75,144 @@ impl AttemptState {
             | Self::KeepingFiles { .. } => ResourceHold::Held,
         }
     }
+
+    /// The predecessor whose capacity the attempt awaits, if any.
+    fn predecessor_mut(&mut self) -> Option<&mut Key> {
+        match self {
+            Self::PreparingAhead { after, .. }
+            | Self::Ordered { after }
+            | Self::Withdrawn { after } => Some(after),
+            _ => None,
+        }
+    }
 }
 
 impl Attempt {
     /// Whether this attempt's exit immediately frees exactly `resources`, so that a successor can start.
-    fn precedes(&self, resources: &Resources) -> bool {
-        matches!(
+    fn can_precede(&self, resources: &Resources) -> bool {
+        let runs_or_will_run = matches!(
             self.stage,
             AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. }
-        ) && self.kill.is_none()
-            && !self.has_outputs
-            && !self.is_node
-            && self.checkpoint.is_none()
-            && self.resources == *resources
+        );
+        if !runs_or_will_run || self.kill.is_some() || self.is_node {
+            return false;
+        }
+
+        let uploads_after_exit = self.has_outputs || self.checkpoint.is_some();
+        !uploads_after_exit && self.resources == *resources
     }
 
     /// Whether the attempt can be ordered ahead: it is cheap to prepare, and may start at any time.
-    fn is_plain(&self, task: &Task) -> bool {
+    fn can_be_ordered_ahead(&self, task: &Task) -> bool {
         // A time limit puts a deadline into the task's environment, which needs the start time.
-        self.limit.milliseconds == 0
-            && !self.is_node
-            // An order names the task's GPUs, which must be free by then.
-            && self.resources.gpus == 0
-            && task.job.spec.as_ref().is_none_or(|spec| {
-                // Whether the attempt was started must never be in doubt.
-                spec.inputs.is_empty()
-                    && spec.files.is_empty()
-                    && spec.archives.is_empty()
-                    && spec.python_environment.is_none()
-                    && spec.image.is_none()
-                    && spec.checkpoint.is_none()
-                    && !spec.at_most_once
-            })
+        let has_time_limit = self.limit.milliseconds > 0;
+        // An order names the task's GPUs, which must be free by then.
+        let has_gpus = self.resources.gpus > 0;
+        if has_time_limit || has_gpus || self.is_node {
+            return false;
+        }
+
+        let Some(spec) = &task.job.spec else {
+            return true;
+        };
+        // For a task that runs at most once, it must never be in doubt whether it was started.
+        !spec.at_most_once && needs_no_staging(spec)
     }
 }
 
 impl Attempts {
-    /// The first waiting attempt that has no predecessor yet.
-    fn next_in_line(&self) -> Option<(Key, &Attempt, &Arc<Task>)> {
-        self.waiting
-            .iter()
-            .chain(self.ahead.iter().map(|(_, key)| key))
-            .find_map(|key| {
-                let attempt = self.all.get(key)?;
-                let AttemptState::Waiting { task } = &attempt.stage else {
-                    return None;
-                };
-                Some((*key, attempt, task))
-            })
+    /// The first waiting attempt that has no predecessor yet. Attempts granted a slot come before those granted ahead.
+    fn next_in_line(&self) -> Option<NextInLine<'_>> {
+        let granted_a_slot = self.waiting.iter().copied();
+        let granted_ahead = self.ahead.iter().map(|timeout| timeout.key);
+
+        for key in granted_a_slot.chain(granted_ahead) {
+            if let Some(attempt) = self.all.get(&key)
+                && let AttemptState::Waiting { task } = &attempt.stage
+            {
+                return Some(NextInLine { key, attempt, task });
+            }
+        }
+        None
     }
 
     /// The attempt that this one is being prepared to follow.
     fn prepared_after(&self, key: &Key) -> Option<Key> {
-        if let AttemptState::PreparingAhead { after, .. } = self.all.get(key)?.stage {
-            Some(after)
-        } else {
-            None
+        match self.stage(key)? {
+            AttemptState::PreparingAhead { after, .. } => Some(*after),
+            _ => None,
         }
     }
 
-    /// An attempt whose capacity nobody awaits, and behind which a chain would be no longer than `length`.
-    fn predecessor(&self, resources: &Resources, length: usize) -> Option<Key> {
-        let before = |key: &Key| match self.all.get(key)?.stage.hold() {
-            ResourceHold::Awaited(before) => Some(before),
+    /// The last attempt of a chain that can take one more successor with these resources. At most `max_successors` wait
+    /// in a chain.
+    fn find_predecessor(&self, resources: &Resources, max_successors: usize) -> Option<Key> {
+        for (key, attempt) in &self.all {
+            if attempt.can_precede(resources)
+                && !self.successors.has_successor(key)
+                && !self.has_predecessors(*key, max_successors)
+            {
+                return Some(*key);
+            }
+        }
+        None
+    }
+
+    /// Whether at least `count` attempts come before this one in its chain.
+    fn has_predecessors(&self, key: Key, count: usize) -> bool {
+        let mut chain = std::iter::successors(Some(key), |key| self.predecessor_of(key));
+        chain.nth(count).is_some()
+    }
+
+    fn predecessor_of(&self, key: &Key) -> Option<Key> {
+        match self.stage(key)?.hold() {
+            ResourceHold::Awaited(predecessor) => Some(predecessor),
             ResourceHold::None | ResourceHold::Held => None,
-        };
-        let free = |(key, attempt): &(&Key, &Attempt)| {
-            attempt.precedes(resources)
-                && !self.successors.0.contains_key(key)
-                && std::iter::successors(Some(**key), before)
-                    .nth(length)
-                    .is_none()
-        };
-        self.all.iter().find(free).map(|(key, _)| *key)
+        }
     }
 }
 
 impl Core {
     /// Prepares the attempts that are first in line, as long as each finds a predecessor.
     pub(super) fn prepare_ahead(&mut self) {
-        while let Some((key, attempt, task)) = self.attempts.next_in_line() {
-            let most = self.keeper.follows();
-            let length = if self.attempts.tiny_job == Some(key.job) {
-                most
-            } else {
-                most.min(1)
-            };
-            // Each chain begins at an attempt that holds capacity.
-            if self.attempts.successors.0.len() >= self.slots.taken() * length
-                || !attempt.is_plain(task)
-            {
-                return;
-            }
-            let Some(after) = self.attempts.predecessor(&attempt.resources, length) else {
+        while let Some(next) = self.attempts.next_in_line() {
+            let Some(predecessor) = self.choose_predecessor(&next) else {
                 return;
             };
-            let task = Arc::clone(task);
-            self.attempts.successors.insert(after, key);
+            let key = next.key;
+            let task = Arc::clone(next.task);
+
+            self.attempts.successors.insert(predecessor, key);
             if let Some(attempt) = self.attempts.all.get_mut(&key) {
                 attempt.has_directory = true;
                 attempt.stage = AttemptState::PreparingAhead {
                     task: Arc::clone(&task),
-                    after,
+                    after: predecessor,
                 };
             }
             self.effects.push(Effect::Prepare { task });
         }
+    }
+
+    /// The attempt behind which `next` can be ordered; `None` if it has to wait for free capacity.
+    fn choose_predecessor(&self, next: &NextInLine) -> Option<Key> {
+        // Only tiny tasks form long chains.
+        let is_tiny = self.attempts.tiny_job == Some(next.key.job);
+        let max_successors = if is_tiny {
+            self.keeper.follows()
+        } else {
+            self.keeper.follows().min(1)
+        };
+
+        // Each chain begins at an attempt that holds capacity.
+        let chains = self.slots.taken();
+        let are_chains_full = self.attempts.successors.count() >= chains * max_successors;
+        if are_chains_full || !next.attempt.can_be_ordered_ahead(next.task) {
+            return None;
+        }
+
+        self.attempts
+            .find_predecessor(&next.attempt.resources, max_successors)
     }
 
     /// Frees the capacity of an attempt that has ended or won't start, or passes it to the successor.
@@ -190,42 +237,39 @@ impl Core {
 
     /// Whether an attempt is being prepared to follow one that was withdrawn or stopped before its turn.
     pub(super) fn follows_dropped_predecessor(&self, key: &Key) -> bool {
-        self.attempts
-            .prepared_after(key)
-            .is_some_and(|after| match self.attempts.all.get(&after) {
-                Some(attempt) => {
-                    attempt.stage.hold() != ResourceHold::Held && !self.attempts.waits(&after)
-                }
-                None => self
-                    .dying
-                    .get(&after)
-                    .is_some_and(|dying| dying.hold != ResourceHold::Held),
-            })
+        let Some(predecessor) = self.attempts.prepared_after(key) else {
+            return false;
+        };
+
+        if let Some(attempt) = self.attempts.all.get(&predecessor) {
+            let has_its_turn = attempt.stage.hold() == ResourceHold::Held;
+            return !has_its_turn && !attempt.waits();
+        }
+
+        self.dying
+            .get(&predecessor)
+            .is_some_and(|dying| dying.hold != ResourceHold::Held)
     }
 
-    /// Closes a gap in a chain, as the keeper does.
-    fn move_up(&mut self, key: Key, predecessor: Key) {
-        self.attempts.successors.insert(predecessor, key);
-        if let Some(
-            AttemptState::PreparingAhead { after, .. }
-            | AttemptState::Ordered { after }
-            | AttemptState::Withdrawn { after },
-        ) = self
-            .attempts
-            .all
-            .get_mut(&key)
-            .map(|attempt| &mut attempt.stage)
+    /// Closes a gap in a chain, as the keeper does: the attempt or dying process now awaits `new_predecessor`.
+    fn move_up(&mut self, key: Key, new_predecessor: Key) {
+        self.attempts.successors.insert(new_predecessor, key);
+
+        if let Some(attempt) = self.attempts.all.get_mut(&key)
+            && let Some(predecessor) = attempt.stage.predecessor_mut()
         {
-            *after = predecessor;
+            *predecessor = new_predecessor;
         } else if let Some(dying) = self.dying.get_mut(&key) {
-            dying.hold = ResourceHold::Awaited(predecessor);
+            dying.hold = ResourceHold::Awaited(new_predecessor);
         }
     }
 
     /// Marks a successor as holding the capacity that it awaited.
     fn mark_as_holding(&mut self, key: Key) {
         if let Some(attempt) = self.attempts.all.get_mut(&key) {
-            attempt.stage = match std::mem::replace(&mut attempt.stage, AttemptState::Reported) {
+            // `Reported` is only a placeholder, so that the task can be moved out of the old stage.
+            let old_stage = std::mem::replace(&mut attempt.stage, AttemptState::Reported);
+            attempt.stage = match old_stage {
                 AttemptState::PreparingAhead { task, .. } => AttemptState::Preparing { task },
                 AttemptState::Ordered { .. } | AttemptState::Withdrawn { .. } => {
                     AttemptState::Spawning
@@ -239,24 +283,21 @@ impl Core {
 
     /// Gives free capacity to an attempt that was waiting for its predecessor's.
     pub(super) fn start_now(&mut self, key: Key) {
-        let ordered = self
-            .attempts
-            .all
-            .get(&key)
-            .is_some_and(|attempt| matches!(attempt.stage, AttemptState::Ordered { .. }));
+        let waits_in_keeper = matches!(
+            self.attempts.stage(&key),
+            Some(AttemptState::Ordered { .. })
+        );
+
         self.take_own_capacity(key);
-        if ordered {
+        if waits_in_keeper {
             self.order_now(key);
         }
     }
 
     /// Notes that the keeper has started an attempt, even if the end of its predecessor is not known here.
     pub(super) fn note_start(&mut self, key: Key) {
-        if self
-            .attempts
-            .all
-            .get(&key)
-            .is_some_and(|attempt| attempt.stage.has_process())
+        if let Some(stage) = self.attempts.stage(&key)
+            && stage.has_process()
         {
             self.take_own_capacity(key);
         }
@@ -270,6 +311,7 @@ impl Core {
         let ResourceHold::Awaited(predecessor) = attempt.stage.hold() else {
             return;
         };
+
         self.slots.take(&attempt.resources);
         self.attempts.successors.remove(predecessor);
         self.mark_as_holding(key);
@@ -290,6 +332,7 @@ impl Core {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
         };
+
         match &attempt.stage {
             AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {}
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
@@ -308,17 +351,27 @@ impl Core {
             | AttemptState::KeepingFiles { .. }
             | AttemptState::Reported => return,
         }
+
         if attempt.is_node && self.reclaim.is_some() {
             // The other nodes are stopped because of this one, and the job's owner should learn why.
-            return self.end_with(
-                key,
-                AttemptError {
-                    cause: Cause::SpotReclaimed,
-                    detail: String::new(),
-                    retryable: true,
-                },
-            );
+            let failure = AttemptError {
+                cause: Cause::SpotReclaimed,
+                detail: String::new(),
+                retryable: true,
+            };
+            return self.end_with(key, failure);
         }
+
         self.report(key, Item::Returned(Returned {}));
     }
+}
+
+/// Whether a job's tasks need nothing to be fetched or built before they start.
+fn needs_no_staging(spec: &JobSpec) -> bool {
+    spec.inputs.is_empty()
+        && spec.files.is_empty()
+        && spec.archives.is_empty()
+        && spec.python_environment.is_none()
+        && spec.image.is_none()
+        && spec.checkpoint.is_none()
 }

@@ -6,7 +6,7 @@
 use proto::v1::Cause;
 
 use super::AttemptState;
-use crate::{Core, Effect, Key};
+use crate::{Core, Effect, Key, timer::Timer};
 
 /// The time that a stopping attempt has for its current step.
 #[derive(Debug, Clone, Copy)]
@@ -19,10 +19,18 @@ impl Bound {
     pub(super) fn is_over(self, now_ms: u64) -> bool {
         self.due_ms <= now_ms
     }
+
+    fn timer(self, key: Key) -> Timer {
+        Timer {
+            due_ms: self.due_ms,
+            key,
+        }
+    }
 }
 
 impl Core {
-    /// Bounds what is left of an attempt. A later bound can only shorten that.
+    /// Limits each remaining step of a stopping attempt, its grace period and its last save, to `length_ms`. A later
+    /// bound can only shorten that.
     pub(super) fn set_bound(&mut self, key: Key, length_ms: u64) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
@@ -32,12 +40,15 @@ impl Core {
         if !is_stopping {
             return;
         }
+
         let bound = attempt.bound.get_or_insert(Bound {
             length_ms,
             due_ms: u64::MAX,
         });
         bound.length_ms = bound.length_ms.min(length_ms);
-        if self.now_ms.saturating_add(length_ms) < bound.due_ms {
+
+        let shortens_current_step = self.now_ms.saturating_add(length_ms) < bound.due_ms;
+        if shortens_current_step {
             self.renew_bound(key);
             self.limit_grace(key);
         }
@@ -45,48 +56,45 @@ impl Core {
 
     /// Tells the keeper how much time a bounded process has left.
     pub(super) fn limit_grace(&mut self, key: Key) {
-        let attempt = self
-            .attempts
-            .all
-            .get(&key)
-            .filter(|attempt| attempt.stage.has_process());
-        if let Some(bound) = attempt
-            .and_then(|attempt| attempt.bound)
-            .filter(|bound| !bound.is_over(self.now_ms))
-        {
-            self.effects.push(Effect::LimitGrace {
-                key,
-                max_grace_ms: bound.due_ms - self.now_ms,
-            });
+        let Some(attempt) = self.attempts.all.get(&key) else {
+            return;
+        };
+        let Some(bound) = attempt.bound else {
+            return;
+        };
+        if !attempt.stage.has_process() || bound.is_over(self.now_ms) {
+            return;
         }
+
+        self.effects.push(Effect::LimitGrace {
+            key,
+            max_grace_ms: bound.due_ms - self.now_ms,
+        });
     }
 
     /// Starts the time of an attempt's next step, if it has a bound.
     pub(super) fn renew_bound(&mut self, key: Key) {
-        let Some(bound) = self
-            .attempts
-            .all
-            .get_mut(&key)
-            .and_then(|attempt| attempt.bound.as_mut())
-        else {
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
         };
-        self.attempts.bounds.remove(&(bound.due_ms, key));
+        let Some(bound) = &mut attempt.bound else {
+            return;
+        };
+
+        self.attempts.bounds.remove(&bound.timer(key));
         bound.due_ms = self.now_ms.saturating_add(bound.length_ms);
-        self.attempts.bounds.insert((bound.due_ms, key));
+        self.attempts.bounds.insert(bound.timer(key));
     }
 
     /// Kills the processes, and gives up the saves, whose time is over.
     pub(crate) fn enforce_bounds(&mut self) {
-        while let Some((_, key)) = self
-            .attempts
-            .bounds
-            .first()
-            .copied()
-            .filter(|(at_ms, _)| *at_ms <= self.now_ms)
+        while let Some(timer) = self.attempts.bounds.first().copied()
+            && timer.is_due(self.now_ms)
         {
             self.attempts.bounds.pop_first();
-            match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
+
+            let key = timer.key;
+            match self.attempts.stage(&key) {
                 Some(AttemptState::Saving { .. }) => self.break_off_saving(key, Cause::Preempted),
                 Some(stage) if stage.has_process() => self.effects.push(Effect::Stop {
                     key,

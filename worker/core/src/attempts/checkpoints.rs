@@ -6,7 +6,7 @@
 use proto::v1::{Cause, Ended, JobSpec};
 
 use super::AttemptState;
-use crate::{AttemptError, Core, Effect, End, Exit, Key};
+use crate::{AttemptError, Core, Effect, End, Exit, Key, details};
 
 const SIGTERM: i32 = 15;
 /// The exit codes of a shell whose program died of SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL or SIGSEGV.
@@ -26,20 +26,29 @@ impl Checkpointing {
             requeue_exit: spec.requeue_exit,
         })
     }
+
+    /// Whether a task asks with this exit code to go on from its checkpoint.
+    fn is_requeue(self, exit_code: i32) -> bool {
+        exit_code != 0 && u32::try_from(exit_code) == Ok(self.requeue_exit)
+    }
 }
 
 /// Whether a process had the chance to finish its writes. The folder of one that crashed or was killed may be half written,
 /// and must not replace the checkpoint before.
 pub(super) fn ended_in_order(exit: &Exit) -> bool {
-    matches!(
+    let is_ordinary_end = matches!(
         exit.end,
         End::ExitCode | End::Signal | End::TimeLimit | End::Stopped
-    ) && matches!(exit.signal, 0 | SIGTERM)
-        && !CRASH_CODES.contains(&exit.exit_code)
-        && !exit.killed
+    );
+    let died_of_other_signal = exit.signal != 0 && exit.signal != SIGTERM;
+    let crashed_behind_shell = CRASH_CODES.contains(&exit.exit_code);
+
+    is_ordinary_end && !died_of_other_signal && !crashed_behind_shell && !exit.killed
 }
 
 impl Core {
+    /// Reports the end of an attempt whose last save is over. A failed save only adds to the detail, unless the task has
+    /// asked for a requeue: then the attempt ends with the save's failure.
     pub(crate) fn checkpoint_saved(&mut self, key: Key, result: Result<(), AttemptError>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
@@ -49,50 +58,55 @@ impl Core {
         };
         let mut exit = std::mem::take(exit);
         let kill = *kill;
+
         let Err(failure) = result else {
             return self.report_exit(key, exit, kill);
         };
-        let asked = |job: Checkpointing| {
-            exit.exit_code != 0 && u32::try_from(exit.exit_code) == Ok(job.requeue_exit)
-        };
-        if kill.is_none() && attempt.checkpoint.is_some_and(asked) {
+
+        let asks_for_requeue = attempt
+            .checkpoint
+            .is_some_and(|checkpoint| checkpoint.is_requeue(exit.exit_code));
+        if asks_for_requeue && kill.is_none() {
             // A free requeue without its checkpoint would repeat the same work again and again.
             return self.report_staging(key, exit, Err(failure));
         }
-        exit.detail = crate::details::join(&exit.detail, &failure.detail);
+
+        exit.detail = details::join(&exit.detail, &failure.detail);
         self.report_exit(key, exit, kill);
     }
 
     /// Gives up the last save of an attempt, because its machine is reclaimed or its stop allows no more time.
     pub(super) fn break_off_saving(&mut self, key: Key, cause: Cause) {
         self.effects.push(Effect::BreakOff { key });
+
         let limit = match cause {
             Cause::SpotReclaimed => "before the Spot interruption",
             _ => "within the time that its stop allowed",
         };
-        let detail = format!("the last checkpoint was not saved {limit}");
-        self.checkpoint_saved(
-            key,
-            Err(AttemptError {
-                cause,
-                detail,
-                retryable: true,
-            }),
-        );
+        let failure = AttemptError {
+            cause,
+            detail: format!("the last checkpoint was not saved {limit}"),
+            retryable: true,
+        };
+        self.checkpoint_saved(key, Err(failure));
     }
 
-    /// Takes note of an end that the grid has accepted. A task with outputs has succeeded only when they are published,
-    /// and a node only when all nodes have.
+    /// Deletes a task's checkpoints if this end, which the grid has accepted, is its success. A task with outputs has
+    /// succeeded only when they are published, and a node only when all nodes have.
     pub(crate) fn delete_checkpoints_after(&mut self, key: Key, ended: &Ended) {
-        let publishes = ended
+        let Some(attempt) = self.attempts.all.get(&key) else {
+            return;
+        };
+        if attempt.checkpoint.is_none() || attempt.is_node {
+            return;
+        }
+
+        let has_succeeded = ended.cause() == Cause::ExitCode && ended.exit_code == 0;
+        let awaits_publication = ended
             .manifest
             .as_ref()
             .is_some_and(|manifest| manifest.entry_count > 0);
-        let succeeded = ended.cause() == Cause::ExitCode && ended.exit_code == 0 && !publishes;
-        let attempt = self.attempts.all.get(&key);
-        if succeeded
-            && attempt.is_some_and(|attempt| attempt.checkpoint.is_some() && !attempt.is_node)
-        {
+        if has_succeeded && !awaits_publication {
             self.effects.push(Effect::DeleteCheckpoints { key });
         }
     }

@@ -4,34 +4,50 @@
 
 use proto::v1::{Cause, Ended};
 
-use super::{AttemptState, clip};
-use crate::{Core, Effect, Key};
+use super::{Attempt, AttemptState, clip};
+use crate::{Core, Effect, Key, details};
+
+impl Attempt {
+    /// Whether the attempt's files are wanted if it fails. After a stop they are not, except at a time limit or on a node.
+    fn wants_failed_files(&self) -> bool {
+        if !self.has_outputs {
+            return false;
+        }
+        self.is_node || matches!(self.kill, None | Some(Cause::TimeLimit))
+    }
+}
 
 impl Core {
-    /// Reports the end of a process, and has its files kept if it has failed.
+    /// Reports the end of a process, and has its files kept if it has failed. A reclaim leaves no time to keep them.
     pub(super) fn keep_files_and_report(&mut self, key: Key, ended: Ended, unproven: bool) {
-        if let Some(attempt) = self.attempts.all.get_mut(&key)
-            && attempt.has_outputs
-            && (attempt.kill.is_none_or(|cause| cause == Cause::TimeLimit) || attempt.is_node)
-            && self.reclaim.is_none()
-            && leaves_files(&ended)
-        {
-            self.effects.push(Effect::KeepFiles {
-                key,
-                cause: ended.cause(),
-                exit_code: ended.exit_code,
-            });
-            if !attempt.is_node {
-                attempt.stage = AttemptState::KeepingFiles {
-                    ended: Box::new(ended),
-                    unproven,
-                };
-                return;
-            }
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+
+        let keeps_files =
+            attempt.wants_failed_files() && self.reclaim.is_none() && leaves_files(&ended);
+        if !keeps_files {
+            return self.report_end(key, ended, unproven);
         }
-        self.report_end(key, ended, unproven);
+
+        self.effects.push(Effect::KeepFiles {
+            key,
+            cause: ended.cause(),
+            exit_code: ended.exit_code,
+        });
+
+        // A node doesn't wait for the upload, because its report stops the other nodes.
+        if attempt.is_node {
+            return self.report_end(key, ended, unproven);
+        }
+
+        attempt.stage = AttemptState::KeepingFiles {
+            ended: Box::new(ended),
+            unproven,
+        };
     }
 
+    /// Reports the end that has waited for the upload of its files, and adds `note` to its detail.
     pub(crate) fn files_kept(&mut self, key: Key, note: &str) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
@@ -39,9 +55,10 @@ impl Core {
         let AttemptState::KeepingFiles { ended, unproven } = &mut attempt.stage else {
             return;
         };
-        let mut ended = std::mem::take(&mut **ended);
+        let mut ended = std::mem::take(ended.as_mut());
         let unproven = *unproven;
-        ended.detail = clip(crate::details::join(&ended.detail, note));
+
+        ended.detail = clip(details::join(&ended.detail, note));
         self.report_end(key, ended, unproven);
     }
 
@@ -51,14 +68,13 @@ impl Core {
     }
 }
 
+/// Whether an end is a failure after which the task's files are worth keeping.
 fn leaves_files(ended: &Ended) -> bool {
     match ended.cause() {
         Cause::ExitCode => ended.exit_code != 0,
         // After a retryable failure S3 is probably away, and the task runs again anyway.
         Cause::StageOut => !ended.retryable,
-        cause => matches!(
-            cause,
-            Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Gang
-        ),
+        Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Gang => true,
+        _ => false,
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use proto::v1::{NodeReady, ReportItem, StartNode, report_item::Item};
+use proto::v1::{NodeReady, StartNode, report_item::Item};
 
 use super::AttemptState;
 use crate::{Adopted, Core, End, Key};
@@ -15,11 +15,11 @@ pub(super) const LOST_COMMAND: &str =
 impl Adopted {
     /// Whether the node can't go on, or may have failed, for lack of a command that the previous agent ran.
     pub(super) fn is_lost(&self) -> bool {
-        self.lost_command
-            && self
-                .exit
-                .as_ref()
-                .is_none_or(|exit| exit.end != End::ExitCode || exit.exit_code != 0)
+        let has_succeeded = self
+            .exit
+            .as_ref()
+            .is_some_and(|exit| exit.end == End::ExitCode && exit.exit_code == 0);
+        self.lost_command && !has_succeeded
     }
 }
 
@@ -31,18 +31,21 @@ impl Core {
 
     /// Whether the attempt is a node whose process is still to come. Other nodes may be running already.
     pub fn is_starting_node(&self, key: &Key) -> bool {
-        self.attempts.all.get(key).is_some_and(|attempt| {
-            let is_starting = matches!(
-                attempt.stage,
-                AttemptState::Waiting { .. }
-                    | AttemptState::Preparing { .. }
-                    | AttemptState::Ready { .. }
-                    | AttemptState::Spawning
-            );
-            attempt.is_node && is_starting
-        })
+        let Some(attempt) = self.attempts.all.get(key) else {
+            return false;
+        };
+
+        let is_starting = matches!(
+            attempt.stage,
+            AttemptState::Waiting { .. }
+                | AttemptState::Preparing { .. }
+                | AttemptState::Ready { .. }
+                | AttemptState::Spawning
+        );
+        attempt.is_node && is_starting
     }
 
+    /// Reports that a node is prepared, or starts it if the grid has already ordered that.
     pub(crate) fn node_ready(&mut self, key: Key, ready: NodeReady) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
@@ -51,28 +54,25 @@ impl Core {
             return;
         };
         let task = Arc::clone(task);
+
         // A restarted agent gets the start together with the grant.
         if attempt.start.is_some() {
             return self.spawn(task, None);
         }
+
         attempt.stage = AttemptState::Ready { task };
-        self.upstream.push(
-            ReportItem {
-                attempt: Some(key.into()),
-                item: Some(Item::Ready(ready)),
-            },
-            self.now_ms,
-        );
+        self.queue_report(key, Item::Ready(ready));
     }
 
     /// Takes the grid's order to start; a repeat changes nothing.
     pub(super) fn start_node(&mut self, start: StartNode) {
-        let Some(attempt) = start
-            .attempt
-            .and_then(|key| self.attempts.all.get_mut(&Key::from(key)))
-        else {
+        let Some(key) = start.attempt.map(Key::from) else {
             return;
         };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+
         attempt.start = Some(Box::new(start));
         if let AttemptState::Ready { task } = &attempt.stage {
             let task = Arc::clone(task);
