@@ -14,7 +14,7 @@ pub use handover::OrderProgress;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::{End, Exit, KeptSession, Key};
+use crate::{End, Exit, KeptSession, Key, timer::Timer};
 
 /// Longest text about an end, bytes.
 pub const MAX_DETAIL: usize = 512;
@@ -138,7 +138,7 @@ pub struct Table<T> {
     successors: BTreeMap<Key, Vec<Key>>,
     /// The latest refused orders that named a predecessor. They had no capacity to pass on.
     refused: VecDeque<Key>,
-    timers: BTreeSet<(u64, Key)>,
+    timers: BTreeSet<Timer>,
     /// Sum of the weights, and its bound.
     total_weight: usize,
     max_weight: usize,
@@ -180,11 +180,13 @@ impl<T> Table<T> {
 
     /// Records the agent's session, and kills the processes of any other. Session 0 means none.
     pub fn set_session(&mut self, standing: KeptSession, now: Now) {
-        self.standing = Some(standing).filter(|standing| standing.session != 0);
+        let has_session = standing.session != 0;
+        self.standing = has_session.then_some(standing);
         self.expired = false;
-        for key in self
-            .live_keys(|process| standing.session == 0 || process.order.session != standing.session)
-        {
+
+        let outdated =
+            self.live_keys(|process| !has_session || process.order.session != standing.session);
+        for key in outdated {
             self.end(key, End::Expired, Signal::Kill, now);
         }
     }
@@ -192,36 +194,29 @@ impl<T> Table<T> {
     /// Orders a process, for now or for when another has ended. A repeat counts as [`Table::order_again`].
     pub fn order(&mut self, mut order: Order<T>, now: Now) {
         let key = order.key;
-        if self.order_again(key, order.after.is_none()) {
+        let at_once = order.after.is_none();
+        let is_repeat = self.order_again(key, at_once);
+        if is_repeat {
             return;
         }
+
         if let Some(refusal) = self.refusal(&order, now.boot_ms) {
-            if order.after.is_some() {
-                self.refused.push_front(key);
-                self.refused.truncate(REFUSED);
-            }
-            return self
-                .effects
-                .push_back(Effect::Exited(key, not_started(refusal)));
+            return self.refuse(&order, refusal);
         }
+
+        // There is no need to wait for a predecessor that has ended or is unknown.
+        order.after = order.after.filter(|predecessor| self.lives(predecessor));
+        self.enqueue(&order);
+
         self.total_weight += order.weight;
-        order.after = order.after.filter(|after| self.lives(after));
-        match order.after {
-            Some(after) => self.successors.entry(after).or_default().push(key),
-            None => self.waiting.push_back(key),
-        }
-        let phase = Phase::Waiting;
-        let reason = None;
-        let signal = None;
-        let timer = None;
         let process = Process {
             order,
-            phase,
+            phase: Phase::Waiting,
             start_time_ms: 0,
             start_boot_ms: 0,
-            reason,
-            signal,
-            timer,
+            reason: None,
+            signal: None,
+            timer: None,
         };
         self.processes.insert(key, process);
     }
@@ -232,53 +227,75 @@ impl<T> Table<T> {
         let Some(process) = self.processes.get(&key) else {
             return false;
         };
+
         match &process.phase {
             Phase::Waiting if at_once => self.stop_waiting(key),
             Phase::Waiting | Phase::Starting | Phase::Leaving => {}
-            Phase::Running(number) => {
-                let start_time_ms = process.start_time_ms;
-                let process = *number;
-                self.effects.push_back(Effect::Started {
-                    key,
-                    process,
-                    start_time_ms,
-                });
-            }
+            Phase::Running(number) => self.effects.push_back(Effect::Started {
+                key,
+                process: *number,
+                start_time_ms: process.start_time_ms,
+            }),
             Phase::Ended(exit) => self.effects.push_back(Effect::Exited(key, exit.clone())),
         }
         true
     }
 
+    /// The reason to refuse an order, if there is one.
     fn refusal(&self, order: &Order<T>, now_ms: u64) -> Option<&'static str> {
-        match self
-            .standing
-            .filter(|standing| standing.session == order.session)
-        {
-            _ if self.ending => Some("the keeper is ending"),
-            None => Some("not of the present session"),
-            Some(standing) if now_ms >= standing.deadline_ms => {
-                Some("the session's deadline has passed")
-            }
-            Some(_) if self.total_weight + order.weight > self.max_weight => {
-                Some("too many processes whose ends were not acknowledged")
-            }
-            Some(_) if order.after.is_some_and(|after| self.was_refused(&after)) => {
-                Some("the process before it was refused")
-            }
-            Some(_) => None,
+        if self.ending {
+            return Some("the keeper is ending");
         }
+
+        let present_session = self.standing.map(|standing| standing.session);
+        if present_session != Some(order.session) {
+            return Some("not of the present session");
+        }
+        if self.is_past_deadline(now_ms) {
+            return Some("the session's deadline has passed");
+        }
+
+        if self.total_weight + order.weight > self.max_weight {
+            return Some("too many processes whose ends were not acknowledged");
+        }
+        if order.after.is_some_and(|after| self.was_refused(&after)) {
+            return Some("the process before it was refused");
+        }
+        None
+    }
+
+    /// Tells the agent that the process won't start. An order in a chain is remembered, to refuse its successors too.
+    fn refuse(&mut self, order: &Order<T>, refusal: &str) {
+        if order.after.is_some() {
+            self.refused.push_front(order.key);
+            self.refused.truncate(REFUSED);
+        }
+
+        let exit = not_started(refusal);
+        self.effects.push_back(Effect::Exited(order.key, exit));
+    }
+
+    /// Queues an order behind its predecessor, or for the driver if it has none.
+    fn enqueue(&mut self, order: &Order<T>) {
+        match order.after {
+            Some(predecessor) => self.add_successor(predecessor, order.key),
+            None => self.waiting.push_back(order.key),
+        }
+    }
+
+    /// Whether there is a session, and its deadline has passed.
+    fn is_past_deadline(&self, now_ms: u64) -> bool {
+        self.standing
+            .is_some_and(|standing| now_ms >= standing.deadline_ms)
     }
 
     /// Drops acknowledged ends.
     pub fn forget(&mut self, keys: impl IntoIterator<Item = Key>) {
         for key in keys {
-            if let Some(Process {
-                phase: Phase::Ended(_),
-                order,
-                ..
-            }) = self.processes.get(&key)
+            if let Some(process) = self.processes.get(&key)
+                && process.has_ended()
             {
-                self.total_weight -= order.weight;
+                self.total_weight -= process.order.weight;
                 self.processes.remove(&key);
             }
         }
@@ -297,12 +314,11 @@ impl<T> Table<T> {
         self.ending
     }
 
-    fn live_keys(&self, of: impl Fn(&Process<T>) -> bool) -> Vec<Key> {
-        let wanted =
-            |process: &Process<T>| !matches!(process.phase, Phase::Ended(_)) && of(process);
+    /// The keys of the selected processes that have not ended.
+    fn live_keys(&self, is_selected: impl Fn(&Process<T>) -> bool) -> Vec<Key> {
         self.processes
             .iter()
-            .filter(|(_, process)| wanted(process))
+            .filter(|(_, process)| !process.has_ended() && is_selected(process))
             .map(|(key, _)| *key)
             .collect()
     }
@@ -327,10 +343,20 @@ impl<T> Process<T> {
         }
     }
 
+    fn is_waiting(&self) -> bool {
+        matches!(self.phase, Phase::Waiting)
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended(_))
+    }
+
     /// The end of the process's time limit, if it has one.
     fn limit_due_ms(&self) -> Option<u64> {
-        let limit_ms = self.order.time_limit_ms;
-        (limit_ms > 0).then(|| self.start_boot_ms.saturating_add(limit_ms))
+        match self.order.time_limit_ms {
+            0 => None,
+            limit_ms => Some(self.start_boot_ms.saturating_add(limit_ms)),
+        }
     }
 }
 

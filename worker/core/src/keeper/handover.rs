@@ -23,6 +23,7 @@ pub struct OrderProgress {
 impl<T> Process<T> {
     /// The order's progress; none while its process is starting or ending: part of its state is then with the driver.
     pub fn course(&self) -> Option<OrderProgress> {
+        // The pattern lists every field, so that a new one can't be left out of the handover by mistake.
         let Self {
             order: _,
             ref phase,
@@ -32,24 +33,24 @@ impl<T> Process<T> {
             signal,
             timer,
         } = *self;
-        let number = self.number();
-        let exit = self.exit().cloned();
-        let told = reason.zip(signal);
-        let course = OrderProgress {
-            number,
-            exit,
+        if matches!(phase, Phase::Starting | Phase::Leaving) {
+            return None;
+        }
+
+        Some(OrderProgress {
+            number: self.number(),
+            exit: self.exit().cloned(),
             start_time_ms,
             start_boot_ms,
-            told,
+            told: reason.zip(signal),
             timer,
-        };
-        (!matches!(phase, Phase::Starting | Phase::Leaving)).then_some(course)
+        })
     }
 }
 
 impl<T> Table<T> {
     /// Enters a process of an earlier table as it was there, in any order. Nothing is told to the agent.
-    pub fn restore(&mut self, order: Order<T>, course: OrderProgress) {
+    pub fn restore(&mut self, order: Order<T>, progress: OrderProgress) {
         let OrderProgress {
             number,
             exit,
@@ -57,32 +58,30 @@ impl<T> Table<T> {
             start_boot_ms,
             told,
             timer,
-        } = course;
+        } = progress;
         let key = order.key;
         let (reason, signal) = told.unzip();
-        let phase = exit
-            .map(Phase::Ended)
-            .or(number.map(Phase::Running))
-            .unwrap_or(Phase::Waiting);
+
+        let phase = match (exit, number) {
+            (Some(exit), _) => Phase::Ended(exit),
+            (None, Some(number)) => Phase::Running(number),
+            (None, None) => Phase::Waiting,
+        };
         if matches!(phase, Phase::Waiting) {
-            match order.after {
-                Some(after) => self.successors.entry(after).or_default().push(key),
-                None => self.waiting.push_back(key),
-            }
+            self.enqueue(&order);
         }
+
         self.total_weight += order.weight;
-        self.processes.insert(
-            key,
-            Process {
-                order,
-                phase,
-                start_time_ms,
-                start_boot_ms,
-                reason,
-                signal,
-                timer: None,
-            },
-        );
+        let process = Process {
+            order,
+            phase,
+            start_time_ms,
+            start_boot_ms,
+            reason,
+            signal,
+            timer: None,
+        };
+        self.processes.insert(key, process);
         self.set_timer(key, timer);
     }
 }

@@ -1,83 +1,95 @@
 //! Ending processes: on request, and when the session's deadline, a time limit or a grace period is over.
 
 use super::{Effect, Now, Phase, Signal, Table};
-use crate::{End, Exit, Key};
+use crate::{
+    End, Key,
+    timer::{Timer, earliest},
+};
 
 impl<T> Table<T> {
     /// The time when [`Table::on_time`] has something to do, by `CLOCK_BOOTTIME`.
     pub fn next_due_ms(&self) -> Option<u64> {
-        let deadline = self
-            .standing
-            .filter(|_| !self.expired)
-            .map(|standing| standing.deadline_ms);
-        let timer = self.timers.first().map(|(due, _)| *due);
-        deadline.into_iter().chain(timer).min()
+        let timer_ms = self.timers.first().map(|timer| timer.due_ms);
+        if self.expired {
+            return timer_ms;
+        }
+
+        let deadline_ms = self.standing.map(|standing| standing.deadline_ms);
+        earliest([deadline_ms, timer_ms])
     }
 
     /// Does what is due: the session's deadline, time limits, graces.
     pub fn on_time(&mut self, now: Now) {
-        if !self.expired
-            && self
-                .standing
-                .is_some_and(|standing| now.boot_ms >= standing.deadline_ms)
-        {
-            self.expired = true;
-            self.effects.push_back(Effect::Expired);
-            for key in self.live_keys(|_| true) {
-                self.end(key, End::Expired, Signal::Kill, now);
-            }
+        if !self.expired && self.is_past_deadline(now.boot_ms) {
+            self.expire_session(now);
         }
-        while let Some((due, key)) = self.timers.first().copied()
-            && due <= now.boot_ms
+
+        while let Some(timer) = self.timers.first().copied()
+            && timer.is_due(now.boot_ms)
         {
             self.timers.pop_first();
-            let Some(process) = self.processes.get_mut(&key) else {
-                continue;
-            };
-            process.timer = None;
-            let signal = if process.signal.is_none() {
-                Signal::Ask
-            } else {
-                Signal::Kill
-            };
-            self.end(key, End::TimeLimit, signal, now);
+            self.timer_fired(timer.key, now);
         }
     }
 
-    /// Ends a process for this reason, unless it was told to end before.
+    /// Tells the agent that the session's deadline has passed, and kills all processes.
+    fn expire_session(&mut self, now: Now) {
+        self.expired = true;
+        self.effects.push_back(Effect::Expired);
+
+        for key in self.live_keys(|_| true) {
+            self.end(key, End::Expired, Signal::Kill, now);
+        }
+    }
+
+    /// Sends SIGTERM at the end of a process's time limit, or SIGKILL at the end of its grace period.
+    fn timer_fired(&mut self, key: Key, now: Now) {
+        let Some(process) = self.processes.get_mut(&key) else {
+            return;
+        };
+        process.timer = None;
+
+        let signal = match process.signal {
+            None => Signal::Ask,
+            Some(_) => Signal::Kill,
+        };
+        // A process that was signalled before keeps its first reason.
+        self.end(key, End::TimeLimit, signal, now);
+    }
+
+    /// Ends a process. A repeat can strengthen the signal, but the first reason stays.
     pub fn end(&mut self, key: Key, reason: End, signal: Signal, now: Now) {
         let Some(process) = self.processes.get_mut(&key) else {
             return;
         };
+
         match process.phase {
             Phase::Ended(_) => {}
-            Phase::Waiting => self.finish(
-                key,
-                Exit {
-                    end: reason,
-                    ..Exit::default()
-                },
-                now,
-            ),
+            Phase::Waiting => self.finish_unstarted(key, reason, now),
+            // `made` sends the signal, once the process exists.
             Phase::Starting => {
                 process.reason.get_or_insert(reason);
                 process.signal = process.signal.max(Some(signal));
             }
             Phase::Running(number) => {
-                if process.signal >= Some(signal) {
+                let is_stronger = process.signal.is_none_or(|sent| sent < signal);
+                if !is_stronger {
                     return;
                 }
+
+                let first = process.signal.is_none();
                 process.reason.get_or_insert(reason);
-                let first = process.signal.replace(signal).is_none();
+                process.signal = Some(signal);
                 self.effects.push_back(Effect::Signal {
                     key,
                     process: number,
                     signal,
                     first,
                 });
+
                 if signal == Signal::Ask {
-                    let due = now.boot_ms.saturating_add(process.order.grace_ms);
-                    self.set_timer(key, Some(due));
+                    let grace_end_ms = now.boot_ms.saturating_add(process.order.grace_ms);
+                    self.set_timer(key, Some(grace_end_ms));
                 }
             }
             // Only an earlier signal is escalated, which ends the grace period of the descendants.
@@ -91,10 +103,11 @@ impl<T> Table<T> {
             return;
         };
         process.order.time_limit_ms = time_limit_ms;
+
         // An unstarted process gets its timer when it starts; a signalled one keeps its grace timer.
         if matches!(process.phase, Phase::Running(_)) && process.signal.is_none() {
-            let due = process.limit_due_ms();
-            self.set_timer(key, due);
+            let limit_due_ms = process.limit_due_ms();
+            self.set_timer(key, limit_due_ms);
         }
     }
 
@@ -104,18 +117,27 @@ impl<T> Table<T> {
             return;
         };
         process.order.grace_ms = process.order.grace_ms.min(max_grace_ms);
-        if let (Some(Signal::Ask), Some(due)) = (process.signal, process.timer) {
-            self.set_timer(key, Some(due.min(now.boot_ms.saturating_add(max_grace_ms))));
+
+        let is_in_grace = process.signal == Some(Signal::Ask);
+        if is_in_grace && let Some(grace_end_ms) = process.timer {
+            let latest_ms = now.boot_ms.saturating_add(max_grace_ms);
+            self.set_timer(key, Some(grace_end_ms.min(latest_ms)));
         }
     }
 
-    pub(super) fn set_timer(&mut self, key: Key, due: Option<u64>) {
+    /// Replaces the only timer of a process; `None` cancels it.
+    pub(super) fn set_timer(&mut self, key: Key, new_due_ms: Option<u64>) {
         let Some(process) = self.processes.get_mut(&key) else {
             return;
         };
-        if let Some(old) = std::mem::replace(&mut process.timer, due) {
-            self.timers.remove(&(old, key));
+
+        if let Some(due_ms) = process.timer {
+            self.timers.remove(&Timer { due_ms, key });
         }
-        self.timers.extend(due.map(|due| (due, key)));
+
+        process.timer = new_due_ms;
+        if let Some(due_ms) = new_due_ms {
+            self.timers.insert(Timer { due_ms, key });
+        }
     }
 }
