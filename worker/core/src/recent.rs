@@ -30,32 +30,36 @@ struct Spec {
 }
 
 impl Specs {
+    /// Stores a job's spec as the newest one, and forgets the oldest ones while the cache is over its bounds.
     pub(crate) fn insert(&mut self, job: GrantedJob) {
         let id = job.job_id;
-        let length = job.encoded_len();
         self.remove(id);
+
         self.arrivals += 1;
-        let arrival = self.arrivals;
-        self.order.insert(arrival, id);
-        self.jobs.insert(
-            id,
-            Spec {
-                job: Arc::new(job),
-                arrival,
-                length,
-            },
-        );
-        self.bytes += length;
-        while (self.jobs.len() > SPECS || self.bytes > SPEC_BYTES)
-            && let Some(oldest) = self
-                .order
-                .values()
-                .next()
-                .copied()
-                .filter(|oldest| *oldest != id)
+        let spec = Spec {
+            arrival: self.arrivals,
+            length: job.encoded_len(),
+            job: Arc::new(job),
+        };
+        self.bytes += spec.length;
+        self.order.insert(spec.arrival, id);
+        self.jobs.insert(id, spec);
+
+        // The new spec stays, even if it alone is over the bounds.
+        while self.is_over_bounds()
+            && let Some(oldest) = self.oldest_job()
+            && oldest != id
         {
             self.remove(oldest);
         }
+    }
+
+    fn is_over_bounds(&self) -> bool {
+        self.jobs.len() > SPECS || self.bytes > SPEC_BYTES
+    }
+
+    fn oldest_job(&self) -> Option<u64> {
+        self.order.values().next().copied()
     }
 
     fn remove(&mut self, job: u64) {
@@ -79,12 +83,12 @@ impl Specs {
 
 /// Attempts whose end was acknowledged, so that a late repeat of their grant starts nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Ended {
+pub(crate) struct EndedAttempts {
     keys: BTreeSet<Key>,
     order: VecDeque<Key>,
 }
 
-impl Ended {
+impl EndedAttempts {
     pub(crate) fn insert(&mut self, key: Key) {
         if self.keys.insert(key) {
             self.order.push_back(key);
@@ -117,7 +121,7 @@ mod tests {
     #[test]
     fn memories_are_bounded_and_forget_the_oldest() {
         let mut specs = Specs::default();
-        let mut ended = Ended::default();
+        let mut ended = EndedAttempts::default();
         for job in 1..=(SPECS as u64 + 1) {
             specs.insert(GrantedJob {
                 job_id: job,
