@@ -1,4 +1,4 @@
-# The manual. `cargo xtask docs` builds it; xtask/docs/requirements.txt pins the tools.
+# The manual. `cargo xtask docs` builds it; xtask/python/environments.toml pins the tools.
 site_name: Millgrid
 site_description: A batch-job scheduler for EC2
 site_dir: target/site

@@ -15,17 +15,6 @@ use crate::{
     workspace::{BINARIES, Workspace},
 };
 
-/// The Python peers, and the libraries that the measured functions use. Pandas imports pyarrow where it is installed.
-const PYTHON_PACKAGES: [&str; 7] = [
-    "ray",
-    "dask",
-    "distributed",
-    "numpy",
-    "pandas",
-    "pyarrow",
-    "scikit-learn",
-];
-
 /// The programs that `peers` needs, each with its Debian package.
 const PEERS: [(&str, &str); 7] = [
     ("ip", "iproute2"),
@@ -92,8 +81,7 @@ pub fn run(
             .arg(workspace.root.join("tests/bench/traces"));
         return process::replace(compare);
     }
-    let python =
-        || Environment::with_package(workspace, "python-bench", &PYTHON_PACKAGES, interrupt);
+    let python = || Environment::with_package(workspace, "python-bench", interrupt);
     workspace.build(BINARIES.into_iter().chain(["bench"]), interrupt)?;
     let mut bench = Command::new(workspace.program("bench"));
     if name.starts_with("python") {

@@ -13,8 +13,6 @@ use crate::{
 /// The oldest glibc on which the programs start: that of RHEL 8 and Debian 10.
 pub const GLIBC: &str = "2.28";
 
-const REQUIREMENTS: &str = "cargo-zigbuild==0.24.1\nziglang==0.15.2\n";
-
 /// An architecture for which Linux programs are released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Target {
@@ -95,8 +93,7 @@ pub fn has_std(triple: &str, interrupt: &Interrupt) -> anyhow::Result<bool> {
 
 /// Installs `cargo-zigbuild` and Zig, and returns the command that takes the place of `cargo`.
 pub fn zig_cargo(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
-    let Environment { python } =
-        Environment::with_requirements(workspace, "zig", REQUIREMENTS, interrupt)?;
+    let Environment { python } = Environment::locked(workspace, "zig", interrupt)?;
     let mut cargo = workspace.cargo_at(&python.with_file_name("cargo-zigbuild"));
     cargo.env("CARGO_ZIGBUILD_PYTHON_PATH", python);
     Ok(cargo)

@@ -38,9 +38,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<ExitC
 
 /// A Python with the pinned tools, in the repository's root.
 pub fn python(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
-    let requirements = include_str!("../docs/requirements.txt");
-    let mut python =
-        Environment::with_requirements(workspace, "docs", requirements, interrupt)?.command([]);
+    let mut python = Environment::locked(workspace, "docs", interrupt)?.command([]);
     python
         .current_dir(&workspace.root)
         .env("PYTHONDONTWRITEBYTECODE", "1")

@@ -10,6 +10,7 @@ mod estimate;
 mod fuzz;
 mod image;
 mod install;
+mod lock;
 mod package;
 mod process;
 mod prove;
@@ -64,6 +65,8 @@ enum Command {
     Docs,
     /// Build the dashboard's page into cli/ui/dist; needs Node.js
     Ui,
+    /// Lock the versions of the Python tools and test dependencies, in xtask/python/locks
+    Lock(lock::Options),
     /// Record the public interface of a release, for the test step `compat`
     RecordInterface {
         /// A checkout of the released commit
@@ -170,6 +173,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Fix => fix(&workspace, &interrupt),
         Command::Docs => docs::run(&workspace, &interrupt),
         Command::Ui => ui::run(&workspace, &interrupt),
+        Command::Lock(options) => lock::run(&workspace, &interrupt, &options),
         Command::RecordInterface { checkout, programs } => {
             test::compat::record(&workspace, &interrupt, &checkout, &programs)
         }

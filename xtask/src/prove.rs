@@ -59,7 +59,7 @@ pub fn run(
         ],
         interrupt,
     )?;
-    let python = Environment::with_package(workspace, "python-proof", &[], interrupt)?.python;
+    let python = Environment::with_package(workspace, "python-proof", interrupt)?.python;
     let seed = options
         .seed
         .unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());

@@ -1,14 +1,19 @@
-//! Virtual environments for Python, so that the system's packages stay untouched.
+//! Virtual environments for Python, so that the system's packages stay untouched. `xtask/python/environments.toml`
+//! defines their packages.
+
+mod uv;
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
 };
 
 use anyhow::{Context, bail};
 
+pub use self::uv::Uv;
 use crate::{
+    lock::Lock,
     process::{self, Interrupt},
     tools,
     workspace::Workspace,
@@ -23,101 +28,85 @@ pub const INTERPRETERS: [&str; 5] = [
     "python3",
 ];
 
-/// An environment with pip.
+/// Prints the interpreter's real path if it can create environments. Debian packages `ensurepip` apart from Python.
+const PROBE: &str = "import ensurepip, os, sys, venv
+assert sys.version_info >= (3, 10), sys.version
+print(os.path.realpath(sys.executable))";
+
+/// A virtual environment.
 pub struct Environment {
     /// The environment's interpreter.
     pub python: PathBuf,
 }
 
 impl Environment {
-    /// Opens the environment in `folder`, or creates it with the newest available Python.
-    pub fn open(folder: &Path, interrupt: &Interrupt) -> anyhow::Result<Self> {
-        let mut tried = String::new();
-        for name in INTERPRETERS {
-            match Self::of(folder, name, interrupt) {
-                Ok(Some(environment)) => return Ok(environment),
-                Ok(None) => {}
-                Err(error) => tried = format!("{tried}\n{name}: {error}"),
-            }
-        }
-        bail!(
-            "no Python from 3.10 on can make an environment; install python3 with venv and pip{tried}"
-        );
-    }
-
-    /// Opens the environment in `folder`, or creates it with `interpreter`; `None` if that is needed and not on the
-    /// PATH.
-    pub fn of(
-        folder: &Path,
-        interpreter: &str,
+    /// The environment of this name, with the newest available Python and exactly the packages of its lock.
+    pub fn locked(
+        workspace: &Workspace,
+        name: &str,
         interrupt: &Interrupt,
-    ) -> anyhow::Result<Option<Self>> {
-        let python = folder.join("bin/python");
-        if python.exists() && folder.join("bin/pip").exists() {
-            return Ok(Some(Self { python }));
-        }
-        let Some(program) = on_path(interpreter) else {
-            return Ok(None);
-        };
-        // A partial environment from an earlier try would be taken for complete.
-        if folder.exists() {
-            fs::remove_dir_all(folder)
-                .with_context(|| format!("can't remove {}", folder.display()))?;
-        }
-        let mut venv = Command::new(program);
-        venv.args([
-            "-c",
-            "import sys, venv; assert sys.version_info >= (3, 10), sys.version; venv.main()",
-        ]);
-        // pyenv's shims start a version only if it is selected.
-        if let Some(version) = interpreter
-            .strip_prefix("python")
-            .filter(|version| version.contains('.'))
-        {
-            venv.env("PYENV_VERSION", version);
-        }
-        let captured = process::capture(venv.arg(folder), interrupt)?;
-        if captured.code != Some(0) {
-            bail!("{}", captured.stderr.trim());
-        }
-        Ok(Some(Self { python }))
+    ) -> anyhow::Result<Self> {
+        let interpreter = newest_interpreter(interrupt)?;
+        Self::locked_in(
+            workspace.cache(name),
+            &interpreter,
+            workspace,
+            name,
+            interrupt,
+        )
     }
 
-    /// Like [`Self::open`] in a folder of this name, with the Python package of this checkout and these requirements.
+    /// Like [`Self::locked`], in any directory. The environment is created again when its lock or interpreter changes.
+    pub fn locked_in(
+        directory: PathBuf,
+        interpreter: &Path,
+        workspace: &Workspace,
+        name: &str,
+        interrupt: &Interrupt,
+    ) -> anyhow::Result<Self> {
+        let lock = Lock::read(&workspace.root, name)?;
+        let recipe = format!(
+            "{}\nbytecode: {}\n{}",
+            interpreter.display(),
+            lock.compiles_bytecode,
+            lock.text
+        );
+
+        let directory = tools::cached(directory, &recipe, |directory| {
+            let mut venv = Command::new(interpreter);
+            venv.args(["-m", "venv", "--without-pip"]).arg(directory);
+            process::output(&mut venv, interrupt)?;
+
+            Uv::install(workspace, interrupt)?.sync(&Self::at(directory), &lock, interrupt)
+        })?;
+        Ok(Self::at(&directory))
+    }
+
+    /// Like [`Self::locked`], with the Python package of this checkout too.
     pub fn with_package(
         workspace: &Workspace,
         name: &str,
-        requirements: &[&str],
         interrupt: &Interrupt,
     ) -> anyhow::Result<Self> {
-        let environment = Self::open(&workspace.cache(name), interrupt)?;
-        if !requirements.is_empty() {
-            process::output(environment.pip(["install"]).args(requirements), interrupt)?;
-        }
-        environment.install_package(&workspace.root.join("python"), "[s3]", interrupt)?;
+        let environment = Self::locked(workspace, name, interrupt)?;
+        let package = workspace.root.join("python");
+
+        Uv::install(workspace, interrupt)?.install_package(&environment, &package, interrupt)?;
         Ok(environment)
     }
 
-    /// An environment with the packages of `requirements`, the text of a requirements file, and no others.
-    pub fn with_requirements(
-        workspace: &Workspace,
-        name: &str,
-        requirements: &str,
-        interrupt: &Interrupt,
-    ) -> anyhow::Result<Self> {
-        let directory = cached(workspace.cache(name), requirements, |directory| {
-            let environment = Self::open(directory, interrupt)?;
-            let file = directory.join("requirements.txt");
-            fs::write(&file, requirements)?;
-            process::output(
-                environment.pip(["install", "--requirement"]).arg(file),
-                interrupt,
-            )
-            .map(drop)
-        })?;
-        Ok(Self {
+    /// Opens the environment in `directory`, or creates one that has only pip, as a user would.
+    pub fn open(directory: &Path, interrupt: &Interrupt) -> anyhow::Result<Self> {
+        let mut venv = Command::new(newest_interpreter(interrupt)?);
+        process::output(venv.args(["-m", "venv"]).arg(directory), interrupt)?;
+        Ok(Self::at(directory))
+    }
+
+    /// The environment that exists in `directory`.
+    pub fn at(directory: &Path) -> Self {
+        Self {
             python: directory.join("bin/python"),
-        })
+        }
     }
 
     /// The environment's interpreter with these arguments.
@@ -126,48 +115,37 @@ impl Environment {
         command.args(arguments);
         command
     }
-
-    /// The environment's pip, which says only what went wrong.
-    pub fn pip<const N: usize>(&self, arguments: [&str; N]) -> Command {
-        let mut pip = self.command(["-m", "pip", "--quiet", "--disable-pip-version-check"]);
-        pip.args(arguments);
-        pip
-    }
-
-    /// Installs a wheel or a directory as it is now, with `extras` such as `[s3]`.
-    pub fn install_package(
-        &self,
-        package: &Path,
-        extras: &str,
-        interrupt: &Interrupt,
-    ) -> anyhow::Result<()> {
-        // pip takes a package of the same version for the same package.
-        process::output(
-            self.pip(["install", "--force-reinstall", "--no-deps"])
-                .arg(package),
-            interrupt,
-        )?;
-        process::output(
-            self.pip(["install"])
-                .arg(format!("{}{extras}", package.display())),
-            interrupt,
-        )
-        .map(drop)
-    }
 }
 
-/// [`tools::cached`] for an environment, which is also made again when its interpreter has been uninstalled.
-pub fn cached(
-    directory: PathBuf,
-    recipe: &str,
-    fill: impl FnOnce(&Path) -> anyhow::Result<()>,
-) -> anyhow::Result<PathBuf> {
-    let python = directory.join("bin/python");
-    if python.is_symlink() && !python.exists() {
-        fs::remove_dir_all(&directory)
-            .with_context(|| format!("can't remove {}", directory.display()))?;
+/// The first of [`INTERPRETERS`] that can create environments.
+pub fn newest_interpreter(interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+    let mut failures = String::new();
+    for name in INTERPRETERS {
+        match find_interpreter(name, interrupt) {
+            Ok(interpreter) => return Ok(interpreter),
+            Err(error) => failures += &format!("\n{name}: {error}"),
+        }
     }
-    tools::cached(directory, recipe, fill)
+
+    interrupt.check()?;
+    bail!(
+        "no Python from 3.10 on can make an environment; install python3 with venv and pip{failures}"
+    );
+}
+
+/// The real path of one of [`INTERPRETERS`]. Fails if it is not on the PATH, or can't create environments.
+pub fn find_interpreter(name: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+    let mut probe = Command::new(on_path(name).context("not on the PATH")?);
+    probe.args(["-c", PROBE]);
+
+    // pyenv's shims start a version only if it is selected.
+    let version = name.trim_start_matches("python");
+    if version.contains('.') {
+        probe.env("PYENV_VERSION", version);
+    }
+
+    let path = process::output(&mut probe, interrupt)?;
+    Ok(PathBuf::from(path.trim_end()))
 }
 
 /// `cargo xtask aws-smoke`: `terraform/smoke.py`, with what it needs.
@@ -176,8 +154,7 @@ pub fn aws_smoke(
     interrupt: &Interrupt,
     arguments: &[String],
 ) -> anyhow::Result<ExitCode> {
-    let environment =
-        Environment::with_requirements(workspace, "aws-smoke", "boto3>=1.42", interrupt)?;
+    let environment = Environment::locked(workspace, "aws-smoke", interrupt)?;
     let mut smoke = environment.command([]);
     smoke
         .arg(workspace.root.join("terraform/smoke.py"))

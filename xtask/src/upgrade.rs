@@ -9,7 +9,7 @@ use anyhow::ensure;
 use crate::{
     commit::Commit,
     process::{self, Interrupt},
-    python::Environment,
+    python::{self, Environment, Uv},
     workspace::{BINARIES, Workspace},
 };
 
@@ -45,7 +45,11 @@ pub fn run(
         );
     }
 
-    let environment = Environment::open(&commit.cache.join("python"), interrupt)?;
+    let directory = commit.cache.join("python");
+    let interpreter = python::newest_interpreter(interrupt)?;
+    let environment =
+        Environment::locked_in(directory, &interpreter, workspace, "upgrade", interrupt)?;
+
     let scripts = workspace.root.join("tests/upgrade");
     let mut script = environment.command(["-B"]);
     if options.fixture {
@@ -54,14 +58,8 @@ pub fn run(
             .join(format!("tests/e2e/fixtures/{}.tar.gz", commit.id));
         script.args([scripts.join("fixture.py"), old, archive]);
     } else {
-        let package = format!(
-            "{}[s3]",
-            commit
-                .unpack(workspace, interrupt)?
-                .join("python")
-                .display()
-        );
-        process::output(environment.pip(["install"]).arg(package), interrupt)?;
+        let package = commit.unpack(workspace, interrupt)?.join("python");
+        Uv::install(workspace, interrupt)?.install_package(&environment, &package, interrupt)?;
         workspace.build_binaries(interrupt)?;
         script.args([scripts.join("scenario.py"), old, workspace.programs()]);
     }

@@ -2,12 +2,12 @@
 
 use std::{fs, path::Path, process::ExitCode};
 
-use anyhow::ensure;
+use anyhow::Context;
 
 use crate::{
     checksums, package,
     process::{self, Interrupt},
-    python::Environment,
+    python::Uv,
     workspace::Workspace,
 };
 
@@ -32,18 +32,15 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow
     if !workspace.is_for_macos() {
         remove_earlier_build(workspace, into)?;
     }
-    let environment = Environment::open(&workspace.cache("wheel"), interrupt)?;
-    let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
-    build
-        .arg(into)
-        .args(["python", "python/programs"].map(|folder| workspace.root.join(folder)));
-    ensure!(
-        process::run(
-            build.env("MILLGRID_BINARIES", workspace.programs()),
-            interrupt
-        )?,
-        "pip can't build the wheels"
-    );
+
+    let uv = Uv::install(workspace, interrupt)?;
+    for project in ["python", "python/programs"] {
+        let mut build = uv.build_wheel(&workspace.root.join(project), into)?;
+        build.env("MILLGRID_BINARIES", workspace.programs());
+        process::output(&mut build, interrupt)
+            .with_context(|| format!("can't build the wheel of {project}"))?;
+    }
+
     checksums::write(into, interrupt)
 }
 

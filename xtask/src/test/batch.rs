@@ -1,21 +1,14 @@
 //! The AWS Batch API with real clients and workflow engines, in `tests/batch`.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{path::PathBuf, process::Command};
 
-use super::{StepContext, Tally, e2e, pytest};
-use crate::{
-    python::{self, Environment},
-    tools,
-};
+use super::{StepContext, Tally, pytest};
+use crate::python::Environment;
 
 const SOURCES: &str = "tests/batch";
 
 /// Each engine has an environment of its own, because some are copied into images.
 const ENGINES: [&str; 4] = ["airflow", "metaflow", "miniwdl", "snakemake"];
-
-/// Makes an environment with the uv and the Python in `$1`, and the requirements in `$2`.
-const INSTALL: &str = r#""$1/uv" venv --quiet --python "$1/python" .
-"$1/uv" pip install --quiet --system-certs --python bin/python --requirement "$2""#;
 
 /// Runs the tests for CI.
 pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
@@ -27,7 +20,7 @@ pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     for engine in ENGINES {
         install(context, engine)?;
     }
-    Environment::with_package(context.workspace, "batch-millgrid", &[], context.interrupt)?;
+    Environment::with_package(context.workspace, "batch-millgrid", context.interrupt)?;
     pytest::run(context, &mut command(context)?, &["-q", "-m", "soak"])
 }
 
@@ -41,26 +34,9 @@ fn command(context: &StepContext) -> anyhow::Result<Command> {
     Ok(python)
 }
 
-/// Installs `requirements/NAME.txt`, and returns the directory of its environment.
+/// Installs the environment `batch-NAME`, and returns its directory.
 fn install(context: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
-    let StepContext {
-        workspace,
-        interrupt,
-        ..
-    } = context;
-    let requirements = workspace
-        .root
-        .join(format!("{SOURCES}/requirements/{name}.txt"));
-    python::cached(
-        workspace.cache(&format!("batch-{name}")),
-        &fs::read_to_string(&requirements)?,
-        |directory| {
-            tools::script(
-                directory,
-                INSTALL,
-                &[&e2e::uv(context)?, &requirements],
-                interrupt,
-            )
-        },
-    )
+    let name = format!("batch-{name}");
+    Environment::locked(context.workspace, &name, context.interrupt)?;
+    Ok(context.workspace.cache(&name))
 }

@@ -39,9 +39,5 @@ pub fn record(
 }
 
 fn interpreter(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
-    let requirements = include_str!("../../../tests/compat/requirements.txt");
-    Ok(
-        Environment::with_requirements(workspace, "compat", requirements, interrupt)?
-            .command(["-B"]),
-    )
+    Ok(Environment::locked(workspace, "compat", interrupt)?.command(["-B"]))
 }

@@ -3,12 +3,12 @@
 use std::{env, path::PathBuf, process::Command};
 
 use super::{StepContext, Tally, build::TestProgram, libtest, python};
-use crate::{python::Environment, tools};
+use crate::{
+    python::{Environment, Uv},
+    tools,
+};
 
 const DIRECTORY: &str = "tests/e2e";
-
-/// The version of uv that builds the tests' Python environments: that of `packer/requirements.txt`.
-const UV: &str = "uv==0.13.15";
 
 /// The version of pixi in `packer/install-python.sh`.
 const PIXI: &str = "--no-deps pixi=0.69.0";
@@ -60,7 +60,7 @@ pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     let mut soak = command(context, "soak", 2)?;
     soak.env(
         "MILLGRID_TEST_TOIL_PYTHON",
-        python_tool(context, "toil", "toil==9.6.0")?.join("python"),
+        Environment::locked(context.workspace, "toil", context.interrupt)?.python,
     );
     context.tests("e2e", soak.envs(python::torch(context)), libtest::read)
 }
@@ -98,12 +98,6 @@ fn command(context: &StepContext, program: &str, threads: usize) -> anyhow::Resu
 }
 
 /// Installs uv, and returns the directory with it and its Python.
-pub fn uv(context: &StepContext) -> anyhow::Result<PathBuf> {
-    python_tool(context, "uv", UV)
-}
-
-/// Installs a package from PyPI into an environment of its own, and returns the directory of its programs.
-fn python_tool(context: &StepContext, name: &str, requirement: &str) -> anyhow::Result<PathBuf> {
-    Environment::with_requirements(context.workspace, name, requirement, context.interrupt)?;
-    Ok(context.workspace.cache(name).join("bin"))
+fn uv(context: &StepContext) -> anyhow::Result<PathBuf> {
+    Ok(Uv::install(context.workspace, context.interrupt)?.programs)
 }

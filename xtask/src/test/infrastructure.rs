@@ -2,14 +2,15 @@
 
 use std::{
     env, fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitCode},
 };
 
 use super::{StepContext, Tally, pytest, schedule::both};
 use crate::{
+    lock::Lock,
     process,
-    python::{self, Environment},
+    python::{Environment, Uv},
     tools,
 };
 
@@ -21,10 +22,6 @@ pub const PACKAGES: &[(&str, &str)] = &[("ip", "iproute2"), ("pgrep", "procps")]
 
 /// Packages of conda-forge. The provider's `plugins` directory is a filesystem mirror.
 const TERRAFORM: &str = "--no-deps terraform=1.11.2 terraform-provider-aws=6.46.0";
-
-/// The Python package in `$3`, installed by the uv of `$1` for the Python of the root `$2`, which workers have too.
-const CLIENT: &str = r#""$1" -m uv venv --quiet --relocatable --python "$2/usr/bin/python3" .
-"$1" -m uv pip install --quiet --native-tls --python bin/python "$3""#;
 
 /// The root that stands for Amazon Linux, by the script `$1` from the Debian in `$2`.
 const BUILDER: &str = r#"unshare --mount --pid --kill-child bash "$1" "$2" >&2"#;
@@ -58,20 +55,38 @@ pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     let mut python = emulator(context)?;
     let client = tempfile::tempdir_in(context.logs)?;
     if let Ok(builder) = builder(context) {
-        let package = context.workspace.root.join("python");
-        tools::script(
-            client.path(),
-            CLIENT,
-            &[python.get_program().as_ref(), &builder, &package],
-            context.interrupt,
-        )?;
-        python.env("MILLGRID_CLIENT_PYTHON", client.path().join("bin/python"));
+        let environment = install_client(context, client.path(), &builder)?;
+        python.env("MILLGRID_CLIENT_PYTHON", environment.python);
     }
     pytest::run(
         context,
         &mut python,
         &[OPTIONS, &["-n", "2", "-m", "soak"]].concat(),
     )
+}
+
+/// Installs the Python package into `directory`, for the Python of the root `builder`, which workers have too.
+fn install_client(
+    context: &StepContext,
+    directory: &Path,
+    builder: &Path,
+) -> anyhow::Result<Environment> {
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = context;
+    let uv = Uv::install(workspace, interrupt)?;
+
+    let mut venv = uv.command(["venv", "--relocatable", "--python"]);
+    venv.arg(builder.join("usr/bin/python3")).arg(directory);
+    process::output(&mut venv, interrupt)?;
+
+    let environment = Environment::at(directory);
+    let lock = Lock::read(&workspace.root, "package")?;
+    uv.sync(&environment, &lock, interrupt)?;
+    uv.install_package(&environment, &workspace.root.join("python"), interrupt)?;
+    Ok(environment)
 }
 
 /// Installs what the emulated day needs, and gives this process over to it.
@@ -155,35 +170,8 @@ fn builder(
     )
 }
 
-/// The directory of the tests' Python environment. Its 300 MB take pip minutes, and uv seconds.
-pub(super) fn environment(
-    StepContext {
-        workspace,
-        interrupt,
-        ..
-    }: &StepContext,
-) -> anyhow::Result<PathBuf> {
-    let [requirements, overrides] =
-        ["requirements.txt", "overrides.txt"].map(|name| workspace.root.join(SOURCES).join(name));
-    let recipe = fs::read_to_string(&requirements)? + &fs::read_to_string(&overrides)?;
-    python::cached(workspace.cache("emulator"), &recipe, |directory| {
-        let environment = Environment::open(directory, interrupt)?;
-        process::output(&mut environment.pip(["install", "uv==0.9.17"]), interrupt)?;
-        let mut install = environment.command([
-            "-m",
-            "uv",
-            "pip",
-            "install",
-            "--quiet",
-            "--native-tls",
-            "--python",
-        ]);
-        install
-            .arg(&environment.python)
-            .arg("--requirement")
-            .arg(&requirements)
-            .arg("--overrides")
-            .arg(&overrides);
-        process::output(&mut install, interrupt).map(drop)
-    })
+/// Installs the tests' Python environment, and returns its directory.
+pub(super) fn environment(context: &StepContext) -> anyhow::Result<PathBuf> {
+    Environment::locked(context.workspace, "emulator", context.interrupt)?;
+    Ok(context.workspace.cache("emulator"))
 }

@@ -11,7 +11,7 @@ use anyhow::Context;
 use super::{StepContext, Tally, pytest};
 use crate::{
     process,
-    python::{Environment, INTERPRETERS},
+    python::{Environment, INTERPRETERS, Uv, find_interpreter},
     tools,
 };
 
@@ -94,42 +94,42 @@ fn install(context: &StepContext) -> anyhow::Result<(Environment, PathBuf)> {
         interrupt,
         ..
     } = context;
-    let directory = environment_directory(context, "python")?;
-    let environment = Environment::open(&directory, interrupt)?;
-    let wheels = directory.join("wheel");
-    let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
-    process::output(
-        build.arg(&wheels).arg(workspace.root.join("python")),
-        interrupt,
-    )?;
+    let environment = Environment::locked(workspace, "python", interrupt)?;
+    let uv = Uv::install(workspace, interrupt)?;
+
+    // `--clear` removes the wheel of an earlier version.
+    let wheels = workspace.cache("python/wheel");
+    let mut build = uv.build_wheel(&workspace.root.join("python"), &wheels)?;
+    process::output(build.arg("--clear"), interrupt)?;
     let wheel = fs::read_dir(&wheels)?
         .next()
-        .context("pip built no wheel")??
+        .context("uv built no wheel")??
         .path();
-    environment.install_package(&wheel, "[test]", interrupt)?;
+
+    uv.install_package(&environment, &wheel, interrupt)?;
     Ok((environment, wheel))
 }
 
 /// Tries the wheel with another interpreter, and nothing but the package's own dependencies.
 fn smoke(context: &StepContext, name: &str, wheel: &Path) -> anyhow::Result<Tally> {
-    let directory = environment_directory(context, name)?;
-    let Ok(Some(environment)) = Environment::of(&directory, name, context.interrupt) else {
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = context;
+    let Ok(interpreter) = find_interpreter(name, interrupt) else {
         return Ok(context.skip_even_in_ci(format!(
             "{name} is not installed, or can't create a virtual environment"
         )));
     };
-    environment.install_package(wheel, "", context.interrupt)?;
+
+    let directory = workspace.cache(name);
+    let environment =
+        Environment::locked_in(directory, &interpreter, workspace, "package", interrupt)?;
+    Uv::install(workspace, interrupt)?.install_package(&environment, wheel, interrupt)?;
+
     context.check(
         &format!("{name}-smoke"),
         python(context, &environment).arg("tests/smoke.py"),
-    )
-}
-
-/// A directory that is emptied when `pyproject.toml` changes, so that a dependency that was dropped is really gone.
-fn environment_directory(context: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
-    tools::cached(
-        context.workspace.cache(name),
-        include_str!("../../../python/pyproject.toml"),
-        |_| Ok(()),
     )
 }

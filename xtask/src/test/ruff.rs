@@ -9,8 +9,6 @@ use crate::{
     workspace::Workspace,
 };
 
-const TOOLS: &str = "ruff==0.17.5\nmypy==2.4.1";
-
 /// The step `python-types` checks the types in these directories, with the package's dependencies installed.
 const PACKAGE: [&str; 3] = ["python/src", "python/tests", "python/bench"];
 
@@ -61,5 +59,5 @@ pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
 
 /// An environment with the pinned tools.
 pub fn environment(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Environment> {
-    Environment::with_requirements(workspace, "ruff", TOOLS, interrupt)
+    Environment::locked(workspace, "ruff", interrupt)
 }
