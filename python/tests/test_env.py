@@ -29,6 +29,8 @@ ABSENT = "humanize==4.12.3"
 #: What millgrid itself is made of.
 KEPT = {"cloudpickle", "tblib", "millgrid", "grpcio", "protobuf", "tqdm", "typing-extensions", "tomli"}
 UV = [sys.executable, "-m", "uv"]
+#: The locked build backends.
+BACKENDS = Path(__file__).resolve().parents[2] / "xtask/python/locks/build.txt"
 
 
 def small(**options: Any) -> millgrid.Env:
@@ -169,7 +171,7 @@ def test_editable_installs_are_sent_as_code(client: millgrid.DevClient, caches: 
     subprocess.run([*UV, "venv", "-q", "--python", sys.executable, str(venv)], check=True, env=environment)
     python = str(venv / "bin" / "python")
     install = [*UV, "pip", "install", "-q", "--python", python, "-e", str(alpha), "-e", str(beta)]
-    subprocess.run(install, check=True, env=environment)
+    subprocess.run([*install, "--build-constraints", str(BACKENDS)], check=True, env=environment)
     (site,) = (venv / "lib").glob("*/site-packages")
     ours = [str(path) for path in map(Path, sys.path) if path.name == "site-packages"]
     lines = [f"import site; site.addsitedir({folder!r})" for folder in ours]

@@ -17,6 +17,8 @@ from conftest import PORTS
 from millgrid import _dev
 
 PACKAGE = Path(__file__).resolve().parent.parent
+#: The locked build backends. This is a URL because pip splits the values of its variables at spaces.
+BACKENDS = (PACKAGE.parent / "xtask/python/locks/build.txt").as_uri()
 PROGRAMS = {"millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine"}
 
 
@@ -31,7 +33,7 @@ def run(*words: str | Path, env: dict[str, str] | None = None) -> str:
 def pip_wheel(into: Path, what: Path, **env: str) -> Path:
     """The wheel that pip builds."""
     pip = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
-    run(*pip, "wheel", "--no-deps", "--wheel-dir", into, what, env={**os.environ, **env})
+    run(*pip, "wheel", "--no-deps", "--wheel-dir", into, what, env={**os.environ, "PIP_BUILD_CONSTRAINT": BACKENDS, **env})
     (wheel,) = into.glob("*.whl")
     return wheel
 
@@ -66,7 +68,7 @@ def test_the_wheel_has_the_package_and_nothing_else(package: Path) -> None:
 
 @pytest.mark.soak
 def test_a_source_distribution_makes_the_same_wheel(package: Path, tmp_path: Path) -> None:
-    run(sys.executable, "-m", "build", "--sdist", "--outdir", tmp_path, PACKAGE)
+    run(sys.executable, "-m", "build", "--sdist", "--outdir", tmp_path, PACKAGE, env={**os.environ, "PIP_CONSTRAINT": BACKENDS})
     (source,) = tmp_path.glob("*.tar.gz")
     assert contents(pip_wheel(tmp_path / "wheel", source)) == contents(package)
 
