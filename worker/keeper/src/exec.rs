@@ -30,9 +30,8 @@ pub(crate) use host::run;
 pub use terminal::resize;
 
 use crate::{
-    frames,
+    connection::{frames, socket},
     protocol::{Exec, Exited, Key, Readings},
-    socket,
 };
 
 /// The timeout for loading a program.

@@ -1,5 +1,9 @@
 //! The main thread: the lock, the socket, the timers.
 
+pub(crate) mod error;
+pub(crate) mod guardian;
+pub(crate) mod shared;
+
 use std::{
     fs::{self, File},
     io::{self, Write},
@@ -27,19 +31,19 @@ use rustix::{
 
 use crate::{
     KeeperError,
-    cgroup::Cgroups,
-    clock::{boottime_ms, now},
-    descriptors, disk, exec,
-    frames::Frames,
-    guardian, memory,
+    connection::{frames::Frames, socket},
+    exec, fork_servers,
+    isolation::cgroup::Cgroups,
+    keeper::shared::Shared,
     protocol::{FromAgent, NotUpgraded, Upgrade, from_keeper},
-    reaper, servers,
-    shared::Shared,
-    signals, socket,
-    spawn::Stack,
-    spawner,
+    start::{spawn::Stack, spawner},
+    system::{
+        clock::{boottime_ms, now},
+        descriptors, signals,
+    },
     table::{EndingTask, ProcessTable},
     upgrade::{self, Obstacle},
+    watch::{disk, memory, reaper},
 };
 
 /// A predecessor's guardian holds the lock until the predecessor's tasks are dead.
@@ -110,7 +114,7 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
     start("streams", move || written.streams.run())?;
     let served = shared.clone();
     let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
-    start("fork-servers", move || servers::run(&served, stack))?;
+    start("fork-servers", move || fork_servers::run(&served, stack))?;
     let watched = shared.clone();
     start("memory", move || memory::run(&watched))?;
     let watched = shared.clone();

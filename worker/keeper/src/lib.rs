@@ -16,41 +16,17 @@
 //! system call that waits. What is decided, and when, is in
 //! [`worker_core::keeper`].
 
-mod alias;
-mod cgroup;
-mod client;
-mod clock;
-mod confinement;
-mod convert;
-mod descriptors;
-mod disk;
-mod error;
+mod connection;
 pub mod exec;
-pub mod frames;
-mod guardian;
-mod input;
-mod interpreter;
+mod fork_servers;
 mod isolation;
 mod keeper;
-mod memory;
-pub mod own_cgroup;
-mod prepare;
-mod process;
-mod process_tree;
-mod reaper;
-mod removal;
-mod sandbox;
-mod servers;
-mod shared;
-mod signals;
-mod socket;
-mod spawn;
-mod spawner;
-mod streams;
+mod start;
+mod stdio;
+mod system;
 mod table;
-mod task_tag;
 mod upgrade;
-mod usage;
+mod watch;
 
 /// The messages between agent and keeper.
 #[allow(missing_docs, clippy::all)]
@@ -58,14 +34,14 @@ pub mod protocol {
     include!(concat!(env!("OUT_DIR"), "/millgrid.keeper.v1.rs"));
 }
 
-pub use alias::probe_alias;
-pub use cgroup::delegated_service;
-pub use client::Client;
-pub use clock::boottime_ms;
-pub use disk::{filled_by, folder_to_evict};
-pub use error::KeeperError;
-pub use keeper::run;
-pub use removal::remove_tree;
-pub use sandbox::{Support, TEMPORARY, count_gpus, mount_points, probe, probe_overlay, seal};
-pub use socket::connect;
+pub use connection::{client::Client, frames, socket::connect};
+pub use isolation::{
+    alias::probe_alias,
+    cgroup::delegated_service,
+    own_cgroup,
+    sandbox::{Support, TEMPORARY, count_gpus, mount_points, probe, probe_overlay, seal},
+};
+pub use keeper::{error::KeeperError, run};
+pub use system::{clock::boottime_ms, removal::remove_tree};
 pub use upgrade::{HANDOVER_VERSION, own_program};
+pub use watch::disk::{filled_by, folder_to_evict};

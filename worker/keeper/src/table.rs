@@ -2,7 +2,7 @@
 //!
 //! All methods are called under the one lock. A process id is in `pids` from the moment the process is made
 //! until just before it is reaped, so what is signalled under the lock is never a stranger. A task has ended when nothing
-//! that descends from its process is left (see [`crate::reaper`]).
+//! that descends from its process is left (see [`crate::watch::reaper`]).
 
 mod ends;
 mod feeding;
@@ -23,22 +23,18 @@ use worker_core::{
 };
 
 use crate::{
-    confinement::Confinement,
-    convert::exited,
-    frames,
-    input::Input,
-    process, process_tree,
+    connection::{convert::exited, frames},
+    fork_servers::{ForkedProcess, Servers},
+    isolation::confinement::Confinement,
     protocol::{
         Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started,
         Stop, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
         from_keeper::Message as ToAgent,
     },
-    servers::{ForkedProcess, Servers},
-    spawn::Spawned,
-    streams::Written,
-    task_tag::TaskTag,
+    start::spawn::Spawned,
+    stdio::{input::Input, streams::Written},
+    system::{process, process_tree, task_tag::TaskTag, usage::Usage},
     upgrade::{HANDOVER_VERSION, own_program},
-    usage::Usage,
 };
 
 pub(crate) use ends::{EndedTask, EndingTask};

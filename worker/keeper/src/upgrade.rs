@@ -29,10 +29,10 @@ use rustix::{
 };
 
 use crate::{
-    descriptors,
-    prepare::Strings,
+    keeper::shared::Shared,
     protocol::{Handover, Upgrade},
-    shared::Shared,
+    start::prepare::Strings,
+    system::descriptors,
 };
 
 /// The version of `proto/handover.proto` that this release reads and writes.

@@ -22,18 +22,20 @@ use worker_core::{End, Exit};
 
 use super::{port, terminal};
 use crate::{
-    confinement::Confinement,
-    frames::Frames,
-    memory,
-    prepare::Prepared,
+    connection::frames::Frames,
+    isolation::confinement::Confinement,
+    keeper::shared::Shared,
     protocol::{Exec, Spawn, Window},
-    shared::Shared,
-    signals,
-    spawn::{Spawned, Stack},
+    start::{
+        prepare::Prepared,
+        spawn::{Spawned, Stack},
+    },
+    system::signals,
     table::{
         Watch,
         guests::{Visit, tell},
     },
+    watch::memory,
 };
 
 /// The pause after a failed accept, e.g. for want of descriptors.

@@ -14,7 +14,7 @@ use std::{
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
-use crate::{memory, protocol::Network, table::Watched};
+use crate::{protocol::Network, table::Watched, watch::memory};
 
 /// A server whose backlog is full doesn't answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

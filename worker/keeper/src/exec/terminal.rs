@@ -9,7 +9,7 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::{protocol::Window, sandbox::checked};
+use crate::{isolation::sandbox::checked, protocol::Window};
 
 /// Makes a terminal in the calling thread's `/dev`; its master and its slave.
 pub(super) fn open(window: Window) -> io::Result<(OwnedFd, OwnedFd)> {

@@ -10,14 +10,18 @@ use worker_core::{
 
 use super::{Main, ProcessTable, RunningProcess};
 use crate::{
-    cgroup::{Account, Slot},
-    confinement::Confinement,
-    process::{self, Reaped},
-    sandbox::{Sandbox, Sandboxes},
-    servers::TaskMessage,
-    streams::{LostOutput, Streams},
-    task_tag::TaskTag,
-    usage::Usage,
+    fork_servers::TaskMessage,
+    isolation::{
+        cgroup::{Account, Slot},
+        confinement::Confinement,
+        sandbox::{Sandbox, Sandboxes},
+    },
+    stdio::streams::{LostOutput, Streams},
+    system::{
+        process::{self, Reaped},
+        task_tag::TaskTag,
+        usage::Usage,
+    },
 };
 
 /// A task whose main process is done, but whose descendants may still live.

@@ -2,8 +2,8 @@
 
 use super::{Main, ProcessTable};
 use crate::{
-    input::{Input, Ready},
     protocol::{Fed, Feed, from_keeper::Message as ToAgent},
+    stdio::input::{Input, Ready},
 };
 
 impl ProcessTable {

@@ -11,14 +11,16 @@ use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
 
 use super::ProcessTable;
 use crate::{
-    confinement::Confinement,
-    convert,
-    process::{self, Reaped},
-    process_tree,
+    connection::convert,
+    isolation::confinement::Confinement,
     protocol::Spawn,
-    spawn::Spawned,
-    task_tag::TaskTag,
-    usage::Usage,
+    start::spawn::Spawned,
+    system::{
+        process::{self, Reaped},
+        process_tree,
+        task_tag::TaskTag,
+        usage::Usage,
+    },
 };
 
 /// The state that a guest shares with its task. The task's end waits for as long as this lives.

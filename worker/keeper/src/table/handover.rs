@@ -9,19 +9,14 @@ use worker_core::{
 
 use super::{Main, ProcessTable, RunningProcess, order_of};
 use crate::{
-    cgroup::Limits,
-    clock::now,
-    confinement::Confinement,
-    convert,
-    input::Input,
+    connection::convert,
+    fork_servers::AssignedSpare,
+    isolation::{cgroup::Limits, confinement::Confinement, sandbox::Sandbox},
+    keeper::shared::Shared,
     protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
-    sandbox::Sandbox,
-    servers::AssignedSpare,
-    shared::Shared,
-    streams::PauseGuard,
-    task_tag::TaskTag,
+    stdio::{input::Input, streams::PauseGuard},
+    system::{clock::now, task_tag::TaskTag, usage::Usage},
     upgrade::{Inherited, InheritedDescriptors},
-    usage::Usage,
 };
 
 impl ProcessTable {

@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{guardian, process, sandbox::checked};
+use crate::{isolation::sandbox::checked, keeper::guardian, system::process};
 
 /// A user id reserved by distributions, and within the 65,536 users that a container has.
 const STRANGER: libc::uid_t = 65_533;

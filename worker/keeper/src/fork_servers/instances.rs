@@ -1,0 +1,69 @@
+//! Instances of a server in a writable image. Each serves one task at a time, since its processes share one root.
+
+use std::{sync::LazyLock, thread};
+
+use bytes::Bytes;
+
+use super::{Server, Servers, State};
+use crate::{isolation::sandbox::ServerOverlay, protocol::RootAccess};
+
+/// The most instances of one server. Further tasks start as ordinary processes.
+static INSTANCES: LazyLock<usize> =
+    LazyLock::new(|| 4 * thread::available_parallelism().map_or(1, usize::from));
+
+impl Servers {
+    /// The key of an instance of this server that can take a task. One is added if all are busy.
+    pub(super) fn free_instance(&mut self, id: &Bytes, now_ms: u64) -> Option<Bytes> {
+        let first = self.all.get_mut(id)?;
+        first.used_ms = now_ms;
+        let sandbox = first
+            .definition
+            .room
+            .as_ref()
+            .and_then(|room| room.sandbox.as_ref());
+        if sandbox.is_none_or(|sandbox| sandbox.root_access() != RootAccess::Overlay) {
+            return Some(id.clone());
+        }
+        let instances = || {
+            self.all
+                .iter()
+                .filter(|(_, server)| server.definition.id == *id)
+        };
+        let free = instances().filter(|(_, server)| {
+            !server
+                .state
+                .overlay()
+                .is_some_and(ServerOverlay::is_claimed)
+        });
+        let best = free.max_by_key(|(_, server)| {
+            (
+                matches!(server.state, State::Up { warm: true, .. }),
+                server.used_ms,
+            )
+        });
+        if let Some((key, _)) = best {
+            return Some(key.clone());
+        }
+        let count = Some(instances().count()).filter(|count| *count < *INSTANCES)?;
+        let key = Bytes::from([&id[..], &count.to_le_bytes()].concat());
+        self.all.insert(
+            key.clone(),
+            Server::new(self.all.get(id)?.definition.clone(), now_ms),
+        );
+        Some(key)
+    }
+
+    /// Ends all instances of a server.
+    pub(super) fn forget(&mut self, id: &Bytes) {
+        self.all.retain(|_, server| server.definition.id != *id);
+    }
+}
+
+impl State {
+    fn overlay(&self) -> Option<&ServerOverlay> {
+        let Self::Up { process, .. } = self else {
+            return None;
+        };
+        process.quarters.server_overlay()
+    }
+}

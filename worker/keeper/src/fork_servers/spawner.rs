@@ -1,0 +1,139 @@
+//! The thread that starts servers and has them make spares.
+
+use std::{
+    fs::File,
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::{fs::OpenOptionsExt, net::UnixStream},
+    },
+    sync::Arc,
+    time::Duration,
+};
+
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fd::OwnedFd,
+};
+
+use super::{Effect, ForkedProcess, VARIABLE};
+use crate::{
+    isolation::{confinement::Confinement, sandbox::Tenant},
+    keeper::shared::Shared,
+    protocol::{SetForkServer, Spawn},
+    start::{prepare::Prepared, spawn::Stack},
+    system::{clock::boottime_ms, signals},
+};
+
+/// Works for as long as the keeper lives: servers die with this very thread.
+pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
+    signals::block_all();
+    loop {
+        let deeds = shared.lock().servers.deeds(boottime_ms());
+        for deed in deeds {
+            match deed {
+                Effect::Start(id) => {
+                    let (definition, number) = {
+                        let mut table = shared.lock();
+                        (table.servers.definition(&id), table.begin_making())
+                    };
+                    let started = definition.ok_or_else(|| io::ErrorKind::NotFound.into());
+                    let started = started
+                        .and_then(|definition| start(shared, definition, number, &mut stack));
+                    let mut table = shared.lock();
+                    table.servers.started(&id, started, boottime_ms());
+                    table.end_making(number);
+                    drop(table);
+                    shared.entered.notify_all();
+                }
+                Effect::Fork(id) => shared.lock().servers.fork(&id, boottime_ms()),
+            }
+        }
+        let (coming, due) = {
+            let table = shared.lock();
+            (table.servers.coming(), table.servers.next_due_ms())
+        };
+        let ready = wait(shared, &coming, due);
+        for (id, stream) in ready.into_iter().filter_map(|number| coming.get(number)) {
+            let cell = shared.lock().servers.cell(id);
+            let born = ForkedProcess::hear(stream, cell.as_deref());
+            shared
+                .lock()
+                .came(id, born, shared.next_mark(), boottime_ms());
+        }
+        shared.forked.notify_all();
+    }
+}
+
+/// Waits for a spare's report, [`Shared::wake_servers`] or `due_ms`; returns the indices of readable streams.
+fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>) -> Vec<usize> {
+    let served = shared.servers_fd();
+    let mut files: Vec<PollFd<'_>> = vec![PollFd::new(&served, PollFlags::IN)];
+    files.extend(
+        coming
+            .iter()
+            .map(|(_, stream)| PollFd::new(stream, PollFlags::IN)),
+    );
+    let timeout = due_ms.map(|due| Duration::from_millis(due.saturating_sub(boottime_ms()) + 1));
+    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+    // An interruption is as good as a wake.
+    let _ = poll(&mut files, timeout.as_ref());
+    let spoke = |file: &PollFd<'_>| !file.revents().is_empty();
+    let ready = files[1..]
+        .iter()
+        .enumerate()
+        .filter(|(_, file)| spoke(file))
+        .map(|(number, _)| number)
+        .collect();
+    let woken = spoke(&files[0]);
+    drop(files);
+    if woken {
+        shared.servers_woken();
+    }
+    ready
+}
+
+/// Starts a server's program; returns its process, our end of its socket, where it lives, and its log.
+/// `number` is unique among this keeper's starts.
+fn start(
+    shared: &Shared,
+    definition: SetForkServer,
+    number: u64,
+    stack: &mut Stack,
+) -> io::Result<(i32, UnixStream, Confinement, Arc<File>)> {
+    let SetForkServer {
+        argv,
+        mut env,
+        directory,
+        log_path,
+        room,
+        ..
+    } = definition;
+    env.push(format!("{VARIABLE}={}", super::CONTROL).into());
+    let log = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o644)
+        .open(log_path)?;
+    let overlay = format!("{directory}.overlay-{}-{number}", boottime_ms());
+    let spawn = Spawn {
+        argv,
+        env,
+        directory,
+        room,
+        overlay,
+        ..Spawn::default()
+    };
+    let prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
+    let (ours, theirs) = UnixStream::pair()?;
+    let quarters = shared.quarters(&spawn, Tenant::Server)?;
+    let spawned = quarters.spawn(
+        prepared,
+        None,
+        [log.as_raw_fd(); 2],
+        None,
+        Some(theirs.as_raw_fd()),
+        stack,
+    )?;
+    Ok((spawned.pid, ours, quarters, Arc::new(log)))
+}

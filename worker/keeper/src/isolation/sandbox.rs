@@ -1,0 +1,210 @@
+//! Sandboxes of tasks and fork servers (`docs/deploy/sandbox.md`).
+//!
+//! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Sandbox`],
+//! and holds one task after the other for as long as none leaves anything in it.
+
+mod cell;
+mod devices;
+mod firewall;
+mod init;
+mod landlock;
+mod mounts;
+mod overlay;
+mod seccomp;
+mod server_overlay;
+mod tally;
+mod traces;
+mod volumes;
+
+use std::{
+    fmt::Display,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, Weak},
+    time::{Duration, Instant},
+};
+
+pub(crate) use cell::{Occupant, Sandbox, Tenant, bound_capabilities};
+pub use devices::count_gpus;
+use firewall::Firewall;
+pub use mounts::{TEMPORARY, mount_points};
+pub use overlay::probe_overlay;
+pub(crate) use seccomp::FakeRoot;
+pub use seccomp::seal;
+pub(crate) use server_overlay::ServerOverlay;
+pub(crate) use volumes::VolumeError;
+
+use crate::{
+    isolation::cgroup::Hierarchy,
+    protocol::{self, Network, RootAccess},
+    system::removal::remove_tree,
+};
+
+/// A cell is removed when no task has used it for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The parts of a sandbox that depend on the machine.
+#[derive(Debug)]
+pub struct Support {
+    /// Whether the kernel has Landlock, in version 2 or later.
+    pub landlock: bool,
+    /// The version of the cgroups that enforce limits; none: the keeper only watches memory.
+    pub cgroups: Option<u8>,
+    /// The reason why the metadata addresses can't be closed, if that was asked for.
+    pub firewall: io::Result<()>,
+}
+
+/// Builds this sandbox and removes it again, to find out what holds on this machine. Fails when it can't be built.
+pub fn probe(sandbox: &protocol::Sandbox) -> io::Result<Support> {
+    Sandbox::build(sandbox, &Occupant::default(), None)?.reap();
+    Ok(Support {
+        landlock: landlock::is_usable(),
+        cgroups: Hierarchy::find().map(|hierarchy| hierarchy.version()),
+        firewall: Sandboxes::default().firewall(sandbox).map(drop),
+    })
+}
+
+impl protocol::Sandbox {
+    fn has_writable_root(&self) -> bool {
+        self.root_access() != RootAccess::ReadOnly
+    }
+
+    /// Whether a task can leave something here that [`Sandbox::is_clean`] would miss.
+    fn is_of_one_task(&self) -> bool {
+        self.has_writable_root()
+            || self.shm_mib > 0
+            || self.mounts.iter().any(|mount| mount.writable)
+    }
+}
+
+/// The cells that wait for a task.
+#[derive(Default)]
+pub(crate) struct Sandboxes {
+    idle: Mutex<Vec<(Arc<Sandbox>, Instant)>>,
+    /// The firewall, shared by the cells that need it, and removed with the last of them.
+    firewall: Mutex<Weak<Firewall>>,
+    /// The directory of each fork server's overlay, which is removed after its cell.
+    server_overlays: Mutex<Vec<(Weak<Sandbox>, PathBuf)>>,
+}
+
+impl Sandboxes {
+    /// An empty cell. All signals must be blocked in the calling thread.
+    pub fn take(
+        &self,
+        sandbox: &protocol::Sandbox,
+        occupant: Occupant,
+    ) -> io::Result<Arc<Sandbox>> {
+        while occupant.tenant == Tenant::Task
+            && let Some(cell) = self.take_idle(sandbox)
+        {
+            if !cell.has_ended() {
+                return Ok(cell);
+            }
+        }
+        let built = Sandbox::build(sandbox, &occupant, self.firewall(sandbox)?).map(Arc::new);
+        if occupant.shares_overlay(sandbox) {
+            self.server_overlays().push((
+                built.as_ref().map(Arc::downgrade).unwrap_or_default(),
+                occupant.overlay,
+            ));
+        }
+        built
+    }
+
+    /// Whether a task could get this sandbox now, without a new cell.
+    pub fn has_idle(&self, sandbox: &protocol::Sandbox) -> bool {
+        self.idle()
+            .iter()
+            .any(|(cell, _)| cell.sandbox() == sandbox)
+    }
+
+    /// Cells of other images stay for their own tasks.
+    fn take_idle(&self, sandbox: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
+        let mut idle = self.idle();
+        let newest = idle
+            .iter()
+            .rposition(|(cell, _)| cell.sandbox() == sandbox)?;
+        Some(idle.remove(newest).0)
+    }
+
+    /// Keeps the cell of a task that has ended, unless the next task could find something in it.
+    /// `overlay` is the task's `Spawn.overlay`.
+    pub fn give_back(&self, cell: Arc<Sandbox>, overlay: &Path) {
+        if cell
+            .server_overlay()
+            .is_some_and(|lent| !lent.release(Some(overlay)))
+        {
+            cell.kill();
+        } else if cell.tenant() == Tenant::Task
+            && !cell.sandbox().is_of_one_task()
+            && cell.is_clean()
+        {
+            self.idle().push((cell, Instant::now()));
+        }
+    }
+
+    /// Removes the cells that have waited too long, and the overlays of fork servers that have ended.
+    pub fn expire(&self) {
+        self.idle()
+            .retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
+        let ended: Vec<_> = self
+            .server_overlays()
+            .extract_if(.., |(cell, _)| cell.strong_count() == 0)
+            .collect();
+        for (_, directory) in ended {
+            // The next agent removes what is left.
+            let _ = remove_tree(&directory);
+        }
+        // A server must not write between tasks, when no task's limit applies.
+        let cells: Vec<_> = self
+            .server_overlays()
+            .iter()
+            .filter_map(|(cell, _)| cell.upgrade())
+            .collect();
+        for cell in cells {
+            if cell
+                .server_overlay()
+                .is_some_and(|overlay| overlay.claim() && !overlay.release(None))
+            {
+                cell.kill();
+            }
+        }
+    }
+
+    fn server_overlays(&self) -> MutexGuard<'_, Vec<(Weak<Sandbox>, PathBuf)>> {
+        self.server_overlays
+            .lock()
+            .expect("a panic ends the process")
+    }
+
+    fn firewall(&self, sandbox: &protocol::Sandbox) -> io::Result<Option<Arc<Firewall>>> {
+        if sandbox.network() != Network::NoMetadata {
+            return Ok(None);
+        }
+        let users = sandbox.first_user..=sandbox.last_user;
+        let mut known = self.firewall.lock().expect("a panic ends the process");
+        let firewall = match known.upgrade().filter(|firewall| firewall.users == users) {
+            Some(firewall) => firewall,
+            None => Arc::new(Firewall::install(users).map_err(during("add a table to nftables"))?),
+        };
+        *known = Arc::downgrade(&firewall);
+        Ok(Some(firewall))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Arc<Sandbox>, Instant)>> {
+        self.idle.lock().expect("a panic ends the process")
+    }
+}
+
+/// The result of a raw system call.
+pub(crate) fn checked(result: impl Into<i64>) -> io::Result<i32> {
+    match result.into() {
+        ..0 => Err(io::Error::last_os_error()),
+        result => Ok(result as i32),
+    }
+}
+
+/// Names the step that has failed.
+fn during(step: impl Display) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("can't {step}: {error}"))
+}

@@ -1,0 +1,290 @@
+//! The table, its lock, and how the keeper's threads wake one another.
+
+use std::{
+    io,
+    os::fd::{AsFd, OwnedFd},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use rustix::{
+    buffer::spare_capacity,
+    event::{EventfdFlags, epoll, eventfd},
+    time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+        timerfd_settime,
+    },
+};
+
+use crate::{
+    KeeperError,
+    fork_servers::AssignedSpare,
+    isolation::{
+        cgroup::{Cgroups, Limits, Slot},
+        confinement::Confinement,
+        sandbox::{Occupant, Sandboxes, Tenant},
+    },
+    protocol::Spawn,
+    stdio::streams::Streams,
+    system::{
+        clock::now,
+        task_tag::{TagAllocator, TaskTag},
+    },
+    table::{EndedTask, EndingTask, ProcessTable},
+};
+
+/// The state that all threads of a keeper share.
+pub(crate) struct Shared {
+    table: Mutex<ProcessTable>,
+    /// The output pipes of tasks.
+    pub streams: Streams,
+    /// An epoll set, ready when the pipe of a task that reads has room again.
+    pub rooms: Arc<OwnedFd>,
+    pub marks: Option<TagAllocator>,
+    /// Sandboxes that wait for tasks.
+    pub cells: Sandboxes,
+    /// `None` where the keeper may not create cgroups.
+    pub cgroups: Option<Arc<Cgroups>>,
+    /// A spawning thread has something to do.
+    pub ordered: Condvar,
+    /// A spawn has finished and its result is in the table; the reaping thread waits for this.
+    pub entered: Condvar,
+    /// A fork server has made a process, or won't.
+    pub forked: Condvar,
+    /// A process whose memory is to be watched may be there.
+    pub to_watch: Condvar,
+    wake: OwnedFd,
+    /// Whether a wake-up is pending, so that another would be a wasted system call.
+    woken: AtomicBool,
+    /// The timer of [`Shared::wake_soon`]: `CLOCK_MONOTONIC`, relative.
+    soon: OwnedFd,
+    soon_set: AtomicBool,
+    servers: OwnedFd,
+    /// An epoll set of the streams of forked tasks, by process id. A closed stream leaves it automatically.
+    lent: OwnedFd,
+}
+
+/// The longest delay of messages that are not urgent. A short process's start is thus sent with its end, which wakes
+/// the main thread and the agent once instead of twice.
+const MAX_SEND_DELAY: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 20_000_000,
+};
+/// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
+const SHORT_CHAIN: usize = 4;
+
+impl Shared {
+    pub fn new(table: ProcessTable, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, KeeperError> {
+        let event = || {
+            eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
+                .map_err(KeeperError::system("make an eventfd"))
+        };
+        let wake = event()?;
+        let servers = event()?;
+        let soon = timerfd_create(
+            TimerfdClockId::Monotonic,
+            TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
+        )
+        .map_err(KeeperError::system("make a timer"))?;
+        Ok(Shared {
+            table: Mutex::new(table),
+            streams: Streams::new()?,
+            rooms: Arc::new(
+                epoll::create(epoll::CreateFlags::CLOEXEC)
+                    .map_err(KeeperError::system("make an epoll set"))?,
+            ),
+            marks: TagAllocator::new(),
+            cells: Sandboxes::default(),
+            cgroups,
+            ordered: Condvar::new(),
+            entered: Condvar::new(),
+            forked: Condvar::new(),
+            to_watch: Condvar::new(),
+            wake,
+            woken: AtomicBool::new(false),
+            soon,
+            soon_set: AtomicBool::new(false),
+            servers,
+            lent: epoll::create(epoll::CreateFlags::CLOEXEC)
+                .map_err(KeeperError::system("make an epoll set"))?,
+        })
+    }
+
+    /// The table. A thread that panics aborts the keeper, so the lock is never found poisoned.
+    pub fn lock(&self) -> MutexGuard<'_, ProcessTable> {
+        self.table.lock().expect("a panic ends the process")
+    }
+
+    /// Makes as many spawning threads look at the table as have something to do.
+    pub fn wake_spawners(&self, orders: usize) {
+        match orders {
+            0 => {}
+            1 => self.ordered.notify_one(),
+            _ => self.ordered.notify_all(),
+        }
+    }
+
+    /// The mark for a new task; `None` if this system doesn't support marks.
+    pub fn next_mark(&self) -> Option<TaskTag> {
+        self.marks.as_ref().map(TagAllocator::next)
+    }
+
+    /// An empty sandbox and an empty cgroup, as far as the order asks for them.
+    pub fn quarters(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
+        let user = spawn.room.as_ref().map_or(0, |room| room.user);
+        let occupant = Occupant {
+            tenant,
+            user,
+            overlay: spawn.overlay.as_str().into(),
+        };
+        let cell = spawn
+            .sandbox()
+            .map(|sandbox| self.cells.take(sandbox, occupant))
+            .transpose()?;
+        Ok(Confinement {
+            cell,
+            slot: self.slot(Limits::of(spawn))?,
+        })
+    }
+
+    /// An empty cgroup with these limits, where they are enforced by one.
+    pub fn slot(&self, limits: Limits) -> io::Result<Option<Arc<Slot>>> {
+        let slot = self
+            .cgroups
+            .as_ref()
+            .map_or(Ok(None), |cgroups| cgroups.slot(limits));
+        slot.map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
+    }
+
+    /// Reports the ends of tasks whose processes are gone, and calls `spawn` with the number of orders that wait then.
+    pub fn tell(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
+        let left: Vec<EndedTask> = tasks
+            .into_iter()
+            .map(|task| task.settle(&self.streams, &self.cells))
+            .collect();
+        let mut table = self.lock();
+        let now = now();
+        let can_wait = left
+            .iter()
+            .all(|left| table.core.has_chain(left.key, SHORT_CHAIN))
+            && !left.is_empty();
+        left.into_iter().for_each(|left| table.ended(left, now));
+        let orders = table.core.orders();
+        drop(table);
+        // Spawning comes first: a processor without a task is worse than an end that is told a little later.
+        spawn(orders);
+        if can_wait {
+            self.wake_soon()
+        } else {
+            self.wake()
+        }
+    }
+
+    /// A descriptor that is readable after [`Shared::wake`].
+    pub fn wake_fd(&self) -> impl AsFd {
+        &self.wake
+    }
+
+    /// A descriptor that is readable a little after [`Shared::wake_soon`].
+    pub fn soon_fd(&self) -> impl AsFd {
+        &self.soon
+    }
+
+    /// Makes the main thread look at the table.
+    pub fn wake(&self) {
+        if !self.woken.swap(true, Ordering::SeqCst) {
+            // The write fails only when the thread was woken 2^64 times already.
+            let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
+        }
+    }
+
+    /// Makes the main thread look at the table within [`MAX_SEND_DELAY`].
+    pub fn wake_soon(&self) {
+        if !self.soon_set.swap(true, Ordering::SeqCst) {
+            let once = Itimerspec {
+                it_interval: Timespec {
+                    tv_sec: 0,
+                    tv_nsec: 0,
+                },
+                it_value: MAX_SEND_DELAY,
+            };
+            timerfd_settime(&self.soon, TimerfdTimerFlags::empty(), &once)
+                .expect("a timer that was made can be set");
+        }
+    }
+
+    /// Clears the wake-up of [`Shared::wake`]; the caller must check the table afterwards.
+    pub fn woken(&self) {
+        let mut count = [0; 8];
+        let _ = rustix::io::read(&self.wake, &mut count);
+        self.woken.store(false, Ordering::SeqCst);
+    }
+
+    /// Clears the wake-up of [`Shared::wake_soon`]; the caller must check the table afterwards.
+    pub fn woken_soon(&self) {
+        let mut count = [0; 8];
+        let _ = rustix::io::read(&self.soon, &mut count);
+        self.soon_set.store(false, Ordering::SeqCst);
+    }
+
+    /// Has [`Shared::heard`] tell, once, when there is something to read on this stream.
+    pub fn listen_to(&self, lent: &AssignedSpare) -> rustix::io::Result<()> {
+        let pid = epoll::EventData::new_u64(lent.pid() as u64);
+        let once = epoll::EventFlags::IN | epoll::EventFlags::ONESHOT;
+        match epoll::modify(&self.lent, lent.stream(), pid, once) {
+            // The stream is not registered yet: this is the process's first task.
+            Err(rustix::io::Errno::NOENT) => epoll::add(&self.lent, lent.stream(), pid, once),
+            done => done,
+        }
+    }
+
+    /// A descriptor that is readable when [`Shared::heard`] has something to tell.
+    pub fn lent_fd(&self) -> impl AsFd {
+        &self.lent
+    }
+
+    /// The processes on whose streams there is something to read.
+    pub fn heard(&self) -> Vec<i32> {
+        let mut events = Vec::with_capacity(64);
+        let now = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
+        // An interruption is harmless: the next call returns the events.
+        let _ = epoll::wait(&self.lent, spare_capacity(&mut events), Some(&now));
+        events
+            .iter()
+            .map(|event: &epoll::Event| event.data.u64() as i32)
+            .collect()
+    }
+
+    /// Drains the events of [`Shared::rooms`]; each writable pipe fires once.
+    pub fn found_room(&self) {
+        let mut events: Vec<epoll::Event> = Vec::with_capacity(64);
+        let _ = epoll::wait(
+            &*self.rooms,
+            spare_capacity(&mut events),
+            Some(&Timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            }),
+        );
+    }
+
+    /// A descriptor that is readable after [`Shared::wake_servers`].
+    pub fn servers_fd(&self) -> impl AsFd {
+        &self.servers
+    }
+
+    /// Makes the thread of the fork servers look at the table.
+    pub fn wake_servers(&self) {
+        let _ = rustix::io::write(&self.servers, &1u64.to_ne_bytes());
+    }
+
+    /// Clears the wake-up of [`Shared::wake_servers`]; the caller must check the table afterwards.
+    pub fn servers_woken(&self) {
+        let _ = rustix::io::read(&self.servers, &mut [0; 8]);
+    }
+}

@@ -1,0 +1,5 @@
+//! The threads that watch running tasks. The [`reaper`] notices their ends; [`memory`] and [`disk`] enforce their limits.
+
+pub(crate) mod disk;
+pub(crate) mod memory;
+pub(crate) mod reaper;

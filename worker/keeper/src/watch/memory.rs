@@ -1,0 +1,237 @@
+//! Memory limits where the machine has no cgroup for them: a thread that looks a few times a second.
+//!
+//! The thread also ends a task in which a cgroup has killed one process, since version 1 kills no more than that.
+
+use std::{collections::HashMap, fs, io, os::unix::fs::MetadataExt, thread, time::Duration};
+
+use crate::{
+    keeper::shared::Shared,
+    protocol::{Reading, Readings},
+    system::{
+        clock::now,
+        process,
+        process_tree::{self, Stat},
+        task_tag::TaskTag,
+    },
+    table::{Watch, Watched},
+};
+
+/// The interval between two checks. A task can exceed its limit by what it allocates in that time.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Looks at the memory of the tasks that asked for a limit, all their processes together; sleeps while there is none.
+pub(crate) fn run(shared: &Shared) -> ! {
+    loop {
+        let watched = {
+            let mut table = shared.lock();
+            loop {
+                let watched = table.watched(Watch::Memory);
+                if !watched.is_empty() {
+                    break watched;
+                }
+                table = shared
+                    .to_watch
+                    .wait(table)
+                    .expect("a panic ends the process");
+            }
+        };
+        let (limited, watched): (Vec<_>, Vec<_>) = watched
+            .into_iter()
+            .partition(|task| task.quarters.slot.is_some());
+        for task in limited {
+            if task
+                .quarters
+                .slot
+                .is_some_and(|slot| slot.is_out_of_memory())
+            {
+                shared.lock().out_of_memory(task.main, task.key, 0, now());
+            }
+        }
+        let members = if watched.is_empty() {
+            Vec::new()
+        } else {
+            members(&watched)
+        };
+        for (
+            Watched {
+                main,
+                key,
+                limit_mib,
+                ..
+            },
+            members,
+        ) in watched.into_iter().zip(members)
+        {
+            if let Some(used_kib) = use_above(&members, limit_mib.saturating_mul(1024)) {
+                shared.lock().out_of_memory(main, key, used_kib, now());
+            }
+        }
+        thread::sleep(INTERVAL);
+    }
+}
+
+/// The current usage of all running tasks.
+pub(crate) fn readings(shared: &Shared) -> Readings {
+    let tasks = shared.lock().watched(Watch::All);
+    if tasks.is_empty() {
+        return Readings::default();
+    }
+    let reading = |(task, members): (&Watched, Vec<(i32, Stat)>)| Reading {
+        key: Some(task.key.into()),
+        cpu_ms: process_tree::cpu_ms_of(members.iter().map(|(pid, _)| *pid)),
+        memory_kib: match members.as_slice() {
+            [(_, only)] => only.resident_kib(),
+            several => several
+                .iter()
+                .map(|(pid, stat)| share_kib(*pid, stat.parent))
+                .sum(),
+        },
+    };
+    Readings {
+        tasks: tasks.iter().zip(members(&tasks)).map(reading).collect(),
+    }
+}
+
+/// The memory that these processes use together, if it is more than the limit.
+fn use_above(members: &[(i32, Stat)], limit_kib: u64) -> Option<u64> {
+    // Resident pages are cheap to read, but count shared ones several times.
+    let mut sizes: Vec<u64> = members
+        .iter()
+        .map(|(_, stat)| stat.resident_kib())
+        .collect();
+    // A process that exits between two readings passes its share on to those that are read after it. The second round
+    // finds it gone, so each process's smallest reading counts no page twice.
+    for _ in 0..2 {
+        if sizes.iter().sum::<u64>() <= limit_kib {
+            return None;
+        }
+        for (size_kib, (pid, stat)) in sizes.iter_mut().zip(members) {
+            *size_kib = share_kib(*pid, stat.parent).min(*size_kib);
+        }
+    }
+    Some(sizes.iter().sum()).filter(|used_kib| *used_kib > limit_kib)
+}
+
+/// A process's present share of its task's memory; 0 if it has ended.
+fn share_kib(pid: i32, parent: i32) -> u64 {
+    if process::share_address_space(pid, parent) {
+        return 0;
+    }
+    proportional_kib(pid)
+        .or_else(|| Stat::of(pid).map(|stat| stat.resident_kib()))
+        .unwrap_or(0)
+}
+
+/// The processes of each of these tasks.
+pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
+    let all = process_tree::all();
+    let keeper = std::process::id() as i32;
+    let mut members = vec![Vec::new(); watched.len()];
+    let mut owners: HashMap<i32, Option<usize>> = watched
+        .iter()
+        .enumerate()
+        .map(|(number, task)| (task.main, Some(number)))
+        .collect();
+    for (number, task) in watched.iter().enumerate() {
+        owners.extend(task.orphans().into_iter().map(|pid| (pid, Some(number))));
+    }
+    for (pid, stat) in &all {
+        // The task's main process, or an orphan that was reparented to the keeper.
+        let Some(top) = ancestor(&all, *pid, |pid| {
+            owners.contains_key(&pid) || all.get(&pid).is_some_and(|stat| stat.parent == keeper)
+        }) else {
+            continue;
+        };
+        let marked = || {
+            TaskTag::of(top)
+                .and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)))
+        };
+        if let Some(number) = *owners.entry(top).or_insert_with(marked) {
+            members[number].push((*pid, *stat));
+        }
+    }
+    members
+}
+
+/// The nearest process that satisfies `is_meant`, among `pid` and its ancestors.
+fn ancestor(all: &HashMap<i32, Stat>, pid: i32, is_meant: impl Fn(i32) -> bool) -> Option<i32> {
+    let parent = |pid: &i32| all.get(pid).map(|stat| stat.parent);
+    // The process table was not read atomically, so it may contain a cycle.
+    std::iter::successors(Some(pid), parent)
+        .take(all.len())
+        .find(|pid| is_meant(*pid))
+}
+
+/// Each page shared by n processes counts one n-th.
+fn proportional_kib(pid: i32) -> Option<u64> {
+    let path = format!("/proc/{pid}/smaps_rollup");
+    match fs::read_to_string(&path) {
+        // Root in a container lacks `CAP_SYS_PTRACE`.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            proportional(&read_as_owner(&path)?)
+        }
+        read => proportional(&read.ok()?),
+    }
+}
+
+/// Reads a file with its owner's IDs. That takes a new thread, since a change of IDs clears a thread's parent-death signal.
+#[allow(unsafe_code)]
+fn read_as_owner(path: &str) -> Option<String> {
+    let owner = fs::metadata(path).ok().filter(|owner| owner.uid() != 0)?;
+    let read = || {
+        // SAFETY: plain numbers. Both calls change only this thread.
+        unsafe {
+            libc::setfsgid(owner.gid());
+            libc::setfsuid(owner.uid());
+        }
+        fs::read_to_string(path).ok()
+    };
+    thread::scope(|scope| {
+        thread::Builder::new()
+            .spawn_scoped(scope, read)
+            .ok()?
+            .join()
+            .ok()?
+    })
+}
+
+fn proportional(rollup: &str) -> Option<u64> {
+    let line = rollup.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    line.trim().strip_suffix(" kB")?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn this_process_is_seen_with_its_memory() {
+        let own = std::process::id() as i32;
+        let resident_kib = process_tree::all()[&own].resident_kib();
+        assert!(resident_kib > 500, "{resident_kib} KiB");
+        assert!((100..=resident_kib * 2).contains(&proportional_kib(own).unwrap()));
+    }
+
+    #[test]
+    fn a_process_is_of_the_nearest_that_is_watched() {
+        let parents = [(2, 1), (3, 2), (4, 3), (5, 4), (7, 8), (8, 7)];
+        let all = parents
+            .map(|(pid, parent)| {
+                (
+                    pid,
+                    Stat {
+                        parent,
+                        resident_pages: 0,
+                    },
+                )
+            })
+            .into();
+        let of = |pid| ancestor(&all, pid, |pid| pid == 2 || pid == 4);
+        assert_eq!(
+            [of(5), of(4), of(3), of(2), of(1), of(7)],
+            [Some(4), Some(4), Some(2), Some(2), None, None]
+        );
+    }
+}
