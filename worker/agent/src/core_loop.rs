@@ -164,7 +164,7 @@ struct Agent {
     works: StagingTracker,
     stage: Stage,
     blobs: Blobs,
-    grounds: SessionRecord,
+    session_record: SessionRecord,
     /// The log uploads of the current session, once its S3 prefix is known.
     uploads: Option<LogUploads>,
     /// Logs that an agent before this one has promised and not stored; taken when the uploads begin.
@@ -266,7 +266,7 @@ pub async fn run(
         stage,
         failed_nodes: HashMap::new(),
         blobs: Blobs::new(Arc::clone(&grid)),
-        grounds: SessionRecord::read(&config.state_dir),
+        session_record: SessionRecord::read(&config.state_dir),
         uploads: None,
         task_logs: TaskLogs::start(&config, &staging),
         disks: Disks::new(&[&config.state_dir, &config.scratch]),
@@ -470,7 +470,7 @@ impl Agent {
                     .filter(|record| !matches!(record.calls, Calls::Over))
                 {
                     let _ = reply.send(RunningAttempt {
-                        session: self.grounds.session,
+                        session: self.session_record.session,
                         user: record.memo.user,
                     });
                 }

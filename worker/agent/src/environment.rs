@@ -27,7 +27,7 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use worker_core::{AttemptError, Task};
 use worker_keeper::protocol::Sandbox;
 
-pub use self::{build::Step, recipe::wanted, store::Environment};
+pub use self::{build::BuildStep, recipe::wanted, store::Environment};
 use self::{
     build::{Build, BuildError, Built},
     recipe::Kind,
@@ -65,7 +65,7 @@ pub struct Environments {
     state_dir: PathBuf,
     /// The sandbox of tasks without an image.
     sandbox: Option<Sandbox>,
-    steps: mpsc::UnboundedSender<Step>,
+    steps: mpsc::UnboundedSender<BuildStep>,
     /// The last result of each request. Tasks with the same request take turns at its lock.
     requests: Mutex<HashMap<blake3::Hash, Arc<AsyncMutex<LastResult>>>>,
     /// A lock for each definition that is being built; different projects may have the same.
@@ -81,7 +81,7 @@ pub struct Request<'a> {
     /// The environment that the spec asks for.
     pub wanted: &'a PythonEnvironment,
     /// The attempt's files and user.
-    pub places: &'a AttemptPaths,
+    pub paths: &'a AttemptPaths,
     /// The attempt's image, if its job has one.
     pub image: Option<&'a Pulled>,
     /// The source of the project.
@@ -123,7 +123,7 @@ impl Request<'_> {
 
     /// The owner's user; 0: the worker's own.
     fn user(&self) -> u32 {
-        self.places.room.as_ref().map_or(0, TaskUser::user)
+        self.paths.task_user.as_ref().map_or(0, TaskUser::user)
     }
 
     /// The digest of the image; empty without one.
@@ -152,7 +152,7 @@ impl Environments {
     pub fn open(
         config: &mut Config,
         sandbox: Option<Sandbox>,
-    ) -> io::Result<(Self, mpsc::UnboundedReceiver<Step>)> {
+    ) -> io::Result<(Self, mpsc::UnboundedReceiver<BuildStep>)> {
         config
             .labels
             .insert(proto::archives::LABEL.to_owned(), "on".to_owned());
@@ -322,7 +322,7 @@ impl Environments {
 }
 
 fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> AttemptError {
-    if let Err(error) = files::write(&request.places.directory.join(STDERR), output, 0o600) {
+    if let Err(error) = files::write(&request.paths.directory.join(STDERR), output, 0o600) {
         tracing::warn!(attempt = %request.task.key, "can't keep the output of a failed build: {error}");
     }
     // The Python package raises `EnvMismatch` for these words.

@@ -99,7 +99,7 @@ pub struct Pulled {
     /// Keeps the image in the store.
     pub root: Arc<Entry>,
     /// The user and the sandbox, for the keeper.
-    pub room: protocol::Room,
+    pub isolation: protocol::TaskIsolation,
 }
 
 impl Images {

@@ -169,7 +169,7 @@ impl Keeper {
         }
     }
 
-    /// Waits until there is something to read, or room to write what waits.
+    /// Waits until there is something to read, or space to write what waits.
     pub async fn ready(&self) -> io::Result<()> {
         let interest = if self.outgoing.is_empty() {
             Interest::READABLE
@@ -227,7 +227,7 @@ impl Keeper {
         }
     }
 
-    /// Writes what fits; the rest when there is room.
+    /// Writes what fits; the rest when there is space.
     pub fn flush(&mut self) -> io::Result<()> {
         let mut written = 0;
         let result = loop {

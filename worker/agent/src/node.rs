@@ -29,7 +29,7 @@ use bytes::Bytes;
 use proto::v1::{self, JobSpec, StartNode};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use walkdir::WalkDir;
-use worker_keeper::protocol::Room;
+use worker_keeper::protocol::TaskIsolation;
 
 use crate::{
     attempt::{
@@ -70,13 +70,13 @@ impl Node<'_> {
         self.rank > 0 && self.spec.launch() == v1::Launch::First
     }
 
-    /// Writes the node's files, and adds them and its variables to the launch. `room` must be given only if the task will
+    /// Writes the node's files, and adds them and its variables to the launch. `isolation` must be given only if the task will
     /// see its directory at the [fixed path](crate::isolation::fixed_path).
     pub fn set_up(
         &self,
         programs: &Programs,
         launch: &mut Launch,
-        room: Option<&mut Room>,
+        isolation: Option<&mut TaskIsolation>,
     ) -> io::Result<()> {
         let folder = make_folder(self.directory, FOLDER)?;
         let procs = proto::gang::procs_of(self.spec);
@@ -84,8 +84,13 @@ impl Node<'_> {
             let text = environment::host_file(&self.start.addresses, procs, separator);
             files::write(&folder.join(name), text.as_bytes(), 0o644)?;
         }
-        let is_alias = room.as_ref().is_some_and(|room| room.alias.is_some());
-        let bin = programs.install(&folder, room.and_then(|room| room.sandbox.as_mut()))?;
+        let is_alias = isolation
+            .as_ref()
+            .is_some_and(|isolation| isolation.alias.is_some());
+        let bin = programs.install(
+            &folder,
+            isolation.and_then(|isolation| isolation.sandbox.as_mut()),
+        )?;
         launch.add(environment::variables(
             self, launch, &folder, &bin, is_alias,
         ));

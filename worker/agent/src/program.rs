@@ -81,7 +81,7 @@ pub fn main() -> ExitCode {
             init::run(settings).unwrap_or_else(fail)
         }),
         None | Some(Command::Supervised) => check::read(&arguments.flags)
-            .map_or_else(refuse, |(config, grounds)| run(config, grounds)),
+            .map_or_else(refuse, |(config, credentials)| run(config, credentials)),
     }
 }
 
@@ -102,14 +102,14 @@ fn start_log(format: LogFormat) {
     );
 }
 
-fn run(config: Config, grounds: Option<JoinCredentials>) -> ExitCode {
+fn run(config: Config, credentials: Option<JoinCredentials>) -> ExitCode {
     start_log(config.log);
     tracing::info!(config = %config.redacted(), "starts");
     certificate::look_at(&config.cert_pem);
-    if grounds.is_some() {
+    if credentials.is_some() {
         joining::warn_of_labels(&config);
     }
-    let renewal = joining::keep_fresh(config.endpoints.clone(), config.files.clone(), grounds);
+    let renewal = joining::keep_fresh(config.endpoints.clone(), config.files.clone(), credentials);
     serve(config, renewal).map_or_else(fail, |()| ExitCode::SUCCESS)
 }
 

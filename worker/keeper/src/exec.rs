@@ -1,4 +1,4 @@
-//! Guests: commands that run in the room of a task, beside it (`millgrid task exec`).
+//! Guests: commands that run as the user and in the sandbox of a task, beside it (`millgrid task exec`).
 //!
 //! Each guest has a connection to `exec.sock`. The agent sends one framed `Exec`. The keeper answers with one byte that carries
 //! the descriptors of the guest's pipes or terminal, or none if it refuses, and later with one `Exited`. Input and output don't

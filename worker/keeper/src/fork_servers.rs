@@ -127,7 +127,7 @@ enum State {
 struct Process {
     pid: i32,
     reaped: bool,
-    quarters: Confinement,
+    confinement: Confinement,
     /// The server's log, kept open, since a restarted agent removes its name.
     log: Arc<File>,
 }
@@ -180,9 +180,10 @@ fn max_spares() -> usize {
 impl Servers {
     /// Takes note of a server; nothing is started before it is wanted.
     pub fn set(&mut self, definition: SetForkServer, now_ms: u64) {
-        // An agent that was restarted with another configuration names the same server with another room.
+        // An agent that was restarted with another configuration names the same server with another isolation.
         let stays = |known: &Server| {
-            known.definition.room == definition.room || matches!(known.state, State::Starting)
+            known.definition.isolation == definition.isolation
+                || matches!(known.state, State::Starting)
         };
         if self.all.get(&definition.id).is_some_and(stays) || definition.argv.is_empty() {
             return;
@@ -207,7 +208,7 @@ impl Servers {
     pub fn take_spare(&mut self, spawn: &Spawn, now_ms: u64) -> Offer {
         let Spawn {
             group,
-            room,
+            isolation,
             fork_server,
             ..
         } = spawn;
@@ -215,7 +216,7 @@ impl Servers {
             .free_instance(fork_server, now_ms)
             .and_then(|key| self.all.get_mut(&key));
         // A spare can't move to another user or sandbox.
-        let Some(server) = server.filter(|server| server.definition.room == *room) else {
+        let Some(server) = server.filter(|server| server.definition.isolation == *isolation) else {
             return Offer::None;
         };
         (server.used_ms, server.wanted) = (now_ms, true);
@@ -233,7 +234,7 @@ impl Servers {
         let found = of(group).or_else(|| of(&[]));
         if found.is_some()
             && !process
-                .quarters
+                .confinement
                 .server_overlay()
                 .is_none_or(ServerOverlay::claim)
         {
@@ -446,11 +447,11 @@ impl Servers {
     }
 
     /// The sandbox of a server that runs.
-    pub fn cell(&self, id: &Bytes) -> Option<Arc<Sandbox>> {
+    pub fn sandbox(&self, id: &Bytes) -> Option<Arc<Sandbox>> {
         let State::Up { process, .. } = &self.all.get(id)?.state else {
             return None;
         };
-        process.quarters.cell.clone()
+        process.confinement.sandbox.clone()
     }
 
     /// Records the result of starting a server's program.
@@ -461,12 +462,12 @@ impl Servers {
         now_ms: u64,
     ) {
         match (started, self.all.get_mut(id)) {
-            (Ok((pid, control, quarters, log)), Some(server)) => {
+            (Ok((pid, control, confinement, log)), Some(server)) => {
                 self.pids.insert(pid, id.clone());
                 let process = Process {
                     pid,
                     reaped: false,
-                    quarters,
+                    confinement,
                     log,
                 };
                 server.state = State::Up {
@@ -479,12 +480,12 @@ impl Servers {
                 };
             }
             // The server was forgotten meanwhile.
-            (Ok((pid, _, quarters, log)), None) => {
+            (Ok((pid, _, confinement, log)), None) => {
                 self.pids.insert(pid, Bytes::new());
                 drop(Process {
                     pid,
                     reaped: false,
-                    quarters,
+                    confinement,
                     log,
                 });
             }
@@ -540,7 +541,7 @@ impl Servers {
         &mut self,
         id: &Bytes,
         born: Option<ForkedProcess>,
-        mark: Option<TaskTag>,
+        tag: Option<TaskTag>,
         now_ms: u64,
     ) {
         let Some(server) = self.all.get_mut(id) else {
@@ -564,13 +565,13 @@ impl Servers {
                 self.strangers.retain(|stranger| *stranger != pid);
             }
             Some(born) if born.is_child && !self.pids.contains_key(&born.pid) => {
-                mark.map(|mark| mark.put_on(born.pid));
+                tag.map(|tag| tag.put_on(born.pid));
                 self.pids.insert(born.pid, id.clone());
                 spares.push(Spare::new(
                     born.pid,
-                    mark,
+                    tag,
                     id.clone(),
-                    process.quarters.cell.clone(),
+                    process.confinement.sandbox.clone(),
                     stream,
                     now_ms,
                 ));

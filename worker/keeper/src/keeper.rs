@@ -256,14 +256,14 @@ impl Keeper<'_> {
         let wake = self.shared.wake_fd();
         let soon = self.shared.soon_fd();
         let lent = self.shared.lent_fd();
-        let rooms = &*self.shared.rooms;
+        let writable_inputs = &*self.shared.writable_inputs;
         let mut files = vec![
             PollFd::new(&wake, PollFlags::IN),
             PollFd::new(&self.timer, PollFlags::IN),
             PollFd::new(&self.listener, PollFlags::IN),
             PollFd::new(&soon, PollFlags::IN),
             PollFd::new(&lent, PollFlags::IN),
-            PollFd::new(rooms, PollFlags::IN),
+            PollFd::new(writable_inputs, PollFlags::IN),
         ];
         if let Some(connection) = &self.connection {
             let writable = if connection.is_sending() {
@@ -286,7 +286,7 @@ impl Keeper<'_> {
         let connecting = came(2);
         let woken_soon = came(3);
         let saying = came(4);
-        let has_room = came(5);
+        let has_writable_input = came(5);
         let talking = came(6);
         drop(files);
         if woken {
@@ -298,8 +298,8 @@ impl Keeper<'_> {
         if saying {
             self.read_task_messages();
         }
-        if has_room {
-            self.shared.found_room();
+        if has_writable_input {
+            self.shared.clear_writable_inputs();
             self.shared.lock().fill_pipes();
         }
         if talking && self.listen().is_err() {

@@ -72,18 +72,18 @@ struct Main {
 
 /// The resources of a running process.
 pub(crate) struct RunningProcess {
-    pub quarters: Confinement,
+    pub confinement: Confinement,
     pub disk: Option<Arc<Disk>>,
     /// The reason why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
     /// The pipe of the task's standard input.
     pub input: Option<Input>,
     pub written: Written,
-    /// The mark of the task's processes.
-    pub mark: Option<TaskTag>,
+    /// The tag of the task's processes.
+    pub tag: Option<TaskTag>,
     /// The memory limit; 0: none.
     pub memory_mib: u64,
-    /// The task's order, from which guests get their room and environment.
+    /// The task's order, from which guests get their isolation and environment.
     pub spawn: Spawn,
     /// The usage of commands from other nodes, shared with each [`guests::Visit`]; none if there never was a visit.
     pub visits: Option<Arc<Mutex<Usage>>>,
@@ -114,20 +114,20 @@ pub(crate) enum Watch {
 /// A running task with such a limit.
 pub(crate) struct Watched {
     pub main: i32,
-    pub mark: Option<TaskTag>,
+    pub tag: Option<TaskTag>,
     pub key: Key,
     /// The task's user; 0: the keeper's.
     pub user: u32,
     /// The memory limit; 0: none.
     pub limit_mib: u64,
     pub disk: Option<Arc<Disk>>,
-    pub quarters: Confinement,
+    pub confinement: Confinement,
 }
 
 impl Watched {
     /// The task's processes that the init of its sandbox has adopted.
     pub fn orphans(&self) -> Vec<i32> {
-        self.quarters.orphans(self.mark)
+        self.confinement.orphans(self.tag)
     }
 }
 
@@ -137,13 +137,13 @@ pub(crate) struct ProcessTable {
     pub core: keeper::Table<Spawn>,
     pids: HashMap<i32, Main>,
     guests: HashMap<i32, guests::ExecProcess>,
-    /// The marks of tasks whose main processes live.
-    marks: HashSet<TaskTag>,
+    /// The tags of tasks whose main processes live.
+    tags: HashSet<TaskTag>,
     /// The fork servers and their spares.
     pub servers: Servers,
     /// The numbers of the spawns under way, whose children may not be in the table yet.
     making: BTreeSet<u64>,
-    /// Outcomes that the thread of a cell has left to a spawning thread.
+    /// Outcomes that the thread of a sandbox has left to a spawning thread.
     pub handed_back: Vec<SpawnResult>,
     /// The number of the latest spawn.
     newest: u64,
@@ -164,7 +164,7 @@ impl ProcessTable {
             core: keeper::Table::new(MAX_KEPT),
             pids: HashMap::new(),
             guests: HashMap::new(),
-            marks: HashSet::new(),
+            tags: HashSet::new(),
             servers: Servers::default(),
             making: BTreeSet::new(),
             handed_back: Vec::new(),
@@ -199,7 +199,7 @@ impl ProcessTable {
             handover_version: HANDOVER_VERSION,
             follows: true,
             chains: true,
-            rooms: true,
+            isolation: true,
             images: true,
             sandboxes: true,
             mounts: true,
@@ -321,7 +321,7 @@ impl ProcessTable {
         let Spawned { pid, failure } = spawned;
         let runs = failure.is_none();
         let reads = made.input.is_some();
-        self.marks.extend(made.mark);
+        self.tags.extend(made.tag);
         self.pids.insert(pid, Main { key, failure, made });
         self.suspects.remove(&pid);
         self.decide(|core| core.made(key, pid as u32, runs, now));
@@ -346,13 +346,13 @@ impl ProcessTable {
         &mut self,
         server: &Bytes,
         born: Option<ForkedProcess>,
-        mark: Option<TaskTag>,
+        tag: Option<TaskTag>,
         now_ms: u64,
     ) {
         let born = born.filter(|born| {
             !self.pids.contains_key(&born.pid) && !self.guests.contains_key(&born.pid)
         });
-        self.servers.came(server, born, mark, now_ms);
+        self.servers.came(server, born, tag, now_ms);
     }
 
     /// The tasks that have this kind of limit.
@@ -364,12 +364,16 @@ impl ProcessTable {
         });
         let watched = |(pid, Main { key, made, .. }): (&i32, &Main)| Watched {
             main: *pid,
-            mark: made.mark,
+            tag: made.tag,
             key: *key,
-            user: made.spawn.room.as_ref().map_or(0, |room| room.user),
+            user: made
+                .spawn
+                .isolation
+                .as_ref()
+                .map_or(0, |isolation| isolation.user),
             limit_mib: made.memory_mib,
             disk: made.disk.clone(),
-            quarters: made.quarters.clone(),
+            confinement: made.confinement.clone(),
         };
         limited.map(watched).collect()
     }
@@ -449,9 +453,9 @@ impl ProcessTable {
             Signal::Ask => {
                 let made = self.pids.get(&pid).map(|main| &main.made);
                 let adopted = made
-                    .map(|made| made.quarters.orphans(made.mark))
+                    .map(|made| made.confinement.orphans(made.tag))
                     .unwrap_or_default();
-                process_tree::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
+                process_tree::tell(pid, made.and_then(|made| made.tag), adopted, libc::SIGTERM);
             }
             // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {

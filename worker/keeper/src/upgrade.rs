@@ -120,7 +120,7 @@ pub(crate) fn execute(
         fds: passed.0.clone(),
         guardian: parent_id(),
         open_files: descriptors::limit().map(|limit| limit.rlim_cur),
-        last_mark: shared.next_mark().map(|mark| mark.0),
+        last_tag: shared.next_tag().map(|tag| tag.0),
         next_cgroup: shared
             .cgroups
             .as_ref()

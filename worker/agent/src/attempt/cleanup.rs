@@ -177,7 +177,7 @@ impl Sweeper {
     }
 
     /// Gives an attempt the empty directory that a task of the same job has left, still owned by that task's user; whether
-    /// there was one. The caller must write nothing into it, and must [pass it on](room::TaskUser::pass_on).
+    /// there was one. The caller must write nothing into it, and must [pass it on](task_user::TaskUser::pass_on).
     ///
     /// Other jobs get new folders: a descriptor of the old ones, sent to a process that lives on, would list their files.
     pub fn inherit(&self, directory: &Path) -> bool {

@@ -60,7 +60,7 @@ impl Destinations {
         &self,
         task: &Task,
         plan: &Plan,
-        grounds: &SessionRecord,
+        session_record: &SessionRecord,
     ) -> Result<Option<ResultQuota>, AttemptError> {
         let key = task.key;
         let owner = &task.job.owner;
@@ -73,22 +73,25 @@ impl Destinations {
         {
             let output = ResolvedOutput::new(output, plan.spec().current_staging);
             let bucket = output.prefix.split('/').nth(2).unwrap_or_default();
-            let name = format!("{} {} {position} {bucket}", grounds.cluster_id, key.job);
+            let name = format!(
+                "{} {} {position} {bucket}",
+                session_record.cluster_id, key.job
+            );
             // The cached refusal may be that of another task's prefix.
             if self
                 .probes
-                .get(&name, self.probe(key, &output, grounds))
+                .get(&name, self.probe(key, &output, session_record))
                 .await
                 .is_err()
             {
-                self.probe(key, &output, grounds)
+                self.probe(key, &output, session_record)
                     .await
                     .map_err(|failure| staging(Cause::StageOut, failure))?;
             }
         }
         let counts = outputs
             .iter()
-            .any(|output| output.to_grid && output.prefix.starts_with(&grounds.grid_prefix));
+            .any(|output| output.to_grid && output.prefix.starts_with(&session_record.grid_prefix));
         if !counts && plan.spec().nodes == 0 {
             return Ok(None);
         }
@@ -142,11 +145,16 @@ impl Destinations {
         &self,
         key: Key,
         output: &ResolvedOutput,
-        grounds: &SessionRecord,
+        session_record: &SessionRecord,
     ) -> Result<(), StageFailure> {
         let probe = Box::pin(async {
-            let stage = self.stage.for_owner(&self.grid, grounds, key).await?;
-            stage.probe(output, key.job, &grounds.grid_prefix).await
+            let stage = self
+                .stage
+                .for_owner(&self.grid, session_record, key)
+                .await?;
+            stage
+                .probe(output, key.job, &session_record.grid_prefix)
+                .await
         });
         let once = Limit::none();
         once.give_up();

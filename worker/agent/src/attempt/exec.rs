@@ -144,7 +144,7 @@ impl Execs {
             (0, true) => Kind::OfNode,
             (0, false) => Kind::OfPerson,
         };
-        self.check_room(&name.0, key, kind)?;
+        self.check_limits(&name.0, key, kind)?;
         match kind {
             Kind::OfNode => node::set_entered(&self.directory(key), true),
             Kind::OfPerson => {
@@ -183,7 +183,7 @@ impl Execs {
         Ok(started)
     }
 
-    fn check_room(&self, caller: &str, key: Key, kind: Kind) -> io::Result<()> {
+    fn check_limits(&self, caller: &str, key: Key, kind: Kind) -> io::Result<()> {
         let alike = self
             .commands
             .iter()

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1::{JobSpec, LocalFile, Resources};
 use worker_core::AttemptError;
-use worker_keeper::protocol::{Room, SetForkServer};
+use worker_keeper::protocol::{SetForkServer, TaskIsolation};
 
 use crate::{attempt::launch::last_of_each, files, isolation::task_user, session::blobs::Blobs};
 
@@ -122,13 +122,13 @@ impl ForkServer {
         );
     }
 
-    /// Makes this the server of the tasks in this room, which has an image or GPUs, once its environment is adapted. The
+    /// Makes this the server of the tasks with this isolation, which has an image or GPUs, once its environment is adapted. The
     /// path of a root is never used twice, so a server whose image was evicted gets no further task.
-    pub fn move_into(&mut self, room: &Room) {
+    pub fn move_into(&mut self, isolation: &TaskIsolation) {
         let parts = SetForkServer {
             id: self.id.clone(),
             env: self.env.clone(),
-            room: Some(room.clone()),
+            isolation: Some(isolation.clone()),
             ..SetForkServer::default()
         };
         self.id = Bytes::copy_from_slice(&blake3::hash(&parts.encode_to_vec()).as_bytes()[..16]);
@@ -182,8 +182,8 @@ impl ForkServer {
         shared.is_ok()
     }
 
-    /// The server's definition for the keeper; `room` is that of its tasks.
-    pub fn definition(&self, state_dir: &Path, room: Option<Room>) -> SetForkServer {
+    /// The server's definition for the keeper; `isolation` is that of its tasks.
+    pub fn definition(&self, state_dir: &Path, isolation: Option<TaskIsolation>) -> SetForkServer {
         let folder = self.folder(state_dir);
         SetForkServer {
             id: self.id.clone(),
@@ -191,7 +191,7 @@ impl ForkServer {
             env: self.env.clone(),
             log_path: folder.join(LOG).to_string_lossy().into_owned(),
             directory: folder.to_string_lossy().into_owned(),
-            room,
+            isolation,
         }
     }
 

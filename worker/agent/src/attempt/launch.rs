@@ -203,7 +203,7 @@ impl Plan {
         }
     }
 
-    /// Builds the launch of one task. `scratch` is its scratch directory, `script` the path of its script, `room` its
+    /// Builds the launch of one task. `scratch` is its scratch directory, `script` the path of its script, `task_user` its
     /// user and home if it doesn't run as the worker.
     pub fn launch(
         &self,
@@ -211,7 +211,7 @@ impl Plan {
         work: &Path,
         scratch: &Path,
         script: Option<&Path>,
-        room: Option<&TaskUser>,
+        task_user: Option<&TaskUser>,
     ) -> Result<Launch, GrantError> {
         let expand = |text: &Text| match text {
             Text::Fixed(bytes) => Ok(bytes.clone()),
@@ -244,13 +244,13 @@ impl Plan {
             .collect::<Result<Vec<Bytes>, GrantError>>()?;
         let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 16);
         env.extend(self.inherited.iter().cloned());
-        env.extend(room.map(TaskUser::environment).unwrap_or_default());
+        env.extend(task_user.map(TaskUser::environment).unwrap_or_default());
         let shared = if self.spec().fork_server.is_some() {
             [&env[..], &own].concat()
         } else {
             Vec::new()
         };
-        let user = room.map_or(0, TaskUser::user);
+        let user = task_user.map_or(0, TaskUser::user);
         let fork_server = ForkServer::of(
             self.spec(),
             &self.job.owner,

@@ -38,9 +38,9 @@ pub struct AttemptPaths {
     /// The attempt's scratch directory, should it ask for one.
     pub scratch: PathBuf,
     /// The location of the grid's own S3 objects, which no attempt may access.
-    pub grounds: SessionRecord,
+    pub session_record: SessionRecord,
     /// The attempt's user and home, if it doesn't run as the worker.
-    pub room: Option<TaskUser>,
+    pub task_user: Option<TaskUser>,
 }
 
 /// A prepared attempt.
@@ -93,10 +93,9 @@ impl AttemptPaths {
     /// Gives the task what was made for it, once that is complete.
     fn hand_over(&self, task: &Task) -> Result<(), AttemptError> {
         let scratch = (task.resources.scratch_gib > 0).then_some(self.scratch.as_path());
-        let done = self
-            .room
-            .as_ref()
-            .map_or(Ok(()), |room| room.hand_over(&self.directory, scratch));
+        let done = self.task_user.as_ref().map_or(Ok(()), |task_user| {
+            task_user.hand_over(&self.directory, scratch)
+        });
         done.map_err(|error| system("give the task its directory", &error))
     }
 }
@@ -105,33 +104,33 @@ impl AttemptPaths {
 pub fn make(
     task: &Task,
     plan: &Plan,
-    places: &AttemptPaths,
+    paths: &AttemptPaths,
     sweeper: &Sweeper,
 ) -> Result<Ready, AttemptError> {
     let values = Values::new(task)?;
-    let work = places.directory.join(WORK);
+    let work = paths.directory.join(WORK);
     let is_bare =
         is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
-    let heir = places
-        .room
+    let heir = paths
+        .task_user
         .as_ref()
-        .filter(|_| is_bare && sweeper.inherit(&places.directory));
+        .filter(|_| is_bare && sweeper.inherit(&paths.directory));
     let made = heir.map_or_else(
-        || sweeper.make(&places.directory),
-        |room| room.pass_on(&places.directory),
+        || sweeper.make(&paths.directory),
+        |task_user| task_user.pass_on(&paths.directory),
     );
     made.map_err(|error| system("make the task's directory", &error))?;
     let scratch = if task.resources.scratch_gib > 0 {
-        fs::create_dir_all(&places.scratch)
+        fs::create_dir_all(&paths.scratch)
             .map_err(|error| system("make the task's scratch directory", &error))?;
-        places.scratch.as_path()
+        paths.scratch.as_path()
     } else {
         work.as_path()
     };
     let script = match plan.spec().script.is_empty() {
         true => None,
         false => {
-            let path = places.directory.join(SCRIPT);
+            let path = paths.directory.join(SCRIPT);
             files::write(&path, &plan.spec().script, 0o700)
                 .map_err(|error| system("write the script", &error))?;
             Some(path)
@@ -142,10 +141,10 @@ pub fn make(
         &work,
         scratch,
         script.as_deref(),
-        places.room.as_ref(),
+        paths.task_user.as_ref(),
     )?;
     if is_plain(plan) && heir.is_none() {
-        places.hand_over(task)?;
+        paths.hand_over(task)?;
     }
     Ok(Ready {
         launch,
@@ -165,17 +164,17 @@ pub fn make(
 pub async fn fetch(
     task: &Task,
     plan: &Plan,
-    places: &AttemptPaths,
+    paths: &AttemptPaths,
     stage: &Stage,
     blobs: &Blobs,
     grid: &Arc<Coordinators>,
     server: Option<(&ForkServer, &Path)>,
 ) -> Result<(), AttemptError> {
-    let work = places.directory.join(WORK);
+    let work = paths.directory.join(WORK);
     if let Some((server, state_dir)) = server {
         server.settle(state_dir, blobs).await?;
     }
-    let grid_prefix = &places.grounds.grid_prefix;
+    let grid_prefix = &paths.session_record.grid_prefix;
     let owner = &task.job.owner;
     if let Some(project) = plan.spec().project() {
         stage
@@ -205,7 +204,7 @@ pub async fn fetch(
     let inputs =
         job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
     if !inputs.is_empty() {
-        let stage = stage.for_owner(grid, &places.grounds, task.key).await;
+        let stage = stage.for_owner(grid, &paths.session_record, task.key).await;
         let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
         let staged = stage.stage_in(&work, &inputs, grid_prefix, owner).await;
         staged.map_err(|failure| staging(Cause::StageIn, failure))?;
@@ -221,20 +220,20 @@ pub async fn fetch(
             task.key
         };
         let restored = stage
-            .checkpoints(&places.grounds, key)
+            .checkpoints(&paths.session_record, key)
             .restore(&work, &checkpoint.path)
             .await;
         restored.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     let is_small =
         inputs.is_empty() && plan.spec().archives.is_empty() && plan.spec().checkpoint.is_none();
-    if is_small || places.room.is_none() {
-        return places.hand_over(task);
+    if is_small || paths.task_user.is_none() {
+        return paths.hand_over(task);
     }
     // Inputs may be any number of files, so their owner is changed on a blocking thread.
-    let places = places.clone();
+    let paths = paths.clone();
     let task = task.clone();
-    let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
+    let handed_over = tokio::task::spawn_blocking(move || paths.hand_over(&task)).await;
     handed_over
         .map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
 }
@@ -251,7 +250,7 @@ pub fn make_way(work: &Path, path: &str) {
 pub async fn environment(
     task: &Task,
     plan: &Plan,
-    places: &AttemptPaths,
+    paths: &AttemptPaths,
     stage: &Stage,
     blobs: &Blobs,
     environments: &Environments,
@@ -266,7 +265,7 @@ pub async fn environment(
         task,
         spec,
         wanted,
-        places,
+        paths,
         image,
         stage,
         blobs,

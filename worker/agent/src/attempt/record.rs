@@ -27,7 +27,7 @@ pub struct Record {
     /// The launch: made by the preparation, taken by the start.
     pub launch: Option<Launch>,
     /// The user and sandbox of a task with an image; also taken by the start.
-    pub room: Option<Box<protocol::Room>>,
+    pub isolation: Option<Box<protocol::TaskIsolation>>,
     /// The place of a node in the network; also taken by the start.
     pub place: Option<Box<Place>>,
     /// Keeps the attempt's image from being evicted.
@@ -75,7 +75,7 @@ impl Record {
             directory,
             memo,
             launch: None,
-            room: None,
+            isolation: None,
             place: None,
             image: None,
             environment: None,

@@ -48,11 +48,11 @@ pub struct Lookup {
     /// The coordinators, which know the outputs of other jobs, and who may have which secret.
     pub grid: Arc<Coordinators>,
     /// The source of the values of secrets, which are part of the environment.
-    pub vault: SecretSources,
+    pub secret_sources: SecretSources,
     /// The labels for the copies of outputs.
     pub labels: UploadLabels,
     /// The location of the grid's own objects, and whether owners are limited to their folders.
-    pub grounds: SessionRecord,
+    pub session_record: SessionRecord,
 }
 
 /// The versions of a task's inputs that may change while its spec stays the same.
@@ -71,7 +71,7 @@ impl Lookup {
         let attempt = self.task.key;
         let of_owner = self
             .stage
-            .for_owner(&self.grid, &self.grounds, attempt)
+            .for_owner(&self.grid, &self.session_record, attempt)
             .await;
         let known = match of_owner {
             Ok(stage) => {
@@ -128,8 +128,8 @@ impl Lookup {
             plan,
             stage,
             grid,
-            vault,
-            grounds: SessionRecord { grid_prefix, .. },
+            secret_sources,
+            session_record: SessionRecord { grid_prefix, .. },
             ..
         } = self;
         let inputs =
@@ -138,7 +138,7 @@ impl Lookup {
             .versions(inputs, grid_prefix)
             .await
             .map_err(|failure| staging(Cause::StageIn, failure))?;
-        let opened = vault.open(grid, task.key, plan.spec()).await?;
+        let opened = secret_sources.open(grid, task.key, plan.spec()).await?;
         let image = match &self.image {
             Some(image) => image.behind_tag(opened.registry.as_deref()).await?,
             None => None,
@@ -159,7 +159,12 @@ impl Lookup {
             .collect();
         let recalled = self
             .stage
-            .recall(key, &outputs, &self.labels, &self.grounds.grid_prefix)
+            .recall(
+                key,
+                &outputs,
+                &self.labels,
+                &self.session_record.grid_prefix,
+            )
             .await;
         recalled.map_err(|failure| staging(Cause::StageOut, failure))
     }

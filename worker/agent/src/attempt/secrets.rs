@@ -39,7 +39,7 @@ pub struct Opened {
 }
 
 impl SecretSources {
-    /// A vault with the configured sources.
+    /// The configured sources.
     pub fn new(config: &Config) -> Self {
         Self {
             directory: config.secrets_dir.clone(),

@@ -103,8 +103,8 @@ pub fn serve(
 }
 
 async fn accept(listener: UnixListener, inside: Arc<ProxyState>, connections: usize) {
-    let room = Arc::new(Semaphore::new(connections));
-    while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(connections));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
                 tokio::spawn(carry(stream, Arc::clone(&inside), permit));

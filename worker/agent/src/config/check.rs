@@ -114,7 +114,7 @@ fn come_in(keys: &mut Keys) -> Result<Option<joining::JoinCredentials>, Problem>
         }
         (None, None) => None,
     };
-    let grounds = match (text, keys.identity) {
+    let credentials = match (text, keys.identity) {
         (Some(text), _) => {
             let wrong = |error: client::NoToken| Problem::Value {
                 key: "token",
@@ -144,11 +144,11 @@ fn come_in(keys: &mut Keys) -> Result<Option<joining::JoinCredentials>, Problem>
             .clone()
             .ok_or(Problem::Missing("state_dir"))?,
     )?;
-    let joining::Files { ca, cert, key } = joining::identity(&state_dir, &grounds)?;
+    let joining::Files { ca, cert, key } = joining::identity(&state_dir, &credentials)?;
     (keys.ca, keys.cert, keys.key) = (Some(ca), Some(cert), Some(key));
     // The worker's name comes from its key or from AWS.
     keys.name = None;
-    Ok(Some(grounds))
+    Ok(Some(credentials))
 }
 
 /// The grid's CA certificate, from `ca` or `ca_pem`.
@@ -212,12 +212,12 @@ pub fn read_with<T>(flags: &Keys, check: fn(Keys) -> Result<T, Problem>) -> Resu
 }
 
 fn check_all(mut written: Keys) -> Result<(Config, Option<joining::JoinCredentials>), Problem> {
-    let grounds = if written.cert.is_none() && written.key.is_none() {
+    let credentials = if written.cert.is_none() && written.key.is_none() {
         come_in(&mut written)?
     } else {
         None
     };
-    Ok((check(written)?, grounds))
+    Ok((check(written)?, credentials))
 }
 
 fn outage_timeout(text: Option<&str>) -> Result<Duration, Problem> {

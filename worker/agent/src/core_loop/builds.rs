@@ -7,7 +7,7 @@ use worker_core::{Exit, Key};
 use worker_keeper::protocol::{self, from_agent};
 
 use super::Agent;
-use crate::{attempt::cleanup::STDERR, environment::Step, files, isolation::sandbox, keeper};
+use crate::{attempt::cleanup::STDERR, environment::BuildStep, files, isolation::sandbox, keeper};
 
 /// This bit is set in the attempt number of a build's key, and in that of no task.
 const BUILD_BIT: u32 = 1 << 31;
@@ -23,12 +23,12 @@ pub(super) fn is_build(key: Key) -> bool {
 impl Agent {
     pub(super) fn start_build(
         &mut self,
-        Step {
+        BuildStep {
             attempt,
             folder,
             spawn,
             done,
-        }: Step,
+        }: BuildStep,
     ) {
         // The key is random, so that it differs from those of an earlier agent's builds, which the keeper may still have.
         let (Some(_), Ok(random)) = (&self.keeper, getrandom::u32()) else {
@@ -38,14 +38,17 @@ impl Agent {
             attempt: random | BUILD_BIT,
             ..attempt
         };
-        let user = spawn.room.as_ref().map_or(0, |room| room.user);
+        let user = spawn
+            .isolation
+            .as_ref()
+            .map_or(0, |isolation| isolation.user);
         let disk = self
             .sandbox
             .is_some()
             .then(|| sandbox::disk(&self.config, key, &folder, user, 0));
         let spawn = protocol::Spawn {
             key: Some(keeper::key(key)),
-            session: self.grounds.session,
+            session: self.session_record.session,
             disk,
             ..spawn
         };

@@ -39,7 +39,7 @@ impl Agent {
             .checkpoint
             .as_ref()
             .and_then(|checkpoint| checkpoint.interval?.try_into().ok());
-        let checkpoints = self.stage.checkpoints(&self.grounds, key);
+        let checkpoints = self.stage.checkpoints(&self.session_record, key);
         let interval = asked.unwrap_or(INTERVAL);
         let saver = Saver::start(
             &self.staging,
@@ -69,7 +69,7 @@ impl Agent {
         };
         let Some(folder) = folder(record) else { return };
         let known = record.saver.as_ref().and_then(Saver::saved);
-        let checkpoints = self.stage.checkpoints(&self.grounds, key);
+        let checkpoints = self.stage.checkpoints(&self.session_record, key);
         let save = async move {
             let saved = checkpoints.save_last(&folder, known, LAST_SAVE).await;
             let result = saved.map_err(|failure| prepare::staging(Cause::StageOut, failure));
@@ -79,7 +79,7 @@ impl Agent {
     }
 
     pub(super) fn delete_checkpoints(&self, key: Key) {
-        let checkpoints = self.stage.checkpoints(&self.grounds, key);
+        let checkpoints = self.stage.checkpoints(&self.session_record, key);
         self.staging
             .spawn(async move { checkpoints.delete().await });
     }

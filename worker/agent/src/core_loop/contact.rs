@@ -214,7 +214,7 @@ impl Agent {
             processes = welcome.processes.len(),
             "keeper found"
         );
-        if standing.is_some_and(|standing| standing.session == self.grounds.session) {
+        if standing.is_some_and(|standing| standing.session == self.session_record.session) {
             // Ends that our predecessor didn't report are to be reported with their logs.
             self.begin_uploads();
             let kept = welcome

@@ -27,7 +27,7 @@ pub(super) enum Copying {
 impl Agent {
     /// Begins to copy the logs of attempts that have run for a while and written something. To be called every few seconds.
     pub(super) fn begin_copies(&mut self) {
-        if self.grounds.grid_prefix.is_empty() {
+        if self.session_record.grid_prefix.is_empty() {
             return;
         }
         for (key, record) in self
@@ -70,7 +70,8 @@ impl Agent {
     }
 
     fn folder_of_copies(&self, key: Key) -> String {
-        self.grounds.grid_prefix.clone() + &copies::folder(self.grounds.session, &key.into())
+        self.session_record.grid_prefix.clone()
+            + &copies::folder(self.session_record.session, &key.into())
     }
 
     /// Stops copying an attempt's logs; existing copies stay.

@@ -19,7 +19,7 @@ impl Agent {
             grid_prefix,
             cluster_id,
             ..
-        } = &self.grounds;
+        } = &self.session_record;
         let record = self.records.get(&key).filter(|record| {
             let is_requeued = cause != Cause::StageOut
                 && exit_code != 0

@@ -30,12 +30,12 @@ impl Agent {
     }
 
     /// Takes note of where the grid's own objects of a session are.
-    pub(super) fn stand_on(&mut self, grounds: SessionRecord) {
-        if self.grounds != grounds {
-            if let Err(error) = grounds.write(&self.config.state_dir) {
+    pub(super) fn stand_on(&mut self, session_record: SessionRecord) {
+        if self.session_record != session_record {
+            if let Err(error) = session_record.write(&self.config.state_dir) {
                 tracing::warn!("can't save the session for an agent restart: {error}");
             }
-            self.grounds = grounds;
+            self.session_record = session_record;
             self.uploads = None;
         }
         self.begin_uploads();
@@ -43,8 +43,8 @@ impl Agent {
 
     pub(super) fn begin_uploads(&mut self) {
         if self.uploads.is_some()
-            || self.grounds.session == 0
-            || self.grounds.grid_prefix.is_empty()
+            || self.session_record.session == 0
+            || self.session_record.grid_prefix.is_empty()
         {
             return;
         }
@@ -52,7 +52,7 @@ impl Agent {
             session,
             grid_prefix,
             ..
-        } = self.grounds.clone();
+        } = self.session_record.clone();
         let _context = self.staging.enter();
         let (uploads, mut uploaded) = LogUploads::new(self.stage.clone(), grid_prefix, session);
         if self.reclaim_ms.is_some() {
@@ -97,7 +97,7 @@ impl Agent {
             streamer.stop();
         }
         let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
-        exit.unproven = long && !self.grounds.grid_prefix.is_empty();
+        exit.unproven = long && !self.session_record.grid_prefix.is_empty();
         if !long {
             let read = |name, length| match length {
                 0 => Ok(Vec::new()),
@@ -175,7 +175,7 @@ impl Agent {
     }
 }
 
-/// The proof of an attempt's logs; empty if it wrote nothing, which saves room in the grid's state.
+/// The proof of an attempt's logs; empty if it wrote nothing, which saves space in the grid's state.
 fn log_proof(key: Key, stdout_bytes: u64, stderr_bytes: u64, hashes: &[u8]) -> Bytes {
     match stdout_bytes + stderr_bytes {
         0 => Bytes::new(),

@@ -37,7 +37,7 @@ impl Agent {
         else {
             return;
         };
-        if self.grounds.session != outdated {
+        if self.session_record.session != outdated {
             self.outdated_session = None;
             // At worst the next agent replaces its session too.
             let _ = files::replace(&self.config.state_dir.join(FILE), &labels(&self.config));

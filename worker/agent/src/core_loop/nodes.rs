@@ -4,7 +4,7 @@ use std::io;
 
 use proto::v1::{ExecOrder, NodeReady, exec_task_request::Step};
 use worker_core::{Key, Task};
-use worker_keeper::protocol::Room;
+use worker_keeper::protocol::TaskIsolation;
 
 use super::Agent;
 use crate::{
@@ -26,7 +26,7 @@ impl Agent {
         &mut self,
         task: &Task,
         launch: &mut Launch,
-        room: Option<&mut Room>,
+        isolation: Option<&mut TaskIsolation>,
     ) -> io::Result<()> {
         let Some(record) = self.records.get_mut(&task.key) else {
             return Ok(());
@@ -54,7 +54,11 @@ impl Agent {
         let address = start.addresses.first().map_or("", String::as_str);
         launch
             .add(overrides::variables_with_address(task, spec, address).map_err(io::Error::other)?);
-        node.set_up(programs, launch, room.filter(|_| self.keeper_knows_mounts))
+        node.set_up(
+            programs,
+            launch,
+            isolation.filter(|_| self.keeper_knows_mounts),
+        )
     }
 
     /// Call it before the logs of an ended attempt are measured.

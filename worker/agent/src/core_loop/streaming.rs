@@ -38,12 +38,12 @@ impl Agent {
             user: record.memo.user,
             outputs,
             labels: self.labels(key, record.memo.index),
-            grid_prefix: self.grounds.grid_prefix.clone(),
+            grid_prefix: self.session_record.grid_prefix.clone(),
         };
         let stage = self.stage.clone();
         let grid = Arc::clone(&self.grid);
-        let grounds = self.grounds.clone();
-        let of_owner = async move { stage.for_owner(&grid, &grounds, key).await };
+        let session_record = self.session_record.clone();
+        let of_owner = async move { stage.for_owner(&grid, &session_record, key).await };
         let streamer = Streamer::start(&self.staging, of_owner, source);
         self.records
             .entry(key)

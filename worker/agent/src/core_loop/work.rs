@@ -47,12 +47,12 @@ impl Agent {
         let has_environment = plan.spec().python_environment.is_some()
             || plan.spec().env.contains_key("MILLGRID_ENV");
         let is_shared = plan.spec().fork_server.is_some() || has_environment;
-        let room = self
+        let task_user = self
             .users
             .as_mut()
-            .map(|users| users.room(&task.job.owner, is_shared, &directory))
+            .map(|users| users.assign(&task.job.owner, is_shared, &directory))
             .transpose();
-        let user = room
+        let user = task_user
             .as_ref()
             .ok()
             .and_then(Option::as_ref)
@@ -88,22 +88,22 @@ impl Agent {
             Record::new(directory.clone(), AttemptMemo { owner, ..memo }),
         );
         self.spools.open(key);
-        let room = match room {
-            Ok(room) => room,
+        let task_user = match task_user {
+            Ok(task_user) => task_user,
             Err(error) => {
                 let failure = prepare::system("find a user for the task", &error);
                 return self.at_once.push_back(Event::Prepared(key, Err(failure)));
             }
         };
         let scratch = self.config.scratch.join(key.to_string());
-        let grounds = self.grounds.clone();
-        let places = AttemptPaths {
+        let session_record = self.session_record.clone();
+        let paths = AttemptPaths {
             directory,
             scratch,
-            grounds,
-            room,
+            session_record,
+            task_user,
         };
-        let made = prepare::make(&task, &plan, &places, &self.sweeper);
+        let made = prepare::make(&task, &plan, &paths, &self.sweeper);
         if made.is_err() || (prepare::is_plain(&plan) && !Destinations::are_checked(&plan)) {
             return self.at_once.push_back(Event::Prepared(key, made));
         }
@@ -118,8 +118,8 @@ impl Agent {
         let blobs = self.blobs.clone();
         let grid = Arc::clone(&self.grid);
         let state_dir = self.config.state_dir.clone();
-        let vault = SecretSources::new(&self.config);
-        let image = ImageRequest::of(&self.images, &task, &places, &stage, &grid).map(Arc::new);
+        let secret_sources = SecretSources::new(&self.config);
+        let image = ImageRequest::of(&self.images, &task, &paths, &stage, &grid).map(Arc::new);
         let has_image = image.is_some();
         let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
         let lookup = plan
@@ -136,10 +136,9 @@ impl Agent {
                 .ok()
                 .and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
-            let fetched =
-                prepare::fetch(&task, &plan, &places, &stage, &blobs, &grid, server).await;
+            let fetched = prepare::fetch(&task, &plan, &paths, &stage, &blobs, &grid, server).await;
             let opened = match fetched {
-                Ok(()) => vault.open(&grid, key, plan.spec()).await,
+                Ok(()) => secret_sources.open(&grid, key, plan.spec()).await,
                 Err(failure) => Err(failure),
             };
             let ready = async {
@@ -157,7 +156,7 @@ impl Agent {
                 prepare::environment(
                     &task,
                     &plan,
-                    &places,
+                    &paths,
                     &stage,
                     &blobs,
                     &environments,
@@ -165,8 +164,9 @@ impl Agent {
                 )
                 .await?;
                 if let Some(image) = &mut ready.image {
-                    let room = image.room_in(&places.directory).await;
-                    image.room = room.map_err(|error| prepare::system("copy the image", &error))?;
+                    let isolation = image.isolation_in(&paths.directory).await;
+                    image.isolation =
+                        isolation.map_err(|error| prepare::system("copy the image", &error))?;
                 }
                 if let Some((address, endpoints)) = &network {
                     let place = Box::pin(Place::find(*address, endpoints, key.ordinal)).await;
@@ -183,7 +183,7 @@ impl Agent {
             }
             if ready.is_ok()
                 && let Some(cached) = stage
-                    .large_inputs(&task, &plan, places.directory.join(WORK))
+                    .large_inputs(&task, &plan, paths.directory.join(WORK))
                     .await
             {
                 let _ = events.send(Event::Input(cached));
@@ -215,12 +215,12 @@ impl Agent {
         preparation: F,
     ) -> impl Future<Output = Event> + use<F> {
         let check = Destinations::are_checked(&plan)
-            .then(|| (Arc::clone(&self.destinations), self.grounds.clone()));
+            .then(|| (Arc::clone(&self.destinations), self.session_record.clone()));
         async move {
-            let Some((destinations, grounds)) = check else {
+            let Some((destinations, session_record)) = check else {
                 return preparation.await;
             };
-            let quota = match destinations.check(&task, &plan, &grounds).await {
+            let quota = match destinations.check(&task, &plan, &session_record).await {
                 Ok(quota) => quota,
                 Err(failure) => return Event::Prepared(task.key, Err(failure)),
             };
@@ -240,9 +240,9 @@ impl Agent {
             plan: self.launcher.plan(&task.job),
             stage: self.stage.clone(),
             grid: Arc::clone(&self.grid),
-            vault: SecretSources::new(&self.config),
+            secret_sources: SecretSources::new(&self.config),
             labels: self.labels(task.key, task.index),
-            grounds: self.grounds.clone(),
+            session_record: self.session_record.clone(),
         }
     }
 
@@ -310,7 +310,8 @@ impl Agent {
             if let Some(image) = image {
                 record.memo.image_digest = image.digest.0.to_vec().into();
                 record.memo.image_root.clone_from(&image.root.name);
-                (record.image, record.room) = (Some(image.root), Some(Box::new(image.room)));
+                (record.image, record.isolation) =
+                    (Some(image.root), Some(Box::new(image.isolation)));
             }
         }
         Ok(())
@@ -331,24 +332,24 @@ impl Agent {
             return;
         };
         self.credentials.add_variables(task.key, &mut launch);
-        let mut room = record
-            .room
+        let mut isolation = record
+            .isolation
             .take()
-            .map(|room| *room)
-            .or_else(|| task_user::around(record.memo.user, self.sandbox.as_ref()));
+            .map(|isolation| *isolation)
+            .or_else(|| task_user::isolation(record.memo.user, self.sandbox.as_ref()));
         let shm_mib = task.job.spec.as_ref().map_or(0, |spec| spec.shm_mib);
         if (!gpus.is_empty() || shm_mib > 0)
-            && let Some(room) = &mut room
-            && let Some(sandbox) = &mut room.sandbox
+            && let Some(isolation) = &mut isolation
+            && let Some(sandbox) = &mut isolation.sandbox
         {
             sandbox.shm_mib = shm_mib;
             sandbox.gpus.clone_from(&gpus);
             record.memo.gpus = gpus;
             if let Some(server) = &mut launch.fork_server {
-                server.move_into(room);
+                server.move_into(isolation);
             }
         }
-        if let Err(error) = self.set_up_node(task, &mut launch, room.as_mut()) {
+        if let Err(error) = self.set_up_node(task, &mut launch, isolation.as_mut()) {
             let detail = format!("the worker can't set up the node: {error}");
             let exit = Exit {
                 end: End::NotStarted,
@@ -366,7 +367,9 @@ impl Agent {
         if (record.memo.nodes > 0
             || (record.memo.current_staging && record.memo.checkpoint.is_some()))
             && self.keeper_knows_mounts
-            && let Some(sandbox) = room.as_mut().and_then(|room| room.sandbox.as_mut())
+            && let Some(sandbox) = isolation
+                .as_mut()
+                .and_then(|isolation| isolation.sandbox.as_mut())
         {
             fixed_path::apply(&record.directory, &mut launch, sandbox);
             record.memo.has_fixed_path = true;
@@ -387,12 +390,12 @@ impl Agent {
             .is_none_or(|server| !self.servers_told.insert(server.id.clone()));
         let definition = launch.fork_server.as_ref().filter(|_| !known);
         let definition =
-            definition.map(|server| server.definition(&self.config.state_dir, room.clone()));
+            definition.map(|server| server.definition(&self.config.state_dir, isolation.clone()));
         record.memo.start_ns = files::now_ns();
         let path = |name| record.directory.join(name).to_string_lossy().into_owned();
-        let access = room
+        let access = isolation
             .as_ref()
-            .and_then(|room| Some(room.sandbox.as_ref()?.root_access()));
+            .and_then(|isolation| Some(isolation.sandbox.as_ref()?.root_access()));
         let overlay = if access == Some(protocol::RootAccess::Overlay) {
             path(IMAGE)
         } else {
@@ -419,7 +422,7 @@ impl Agent {
             fork_server,
             group,
             after: after.map(keeper::key),
-            room,
+            isolation,
             disk: self.sandbox.is_some().then(|| protocol::Disk {
                 overlay,
                 ..sandbox::disk(
@@ -485,7 +488,7 @@ impl Agent {
         let labels = self.labels(key, record.memo.index);
         let user = record.memo.user;
         let grid = Arc::clone(&self.grid);
-        let grounds = self.grounds.clone();
+        let session_record = self.session_record.clone();
         let reuse_key = record.memo.reuse_key.clone();
         let not_reused = record.memo.not_reused.clone();
         let moved = record.memo.has_fixed_path.then(|| record.directory.clone());
@@ -518,7 +521,7 @@ impl Agent {
                         retryable: true,
                     })?;
                 }
-                let stage = stage.for_owner(&grid, &grounds, key).await?;
+                let stage = stage.for_owner(&grid, &session_record, key).await?;
                 stage
                     .stage_out(
                         &work,
@@ -526,7 +529,7 @@ impl Agent {
                         &outputs,
                         earlier,
                         &labels,
-                        &grounds.grid_prefix,
+                        &session_record.grid_prefix,
                     )
                     .await
             };
@@ -548,15 +551,15 @@ impl Agent {
         let works = self.works.clone();
         let labels = self.labels(key, index);
         let grid = Arc::clone(&self.grid);
-        let grounds = self.grounds.clone();
+        let session_record = self.session_record.clone();
         let working = self.staging.spawn(async move {
             // `publish` retries transient S3 errors itself, so a failure here is final.
             let published = async {
                 let stage = Limit::none()
-                    .apply(stage.for_owner(&grid, &grounds, key))
+                    .apply(stage.for_owner(&grid, &session_record, key))
                     .await?;
                 stage
-                    .publish(&manifest, &labels, &grounds.grid_prefix)
+                    .publish(&manifest, &labels, &session_record.grid_prefix)
                     .await
             };
             let result = works
@@ -573,7 +576,7 @@ impl Agent {
 
     pub(super) fn labels(&self, key: Key, index: u64) -> UploadLabels {
         UploadLabels {
-            cluster: self.grounds.cluster_id.clone(),
+            cluster: self.session_record.cluster_id.clone(),
             job: key.job,
             index,
             attempt: key.attempt,

@@ -1,7 +1,7 @@
 //! Makes a task run in an environment.
 
 use bytes::Bytes;
-use worker_keeper::protocol::Room;
+use worker_keeper::protocol::TaskIsolation;
 
 use super::{
     Environment, PROJECT_VARIABLE,
@@ -72,7 +72,7 @@ pub(super) fn enter(environment: &Environment, kind: Kind, launch: &mut Launch) 
         .take_if(|_| contents.has_editables || !contents.activation.is_empty());
     if let Some(server) = &mut launch.fork_server {
         server.adapt(|_| true, &variables);
-        server.move_into(&Room::default());
+        server.move_into(&TaskIsolation::default());
     }
     launch.add(variables);
     if !contents.activation.is_empty() {

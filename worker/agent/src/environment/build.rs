@@ -53,7 +53,7 @@ const OUTPUT_BYTES: u64 = 32 << 10;
 
 /// A process of a build, which the agent's loop hands to the keeper. It is stopped when the receiver of `done` is dropped.
 #[derive(Debug)]
-pub struct Step {
+pub struct BuildStep {
     /// The attempt that needs the build.
     pub attempt: Key,
     /// The build's directory.
@@ -109,7 +109,7 @@ impl<'a> Build<'a> {
         environments: &'a Environments,
         request: &'a Request<'a>,
     ) -> Result<Self, AttemptError> {
-        let Request { task, places, .. } = request;
+        let Request { task, paths, .. } = request;
         let failed = |error| system("make a directory for the Python environment", &error);
         let draft = environments.store.begin().map_err(failed)?;
         let user = request.user();
@@ -127,7 +127,7 @@ impl<'a> Build<'a> {
                 .unpack(
                     &directory,
                     project,
-                    &places.grounds.grid_prefix,
+                    &paths.session_record.grid_prefix,
                     &task.job.owner,
                 )
                 .await;
@@ -331,7 +331,7 @@ impl<'a> Build<'a> {
         let system_root = self
             .request
             .image
-            .and_then(|image| image.room.sandbox.as_ref())
+            .and_then(|image| image.isolation.sandbox.as_ref())
             .map_or("", |sandbox| &sandbox.root);
         if let Some(bundle) = CA_BUNDLES
             .iter()
@@ -392,11 +392,19 @@ impl<'a> Build<'a> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let overlay = self.draft.folder.join(IMAGE);
         let failed = |error| system("build the Python environment", &error);
-        let mut room = match self.request.image {
-            Some(image) => Some(image.room_in(&self.draft.folder).await.map_err(failed)?),
-            None => task_user::around(self.user, self.environments.sandbox.as_ref()),
+        let mut isolation = match self.request.image {
+            Some(image) => Some(
+                image
+                    .isolation_in(&self.draft.folder)
+                    .await
+                    .map_err(failed)?,
+            ),
+            None => task_user::isolation(self.user, self.environments.sandbox.as_ref()),
         };
-        if let Some(sandbox) = room.as_mut().and_then(|room| room.sandbox.as_mut()) {
+        if let Some(sandbox) = isolation
+            .as_mut()
+            .and_then(|isolation| isolation.sandbox.as_mut())
+        {
             sandbox.writable.push(text(&self.root()));
         }
         let folder = self.draft.folder.clone();
@@ -420,13 +428,13 @@ impl<'a> Build<'a> {
                 resources.memory_mib.max(MEMORY_MIB)
             },
             cpu_milli: resources.cpu_milli.max(1_000),
-            room,
+            isolation,
             overlay: text(&overlay),
             ..Spawn::default()
         };
         let (done, exit) = oneshot::channel();
         // A step that can't be sent drops `done`.
-        let _ = self.environments.steps.send(Step {
+        let _ = self.environments.steps.send(BuildStep {
             attempt: self.request.task.key,
             folder,
             spawn,

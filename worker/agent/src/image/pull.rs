@@ -143,7 +143,7 @@ impl<'a> Pull<'a> {
     /// The root file system of an image.
     pub async fn root(&self, image: &Resolved) -> Result<Arc<Entry>, ImageError> {
         let store = &self.images.store;
-        // Room for one layer must not be made by evicting another of the same image.
+        // Space for one layer must not be made by evicting another of the same image.
         let _stored: Vec<_> = image
             .layers
             .iter()

@@ -27,7 +27,7 @@ pub struct ImageRequest {
     images: Arc<Images>,
     image: Image,
     task: Arc<Task>,
-    places: AttemptPaths,
+    paths: AttemptPaths,
     stage: Stage,
     grid: Arc<Coordinators>,
     resolved: OnceCell<Arc<Resolved>>,
@@ -38,7 +38,7 @@ impl ImageRequest {
     pub fn of(
         images: &Arc<Images>,
         task: &Arc<Task>,
-        places: &AttemptPaths,
+        paths: &AttemptPaths,
         stage: &Stage,
         grid: &Arc<Coordinators>,
     ) -> Option<Self> {
@@ -46,7 +46,7 @@ impl ImageRequest {
             image: task.job.spec.as_ref()?.image.clone()?,
             images: Arc::clone(images),
             task: Arc::clone(task),
-            places: places.clone(),
+            paths: paths.clone(),
             stage: stage.clone(),
             grid: Arc::clone(grid),
             resolved: OnceCell::new(),
@@ -95,7 +95,7 @@ impl ImageRequest {
             )
             .await?;
             let tree = root.folder.join(root::TREE);
-            let work = self.places.directory.join(WORK);
+            let work = self.paths.directory.join(WORK);
             let words_of_job = launch.argv.len();
             process::complete_command(launch, spec, &image)?;
             let account = Account::choose(
@@ -128,18 +128,18 @@ impl ImageRequest {
                 driver.apply(launch, &mut sandbox);
             }
             sandbox.root = tree.to_string_lossy().into_owned();
-            let room = protocol::Room {
+            let isolation = protocol::TaskIsolation {
                 user,
                 sandbox: Some(sandbox),
                 alias: account.map(|account| account.alias),
             };
             if let Some(server) = &mut launch.fork_server {
-                server.move_into(&room);
+                server.move_into(&isolation);
             }
             Ok(Box::new(Pulled {
                 digest: image.digest,
                 root,
-                room,
+                isolation,
             }))
         });
         prepared
@@ -165,7 +165,7 @@ impl ImageRequest {
         let Self {
             images,
             task,
-            places,
+            paths,
             stage,
             grid,
             ..
@@ -178,11 +178,13 @@ impl ImageRequest {
                 self.requester(),
             )?),
             Location::S3(folder) => {
-                let stage = stage.for_owner(grid, &places.grounds, task.key).await?;
+                let stage = stage
+                    .for_owner(grid, &paths.session_record, task.key)
+                    .await?;
                 Source::S3 {
                     folder,
                     stage,
-                    grid_prefix: &places.grounds.grid_prefix,
+                    grid_prefix: &paths.session_record.grid_prefix,
                 }
             }
             Location::Disk(folder) => Source::Disk {
@@ -222,7 +224,7 @@ impl ImageRequest {
     }
 
     fn user(&self) -> u32 {
-        self.places.room.as_ref().map_or(0, TaskUser::user)
+        self.paths.task_user.as_ref().map_or(0, TaskUser::user)
     }
 
     fn failed(&self, failure: &ImageError) -> worker_core::AttemptError {

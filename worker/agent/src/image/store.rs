@@ -174,7 +174,7 @@ impl Store {
         })
     }
 
-    fn make_room(&self, bytes: u64) -> Result<(), ImageError> {
+    fn make_space(&self, bytes: u64) -> Result<(), ImageError> {
         loop {
             let disk = statvfs(&self.folder)?;
             // A pull stops short of the reserve, at which the keeper would kill a running task.
@@ -219,7 +219,7 @@ impl Entry {
 }
 
 impl Draft {
-    /// Makes room for bytes that are about to be written. Also fails once no task waits for the image any more.
+    /// Makes space for bytes that are about to be written. Also fails once no task waits for the image any more.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), ImageError> {
         let image_bytes = self
             .image_bytes
@@ -227,13 +227,13 @@ impl Draft {
             .ok_or_else(|| io::Error::other("the pull was cancelled"))?;
         self.store
             .admit(image_bytes.load(Relaxed).saturating_add(bytes))?;
-        self.store.make_room(bytes)?;
+        self.store.make_space(bytes)?;
         image_bytes.fetch_add(bytes, Relaxed);
         self.bytes += bytes;
         Ok(())
     }
 
-    /// Gives back the room of bytes that were removed.
+    /// Gives back the space of bytes that were removed.
     pub fn release(&mut self, bytes: u64) {
         self.bytes -= bytes;
         lock(&self.store.contents).bytes -= bytes;

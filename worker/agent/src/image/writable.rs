@@ -10,7 +10,7 @@ use std::{
 
 use walkdir::WalkDir;
 use worker_keeper::{
-    protocol::{Room, RootAccess},
+    protocol::{RootAccess, TaskIsolation},
     remove_tree,
 };
 
@@ -41,10 +41,10 @@ pub fn probe(state_dir: &Path, user: u32) -> RootAccess {
 }
 
 impl Pulled {
-    /// The room for one process whose changes to the image go to [`IMAGE`] in `directory`, which must not exist yet.
-    pub async fn room_in(&self, directory: &Path) -> io::Result<Room> {
-        let mut room = self.room.clone();
-        if let Some(sandbox) = room
+    /// The isolation of one process whose changes to the image go to [`IMAGE`] in `directory`, which must not exist yet.
+    pub async fn isolation_in(&self, directory: &Path) -> io::Result<TaskIsolation> {
+        let mut isolation = self.isolation.clone();
+        if let Some(sandbox) = isolation
             .sandbox
             .as_mut()
             .filter(|sandbox| sandbox.root_access() == RootAccess::Copy)
@@ -58,10 +58,10 @@ impl Pulled {
             sandbox.root = copy.to_string_lossy().into_owned();
             let waiter = Arc::new(());
             let wanted = Arc::downgrade(&waiter);
-            let user = room.user;
+            let user = isolation.user;
             tokio::task::spawn_blocking(move || copy_tree(&tree, &copy, user, &wanted)).await??;
         }
-        Ok(room)
+        Ok(isolation)
     }
 }
 

@@ -81,7 +81,7 @@ pub fn closed_above(place: &Path) -> Option<&Path> {
 }
 
 impl TaskUser {
-    /// The room of a task with a user of its own; the home is in the attempt's directory.
+    /// The user and home of a task with a user of its own; the home is in the attempt's directory.
     pub fn of_task(user: u32, directory: &Path) -> Self {
         Self {
             user,
@@ -90,7 +90,7 @@ impl TaskUser {
         }
     }
 
-    /// The room of tasks that share their owner's user. The home persists from task to task.
+    /// The user and home of tasks that share their owner's user. The home persists from task to task.
     pub fn of_owner(user: u32, state_dir: &Path) -> Self {
         Self {
             user,
@@ -99,7 +99,7 @@ impl TaskUser {
         }
     }
 
-    /// The room's user id.
+    /// The user id.
     pub fn user(&self) -> u32 {
         self.user
     }
@@ -148,8 +148,11 @@ impl TaskUser {
 }
 
 /// A user and a sandbox in the keeper's protocol; `None` for user 0, the keeper's own.
-pub fn around(user: u32, sandbox: Option<&protocol::Sandbox>) -> Option<protocol::Room> {
-    (user != 0).then(|| protocol::Room {
+pub fn isolation(
+    user: u32,
+    sandbox: Option<&protocol::Sandbox>,
+) -> Option<protocol::TaskIsolation> {
+    (user != 0).then(|| protocol::TaskIsolation {
         user,
         sandbox: sandbox.cloned(),
         alias: None,
@@ -289,8 +292,8 @@ mod tests {
             files::write(&root.path().join(name), b"x", mode).unwrap();
         }
         fs::hard_link(root.path().join("cached"), directory.join("work/input")).unwrap();
-        let room = TaskUser::of_task(USER, &directory);
-        room.hand_over(&directory, None).unwrap();
+        let task_user = TaskUser::of_task(USER, &directory);
+        task_user.hand_over(&directory, None).unwrap();
         assert_eq!(owner(&directory), (0, USER, 0o710));
         for name in ["work", "home"] {
             assert_eq!(owner(&directory.join(name)), (USER, USER, 0o700));

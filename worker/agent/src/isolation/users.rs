@@ -139,7 +139,12 @@ impl Users {
     }
 
     /// Chooses the user and the home of a task; `is_forked`: a fork server may make its process.
-    pub fn room(&mut self, owner: &str, is_forked: bool, directory: &Path) -> io::Result<TaskUser> {
+    pub fn assign(
+        &mut self,
+        owner: &str,
+        is_forked: bool,
+        directory: &Path,
+    ) -> io::Result<TaskUser> {
         if !is_forked {
             return Ok(TaskUser::of_task(self.free()?, directory));
         }
@@ -275,8 +280,8 @@ mod tests {
 
     fn user(users: &mut Users, owner: &str, is_forked: bool) -> io::Result<u32> {
         users
-            .room(owner, is_forked, Path::new("/t"))
-            .map(|room| room.user())
+            .assign(owner, is_forked, Path::new("/t"))
+            .map(|task_user| task_user.user())
     }
 
     #[test]

@@ -110,7 +110,7 @@ enum ProofError {
 }
 
 /// The worker's certificate files: the stored ones while valid, else new ones. Blocks until a coordinator answers.
-pub fn identity(state_dir: &Path, grounds: &JoinCredentials) -> Result<Files, Problem> {
+pub fn identity(state_dir: &Path, credentials: &JoinCredentials) -> Result<Files, Problem> {
     let folder = state_dir.join(FOLDER);
     let unusable = |error: io::Error| Problem::Value {
         key: "state_dir",
@@ -134,10 +134,11 @@ pub fn identity(state_dir: &Path, grounds: &JoinCredentials) -> Result<Files, Pr
         .ok()
         .and_then(|pem| certificate_validity(&pem));
     // A changed token needs a new certificate: the old token may have been revoked.
-    let mark = files::read(&file("grounds")).is_ok_and(|mark| mark == grounds.mark().as_bytes());
+    let mark =
+        files::read(&file("grounds")).is_ok_and(|mark| mark == credentials.mark().as_bytes());
     let lives = known.is_some_and(|validity| validity.contains(&SystemTime::now()));
     // The authorities may have changed while the certificate lives.
-    files::replace(&kept.ca, grounds.ca_pem().as_bytes()).map_err(unusable)?;
+    files::replace(&kept.ca, credentials.ca_pem().as_bytes()).map_err(unusable)?;
     if mark && lives && kept.key.exists() {
         return Ok(kept);
     }
@@ -149,15 +150,15 @@ pub fn identity(state_dir: &Path, grounds: &JoinCredentials) -> Result<Files, Pr
             key
         }
     };
-    let chain = come_in(grounds, &key)?;
+    let chain = come_in(credentials, &key)?;
     files::replace(&kept.cert, chain.as_bytes()).map_err(unusable)?;
-    files::write(&file("grounds"), grounds.mark().as_bytes(), 0o600).map_err(unusable)?;
+    files::write(&file("grounds"), credentials.mark().as_bytes(), 0o600).map_err(unusable)?;
     Ok(kept)
 }
 
 /// Requests a certificate until a coordinator issues or refuses it.
-fn come_in(grounds: &JoinCredentials, key: &str) -> Result<String, Problem> {
-    let named = if matches!(grounds, JoinCredentials::Token(_)) {
+fn come_in(credentials: &JoinCredentials, key: &str) -> Result<String, Problem> {
+    let named = if matches!(credentials, JoinCredentials::Token(_)) {
         "token"
     } else {
         "identity"
@@ -172,7 +173,7 @@ fn come_in(grounds: &JoinCredentials, key: &str) -> Result<String, Problem> {
     let runtime =
         runtime.map_err(|error| refused(format!("can't request a certificate: {error}")))?;
     loop {
-        match runtime.block_on(grounds.come_in(key)) {
+        match runtime.block_on(credentials.come_in(key)) {
             Ok(chain) => return Ok(chain),
             // A machine's role may be known a little later than the machine runs.
             Err(
@@ -219,7 +220,11 @@ fn host_name() -> String {
 
 /// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
 /// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `grounds` again.
-pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<JoinCredentials>) {
+pub async fn keep_fresh(
+    endpoints: Vec<String>,
+    files: Files,
+    credentials: Option<JoinCredentials>,
+) {
     let mut told = false;
     loop {
         tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
@@ -232,8 +237,8 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Jo
             continue;
         };
         let ended = SystemTime::now() >= window.end;
-        let renewed = match grounds.as_ref().filter(|_| ended) {
-            Some(grounds) => come_in_again(grounds, &files).await,
+        let renewed = match credentials.as_ref().filter(|_| ended) {
+            Some(credentials) => come_in_again(credentials, &files).await,
             None => renew(&endpoints, &files, cert_pem).await,
         };
         match renewed {
@@ -246,11 +251,11 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Jo
     }
 }
 
-async fn come_in_again(grounds: &JoinCredentials, files: &Files) -> Result<(), String> {
+async fn come_in_again(credentials: &JoinCredentials, files: &Files) -> Result<(), String> {
     let key = files::read(&files.key)
         .and_then(files::text)
         .map_err(|error| format!("can't read its key: {error}"))?;
-    let chain = grounds
+    let chain = credentials
         .come_in(&key)
         .await
         .map_err(|error| error.to_string())?;

@@ -46,14 +46,14 @@ mod tests {
     fn a_successor_reads_what_was_left() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(SessionRecord::read(folder.path()), SessionRecord::default());
-        let grounds = SessionRecord {
+        let session_record = SessionRecord {
             session: 3,
             cluster_id: "c".into(),
             grid_prefix: "s3://b/p/".into(),
             limits_folders: true,
         };
-        grounds.write(folder.path()).unwrap();
-        assert_eq!(SessionRecord::read(folder.path()), grounds);
+        session_record.write(folder.path()).unwrap();
+        assert_eq!(SessionRecord::read(folder.path()), session_record);
         fs::write(folder.path().join(FILE), "{").unwrap();
         assert_eq!(SessionRecord::read(folder.path()), SessionRecord::default());
     }

@@ -19,7 +19,7 @@ use crate::{
     session::connection::{ConnectError, Coordinators},
 };
 
-/// The response header with the leader's address, if that is another coordinator and has room for this worker.
+/// The response header with the leader's address, if that is another coordinator and has capacity for this worker.
 const LEADER: &str = "millgrid-leader";
 
 /// Largest message taken from a coordinator: instructions carry the specs of new jobs.

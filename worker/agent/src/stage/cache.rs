@@ -252,9 +252,9 @@ impl Claim<'_> {
         self.fetching = true;
         let file = files::create(&self.partial(), 0o600)?;
         // Nothing is evicted for what wouldn't fit beside an empty cache.
-        check_room(&file, size.saturating_sub(self.cache.ledger().bytes))?;
+        check_space(&file, size.saturating_sub(self.cache.ledger().bytes))?;
         self.reserve(size);
-        check_room(&file, size)?;
+        check_space(&file, size)?;
         Ok(file)
     }
 
@@ -320,7 +320,7 @@ impl Claim<'_> {
 }
 
 /// Fails if writing `bytes` would nearly fill the file's disk and so harm other tasks.
-pub(super) fn check_room(file: &File, bytes: u64) -> io::Result<()> {
+pub(super) fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     let space = rustix::fs::fstatvfs(file)?;
     // Staging stops short of the reserve, at which the keeper would kill a running task for it.
     let margin = worker_core::disk_reserve(space.f_blocks.saturating_mul(space.f_frsize)) * 5 / 4;

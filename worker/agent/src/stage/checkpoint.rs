@@ -52,12 +52,12 @@ pub struct Folder {
 
 impl Stage {
     /// The checkpoints of an attempt's task; makes no request.
-    pub fn checkpoints(&self, grounds: &SessionRecord, key: Key) -> Checkpoints {
+    pub fn checkpoints(&self, session_record: &SessionRecord, key: Key) -> Checkpoints {
         let SessionRecord {
             grid_prefix,
             cluster_id,
             ..
-        } = grounds;
+        } = session_record;
         let url = format!(
             "{grid_prefix}checkpoints/{cluster_id}/{}/{}/",
             key.job, key.ordinal

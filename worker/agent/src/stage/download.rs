@@ -20,7 +20,7 @@ use tokio::{sync::Mutex, time::timeout};
 
 use super::{
     MAX_TRANSFERS, PART_LEN, READ_TIMEOUT, Stage, StageFailure,
-    cache::{Claim, check_room},
+    cache::{Claim, check_space},
     checksum::Checksum,
     failure::{S3ErrorKind, trouble},
     object::ObjectUrl,
@@ -154,8 +154,8 @@ impl Stage {
     ) -> Result<(), StageFailure> {
         let url = object.to_string();
         let head = self.head(object, None).await?;
-        // The archive and its unpacked content both need room.
-        check_room(file, head.size.saturating_mul(2))
+        // The archive and its unpacked content both need space.
+        check_space(file, head.size.saturating_mul(2))
             .map_err(|error| StageFailure::of_disk(&url, &error))?;
         progress::expect(head.size);
         match self.fill(object, &head, file).await {
@@ -410,7 +410,7 @@ impl Part {
         let file = Arc::clone(file);
         let mut offset = std::mem::replace(&mut self.missing.start, end);
         let write = move || {
-            check_room(&file, end - offset)?;
+            check_space(&file, end - offset)?;
             for bytes in batch.iter().flat_map(|bytes| bytes.chunks(WRITE_BYTES)) {
                 file.write_all_at(bytes, offset)?;
                 offset += bytes.len() as u64;

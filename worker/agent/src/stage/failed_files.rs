@@ -87,11 +87,11 @@ impl Stage {
         let Some(quota) = quota.await else {
             return String::new();
         };
-        let room = quota
+        let space = quota
             .limit_bytes
             .saturating_sub(quota.failed_bytes)
             .min(FAILED_BYTES);
-        let chosen = attempt.choose(found, room);
+        let chosen = attempt.choose(found, space);
         let is_limited = chosen.len() < count;
         chosen.iter().for_each(|file| progress::expect(file.size));
         let uploads = stream::iter(chosen)
@@ -107,7 +107,7 @@ impl Stage {
             (true, _) => files,
             (false, true) => format!(
                 "{kept} of {files} (room for {FAILED_FILES} files and {} MiB)",
-                room >> 20
+                space >> 20
             ),
             (false, false) => format!("{kept} of {files} (the upload failed)"),
         };
@@ -186,8 +186,8 @@ impl FailedAttempt {
             .unwrap_or(entry.path())
     }
 
-    /// The files that fit into `room` bytes and have a valid key. One that doesn't fit leaves its room to later ones.
-    fn choose(&self, found: Vec<Candidate>, mut room: u64) -> Vec<Selected> {
+    /// The files that fit into `space` bytes and have a valid key. One that doesn't fit leaves its space to later ones.
+    fn choose(&self, found: Vec<Candidate>, mut space: u64) -> Vec<Selected> {
         let place = Folders {
             limited: true,
             write: vec![self.prefix.clone()],
@@ -204,7 +204,7 @@ impl FailedAttempt {
             let object = ObjectUrl::parse(&url)
                 .ok()
                 .filter(|object| is_valid && object.key.len() <= MAX_KEY_BYTES)?;
-            room = room.checked_sub(size)?;
+            space = space.checked_sub(size)?;
             Some(Selected {
                 path,
                 object,

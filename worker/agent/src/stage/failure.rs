@@ -49,7 +49,7 @@ impl StageFailure {
         }
     }
 
-    /// A failure of the local disk; retryable, since another worker may have room.
+    /// A failure of the local disk; retryable, since another worker may have space.
     pub(super) fn of_disk(subject: &str, error: &std::io::Error) -> StageFailure {
         StageFailure::transient(subject, error)
     }

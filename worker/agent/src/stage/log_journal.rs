@@ -100,7 +100,7 @@ impl Note {
         }
     }
 
-    /// Adds logs. Without room on the disk they are uploaded all the same, unless this agent dies before.
+    /// Adds logs. Without space on the disk they are uploaded all the same, unless this agent dies before.
     pub fn add(&mut self, log: &LeftLog) {
         let LeftLog {
             key:

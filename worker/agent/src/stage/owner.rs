@@ -59,18 +59,18 @@ impl Stage {
     pub async fn for_owner(
         &self,
         grid: &Arc<Coordinators>,
-        grounds: &SessionRecord,
+        session_record: &SessionRecord,
         attempt: Key,
     ) -> Result<Stage, StageFailure> {
         // Without a session on record it isn't known whether the grid limits folders.
-        if !grounds.limits_folders && grounds.session != 0 {
+        if !session_record.limits_folders && session_record.session != 0 {
             return Ok(self.clone());
         }
         let answers = Arc::clone(&self.inner.folders);
         let source = Source {
             grid: Arc::clone(grid),
             answers,
-            session: grounds.session,
+            session: session_record.session,
             attempt,
         };
         let folders = source.folders().await?;

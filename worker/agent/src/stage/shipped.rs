@@ -12,7 +12,7 @@ use std::{
 use proto::v1::Archive;
 use tokio::task::spawn_blocking;
 
-use super::{Stage, StageFailure, cache::check_room, object::ObjectUrl};
+use super::{Stage, StageFailure, cache::check_space, object::ObjectUrl};
 use crate::files;
 
 impl Stage {
@@ -38,7 +38,7 @@ impl Stage {
             detail: format!("{subject}: {}", failure.detail),
             ..failure
         })?;
-        check_room(&content, archive.size)
+        check_space(&content, archive.size)
             .map_err(|error| StageFailure::of_disk(&subject, &error))?;
         // The thread stops when this future is dropped: the directory may then go to another task.
         let waiting = Arc::new(());

@@ -8,7 +8,7 @@ use millgrid_http::download::{DownloadError, Options};
 
 use super::{
     Stage, StageFailure,
-    cache::{Claim, check_room},
+    cache::{Claim, check_space},
     connections::Allowance,
     download::digest,
 };
@@ -91,7 +91,7 @@ impl Stage {
             claim.reserve(size);
             transfer.add(length);
             let write =
-                move || check_room(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
+                move || check_space(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
             tokio::task::spawn_blocking(write)
                 .await
                 .map_err(io::Error::other)

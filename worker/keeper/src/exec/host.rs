@@ -166,25 +166,25 @@ fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
     let mut prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
     prepared.has_terminal = order.terminal.is_some();
     visit
-        .quarters
-        .cell
+        .confinement
+        .sandbox
         .iter()
-        .try_for_each(|cell| cell.receive_guest())?;
+        .try_for_each(|sandbox| sandbox.receive_guest())?;
     let ends = order
         .terminal
-        .map_or_else(pipes, |window| terminal_in(&visit.quarters, window))?;
+        .map_or_else(pipes, |window| terminal_in(&visit.confinement, window))?;
     ends.of_guest
         .iter()
-        .try_for_each(|end| prepared.room.own(end))?;
+        .try_for_each(|end| prepared.isolation.own(end))?;
     ends.of_agent
         .iter()
         .try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
     let [stdin, stdout, stderr] = ends.of_guest.each_ref().map(AsRawFd::as_raw_fd);
-    let spawned = visit.quarters.spawn(
+    let spawned = visit.confinement.spawn(
         prepared,
         Some(stdin),
         [stdout, stderr],
-        visit.mark,
+        visit.tag,
         None,
         &mut Stack::new()?,
     )?;
@@ -203,9 +203,9 @@ fn pipes() -> io::Result<Ends> {
 }
 
 /// A sandbox has terminals of its own, and programs look theirs up by name.
-fn terminal_in(quarters: &Confinement, window: Window) -> io::Result<Ends> {
-    let (master, slave) = match &quarters.cell {
-        Some(cell) => cell.run(move |_| terminal::open(window))?,
+fn terminal_in(confinement: &Confinement, window: Window) -> io::Result<Ends> {
+    let (master, slave) = match &confinement.sandbox {
+        Some(sandbox) => sandbox.run(move |_| terminal::open(window))?,
         None => terminal::open(window)?,
     };
     Ok(Ends {

@@ -145,12 +145,14 @@ fn dial(task: &Watched, target: SocketAddr) -> io::Result<TcpStream> {
     let open = move || socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
     // A socket stays in the network of the thread that made it.
     let socket = match task
-        .quarters
-        .cell
+        .confinement
+        .sandbox
         .as_ref()
-        .filter(|cell| cell.sandbox().network() == Network::None)
+        .filter(|sandbox| sandbox.spec().network() == Network::None)
     {
-        Some(cell) => cell.receive_guest().map(|()| cell.run(move |_| open()))?,
+        Some(sandbox) => sandbox
+            .receive_guest()
+            .map(|()| sandbox.run(move |_| open()))?,
         None => open(),
     };
     let stream = TcpStream::from(socket?);

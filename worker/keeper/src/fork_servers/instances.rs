@@ -18,9 +18,9 @@ impl Servers {
         first.used_ms = now_ms;
         let sandbox = first
             .definition
-            .room
+            .isolation
             .as_ref()
-            .and_then(|room| room.sandbox.as_ref());
+            .and_then(|isolation| isolation.sandbox.as_ref());
         if sandbox.is_none_or(|sandbox| sandbox.root_access() != RootAccess::Overlay) {
             return Some(id.clone());
         }
@@ -64,6 +64,6 @@ impl State {
         let Self::Up { process, .. } = self else {
             return None;
         };
-        process.quarters.server_overlay()
+        process.confinement.server_overlay()
     }
 }

@@ -23,7 +23,7 @@ use worker_core::End;
 use crate::{
     isolation::{confinement::Confinement, sandbox::Sandbox},
     protocol::{SavedLent, Spawn},
-    start::spawn::{Step, explain},
+    start::spawn::{SpawnStep, explain},
     system::{
         process::{self, Reaped},
         process_tree,
@@ -48,11 +48,11 @@ pub(crate) struct ForkedProcess {
 #[derive(Debug)]
 pub(crate) struct Spare {
     pub pid: i32,
-    /// The mark that the spare's descendants inherit.
-    mark: Option<TaskTag>,
+    /// The tag that the spare's descendants inherit.
+    tag: Option<TaskTag>,
     server: Bytes,
     /// The sandbox of its server, and the cgroup of its last task.
-    pub quarters: Confinement,
+    pub confinement: Confinement,
     /// The group of the spare's earlier tasks; empty if it had none, or may not be reused.
     pub group: Bytes,
     stream: UnixStream,
@@ -102,8 +102,8 @@ pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
 
 impl ForkedProcess {
     /// Reads the id that a new process reports; `None` if the kernel's credentials disagree. Must run on the thread
-    /// that starts servers; the read never blocks. `cell` is the server's sandbox.
-    pub fn hear(stream: impl AsFd, cell: Option<&Sandbox>) -> Option<Self> {
+    /// that starts servers; the read never blocks. `sandbox` is the server's sandbox.
+    pub fn hear(stream: impl AsFd, sandbox: Option<&Sandbox>) -> Option<Self> {
         let mut said = [0; 5];
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -122,10 +122,10 @@ impl ForkedProcess {
         })?;
         let [one, two, three, four, _] = said;
         let is_child = move || process::is_child_of_this_thread(writer);
-        let (own_id, is_child) = match cell {
-            Some(cell) => (
+        let (own_id, is_child) = match sandbox {
+            Some(sandbox) => (
                 process_tree::inner_pid(writer)?,
-                cell.run(move |_| is_child()),
+                sandbox.run(move |_| is_child()),
             ),
             None => (writer, is_child()),
         };
@@ -139,17 +139,20 @@ impl ForkedProcess {
 impl Spare {
     pub fn new(
         pid: i32,
-        mark: Option<TaskTag>,
+        tag: Option<TaskTag>,
         server: Bytes,
-        cell: Option<Arc<Sandbox>>,
+        sandbox: Option<Arc<Sandbox>>,
         stream: UnixStream,
         since_ms: u64,
     ) -> Self {
         Self {
             pid,
-            mark,
+            tag,
             server,
-            quarters: Confinement { cell, slot: None },
+            confinement: Confinement {
+                sandbox,
+                slot: None,
+            },
             group: Bytes::new(),
             stream,
             since_ms,
@@ -231,13 +234,13 @@ impl AssignedSpare {
         self.spare.pid
     }
 
-    /// The mark of the process, and so of its task.
-    pub fn mark(&self) -> Option<TaskTag> {
-        self.spare.mark
+    /// The tag of the process, and so of its task.
+    pub fn tag(&self) -> Option<TaskTag> {
+        self.spare.tag
     }
 
-    pub fn quarters(&self) -> &Confinement {
-        &self.spare.quarters
+    pub fn confinement(&self) -> &Confinement {
+        &self.spare.confinement
     }
 
     pub fn server(&self) -> &Bytes {
@@ -280,8 +283,8 @@ impl AssignedSpare {
                 cpu_ms: cpu_ms.into(),
                 max_memory_kib: kib.into(),
             }),
-            (12, [1, errno, _]) => unable(Step::Stdout, errno),
-            (12, [2, errno, _]) => unable(Step::Directory, errno),
+            (12, [1, errno, _]) => unable(SpawnStep::Stdout, errno),
+            (12, [2, errno, _]) => unable(SpawnStep::Directory, errno),
             _ => TaskMessage::Nothing,
         }
     }

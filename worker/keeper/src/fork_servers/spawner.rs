@@ -55,11 +55,11 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
         };
         let ready = wait(shared, &coming, due);
         for (id, stream) in ready.into_iter().filter_map(|number| coming.get(number)) {
-            let cell = shared.lock().servers.cell(id);
-            let born = ForkedProcess::hear(stream, cell.as_deref());
+            let sandbox = shared.lock().servers.sandbox(id);
+            let born = ForkedProcess::hear(stream, sandbox.as_deref());
             shared
                 .lock()
-                .came(id, born, shared.next_mark(), boottime_ms());
+                .came(id, born, shared.next_tag(), boottime_ms());
         }
         shared.forked.notify_all();
     }
@@ -106,7 +106,7 @@ fn start(
         mut env,
         directory,
         log_path,
-        room,
+        isolation,
         ..
     } = definition;
     env.push(format!("{VARIABLE}={}", super::CONTROL).into());
@@ -120,14 +120,14 @@ fn start(
         argv,
         env,
         directory,
-        room,
+        isolation,
         overlay,
         ..Spawn::default()
     };
     let prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
     let (ours, theirs) = UnixStream::pair()?;
-    let quarters = shared.quarters(&spawn, Tenant::Server)?;
-    let spawned = quarters.spawn(
+    let confinement = shared.confinement(&spawn, Tenant::Server)?;
+    let spawned = confinement.spawn(
         prepared,
         None,
         [log.as_raw_fd(); 2],
@@ -135,5 +135,5 @@ fn start(
         Some(theirs.as_raw_fd()),
         stack,
     )?;
-    Ok((spawned.pid, ours, quarters, Arc::new(log)))
+    Ok((spawned.pid, ours, confinement, Arc::new(log)))
 }

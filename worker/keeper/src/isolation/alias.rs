@@ -33,10 +33,10 @@ pub(crate) struct Alias {
 }
 
 impl Alias {
-    /// Makes the namespace that a room asks for, if any. The calling thread must be outside any sandbox, with all signals blocked.
-    pub fn of(room: Option<&protocol::Room>) -> io::Result<Option<Alias>> {
+    /// Makes the namespace that a task's isolation asks for, if any. The calling thread must be outside any sandbox, with all signals blocked.
+    pub fn of(isolation: Option<&protocol::TaskIsolation>) -> io::Result<Option<Alias>> {
         let Some((own, protocol::Alias { user, group })) =
-            room.and_then(|room| Some((room.user, room.alias?)))
+            isolation.and_then(|isolation| Some((isolation.user, isolation.alias?)))
         else {
             return Ok(None);
         };

@@ -17,7 +17,7 @@ use crate::{
 /// A sandbox and a cgroup, kept in place for as long as any copy of this value lives.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Confinement {
-    pub cell: Option<Arc<Sandbox>>,
+    pub sandbox: Option<Arc<Sandbox>>,
     pub slot: Option<Arc<Slot>>,
 }
 
@@ -28,24 +28,24 @@ impl Confinement {
         prepared: Prepared,
         inlet: Option<RawFd>,
         outlets: [RawFd; 2],
-        mark: Option<TaskTag>,
+        tag: Option<TaskTag>,
         control: Option<RawFd>,
         stack: &mut Stack,
     ) -> io::Result<Spawned> {
-        let make = self.spawning(prepared, inlet, outlets, mark, control);
-        match &self.cell {
-            Some(cell) => cell.run(make),
+        let make = self.spawning(prepared, inlet, outlets, tag, control);
+        match &self.sandbox {
+            Some(sandbox) => sandbox.run(make),
             None => make(stack),
         }
     }
 
-    /// The function that makes the process. If there is a cell, the cell's thread must run it.
+    /// The function that makes the process. If there is a sandbox, the sandbox's thread must run it.
     pub fn spawning(
         &self,
         prepared: Prepared,
         inlet: Option<RawFd>,
         outlets: [RawFd; 2],
-        mark: Option<TaskTag>,
+        tag: Option<TaskTag>,
         control: Option<RawFd>,
     ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
         let cgroups = self
@@ -53,19 +53,19 @@ impl Confinement {
             .as_deref()
             .map(Slot::entrances)
             .unwrap_or_default();
-        move |stack| spawn(&prepared, inlet, outlets, mark, &cgroups, control, stack)
+        move |stack| spawn(&prepared, inlet, outlets, tag, &cgroups, control, stack)
     }
 
     /// See [`Sandbox::server_overlay`].
     pub fn server_overlay(&self) -> Option<&ServerOverlay> {
-        self.cell.as_ref()?.server_overlay()
+        self.sandbox.as_ref()?.server_overlay()
     }
 
     /// See [`Sandbox::orphans`]; none without a sandbox.
-    pub fn orphans(&self, mark: Option<TaskTag>) -> Vec<i32> {
-        self.cell
+    pub fn orphans(&self, tag: Option<TaskTag>) -> Vec<i32> {
+        self.sandbox
             .as_ref()
-            .map(|cell| cell.orphans(mark))
+            .map(|sandbox| sandbox.orphans(tag))
             .unwrap_or_default()
     }
 }

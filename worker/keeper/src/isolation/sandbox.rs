@@ -113,17 +113,13 @@ impl Sandboxes {
 
     /// Whether a task could get this sandbox now, without a new cell.
     pub fn has_idle(&self, sandbox: &protocol::Sandbox) -> bool {
-        self.idle()
-            .iter()
-            .any(|(cell, _)| cell.sandbox() == sandbox)
+        self.idle().iter().any(|(cell, _)| cell.spec() == sandbox)
     }
 
     /// Cells of other images stay for their own tasks.
     fn take_idle(&self, sandbox: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
         let mut idle = self.idle();
-        let newest = idle
-            .iter()
-            .rposition(|(cell, _)| cell.sandbox() == sandbox)?;
+        let newest = idle.iter().rposition(|(cell, _)| cell.spec() == sandbox)?;
         Some(idle.remove(newest).0)
     }
 
@@ -135,9 +131,7 @@ impl Sandboxes {
             .is_some_and(|lent| !lent.release(Some(overlay)))
         {
             cell.kill();
-        } else if cell.tenant() == Tenant::Task
-            && !cell.sandbox().is_of_one_task()
-            && cell.is_clean()
+        } else if cell.tenant() == Tenant::Task && !cell.spec().is_of_one_task() && cell.is_clean()
         {
             self.idle().push((cell, Instant::now()));
         }

@@ -10,10 +10,10 @@ use rustix::fs::{Gid, Uid, fchown};
 
 use crate::{isolation::alias::Alias, protocol};
 
-/// The umask of tasks that run as a separate user or in a sandbox. The keeper's own may be stricter; a cell's is 0.
+/// The umask of tasks that run as a separate user or in a sandbox. The keeper's own may be stricter; that of a sandbox's thread is 0.
 const MASK: libc::mode_t = 0o022;
 
-/// See `Room` of the protocol.
+/// See `TaskIsolation` of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Isolation {
     /// The user id; none: the keeper's own.
@@ -22,22 +22,24 @@ pub(crate) struct Isolation {
 }
 
 impl protocol::Spawn {
-    /// The sandbox of the order's room.
+    /// The sandbox that the order asks for.
     pub(crate) fn sandbox(&self) -> Option<&protocol::Sandbox> {
-        self.room.as_ref()?.sandbox.as_ref()
+        self.isolation.as_ref()?.sandbox.as_ref()
     }
 }
 
 impl Isolation {
-    /// The room that the agent ordered; with `None` the process runs as the keeper does.
-    pub fn of(room: Option<&protocol::Room>) -> Isolation {
+    /// The isolation that the agent ordered; with `None` the process runs as the keeper does.
+    pub fn of(isolation: Option<&protocol::TaskIsolation>) -> Isolation {
         Isolation {
-            user: room.map(|room| room.user).filter(|user| *user != 0),
-            is_sandboxed: room.is_some_and(|room| room.sandbox.is_some()),
+            user: isolation
+                .map(|isolation| isolation.user)
+                .filter(|user| *user != 0),
+            is_sandboxed: isolation.is_some_and(|isolation| isolation.sandbox.is_some()),
         }
     }
 
-    /// The keeper's process id as its children in this room see it: a parent outside their pid namespace is 0.
+    /// The keeper's process id as its children with this isolation see it: a parent outside their pid namespace is 0.
     pub fn keeper(&self) -> i32 {
         if self.is_sandboxed {
             0
@@ -46,7 +48,7 @@ impl Isolation {
         }
     }
 
-    /// Whether the room's processes are those of another user, who can't reach into the keeper.
+    /// Whether the processes are those of another user, who can't reach into the keeper.
     pub fn is_apart(&self) -> bool {
         self.user.is_some()
     }
@@ -59,7 +61,7 @@ impl Isolation {
         }
     }
 
-    /// Enters the room irreversibly; on false, `errno` says why not.
+    /// Takes on the user and drops privileges, irreversibly; on false, `errno` says why not.
     ///
     /// # Safety
     ///

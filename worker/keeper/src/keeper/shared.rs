@@ -40,11 +40,11 @@ pub(crate) struct Shared {
     table: Mutex<ProcessTable>,
     /// The output pipes of tasks.
     pub streams: Streams,
-    /// An epoll set, ready when the pipe of a task that reads has room again.
-    pub rooms: Arc<OwnedFd>,
-    pub marks: Option<TagAllocator>,
+    /// An epoll set, ready when the pipe of a task that reads has space again.
+    pub writable_inputs: Arc<OwnedFd>,
+    pub tags: Option<TagAllocator>,
     /// Sandboxes that wait for tasks.
-    pub cells: Sandboxes,
+    pub sandboxes: Sandboxes,
     /// `None` where the keeper may not create cgroups.
     pub cgroups: Option<Arc<Cgroups>>,
     /// A spawning thread has something to do.
@@ -91,12 +91,12 @@ impl Shared {
         Ok(Shared {
             table: Mutex::new(table),
             streams: Streams::new()?,
-            rooms: Arc::new(
+            writable_inputs: Arc::new(
                 epoll::create(epoll::CreateFlags::CLOEXEC)
                     .map_err(KeeperError::system("make an epoll set"))?,
             ),
-            marks: TagAllocator::new(),
-            cells: Sandboxes::default(),
+            tags: TagAllocator::new(),
+            sandboxes: Sandboxes::default(),
             cgroups,
             ordered: Condvar::new(),
             entered: Condvar::new(),
@@ -126,25 +126,28 @@ impl Shared {
         }
     }
 
-    /// The mark for a new task; `None` if this system doesn't support marks.
-    pub fn next_mark(&self) -> Option<TaskTag> {
-        self.marks.as_ref().map(TagAllocator::next)
+    /// The tag for a new task; `None` if this system doesn't support tags.
+    pub fn next_tag(&self) -> Option<TaskTag> {
+        self.tags.as_ref().map(TagAllocator::next)
     }
 
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
-    pub fn quarters(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
-        let user = spawn.room.as_ref().map_or(0, |room| room.user);
+    pub fn confinement(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
+        let user = spawn
+            .isolation
+            .as_ref()
+            .map_or(0, |isolation| isolation.user);
         let occupant = Occupant {
             tenant,
             user,
             overlay: spawn.overlay.as_str().into(),
         };
-        let cell = spawn
+        let sandbox = spawn
             .sandbox()
-            .map(|sandbox| self.cells.take(sandbox, occupant))
+            .map(|sandbox| self.sandboxes.take(sandbox, occupant))
             .transpose()?;
         Ok(Confinement {
-            cell,
+            sandbox,
             slot: self.slot(Limits::of(spawn))?,
         })
     }
@@ -162,7 +165,7 @@ impl Shared {
     pub fn tell(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
         let left: Vec<EndedTask> = tasks
             .into_iter()
-            .map(|task| task.settle(&self.streams, &self.cells))
+            .map(|task| task.settle(&self.streams, &self.sandboxes))
             .collect();
         let mut table = self.lock();
         let now = now();
@@ -260,11 +263,11 @@ impl Shared {
             .collect()
     }
 
-    /// Drains the events of [`Shared::rooms`]; each writable pipe fires once.
-    pub fn found_room(&self) {
+    /// Drains the events of [`Shared::writable_inputs`]; each writable pipe fires once.
+    pub fn clear_writable_inputs(&self) {
         let mut events: Vec<epoll::Event> = Vec::with_capacity(64);
         let _ = epoll::wait(
-            &*self.rooms,
+            &*self.writable_inputs,
             spare_capacity(&mut events),
             Some(&Timespec {
                 tv_sec: 0,

@@ -20,7 +20,7 @@ pub(crate) struct Prepared {
     pub arguments: Strings,
     pub environment: Strings,
     pub directory: CString,
-    pub room: Isolation,
+    pub isolation: Isolation,
     pub alias: Option<Alias>,
     /// The process's standard output is a terminal, whose session it is to lead.
     pub has_terminal: bool,
@@ -82,11 +82,11 @@ impl Prepared {
         let Some(program) = spawn.argv.first().filter(|program| !program.is_empty()) else {
             return Err((End::CommandNotFound, "the command is empty".into()));
         };
-        let room = Isolation::of(spawn.room.as_ref());
+        let isolation = Isolation::of(spawn.isolation.as_ref());
         if spawn
             .sandbox()
             .is_some_and(|sandbox| sandbox.root.is_empty())
-            && !room.is_apart()
+            && !isolation.is_apart()
         {
             return Err((
                 End::NotStarted,
@@ -99,9 +99,9 @@ impl Prepared {
             environment: Strings::new(&spawn.env)
                 .ok_or_else(|| has_zero("an environment variable"))?,
             directory: string(spawn.directory.as_bytes(), "the directory")?,
-            room,
+            isolation,
             has_terminal: false,
-            alias: Alias::of(spawn.room.as_ref()).map_err(|error| {
+            alias: Alias::of(spawn.isolation.as_ref()).map_err(|error| {
                 (
                     End::NotStarted,
                     format!("cannot make a user namespace for the image's user: {error}"),

@@ -81,25 +81,25 @@ pub(crate) struct Spawned {
 /// Makes a process and returns when its program is loaded, or could not be.
 ///
 /// The process reads from `inlet` or `/dev/null`, writes standard output and standard error to `outlets`, and moves
-/// itself into `cgroups`; `control` becomes its descriptor [`crate::fork_servers::CONTROL`]. Without a mark it becomes a
+/// itself into `cgroups`; `control` becomes its descriptor [`crate::fork_servers::CONTROL`]. Without a tag it becomes a
 /// subreaper. Fails if no process was created. All signals must be blocked in the calling thread, which must outlive
 /// the process.
 pub(crate) fn spawn(
     prepared: &Prepared,
     inlet: Option<c_int>,
     outlets: [c_int; 2],
-    mark: Option<TaskTag>,
+    tag: Option<TaskTag>,
     cgroups: &[c_int],
     control: Option<c_int>,
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
-    let parent = prepared.room.keeper();
+    let parent = prepared.isolation.keeper();
     let files = descriptors::limit();
     let mut birth = ChildSetup {
         prepared,
         inlet,
         outlets,
-        mark,
+        tag,
         cgroups,
         control,
         parent,
@@ -135,17 +135,17 @@ struct ChildSetup<'a> {
     prepared: &'a Prepared,
     inlet: Option<c_int>,
     outlets: [c_int; 2],
-    mark: Option<TaskTag>,
+    tag: Option<TaskTag>,
     cgroups: &'a [c_int],
     control: Option<c_int>,
     parent: i32,
     files: Option<&'a libc::rlimit>,
-    failed: Option<(Step, c_int)>,
+    failed: Option<(SpawnStep, c_int)>,
 }
 
 /// The steps between clone and exec, for saying which one failed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Step {
+pub(crate) enum SpawnStep {
     Group,
     Cgroup,
     Orphaned,
@@ -176,7 +176,7 @@ extern "C" fn be_born(birth: *mut c_void) -> c_int {
 /// # Safety
 ///
 /// Runs in a process that shares its parent's memory: system calls only.
-unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (Step, c_int) {
+unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (SpawnStep, c_int) {
     let prepared = birth.prepared;
     // SAFETY: system calls on valid, null-terminated strings; the signal set is initialised by sigemptyset.
     unsafe {
@@ -185,48 +185,48 @@ unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (Step, c_int) {
             false => libc::setpgid(0, 0) == 0,
         };
         if !leads {
-            return (Step::Group, errno());
+            return (SpawnStep::Group, errno());
         }
         if !bind_to(birth.parent) {
-            return (Step::Orphaned, errno());
+            return (SpawnStep::Orphaned, errno());
         }
-        let marked = match birth.mark {
-            Some(mark) => mark.put_on(0),
+        let tagged = match birth.tag {
+            Some(tag) => tag.put_on(0),
             None => libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0,
         };
-        if !marked {
-            return (Step::Mark, errno());
+        if !tagged {
+            return (SpawnStep::Mark, errno());
         }
         if birth
             .cgroups
             .iter()
             .any(|file| libc::write(*file, b"0".as_ptr().cast(), 1) != 1)
         {
-            return (Step::Cgroup, errno());
+            return (SpawnStep::Cgroup, errno());
         }
         if let Some(inlet) = birth.inlet
             && libc::dup2(inlet, libc::STDIN_FILENO) < 0
         {
-            return (Step::Stdin, errno());
+            return (SpawnStep::Stdin, errno());
         }
         if libc::dup2(birth.outlets[0], libc::STDOUT_FILENO) < 0 {
-            return (Step::Stdout, errno());
+            return (SpawnStep::Stdout, errno());
         }
         if libc::dup2(birth.outlets[1], libc::STDERR_FILENO) < 0 {
-            return (Step::Stderr, errno());
+            return (SpawnStep::Stderr, errno());
         }
         if let Some(control) = birth.control
             && !hand_down(control, CONTROL)
         {
-            return (Step::Control, errno());
+            return (SpawnStep::Control, errno());
         }
         // Privileges are dropped after the steps that need them, and before any path from the task is touched.
-        if !prepared.room.enter(prepared.alias.as_ref()) {
-            return (Step::Room, errno());
+        if !prepared.isolation.enter(prepared.alias.as_ref()) {
+            return (SpawnStep::Room, errno());
         }
         // Changing the user clears the parent-death signal.
         if !bind_to(birth.parent) {
-            return (Step::Orphaned, errno());
+            return (SpawnStep::Orphaned, errno());
         }
         // Closing descriptors at exec is too late: a directory or a program below `/proc/self/fd` would reach the keeper's
         // open folders, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
@@ -237,19 +237,19 @@ unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (Step, c_int) {
         };
         libc::syscall(libc::SYS_close_range, last_own + 1, libc::c_uint::MAX, 0);
         if libc::chdir(prepared.directory.as_ptr()) != 0 {
-            return (Step::Directory, errno());
+            return (SpawnStep::Directory, errno());
         }
         // Handled signals become default by themselves at exec, and the keeper ignores none.
         let mut none = std::mem::MaybeUninit::uninit();
         libc::sigemptyset(none.as_mut_ptr());
         if libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut()) != 0 {
-            return (Step::Signals, errno());
+            return (SpawnStep::Signals, errno());
         }
         if let Some(files) = birth.files {
             // The child shares memory with the keeper, but not limits. A failure only leaves the limit higher.
             libc::setrlimit(libc::RLIMIT_NOFILE, files);
         }
-        (Step::Program, execute(prepared))
+        (SpawnStep::Program, execute(prepared))
     }
 }
 
@@ -337,18 +337,23 @@ fn errno() -> c_int {
 }
 
 /// Turns a failed step into the end and the message that the agent gets.
-pub(crate) fn explain(command: &str, directory: &str, step: Step, errno: c_int) -> (End, String) {
+pub(crate) fn explain(
+    command: &str,
+    directory: &str,
+    step: SpawnStep,
+    errno: c_int,
+) -> (End, String) {
     let reason = io::Error::from_raw_os_error(errno);
     let of_machine = matches!(
         errno,
         libc::ENOMEM | libc::EAGAIN | libc::EMFILE | libc::ENFILE | libc::EIO
     );
     match step {
-        Step::Program if of_machine => (
+        SpawnStep::Program if of_machine => (
             End::NotStarted,
             format!("cannot load `{command}`: {reason}"),
         ),
-        Step::Program
+        SpawnStep::Program
             if matches!(
                 errno,
                 libc::ENOENT | libc::ENOTDIR | libc::ELOOP | libc::ENAMETOOLONG
@@ -360,11 +365,11 @@ pub(crate) fn explain(command: &str, directory: &str, step: Step, errno: c_int) 
                 missing.unwrap_or_else(|| format!("`{command}` was not found")),
             )
         }
-        Step::Program => (
+        SpawnStep::Program => (
             End::CommandNotExecutable,
             format!("`{command}` cannot be executed: {reason}"),
         ),
-        Step::Directory if !of_machine => (
+        SpawnStep::Directory if !of_machine => (
             End::CommandNotExecutable,
             format!("cannot change to directory `{directory}`: {reason}"),
         ),

@@ -1,6 +1,6 @@
 //! Makes the processes of tasks. A thread sleeps while its new process loads a program, so there are a few spawning threads.
 //!
-//! A sandboxed process is made by the thread of its cell, and no other thread waits for that: each wake-up of a thread costs
+//! A sandboxed process is made by the thread of its sandbox, and no other thread waits for that: each wake-up of a thread costs
 //! a few percent of a tiny task.
 
 use std::{
@@ -52,16 +52,19 @@ pub(crate) fn run(shared: &Arc<Shared>, mut stack: Stack) -> ! {
     }
 }
 
-/// Has the waiting orders made. The caller, who must block all signals, passes the first to an idle cell itself where that
+/// Has the waiting orders made. The caller, who must block all signals, passes the first to an idle sandbox itself where that
 /// involves no waiting.
 pub(crate) fn dispatch(shared: &Arc<Shared>) {
     let is_quick = |spawn: &Spawn| {
         spawn.fork_server.is_empty()
             && !Limits::of(spawn).need_new_group()
-            && spawn.room.as_ref().is_some_and(|room| room.alias.is_none())
+            && spawn
+                .isolation
+                .as_ref()
+                .is_some_and(|isolation| isolation.alias.is_none())
             && spawn
                 .sandbox()
-                .is_some_and(|sandbox| shared.cells.has_idle(sandbox))
+                .is_some_and(|sandbox| shared.sandboxes.has_idle(sandbox))
     };
     let mut table = shared.lock();
     let quick = if table.core.peek_order().is_some_and(is_quick) {
@@ -106,9 +109,9 @@ fn make(
     }
     let inlet = made.input.as_ref().and_then(Input::descriptor);
     let spawn =
-        made.quarters
-            .spawning(prepared, inlet, made.written.descriptors(), made.mark, None);
-    let Some(cell) = made.quarters.cell.clone() else {
+        made.confinement
+            .spawning(prepared, inlet, made.written.descriptors(), made.tag, None);
+    let Some(sandbox) = made.confinement.sandbox.clone() else {
         let spawned = spawn(stack.expect("only spawning threads take orders without a sandbox"));
         return enter(
             shared,
@@ -123,7 +126,7 @@ fn make(
         );
     };
     let shared = Arc::clone(shared);
-    cell.begin(move |stack| {
+    sandbox.begin(move |stack| {
         let tried = SpawnResult {
             key,
             number,
@@ -149,30 +152,30 @@ fn prepare(
     let prepared = Prepared::new(&spawn)?;
     let input = spawn
         .takes_input
-        .then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));
+        .then(|| Input::new(Arc::clone(&shared.writable_inputs), &prepared.isolation));
     let input = input
         .transpose()
         .map_err(|error| cannot_make("pipe", error))?;
     let written = shared
         .streams
-        .open(&spawn, &prepared.room)
+        .open(&spawn, &prepared.isolation)
         .map_err(|error| cannot_make("pipe", error))?;
     let forked = fork(shared, &spawn, &written);
-    let (mark, quarters) = match &forked {
-        Some(lent) => (lent.mark(), Ok(lent.quarters().clone())),
-        None => (shared.next_mark(), shared.quarters(&spawn, Tenant::Task)),
+    let (tag, confinement) = match &forked {
+        Some(lent) => (lent.tag(), Ok(lent.confinement().clone())),
+        None => (shared.next_tag(), shared.confinement(&spawn, Tenant::Task)),
     };
-    match quarters {
-        Ok(quarters) => {
+    match confinement {
+        Ok(confinement) => {
             let disk = spawn.disk.take().map(Arc::new);
             let memory_mib = spawn.memory_mib;
             let made = RunningProcess {
-                quarters,
+                confinement,
                 disk,
                 verdict: None,
                 input,
                 written,
-                mark,
+                tag,
                 memory_mib,
                 spawn,
                 visits: None,
@@ -247,7 +250,7 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSp
     let mut spare = fork_servers::spare(shared, wanted)?;
     let admitted = limit(shared, &mut spare, Limits::of(wanted)).and_then(|()| {
         spare
-            .quarters
+            .confinement
             .server_overlay()
             .map_or(Ok(()), |overlay| overlay.lend(wanted.overlay.as_ref()))
     });
@@ -262,14 +265,14 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSp
     };
     // The id is safe to signal: the spare is not reaped before this spawn has finished.
     process::signal_group(spare.pid, libc::SIGKILL);
-    if let Some(cell) = spare
-        .quarters
-        .cell
+    if let Some(sandbox) = spare
+        .confinement
+        .sandbox
         .as_ref()
-        .filter(|cell| cell.server_overlay().is_some())
+        .filter(|sandbox| sandbox.server_overlay().is_some())
     {
         // The overlay stays claimed, so the server has to start again.
-        cell.kill();
+        sandbox.kill();
     }
     shared.lock().servers.given_up(&spare);
     None
@@ -278,16 +281,16 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSp
 /// Moves a spare into a cgroup with these limits, unless it has one from its last task.
 fn limit(shared: &Shared, spare: &mut Spare, limits: Limits) -> io::Result<()> {
     if spare
-        .quarters
+        .confinement
         .slot
         .as_ref()
         .is_some_and(|slot| slot.limits() == limits)
     {
         return Ok(());
     }
-    spare.quarters.slot = shared.slot(limits)?;
+    spare.confinement.slot = shared.slot(limits)?;
     spare
-        .quarters
+        .confinement
         .slot
         .as_ref()
         .map_or(Ok(()), |slot| slot.admit(spare.pid))

@@ -32,7 +32,7 @@ pub(crate) struct Input {
     /// The read end, which tells how much is unread. `None` if a keeper that didn't keep it has started the task.
     reader: Option<OwnedFd>,
     /// The epoll set that signals when a full pipe is writable again.
-    rooms: Arc<OwnedFd>,
+    writable_inputs: Arc<OwnedFd>,
     /// The bytes written so far.
     offset: u64,
     /// The unwritten part of the latest piece.
@@ -48,20 +48,20 @@ pub(crate) struct Input {
 pub(crate) enum Ready {
     /// The pipe wants the piece at this offset.
     For(u64),
-    /// No piece is wanted now: there is no room (see [`Input::new`]), or the next piece was asked for already.
+    /// No piece is wanted now: there is no space (see [`Input::new`]), or the next piece was asked for already.
     Later,
     /// No more pieces are wanted: the last one was written, or the pipe has failed.
     Never,
 }
 
 impl Input {
-    /// Makes the pipe. `rooms` is an epoll set that is ready once the pipe has room after [`Ready::Later`].
-    pub fn new(rooms: Arc<OwnedFd>, room: &Isolation) -> io::Result<Input> {
+    /// Makes the pipe. `writable_inputs` is an epoll set that is ready once the pipe has space after [`Ready::Later`].
+    pub fn new(writable_inputs: Arc<OwnedFd>, isolation: &Isolation) -> io::Result<Input> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
-        room.own(&reader)?;
+        isolation.own(&reader)?;
         fcntl_setfl(&writer, OFlags::NONBLOCK)?;
         epoll::add(
-            &*rooms,
+            &*writable_inputs,
             &writer,
             epoll::EventData::new_u64(0),
             epoll::EventFlags::ONESHOT,
@@ -71,7 +71,7 @@ impl Input {
         Ok(Input {
             writer,
             reader,
-            rooms,
+            writable_inputs,
             offset: 0,
             rest: Bytes::new(),
             last: false,
@@ -97,7 +97,11 @@ impl Input {
     }
 
     /// The same input after an upgrade; the next welcome has it go on.
-    pub fn restore(rooms: Arc<OwnedFd>, saved: SavedInput, files: &Inherited) -> io::Result<Input> {
+    pub fn restore(
+        writable_inputs: Arc<OwnedFd>,
+        saved: SavedInput,
+        files: &Inherited,
+    ) -> io::Result<Input> {
         let SavedInput {
             writer_fd,
             reader_fd,
@@ -111,7 +115,7 @@ impl Input {
             .transpose()?;
         if let Some(writer) = &writer {
             epoll::add(
-                &*rooms,
+                &*writable_inputs,
                 writer,
                 epoll::EventData::new_u64(0),
                 epoll::EventFlags::ONESHOT,
@@ -120,7 +124,7 @@ impl Input {
         Ok(Input {
             writer,
             reader,
-            rooms,
+            writable_inputs,
             offset,
             rest,
             last,
@@ -168,7 +172,7 @@ impl Input {
         }
     }
 
-    /// Writes what is left of a piece, as far as there is room. The next piece is wanted once there is room for more.
+    /// Writes what is left of a piece, as far as there is space. The next piece is wanted once there is space for more.
     pub fn go_on(&mut self) -> Ready {
         self.requested = false;
         let Some(writer) = &self.writer else {
@@ -181,7 +185,7 @@ impl Input {
                     self.offset += length as u64;
                 }
                 Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => return self.wait_for_room(writer),
+                Err(Errno::AGAIN) => return self.wait_for_space(writer),
                 Err(_) => return Ready::Never,
             }
         }
@@ -190,15 +194,20 @@ impl Input {
         }
         let mut writable = [PollFd::new(writer, PollFlags::OUT)];
         if !matches!(poll(&mut writable, Some(&Timespec::default())), Ok(1..)) {
-            return self.wait_for_room(writer);
+            return self.wait_for_space(writer);
         }
         self.requested = true;
         Ready::For(self.offset)
     }
 
-    fn wait_for_room(&self, writer: &OwnedFd) -> Ready {
+    fn wait_for_space(&self, writer: &OwnedFd) -> Ready {
         let once = epoll::EventFlags::OUT | epoll::EventFlags::ONESHOT;
-        let heard = epoll::modify(&*self.rooms, writer, epoll::EventData::new_u64(0), once);
+        let heard = epoll::modify(
+            &*self.writable_inputs,
+            writer,
+            epoll::EventData::new_u64(0),
+            once,
+        );
         if heard.is_ok() {
             Ready::Later
         } else {

@@ -105,11 +105,16 @@ impl Streams {
     }
 
     /// Makes the pipes of a task.
-    pub fn open(&self, spawn: &Spawn, room: &Isolation) -> io::Result<Written> {
+    pub fn open(&self, spawn: &Spawn, isolation: &Isolation) -> io::Result<Written> {
         let is_named =
-            !spawn.fork_server.is_empty() && (room.is_apart() || spawn.sandbox().is_some());
-        let pipe =
-            |path: &String| self.pipe(path, is_named.then(|| format!("{path}.pipe").into()), room);
+            !spawn.fork_server.is_empty() && (isolation.is_apart() || spawn.sandbox().is_some());
+        let pipe = |path: &String| {
+            self.pipe(
+                path,
+                is_named.then(|| format!("{path}.pipe").into()),
+                isolation,
+            )
+        };
         Ok(Written {
             pipes: [pipe(&spawn.stdout_path)?, pipe(&spawn.stderr_path)?],
         })
@@ -119,13 +124,13 @@ impl Streams {
         &self,
         path: &str,
         name: Option<PathBuf>,
-        room: &Isolation,
+        isolation: &Isolation,
     ) -> io::Result<(u64, Arc<Pipe>)> {
         let (reader, writer) = match &name {
             Some(name) => named_pipe(name)?,
             None => pipe_with(PipeFlags::CLOEXEC)?,
         };
-        room.own(&writer)?;
+        isolation.own(&writer)?;
         // Only the read end is non-blocking: programs expect their writes to block.
         fcntl_setfl(&reader, OFlags::NONBLOCK)?;
         let number = self.newest.fetch_add(1, Ordering::Relaxed);

@@ -85,9 +85,9 @@ pub(crate) fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
 }
 
 /// Asks a process that leads a group to end, and all that belongs to its task. `adopted` are its orphans in a sandbox.
-pub(crate) fn tell(leader: i32, mark: Option<TaskTag>, adopted: Vec<i32>, signal: i32) {
+pub(crate) fn tell(leader: i32, tag: Option<TaskTag>, adopted: Vec<i32>, signal: i32) {
     let left = children(std::process::id() as i32).into_iter();
-    let orphans = left.filter(|pid| *pid != leader && mark.is_some() && TaskTag::of(*pid) == mark);
+    let orphans = left.filter(|pid| *pid != leader && tag.is_some() && TaskTag::of(*pid) == tag);
     let all = with_descendants(
         std::iter::once(leader)
             .chain(orphans)

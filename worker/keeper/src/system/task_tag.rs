@@ -1,4 +1,4 @@
-//! Marks: an inherited resource limit that identifies the task of an orphaned process.
+//! Tags: an inherited resource limit that identifies the task of an orphaned process.
 //!
 //! Limits survive fork and exec. A process can change its group, session, name or environment with one call, but can't
 //! raise a hard limit. `RLIMIT_RTTIME` is normally unlimited, and a hundred thousand years are as good, so each task
@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-/// The highest mark, more cpu time than any process will use: 146,000 years.
+/// The highest tag, more cpu time than any process will use: 146,000 years.
 const HIGHEST: u64 = 1 << 62;
 
 /// The value that all processes of one task share.
@@ -31,7 +31,7 @@ impl TagAllocator {
         })
     }
 
-    /// Gives out none of the marks that the keeper has used before its upgrade.
+    /// Gives out none of the tags that the keeper has used before its upgrade.
     pub fn continue_below(&self, last: TaskTag) {
         self.last.fetch_min(last.0, Ordering::Relaxed);
     }
@@ -42,12 +42,12 @@ impl TagAllocator {
 }
 
 impl TaskTag {
-    /// The mark of a process; an unmarked process yields a value that no task has. `None`: the process is gone.
+    /// The tag of a process; an untagged process yields a value that no task has. `None`: the process is gone.
     pub fn of(pid: i32) -> Option<TaskTag> {
         limit(pid).map(TaskTag)
     }
 
-    /// Marks a process (0: the caller) and its future children. Makes only a system call, so it is safe before exec.
+    /// Tags a process (0: the caller) and its future children. Makes only a system call, so it is safe before exec.
     pub fn put_on(self, pid: i32) -> bool {
         let limit = libc::rlimit {
             rlim_cur: self.0,
@@ -87,8 +87,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_inherited_and_can_be_followed_by_the_next() {
-        let marks = TagAllocator {
+    fn a_tag_is_inherited_and_can_be_followed_by_the_next() {
+        let tags = TagAllocator {
             last: AtomicU64::new(HIGHEST),
         };
         let mut command = Command::new("sh");
@@ -99,8 +99,8 @@ mod tests {
             .spawn()
             .unwrap();
         let pid = child.id() as i32;
-        let first = marks.next();
-        let second = marks.next();
+        let first = tags.next();
+        let second = tags.next();
         assert!(first.put_on(pid));
         assert!(second.put_on(pid));
         assert!(first != second);

@@ -47,9 +47,9 @@ pub(crate) struct EndedTask {
 }
 
 impl EndingTask {
-    /// The mark of the task's processes.
-    pub fn mark(&self) -> Option<TaskTag> {
-        self.made.mark
+    /// The tag of the task's processes.
+    pub fn tag(&self) -> Option<TaskTag> {
+        self.made.tag
     }
 
     /// Whether a guest of the task is being made, or has not been reaped.
@@ -61,12 +61,12 @@ impl EndingTask {
     }
 
     /// The task's sandbox.
-    pub fn cell(&self) -> Option<&Sandbox> {
-        self.made.quarters.cell.as_deref()
+    pub fn sandbox(&self) -> Option<&Sandbox> {
+        self.made.confinement.sandbox.as_deref()
     }
 
     /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
-    pub fn settle(self, streams: &Streams, cells: &Sandboxes) -> EndedTask {
+    pub fn settle(self, streams: &Streams, sandboxes: &Sandboxes) -> EndedTask {
         let EndingTask {
             key,
             mut used,
@@ -75,14 +75,14 @@ impl EndingTask {
             has_returned,
         } = self;
         used.include(made.usage_of_others());
-        let Confinement { cell, slot } = made.quarters;
+        let Confinement { sandbox, slot } = made.confinement;
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
         let account = slot.as_deref().map(Slot::account).unwrap_or_default();
-        if let Some(cell) = cell {
-            used.include(cell.take_usage());
-            cells.give_back(cell, made.spawn.overlay.as_ref());
+        if let Some(sandbox) = sandbox {
+            used.include(sandbox.take_usage());
+            sandboxes.give_back(sandbox, made.spawn.overlay.as_ref());
         }
         let lost = streams.close(made.written);
         let input_read = made.input.and_then(|input| input.bytes_read());
@@ -172,17 +172,17 @@ impl ProcessTable {
         self.core.signal(key) == Some(Signal::Ask)
     }
 
-    /// Whether the main process of the task with this mark lives.
-    pub fn is_marked(&self, mark: &TaskTag) -> bool {
-        self.marks.contains(mark)
+    /// Whether the main process of the task with this tag lives.
+    pub fn is_tagged(&self, tag: &TaskTag) -> bool {
+        self.tags.contains(tag)
     }
 
-    /// Adds the usage of an orphan to the running task that has this mark.
-    pub fn count_orphan(&mut self, mark: TaskTag, usage: Usage) {
+    /// Adds the usage of an orphan to the running task that has this tag.
+    pub fn count_orphan(&mut self, tag: TaskTag, usage: Usage) {
         if let Some(Main { made, .. }) = self
             .pids
             .values_mut()
-            .find(|main| main.made.mark == Some(mark))
+            .find(|main| main.made.tag == Some(tag))
         {
             made.reaped = made.reaped + usage;
         }
@@ -190,7 +190,7 @@ impl ProcessTable {
 
     fn leave(&mut self, pid: i32, used: Reaped) -> Option<EndingTask> {
         let Main { key, failure, made } = self.pids.remove(&pid)?;
-        made.mark.map(|mark| self.marks.remove(&mark));
+        made.tag.map(|tag| self.tags.remove(&tag));
         self.core.leave(&key);
         if made.visits.is_some() {
             self.dismiss_guests(key);

@@ -1,4 +1,4 @@
-//! The processes of [`crate::exec`]. A guest has its task's mark, so whatever it leaves behind counts as the task's.
+//! The processes of [`crate::exec`]. A guest has its task's tag, so whatever it leaves behind counts as the task's.
 
 use std::{
     io::Write,
@@ -27,8 +27,8 @@ use crate::{
 pub(crate) struct Visit {
     key: Key,
     pub spawn: Spawn,
-    pub quarters: Confinement,
-    pub mark: Option<TaskTag>,
+    pub confinement: Confinement,
+    pub tag: Option<TaskTag>,
     usage: Arc<Mutex<Usage>>,
 }
 
@@ -49,8 +49,8 @@ impl ProcessTable {
         Some(Visit {
             key,
             spawn: made.spawn.clone(),
-            quarters: made.quarters.clone(),
-            mark: made.mark,
+            confinement: made.confinement.clone(),
+            tag: made.tag,
             usage,
         })
     }
@@ -149,7 +149,7 @@ impl ProcessTable {
     }
 }
 
-/// Sends a guest's end. It never waits: the socket has room for this one short message.
+/// Sends a guest's end. It never waits: the socket has space for this one short message.
 pub(crate) fn tell(mut control: &UnixStream, mut exit: Exit) {
     exit.detail
         .truncate(exit.detail.floor_char_boundary(MAX_DETAIL));

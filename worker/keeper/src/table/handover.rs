@@ -103,21 +103,22 @@ impl ProcessTable {
         // A process that has failed to start is reaped in a moment.
         let main = self.pids.get(&pid).filter(|main| main.failure.is_none())?;
         let RunningProcess {
-            quarters,
+            confinement,
             disk,
             verdict,
             input,
             written,
-            mark,
+            tag,
             memory_mib: _,
             spawn: _,
             visits: _,
             reaped: _,
         } = &main.made;
-        let Confinement { cell, slot } = quarters;
+        let Confinement { sandbox, slot } = confinement;
         handover.cells.extend(
-            cell.as_ref()
-                .map(|cell| (cell.init_pid(), cell.save(passed))),
+            sandbox
+                .as_ref()
+                .map(|sandbox| (sandbox.init_pid(), sandbox.save(passed))),
         );
         let [stdout, stderr] = written.save(held, passed).map(Some);
         let Usage {
@@ -128,13 +129,13 @@ impl ProcessTable {
             pid,
             cpu_us,
             max_memory_kib,
-            mark: mark.map(|mark| mark.0),
+            tag: tag.map(|tag| tag.0),
             verdict: verdict.clone(),
             stdout,
             stderr,
             input: input.as_ref().and_then(|input| input.save(passed)),
             cgroup: slot.as_ref().map(|slot| slot.save()),
-            cell: cell.as_ref().map(|cell| cell.init_pid()),
+            cell: sandbox.as_ref().map(|sandbox| sandbox.init_pid()),
             lent: self.servers.lent(pid).map(|lent| lent.save(passed)),
             disk: disk.as_deref().cloned(),
         })
@@ -160,8 +161,8 @@ impl ProcessTable {
             },
             now(),
         );
-        if let (Some(marks), Some(last)) = (&shared.marks, handover.last_mark) {
-            marks.continue_below(TaskTag(last));
+        if let (Some(tags), Some(last)) = (&shared.tags, handover.last_tag) {
+            tags.continue_below(TaskTag(last));
         }
         if let Some(cgroups) = &shared.cgroups {
             let used = handover
@@ -173,11 +174,11 @@ impl ProcessTable {
                 &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>(),
             );
         }
-        let cells = handover
+        let sandboxes = handover
             .cells
             .into_iter()
             .map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
-        let cells = cells.collect::<io::Result<HashMap<_, _>>>()?;
+        let sandboxes = sandboxes.collect::<io::Result<HashMap<_, _>>>()?;
         for saved in handover.processes {
             let signal = if saved.killed {
                 Signal::Kill
@@ -197,15 +198,20 @@ impl ProcessTable {
                 .and_then(order_of)
                 .ok_or(io::ErrorKind::InvalidData)?;
             if let Some(task) = saved.running {
-                let cell = task
+                let sandbox = task
                     .cell
-                    .map(|init| cells.get(&init).cloned().ok_or(io::ErrorKind::InvalidData))
+                    .map(|init| {
+                        sandboxes
+                            .get(&init)
+                            .cloned()
+                            .ok_or(io::ErrorKind::InvalidData)
+                    })
                     .transpose()?;
-                self.restore_task(shared, &order, task, cell, files)?;
+                self.restore_task(shared, &order, task, sandbox, files)?;
             }
             self.core.restore(order, course);
         }
-        Ok(self.pids.keys().chain(cells.keys()).copied().collect())
+        Ok(self.pids.keys().chain(sandboxes.keys()).copied().collect())
     }
 
     fn restore_task(
@@ -213,11 +219,11 @@ impl ProcessTable {
         shared: &Shared,
         order: &Order<Spawn>,
         task: SavedTask,
-        cell: Option<Arc<Sandbox>>,
+        sandbox: Option<Arc<Sandbox>>,
         files: &Inherited,
     ) -> io::Result<()> {
         let pid = task.pid;
-        let mark = task.mark.map(TaskTag);
+        let tag = task.tag.map(TaskTag);
         let spawn = order.what.clone();
         let slot = task
             .cgroup
@@ -229,21 +235,21 @@ impl ProcessTable {
             self.servers.lend(lent);
         }
         let made = RunningProcess {
-            quarters: Confinement {
-                cell,
+            confinement: Confinement {
+                sandbox,
                 slot: slot.transpose()?,
             },
             disk: task.disk.map(Arc::new),
             verdict: task.verdict,
             input: task
                 .input
-                .map(|saved| Input::restore(Arc::clone(&shared.rooms), saved, files))
+                .map(|saved| Input::restore(Arc::clone(&shared.writable_inputs), saved, files))
                 .transpose()?,
             written: shared.streams.restore(
                 [task.stdout, task.stderr].map(Option::unwrap_or_default),
                 files,
             )?,
-            mark,
+            tag,
             memory_mib: spawn.memory_mib,
             spawn,
             visits: None,
@@ -252,7 +258,7 @@ impl ProcessTable {
                 max_memory_kib: task.max_memory_kib,
             },
         };
-        self.marks.extend(mark);
+        self.tags.extend(tag);
         self.reading.extend(made.input.as_ref().map(|_| pid));
         self.pids.insert(
             pid,

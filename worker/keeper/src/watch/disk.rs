@@ -45,7 +45,7 @@ pub(crate) fn run(shared: &Shared) -> ! {
     loop {
         thread::sleep(INTERVAL);
         if tidy_due <= Instant::now() {
-            shared.cells.expire();
+            shared.sandboxes.expire();
             shared
                 .cgroups
                 .iter()

@@ -37,10 +37,10 @@ pub(crate) fn run(shared: &Shared) -> ! {
         };
         let (limited, watched): (Vec<_>, Vec<_>) = watched
             .into_iter()
-            .partition(|task| task.quarters.slot.is_some());
+            .partition(|task| task.confinement.slot.is_some());
         for task in limited {
             if task
-                .quarters
+                .confinement
                 .slot
                 .is_some_and(|slot| slot.is_out_of_memory())
             {
@@ -142,11 +142,10 @@ pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
         }) else {
             continue;
         };
-        let marked = || {
-            TaskTag::of(top)
-                .and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)))
+        let tagged = || {
+            TaskTag::of(top).and_then(|tag| watched.iter().position(|task| task.tag == Some(tag)))
         };
-        if let Some(number) = *owners.entry(top).or_insert_with(marked) {
+        if let Some(number) = *owners.entry(top).or_insert_with(tagged) {
             members[number].push((*pid, *stat));
         }
     }

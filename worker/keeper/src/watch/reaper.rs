@@ -70,8 +70,8 @@ struct Reaper<'a> {
     known: HashMap<i32, Orphan>,
     /// Tasks whose main process has exited, each with the time at which its end is reported regardless.
     leaving: Vec<(EndingTask, Option<u64>)>,
-    /// The keeper's own mark, shared by processes that belong to no task yet.
-    unmarked: Option<TaskTag>,
+    /// The keeper's own tag, shared by processes that belong to no task yet.
+    untagged: Option<TaskTag>,
     /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
     strays_due: Option<Instant>,
     /// The number of the latest spawn that had begun when the suspects were found.
@@ -80,7 +80,7 @@ struct Reaper<'a> {
 
 #[derive(Clone, Copy)]
 struct Orphan {
-    mark: Option<TaskTag>,
+    tag: Option<TaskTag>,
     /// The number of the latest spawn when the orphan was found: its task may run but not be in the table yet.
     newest: u64,
     killed: bool,
@@ -93,7 +93,7 @@ impl<'a> Reaper<'a> {
             orphans: Orphans::new(),
             known: HashMap::new(),
             leaving: Vec::new(),
-            unmarked: TaskTag::of(std::process::id() as i32),
+            untagged: TaskTag::of(std::process::id() as i32),
             strays_due: None,
             suspected: 0,
         }
@@ -142,19 +142,19 @@ impl<'a> Reaper<'a> {
 
     /// Reaps an orphan, and adds its resource usage to its task.
     fn take_orphan(&mut self, pid: i32) {
-        let mark = self
+        let tag = self
             .known
             .remove(&pid)
-            .map_or_else(|| TaskTag::of(pid), |orphan| orphan.mark);
+            .map_or_else(|| TaskTag::of(pid), |orphan| orphan.tag);
         let Ok(used) = process::reap(pid) else { return };
-        let Some(mark) = mark else { return };
+        let Some(tag) = tag else { return };
         match self
             .leaving
             .iter_mut()
-            .find(|(task, _)| task.mark() == Some(mark))
+            .find(|(task, _)| task.tag() == Some(tag))
         {
             Some((task, _)) => task.used.include(used.usage()),
-            None => self.shared.lock().count_orphan(mark, used.usage()),
+            None => self.shared.lock().count_orphan(tag, used.usage()),
         }
     }
 
@@ -164,7 +164,7 @@ impl<'a> Reaper<'a> {
             self.known.entry(pid).or_insert_with(|| {
                 let newest = self.shared.lock().newest_making();
                 Orphan {
-                    mark: TaskTag::of(pid),
+                    tag: TaskTag::of(pid),
                     newest,
                     killed: false,
                 }
@@ -185,7 +185,7 @@ impl<'a> Reaper<'a> {
                     until_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
                 }
             }
-            let own = |orphan: &&Orphan| orphan.mark.is_some() && orphan.mark == task.mark();
+            let own = |orphan: &&Orphan| orphan.tag.is_some() && orphan.tag == task.tag();
             for orphan in self.known.values().filter(own) {
                 alone = false;
                 until_ms = until_ms.or(orphan.killed.then_some(now_ms + EXIT_TIMEOUT_MS));
@@ -208,23 +208,25 @@ impl<'a> Reaper<'a> {
         until_ms: &mut Option<u64>,
         now_ms: u64,
     ) -> bool {
-        let Some(cell) = task.cell() else { return true };
-        let mut left = cell.orphans(task.mark());
-        if cell.tenant() == Tenant::Server && task.mark() != self.unmarked {
-            // Without `CAP_SYS_RESOURCE` the keeper can't mark the process of another user.
-            left.extend(cell.orphans(self.unmarked));
+        let Some(sandbox) = task.sandbox() else {
+            return true;
+        };
+        let mut left = sandbox.orphans(task.tag());
+        if sandbox.tenant() == Tenant::Server && task.tag() != self.untagged {
+            // Without `CAP_SYS_RESOURCE` the keeper can't tag the process of another user.
+            left.extend(sandbox.orphans(self.untagged));
         }
         if left.is_empty() || self.shared.lock().has_grace(&task.key) {
             return left.is_empty();
         }
         // Unless the init counts these, their cpu time is read while they live.
-        let cpu_ms = if until_ms.is_none() && !cell.counts_orphans() {
+        let cpu_ms = if until_ms.is_none() && !sandbox.counts_orphans() {
             process_tree::cpu_ms(left.clone())
         } else {
             0
         };
-        match cell.tenant() {
-            Tenant::Task => cell.kill(),
+        match sandbox.tenant() {
+            Tenant::Task => sandbox.kill(),
             Tenant::Server => left.into_iter().for_each(process_tree::kill),
         }
         task.used.cpu_ms += cpu_ms;
@@ -244,24 +246,24 @@ impl<'a> Reaper<'a> {
             self.strays_due = Some(next);
             return;
         }
-        for (pid, mark) in std::mem::take(&mut table.suspects) {
-            // A different mark means that the process id was reused.
-            if !table.knows(pid) && TaskTag::of(pid) == mark {
+        for (pid, tag) in std::mem::take(&mut table.suspects) {
+            // A different tag means that the process id was reused.
+            if !table.knows(pid) && TaskTag::of(pid) == tag {
                 self.known.entry(pid).or_insert(Orphan {
-                    mark,
+                    tag,
                     newest: 0,
                     killed: false,
                 });
             }
         }
         for pid in process_tree::children(std::process::id() as i32) {
-            let mark = TaskTag::of(pid);
+            let tag = TaskTag::of(pid);
             if !table.knows(pid)
                 && !self.known.contains_key(&pid)
-                && mark.is_some()
-                && mark != self.unmarked
+                && tag.is_some()
+                && tag != self.untagged
             {
-                table.suspects.insert(pid, mark);
+                table.suspects.insert(pid, tag);
             }
         }
         self.suspected = table.newest_making();
@@ -272,16 +274,16 @@ impl<'a> Reaper<'a> {
     fn end_orphans(&mut self) {
         let table = self.shared.lock();
         let may_live = |orphan: &Orphan| {
-            let Some(mark) = orphan.mark else {
+            let Some(tag) = orphan.tag else {
                 return false;
             };
             match self
                 .leaving
                 .iter()
-                .find(|(task, _)| task.mark() == Some(mark))
+                .find(|(task, _)| task.tag() == Some(tag))
             {
                 Some((task, _)) => table.has_grace(&task.key),
-                None => table.is_marked(&mark) || !table.has_made(orphan.newest),
+                None => table.is_tagged(&tag) || !table.has_made(orphan.newest),
             }
         };
         let doomed: Vec<i32> = self
@@ -309,25 +311,25 @@ mod tests {
     use super::*;
     use crate::table::ProcessTable;
 
-    /// A child that has the mark of a task of which nobody knows.
-    fn marked(shared: &Shared) -> (Child, i32, Option<TaskTag>) {
+    /// A child that has the tag of a task of which nobody knows.
+    fn tagged(shared: &Shared) -> (Child, i32, Option<TaskTag>) {
         let child = Command::new("sleep").arg("60").spawn().unwrap();
         let pid = child.id() as i32;
-        let mark = shared.next_mark();
-        assert!(mark.unwrap().put_on(pid));
-        (child, pid, mark)
+        let tag = shared.next_tag();
+        assert!(tag.unwrap().put_on(pid));
+        (child, pid, tag)
     }
 
     #[test]
     fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
-        let (mut child, pid, mark) = marked(&shared);
+        let (mut child, pid, tag) = tagged(&shared);
         let newest = shared.lock().begin_making();
         let mut reaper = Reaper::new(&shared);
         reaper.known.insert(
             pid,
             Orphan {
-                mark,
+                tag,
                 newest,
                 killed: false,
             },
@@ -346,7 +348,7 @@ mod tests {
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let mut making = shared.lock().begin_making();
-        let (mut child, pid, _) = marked(&shared);
+        let (mut child, pid, _) = tagged(&shared);
         let mut reaper = Reaper::new(&shared);
         for found in [false, true] {
             reaper.strays_due = Some(Instant::now());

@@ -49,7 +49,7 @@ fn set(keeper: &mut Keeper, program: &'static str) -> u32 {
             .to_str()
             .unwrap()
             .into(),
-        room: None,
+        isolation: None,
     };
     keeper.send([Message::SetForkServer(definition)]);
     keeper.pid()

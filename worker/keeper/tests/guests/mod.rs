@@ -8,12 +8,12 @@ use std::{
 use rustix::io::ioctl_fionbio;
 use worker_keeper::{
     exec::{self, ExecProcess},
-    protocol::{End, Exec, Exited, Room, Spawn, Stop, Window, from_agent::Message},
+    protocol::{End, Exec, Exited, Spawn, Stop, TaskIsolation, Window, from_agent::Message},
 };
 
 use super::{
     grid::{Keeper, exists, key, stdout, until},
-    sandboxes::{room, shell, sleepers},
+    sandboxes::{isolation, shell, sleepers},
     task_users::start,
     upgrades::upgrade,
 };
@@ -51,13 +51,13 @@ pub fn beside(keeper: &Keeper, job: u64, script: &'static str) -> String {
 }
 
 #[test]
-fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
+fn a_guest_has_the_isolation_of_its_task_and_ends_with_it() {
     let Some(mut keeper) = start() else { return };
-    for (job, room) in [
-        (1, room(&keeper, USER)),
+    for (job, isolation) in [
+        (1, isolation(&keeper, USER)),
         (
             2,
-            Some(Room {
+            Some(TaskIsolation {
                 user: USER,
                 sandbox: None,
                 alias: None,
@@ -71,12 +71,12 @@ fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
             &format!("{PRINT_ENVIRONMENT}; exec sleep 100"),
         );
         keeper.send([Message::Spawn(Spawn {
-            room,
+            isolation,
             memory_mib: 64,
             ..task
         })]);
         keeper.started(key(job));
-        until("the task has told its room", || {
+        until("the task has described its surroundings", || {
             stdout(&keeper, job).ends_with("end\n")
         });
         assert_eq!(
@@ -132,7 +132,7 @@ fn a_part_of_the_job_may_leave_daemons_and_gets_signals_and_the_grace_period() {
     let user = USER + 1;
     let task = shell(&keeper, 1, user, "exec sleep 100");
     keeper.send([Message::Spawn(Spawn {
-        room: room(&keeper, user),
+        isolation: isolation(&keeper, user),
         grace_ms: 600_000,
         ..task
     })]);
@@ -180,9 +180,9 @@ fn a_task_is_charged_for_the_parts_of_its_job_and_their_daemons() {
     let Some(mut keeper) = start() else { return };
     let user = USER + 2;
     let mut job = 0;
-    for room in [
-        room(&keeper, user),
-        Some(Room {
+    for isolation in [
+        isolation(&keeper, user),
+        Some(TaskIsolation {
             user,
             sandbox: None,
             alias: None,
@@ -196,7 +196,7 @@ fn a_task_is_charged_for_the_parts_of_its_job_and_their_daemons() {
         ] {
             job += 1;
             keeper.send([Message::Spawn(Spawn {
-                room: room.clone(),
+                isolation: isolation.clone(),
                 ..shell(&keeper, job, user, "exec sleep 100")
             })]);
             keeper.started(key(job));

@@ -4,12 +4,12 @@ use std::{io::read_to_string, net::TcpListener};
 
 use worker_keeper::{
     exec,
-    protocol::{Network, Room, Spawn, from_agent::Message},
+    protocol::{Network, Spawn, TaskIsolation, from_agent::Message},
 };
 
 use super::{
     grid::{key, stdout, until},
-    sandboxes::{room, shell},
+    sandboxes::{isolation, shell},
     task_users::start,
 };
 
@@ -36,16 +36,16 @@ while True:
 #[test]
 fn only_the_ports_of_the_task_itself_are_reached() {
     let Some(mut keeper) = start() else { return };
-    let mut online = room(&keeper, USER);
+    let mut online = isolation(&keeper, USER);
     online
         .as_mut()
-        .and_then(|room| room.sandbox.as_mut())
+        .and_then(|isolation| isolation.sandbox.as_mut())
         .unwrap()
         .set_network(Network::Shared);
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut others = vec![u32::from(foreign.local_addr().unwrap().port())];
-    let rooms: [Option<Room>; 4] = [None, None, online, room(&keeper, USER)];
-    for (job, room) in (1..).zip(rooms) {
+    let isolations: [Option<TaskIsolation>; 4] = [None, None, online, isolation(&keeper, USER)];
+    for (job, isolation) in (1..).zip(isolations) {
         let is_isolated = job == 4;
         let task = shell(
             &keeper,
@@ -53,7 +53,7 @@ fn only_the_ports_of_the_task_itself_are_reached() {
             USER,
             &SERVER.replace("ISOLATED", if is_isolated { "True" } else { "False" }),
         );
-        keeper.send([Message::Spawn(Spawn { room, ..task })]);
+        keeper.send([Message::Spawn(Spawn { isolation, ..task })]);
         keeper.started(key(job));
         until("the task listens", || stdout(&keeper, job).ends_with('\n'));
         let ports: Vec<u32> = stdout(&keeper, job)

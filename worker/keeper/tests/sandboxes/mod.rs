@@ -3,7 +3,7 @@
 use std::fs;
 
 use worker_keeper::protocol::{
-    End, Exited, Network, Room, Sandbox, Spawn, Stop, from_agent::Message,
+    End, Exited, Network, Sandbox, Spawn, Stop, TaskIsolation, from_agent::Message,
 };
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
 /// Each test has a user that nobody else on this machine has, counted from this one.
 const USER: u32 = 2_000_999_100;
 
-pub fn room(keeper: &Keeper, user: u32) -> Option<Room> {
+pub fn isolation(keeper: &Keeper, user: u32) -> Option<TaskIsolation> {
     let writable = vec![keeper.directory().to_str().unwrap().into()];
     let sandbox = Sandbox {
         writable,
@@ -23,7 +23,7 @@ pub fn room(keeper: &Keeper, user: u32) -> Option<Room> {
         max_processes: 64,
         ..Sandbox::default()
     };
-    Some(Room {
+    Some(TaskIsolation {
         user,
         sandbox: Some(sandbox),
         alias: None,
@@ -32,7 +32,7 @@ pub fn room(keeper: &Keeper, user: u32) -> Option<Room> {
 
 pub fn shell(keeper: &Keeper, job: u64, user: u32, script: &str) -> Spawn {
     Spawn {
-        room: room(keeper, user),
+        isolation: isolation(keeper, user),
         grace_ms: 60_000,
         ..spawn(keeper, job, &["sh", "-c", script])
     }
@@ -170,7 +170,7 @@ fn a_sandbox_is_used_again_only_if_nothing_is_left_in_it() {
 #[test]
 fn the_processes_of_a_fork_server_return_and_keep_their_limits() {
     let Some(mut keeper) = start() else { return };
-    let around = room(&keeper, USER + 4);
+    let around = isolation(&keeper, USER + 4);
     serve(&mut keeper, around);
     let mut jobs = 1..10_000;
     let mut forked = |body: &str| loop {
@@ -218,7 +218,7 @@ fn a_stop_reaches_a_process_at_any_moment_of_its_start() {
     let Some(mut keeper) = start() else { return };
     for job in 1..200 {
         let order = Spawn {
-            room: room(&keeper, USER + 40),
+            isolation: isolation(&keeper, USER + 40),
             grace_ms: 60_000,
             ..spawn(&keeper, job, &["sleep", "100"])
         };
@@ -273,7 +273,7 @@ fn a_closed_folder_on_the_path_does_not_make_a_missing_program_forbidden() {
     ] {
         let env = vec![format!("PATH={}:/etc", closed.display()).into()];
         let order = Spawn {
-            room: room(&keeper, USER + 42),
+            isolation: isolation(&keeper, USER + 42),
             env,
             ..spawn(&keeper, job, &[program])
         };

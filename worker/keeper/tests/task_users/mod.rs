@@ -6,7 +6,9 @@ use std::{
     path::Path,
 };
 
-use worker_keeper::protocol::{End, Feed, Room, SetForkServer, Spawn, Stop, from_agent::Message};
+use worker_keeper::protocol::{
+    End, Feed, SetForkServer, Spawn, Stop, TaskIsolation, from_agent::Message,
+};
 
 use super::{
     fork_servers::{FORKED, PATH, PROGRAM},
@@ -30,8 +32,8 @@ pub fn start() -> Option<Keeper> {
     Some(keeper)
 }
 
-fn room(user: u32) -> Option<Room> {
-    Some(Room {
+fn isolation(user: u32) -> Option<TaskIsolation> {
+    Some(TaskIsolation {
         user,
         sandbox: None,
         alias: None,
@@ -42,11 +44,11 @@ fn room(user: u32) -> Option<Room> {
 fn a_process_is_another_user_and_stays_it() {
     let Some(mut keeper) = start() else { return };
     let welcome = keeper.connect();
-    assert!(welcome.rooms);
+    assert!(welcome.isolation);
     let script = "id -u; id -g; id -G; umask; grep NoNewPrivs /proc/self/status; echo again > /dev/stdout; \
                   cat /dev/stdin; cat /proc/$PPID/environ || echo refused";
     let order = Spawn {
-        room: room(USER),
+        isolation: isolation(USER),
         takes_input: true,
         ..spawn(&keeper, 1, &["sh", "-c", script])
     };
@@ -87,7 +89,7 @@ fn what_its_user_may_not_enter_or_load_it_can_not() {
         (2, spawn(&keeper, 2, &[program.to_str().unwrap()])),
     ] {
         keeper.send([Message::Spawn(Spawn {
-            room: room(USER),
+            isolation: isolation(USER),
             ..order
         })]);
         let exited = keeper.exited(key(job));
@@ -99,7 +101,7 @@ fn what_its_user_may_not_enter_or_load_it_can_not() {
 fn a_process_of_another_user_ends_with_its_keeper() {
     let Some(mut keeper) = start() else { return };
     let order = Spawn {
-        room: room(USER),
+        isolation: isolation(USER),
         ..spawn(&keeper, 1, &["sleep", "1000"])
     };
     keeper.send([Message::Spawn(order)]);
@@ -108,8 +110,8 @@ fn a_process_of_another_user_ends_with_its_keeper() {
     until("it is gone", || !exists(pid));
 }
 
-/// Defines the fork server `server` in this room.
-pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
+/// Defines the fork server `server` with this isolation.
+pub fn serve(keeper: &mut Keeper, isolation: Option<TaskIsolation>) {
     // The files are copied, since other users may not be able to read the repository.
     let runner = keeper.directory().join("runner");
     fs::create_dir(&runner).unwrap();
@@ -140,7 +142,7 @@ pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
             .to_str()
             .unwrap()
             .into(),
-        room,
+        isolation,
     };
     keeper.send([Message::SetForkServer(definition)]);
 }
@@ -148,10 +150,10 @@ pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
 #[test]
 fn what_a_fork_server_makes_has_its_user_and_becomes_no_task_of_another() {
     let Some(mut keeper) = start() else { return };
-    serve(&mut keeper, room(USER));
+    serve(&mut keeper, isolation(USER));
     let mut run = |job, user| {
         let mut order = Spawn {
-            room: room(user),
+            isolation: isolation(user),
             ..spawn(&keeper, job, &["id", "-u"])
         };
         order
@@ -182,14 +184,14 @@ fn nobody_of_the_same_user_can_hold_up_what_is_being_made() {
     let Some(mut keeper) = start() else { return };
     let program = "import os\nwhile True:\n try: os.kill(-1, 19)\n except OSError: pass";
     let order = Spawn {
-        room: room(HOSTILE),
+        isolation: isolation(HOSTILE),
         ..spawn(&keeper, 1, &["python3", "-c", program])
     };
     keeper.send([Message::Spawn(order)]);
     keeper.started(key(1));
     for job in 2..300 {
         let order = Spawn {
-            room: room(HOSTILE),
+            isolation: isolation(HOSTILE),
             ..spawn(&keeper, job, &["true"])
         };
         keeper.send([Message::Spawn(order)]);

@@ -14,7 +14,7 @@ use worker_keeper::protocol::{
 use super::{
     grid::{Keeper, exists, key, signal, spawn, stdout, until},
     guests::{PRINT_ENVIRONMENT, beside},
-    sandboxes::{processes, room, run, shell, sleepers},
+    sandboxes::{isolation, processes, run, shell, sleepers},
     task_users::{serve, start},
 };
 
@@ -213,7 +213,7 @@ fn a_failed_upgrade_changes_nothing_and_tasks_still_die_with_their_keeper() {
 #[test]
 fn the_task_of_a_fork_server_outlives_that_server() {
     let Some(mut keeper) = start() else { return };
-    let around = room(&keeper, USER + 4);
+    let around = isolation(&keeper, USER + 4);
     serve(&mut keeper, around);
     let body = "BODY=import time; print('forked')\nwhile not os.path.exists('go'): time.sleep(0.02)\nprint('done')";
     let forked = (1..10_000).find(|job| {

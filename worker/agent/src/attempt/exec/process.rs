@@ -1,6 +1,6 @@
 //! The input, output and end of one command.
 //!
-//! Nothing is read before the caller asks for it, and nothing is taken that the command's pipe has no room for, so a slow
+//! Nothing is read before the caller asks for it, and nothing is taken that the command's pipe has no space for, so a slow
 //! side holds the other one up. Reads and writes may be cancelled at any await without losing a byte.
 
 use std::{
@@ -224,7 +224,7 @@ async fn readable(file: &AsyncFd<impl AsRawFd>) -> io::Result<()> {
     file.readable().await.map(|mut ready| ready.clear_ready())
 }
 
-/// Writes as soon as there is room; 0: nothing reads any more.
+/// Writes as soon as there is space; 0: nothing reads any more.
 async fn offer(input: &AsyncFd<impl AsFd + AsRawFd>, data: &[u8]) -> io::Result<usize> {
     loop {
         let mut ready = input.writable().await?;

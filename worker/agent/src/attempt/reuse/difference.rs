@@ -67,7 +67,7 @@ impl Lookup {
         .join("\0");
         let url = format!(
             "{}manifests/reuse/latest/{}",
-            self.grounds.grid_prefix,
+            self.session_record.grid_prefix,
             blake3::hash(name.as_bytes())
         );
         let latest = self.stage.read_record(&url).await?;

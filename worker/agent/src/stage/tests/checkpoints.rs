@@ -10,14 +10,14 @@ use crate::{
 
 impl Grid {
     fn checkpoints(&self, attempt: u32) -> Checkpoints {
-        let grounds = SessionRecord {
+        let session_record = SessionRecord {
             session: 1,
             cluster_id: "c".into(),
             grid_prefix: PREFIX.into(),
             ..SessionRecord::default()
         };
         self.stage.checkpoints(
-            &grounds,
+            &session_record,
             worker_core::Key {
                 job: 7,
                 ordinal: 3,

@@ -168,7 +168,7 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
     }
     grid.put("outside", "12");
     symlink(grid.object("outside"), grid.directory().join("res/link")).unwrap();
-    for (keeps_others, room, note, expected) in [
+    for (keeps_others, space, note, expected) in [
         (
             false,
             99,
@@ -179,7 +179,7 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
         (true, 6, "2 of 3 files kept (room for", "other res/z"),
         (true, 0, "0 of 3 files kept", ""),
     ] {
-        let prefix = format!("{PREFIX}failed/{room}/");
+        let prefix = format!("{PREFIX}failed/{space}/");
         let outputs = vec![results(7)];
         let attempt = FailedAttempt {
             directory: grid.directory(),
@@ -192,7 +192,7 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
         };
         let quota = ResultQuota {
             limit_bytes: 100,
-            failed_bytes: 100 - room,
+            failed_bytes: 100 - space,
             ..ResultQuota::default()
         };
         let found = grid.stage.keep_files(attempt, ready(Some(quota))).await;

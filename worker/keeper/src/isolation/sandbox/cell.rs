@@ -142,7 +142,7 @@ impl Sandbox {
             .map_err(|error| io::Error::other(error.to_string()))
     }
 
-    pub fn sandbox(&self) -> &protocol::Sandbox {
+    pub fn spec(&self) -> &protocol::Sandbox {
         &self.sandbox
     }
 
@@ -155,12 +155,12 @@ impl Sandbox {
         self.tenant
     }
 
-    /// The processes of the task with this mark that have lost their parents. In a cell they go to its init, not to the
+    /// The processes of the task with this tag that have lost their parents. In a cell they go to its init, not to the
     /// keeper.
-    pub fn orphans(&self, mark: Option<TaskTag>) -> Vec<i32> {
+    pub fn orphans(&self, tag: Option<TaskTag>) -> Vec<i32> {
         let mut orphans = self.init.children();
         if self.tenant == Tenant::Server {
-            orphans.retain(|pid| TaskTag::of(*pid) == mark);
+            orphans.retain(|pid| TaskTag::of(*pid) == tag);
         }
         orphans
     }
