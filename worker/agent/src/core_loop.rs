@@ -170,7 +170,7 @@ struct Agent {
     /// Logs that an agent before this one has promised and not stored; taken when the uploads begin.
     leftovers: Vec<Leftover>,
     /// The leftover logs, with their bundles, that are not yet matched against the keeper's list.
-    left: BTreeMap<Key, (u32, LeftLog)>,
+    left_logs: BTreeMap<Key, (u32, LeftLog)>,
     disks: Disks,
     /// `None` outside a container.
     oom_kills: Option<OomKills>,
@@ -260,7 +260,7 @@ pub async fn run(
         credentials::Endpoint::new(secrets, stage.clone(), Arc::clone(&grid), events.clone());
     let mut agent = Agent {
         credentials: TaskCredentials::new(&config, sandbox.as_ref(), endpoint),
-        left: leftovers.iter().flat_map(in_bundle).collect(),
+        left_logs: leftovers.iter().flat_map(in_bundle).collect(),
         leftovers,
         destinations: Arc::new(Destinations::new(stage.clone(), Arc::clone(&grid))),
         stage,
@@ -341,10 +341,10 @@ pub async fn run(
         tokio::select! {
             count = incoming.recv_many(&mut batch, EVENTS) => {
                 anyhow::ensure!(count > 0, "the agent's event channel was closed");
-                batch.drain(..).for_each(|event| agent.event(event));
+                batch.drain(..).for_each(|event| agent.handle_event(event));
             }
             Some(step) = build_steps.recv() => agent.start_build(step),
-            ready = keeper_ready(agent.keeper.as_ref()) => agent.handle_keeper_message(ready),
+            ready = keeper_ready(agent.keeper.as_ref()) => agent.read_from_keeper(ready),
             () = sleep_until_ms(timer) => agent.step(Input::Tick),
             _ = disks.tick() => {
                 agent.check_disk_space();
@@ -402,7 +402,7 @@ impl Agent {
         self.core.step(input, boottime_ms(), machine::wall_ms());
     }
 
-    fn event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Input(input @ Input::Cached { .. }) => {
                 let before = self.core.cached_inputs();
@@ -431,12 +431,12 @@ impl Agent {
                     .ok()
                     .and_then(|ready| ready.place.as_deref())
                     .map(nodes::ready);
-                let input = match (self.keep_ready(key, result), node) {
+                let input = match (self.store_prepared(key, result), node) {
                     (Ok(()), Some(ready)) => Input::NodeReady { key, ready },
                     (Err(failure), _) if self.has_build_output(key) => Input::BuildFailed {
                         key,
                         failure,
-                        logs: self.measured(key, Exit::default(), None),
+                        logs: self.complete_exit(key, Exit::default(), None),
                     },
                     (result, _) => Input::Prepared { key, result },
                 };
@@ -446,10 +446,10 @@ impl Agent {
                 self.keeper = Some(keeper);
                 self.welcome(welcome);
                 // Messages right behind the welcome are buffered already, so the socket won't signal them.
-                self.handle_keeper_message(Ok(()));
+                self.read_from_keeper(Ok(()));
                 std::mem::take(&mut self.early_requests)
                     .into_iter()
-                    .for_each(|request| self.event(request));
+                    .for_each(|request| self.handle_event(request));
             }
             Event::LogsSafe(keys) => keys.into_iter().for_each(|key| self.logs_safe(key)),
             Event::TaskCalls(key, _) | Event::FindRunning(key, _)
@@ -491,7 +491,7 @@ impl Agent {
                 self.carry_out(effect);
             }
             while let Some(event) = self.at_once.pop_front() {
-                self.event(event);
+                self.handle_event(event);
             }
         }
         if let Some(keeper) = &mut self.keeper
@@ -520,7 +520,7 @@ impl Agent {
                 stream,
                 mut message,
             } => {
-                self.name_images(&mut message);
+                self.add_image_digests(&mut message);
                 if let Some(open) = self.stream.as_ref().filter(|open| open.number == stream) {
                     open.send(message);
                 }
@@ -646,7 +646,7 @@ impl Agent {
             } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;
-                self.stand_on(SessionRecord {
+                self.set_session_record(SessionRecord {
                     session,
                     cluster_id,
                     grid_prefix,

@@ -313,16 +313,16 @@ impl Keeper<'_> {
 
     /// Reads the messages by which forked tasks report that they have finished.
     fn read_task_messages(&self) {
-        let heard = self.shared.heard();
+        let readable_streams = self.shared.readable_streams();
         let now = boottime_ms();
         let mut table = self.shared.lock();
-        let over: Vec<EndingTask> = heard
+        let over: Vec<EndingTask> = readable_streams
             .into_iter()
             .filter_map(|pid| table.hear(pid, now))
             .collect();
         drop(table);
         self.shared
-            .tell(over, |orders| self.shared.wake_spawners(orders));
+            .report_ends(over, |orders| self.shared.wake_spawners(orders));
     }
 
     /// The newest connection is the agent; what an older one sent but was not read is lost, as it would be had

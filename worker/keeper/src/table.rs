@@ -50,7 +50,7 @@ const LISTED_LEN: usize = 128;
 pub(crate) struct SpawnRequest {
     pub key: Key,
     pub spawn: Spawn,
-    /// The number of this spawn, for [`ProcessTable::end_making`].
+    /// The number of this spawn, for [`ProcessTable::end_spawn`].
     pub number: u64,
 }
 
@@ -59,15 +59,15 @@ pub(crate) struct SpawnResult {
     pub key: Key,
     pub number: u64,
     pub spawned: io::Result<Spawned>,
-    pub made: RunningProcess,
+    pub running: RunningProcess,
 }
 
 /// The main process of a task.
-struct Main {
+struct MainProcess {
     key: Key,
     /// The reason why the process could not run the task's program.
     failure: Option<(End, String)>,
-    made: RunningProcess,
+    running: RunningProcess,
 }
 
 /// The resources of a running process.
@@ -135,18 +135,18 @@ impl Watched {
 pub(crate) struct ProcessTable {
     /// The pure core, driven through [`ProcessTable::decide`]. Once a thread has taken an order, only its memo stays here.
     pub core: keeper::Table<Spawn>,
-    pids: HashMap<i32, Main>,
+    pids: HashMap<i32, MainProcess>,
     guests: HashMap<i32, guests::ExecProcess>,
     /// The tags of tasks whose main processes live.
     tags: HashSet<TaskTag>,
     /// The fork servers and their spares.
     pub servers: Servers,
     /// The numbers of the spawns under way, whose children may not be in the table yet.
-    making: BTreeSet<u64>,
+    spawns_under_way: BTreeSet<u64>,
     /// Outcomes that the thread of a sandbox has left to a spawning thread.
     pub handed_back: Vec<SpawnResult>,
     /// The number of the latest spawn.
-    newest: u64,
+    latest_spawn: u64,
     /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
     /// process is unknown for a moment before each of its tasks.
     pub suspects: HashMap<i32, Option<TaskTag>>,
@@ -166,9 +166,9 @@ impl ProcessTable {
             guests: HashMap::new(),
             tags: HashSet::new(),
             servers: Servers::default(),
-            making: BTreeSet::new(),
+            spawns_under_way: BTreeSet::new(),
             handed_back: Vec::new(),
-            newest: 0,
+            latest_spawn: 0,
             suspects: HashMap::new(),
             reading: BTreeSet::new(),
             upgrade: None,
@@ -266,7 +266,7 @@ impl ProcessTable {
             | FromAgent::LimitGrace(_)
             | FromAgent::SetTimeLimit(_) => {}
         }
-        self.settle();
+        self.carry_out_effects();
     }
 
     fn order(&mut self, spawn: Spawn, now: Now) {
@@ -278,7 +278,7 @@ impl ProcessTable {
     /// Applies an event to the core, and carries out the resulting deeds.
     pub fn decide(&mut self, happened: impl FnOnce(&mut keeper::Table<Spawn>)) {
         happened(&mut self.core);
-        self.settle();
+        self.carry_out_effects();
     }
 
     // Calls of the keeper's threads.
@@ -290,39 +290,52 @@ impl ProcessTable {
             ordered.memo = spawn.memo.clone();
             (key, spawn)
         });
-        self.settle();
+        self.carry_out_effects();
         let (key, spawn) = order?;
         Some(SpawnRequest {
             key,
             spawn,
-            number: self.begin_making(),
+            number: self.begin_spawn(),
         })
     }
 
-    /// Registers a spawn; returns its number for [`Self::end_making`].
-    pub fn begin_making(&mut self) -> u64 {
-        self.newest += 1;
-        self.making.insert(self.newest);
-        self.newest
+    /// Registers a spawn; returns its number for [`Self::end_spawn`].
+    pub fn begin_spawn(&mut self) -> u64 {
+        self.latest_spawn += 1;
+        self.spawns_under_way.insert(self.latest_spawn);
+        self.latest_spawn
     }
 
     /// Ends a spawn, after its process was entered in the table or could not be created.
-    pub fn end_making(&mut self, number: u64) {
-        self.making.remove(&number);
+    pub fn end_spawn(&mut self, number: u64) {
+        self.spawns_under_way.remove(&number);
     }
 
     /// Number of the newest process that a thread began to make.
-    pub fn newest_making(&self) -> u64 {
-        self.newest
+    pub fn latest_spawn(&self) -> u64 {
+        self.latest_spawn
     }
 
     /// The process was made; it may have ended already.
-    pub fn made(&mut self, key: Key, spawned: Spawned, made: RunningProcess, now: Now) {
+    pub fn insert_process(
+        &mut self,
+        key: Key,
+        spawned: Spawned,
+        running: RunningProcess,
+        now: Now,
+    ) {
         let Spawned { pid, failure } = spawned;
         let runs = failure.is_none();
-        let reads = made.input.is_some();
-        self.tags.extend(made.tag);
-        self.pids.insert(pid, Main { key, failure, made });
+        let reads = running.input.is_some();
+        self.tags.extend(running.tag);
+        self.pids.insert(
+            pid,
+            MainProcess {
+                key,
+                failure,
+                running,
+            },
+        );
         self.suspects.remove(&pid);
         self.decide(|core| core.made(key, pid as u32, runs, now));
         if runs && reads {
@@ -337,8 +350,10 @@ impl ProcessTable {
     }
 
     /// Whether all spawns up to this number have finished, so that their children are in the table.
-    pub fn has_made(&self, newest: u64) -> bool {
-        self.making.first().is_none_or(|oldest| *oldest > newest)
+    pub fn has_finished_spawns(&self, latest_spawn: u64) -> bool {
+        self.spawns_under_way
+            .first()
+            .is_none_or(|oldest| *oldest > latest_spawn)
     }
 
     /// A process says that it is a spare of this server.
@@ -358,30 +373,32 @@ impl ProcessTable {
     /// The tasks that have this kind of limit.
     pub fn watched(&self, watch: Watch) -> Vec<Watched> {
         let limited = self.pids.iter().filter(|(_, main)| match watch {
-            Watch::Memory => main.made.memory_mib > 0,
-            Watch::Disk => main.made.disk.is_some(),
+            Watch::Memory => main.running.memory_mib > 0,
+            Watch::Disk => main.running.disk.is_some(),
             Watch::All => true,
         });
-        let watched = |(pid, Main { key, made, .. }): (&i32, &Main)| Watched {
+        let watched = |(pid, MainProcess { key, running, .. }): (&i32, &MainProcess)| Watched {
             main: *pid,
-            tag: made.tag,
+            tag: running.tag,
             key: *key,
-            user: made
+            user: running
                 .spawn
                 .isolation
                 .as_ref()
                 .map_or(0, |isolation| isolation.user),
-            limit_mib: made.memory_mib,
-            disk: made.disk.clone(),
-            confinement: made.confinement.clone(),
+            limit_mib: running.memory_mib,
+            disk: running.disk.clone(),
+            confinement: running.confinement.clone(),
         };
         limited.map(watched).collect()
     }
 
     /// Kills a task that exceeded its memory limit, if `pid` is still its process.
     pub fn out_of_memory(&mut self, pid: i32, key: Key, used_kib: u64, now: Now) {
-        if let Some(Main { made, .. }) = self.pids.get_mut(&pid).filter(|main| main.key == key) {
-            made.reaped.max_memory_kib = made.reaped.max_memory_kib.max(used_kib);
+        if let Some(MainProcess { running, .. }) =
+            self.pids.get_mut(&pid).filter(|main| main.key == key)
+        {
+            running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
             self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
         }
     }
@@ -393,7 +410,7 @@ impl ProcessTable {
             .get_mut(&pid)
             .filter(|main| main.key == key && !process::has_ended(pid))
         {
-            main.made.verdict.get_or_insert(reason);
+            main.running.verdict.get_or_insert(reason);
             self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
         }
     }
@@ -416,7 +433,7 @@ impl ProcessTable {
     }
 
     /// Carries out the core's deeds.
-    fn settle(&mut self) {
+    fn carry_out_effects(&mut self) {
         while let Some(deed) = self.core.next_deed() {
             match deed {
                 Effect::Signal {
@@ -451,11 +468,16 @@ impl ProcessTable {
                 }
             }
             Signal::Ask => {
-                let made = self.pids.get(&pid).map(|main| &main.made);
-                let adopted = made
-                    .map(|made| made.confinement.orphans(made.tag))
+                let running = self.pids.get(&pid).map(|main| &main.running);
+                let adopted = running
+                    .map(|running| running.confinement.orphans(running.tag))
                     .unwrap_or_default();
-                process_tree::tell(pid, made.and_then(|made| made.tag), adopted, libc::SIGTERM);
+                process_tree::tell(
+                    pid,
+                    running.and_then(|running| running.tag),
+                    adopted,
+                    libc::SIGTERM,
+                );
             }
             // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {

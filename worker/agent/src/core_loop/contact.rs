@@ -107,7 +107,7 @@ impl Agent {
         self.find_keeper();
     }
 
-    pub(super) fn handle_keeper_message(&mut self, ready: io::Result<()>) {
+    pub(super) fn read_from_keeper(&mut self, ready: io::Result<()>) {
         let Some(keeper) = &mut self.keeper else {
             return;
         };
@@ -119,14 +119,14 @@ impl Agent {
                 Some(Ok(None)) | None => break,
                 Some(Err(error)) => return self.lose_keeper(&error),
             };
-            self.heard(message);
+            self.handle_keeper_message(message);
         }
         if let Err(error) = arrived {
             self.lose_keeper(&error);
         }
     }
 
-    pub(super) fn heard(&mut self, message: from_keeper::Message) {
+    pub(super) fn handle_keeper_message(&mut self, message: from_keeper::Message) {
         match message {
             from_keeper::Message::Welcome(welcome) => self.welcome(welcome),
             from_keeper::Message::Started(started) => {
@@ -156,7 +156,7 @@ impl Agent {
                     let exit = exited.into();
                     // Only the logs of attempts that the core holds are ever needed.
                     let mut exit = if self.core.holds(&key) {
-                        self.measured(key, exit, None)
+                        self.complete_exit(key, exit, None)
                     } else {
                         exit
                     };
@@ -222,7 +222,7 @@ impl Agent {
                 .iter()
                 .filter_map(|process| keeper::core_key(process.key));
             let new = kept
-                .chain(self.left.keys().copied())
+                .chain(self.left_logs.keys().copied())
                 .filter(|key| !self.records.contains_key(key))
                 .collect();
             self.inherit_copies(new);
@@ -269,17 +269,17 @@ impl Agent {
                 ..Record::new(directory, memo)
             });
             self.spools.open(key);
-            let left = self.take_left(key);
+            let left = self.take_left_log(key);
             let exit = process
                 .exited
-                .map(|exited| self.measured(key, exited.into(), left));
+                .map(|exited| self.complete_exit(key, exited.into(), left));
             if exit.is_none() {
                 self.begin_saves(key);
                 self.begin_streaming(key);
             }
             processes.push(Adopted { exit, ..adopted });
         }
-        self.keep_left();
+        self.keep_left_logs();
         self.sweep_leftovers();
         self.credentials.resume(&self.staging);
         let follows = if welcome.chains {

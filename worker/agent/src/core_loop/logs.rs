@@ -30,7 +30,7 @@ impl Agent {
     }
 
     /// Takes note of where the grid's own objects of a session are.
-    pub(super) fn stand_on(&mut self, session_record: SessionRecord) {
+    pub(super) fn set_session_record(&mut self, session_record: SessionRecord) {
         if self.session_record != session_record {
             if let Err(error) = session_record.write(&self.config.state_dir) {
                 tracing::warn!("can't save the session for an agent restart: {error}");
@@ -77,7 +77,12 @@ impl Agent {
 
     /// Adds the lengths, the proof and the bundle of the logs to an exit, and schedules their upload. `left` holds the
     /// lengths that a previous agent recorded.
-    pub(super) fn measured(&mut self, key: Key, mut exit: Exit, left: Option<LeftLog>) -> Exit {
+    pub(super) fn complete_exit(
+        &mut self,
+        key: Key,
+        mut exit: Exit,
+        left: Option<LeftLog>,
+    ) -> Exit {
         self.stop_copies(key);
         (exit.stdout_bytes, exit.stderr_bytes) = self.spools.close(key);
         if let Some(left) = left {
@@ -158,8 +163,8 @@ impl Agent {
     }
 
     /// Takes over a previous agent's log assignment, which may have been reported with the attempt's end already.
-    pub(super) fn take_left(&mut self, key: Key) -> Option<LeftLog> {
-        let (bundle, left) = self.left.remove(&key)?;
+    pub(super) fn take_left_log(&mut self, key: Key) -> Option<LeftLog> {
+        let (bundle, left) = self.left_logs.remove(&key)?;
         if let Some(record) = self.records.get_mut(&key) {
             (record.logs, record.bundle) = (Logs::Leaving, bundle);
         }
@@ -167,8 +172,8 @@ impl Agent {
     }
 
     /// Keeps the directories of attempts that the keeper has forgotten, but whose logs are not uploaded yet.
-    pub(super) fn keep_left(&mut self) {
-        for key in std::mem::take(&mut self.left).into_keys() {
+    pub(super) fn keep_left_logs(&mut self) {
+        for key in std::mem::take(&mut self.left_logs).into_keys() {
             self.spools.close(key);
             self.lingering.insert(key, self.spools.directory(key));
         }

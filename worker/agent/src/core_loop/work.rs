@@ -273,7 +273,7 @@ impl Agent {
         }
     }
 
-    pub(super) fn keep_ready(
+    pub(super) fn store_prepared(
         &mut self,
         key: Key,
         result: Result<Ready, AttemptError>,
@@ -456,7 +456,7 @@ impl Agent {
     }
 
     /// Adds the digests of their images to the starts in a report; the core doesn't keep them.
-    pub(super) fn name_images(&self, message: &mut v1::WorkerMessage) {
+    pub(super) fn add_image_digests(&self, message: &mut v1::WorkerMessage) {
         let Some(v1::worker_message::Message::Report(report)) = &mut message.message else {
             return;
         };

@@ -94,9 +94,9 @@ fn connect(shared: &Shared, order: &Exec) -> io::Result<OwnedFd> {
 }
 
 fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
-    let number = shared.lock().begin_making();
+    let number = shared.lock().begin_spawn();
     let started = start(shared, order, control);
-    shared.lock().end_making(number);
+    shared.lock().end_spawn(number);
     shared.entered.notify_all();
     match started {
         // The outputs stay open here, so that the agent sees no end of them before the guest's own.

@@ -35,14 +35,14 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
                 Effect::Start(id) => {
                     let (definition, number) = {
                         let mut table = shared.lock();
-                        (table.servers.definition(&id), table.begin_making())
+                        (table.servers.definition(&id), table.begin_spawn())
                     };
                     let started = definition.ok_or_else(|| io::ErrorKind::NotFound.into());
                     let started = started
                         .and_then(|definition| start(shared, definition, number, &mut stack));
                     let mut table = shared.lock();
                     table.servers.started(&id, started, boottime_ms());
-                    table.end_making(number);
+                    table.end_spawn(number);
                     drop(table);
                     shared.entered.notify_all();
                 }

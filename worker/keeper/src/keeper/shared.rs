@@ -162,10 +162,10 @@ impl Shared {
     }
 
     /// Reports the ends of tasks whose processes are gone, and calls `spawn` with the number of orders that wait then.
-    pub fn tell(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
+    pub fn report_ends(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
         let left: Vec<EndedTask> = tasks
             .into_iter()
-            .map(|task| task.settle(&self.streams, &self.sandboxes))
+            .map(|task| task.release(&self.streams, &self.sandboxes))
             .collect();
         let mut table = self.lock();
         let now = now();
@@ -232,7 +232,7 @@ impl Shared {
         self.soon_set.store(false, Ordering::SeqCst);
     }
 
-    /// Has [`Shared::heard`] tell, once, when there is something to read on this stream.
+    /// Has [`Shared::readable_streams`] tell, once, when there is something to read on this stream.
     pub fn listen_to(&self, lent: &AssignedSpare) -> rustix::io::Result<()> {
         let pid = epoll::EventData::new_u64(lent.pid() as u64);
         let once = epoll::EventFlags::IN | epoll::EventFlags::ONESHOT;
@@ -243,13 +243,13 @@ impl Shared {
         }
     }
 
-    /// A descriptor that is readable when [`Shared::heard`] has something to tell.
+    /// A descriptor that is readable when [`Shared::readable_streams`] has something to tell.
     pub fn lent_fd(&self) -> impl AsFd {
         &self.lent
     }
 
     /// The processes on whose streams there is something to read.
-    pub fn heard(&self) -> Vec<i32> {
+    pub fn readable_streams(&self) -> Vec<i32> {
         let mut events = Vec::with_capacity(64);
         let now = Timespec {
             tv_sec: 0,

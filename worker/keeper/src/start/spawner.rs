@@ -86,7 +86,7 @@ fn make(
     stack: Option<&mut Stack>,
     SpawnRequest { key, spawn, number }: SpawnRequest,
 ) {
-    let (prepared, made, forked) = match prepare(shared, spawn) {
+    let (prepared, running, forked) = match prepare(shared, spawn) {
         Ok(ready) => ready,
         Err(failure) => return give_up(shared, key, number, failure),
     };
@@ -102,16 +102,20 @@ fn make(
                 key,
                 number,
                 spawned,
-                made,
+                running,
             },
             forked,
         );
     }
-    let inlet = made.input.as_ref().and_then(Input::descriptor);
-    let spawn =
-        made.confinement
-            .spawning(prepared, inlet, made.written.descriptors(), made.tag, None);
-    let Some(sandbox) = made.confinement.sandbox.clone() else {
+    let inlet = running.input.as_ref().and_then(Input::descriptor);
+    let spawn = running.confinement.spawning(
+        prepared,
+        inlet,
+        running.written.descriptors(),
+        running.tag,
+        None,
+    );
+    let Some(sandbox) = running.confinement.sandbox.clone() else {
         let spawned = spawn(stack.expect("only spawning threads take orders without a sandbox"));
         return enter(
             shared,
@@ -120,7 +124,7 @@ fn make(
                 key,
                 number,
                 spawned,
-                made,
+                running,
             },
             None,
         );
@@ -131,7 +135,7 @@ fn make(
             key,
             number,
             spawned: spawn(stack),
-            made,
+            running,
         };
         let mut table = shared.lock();
         // This thread sees the sandbox's files and `/proc`. Cleaning up and signalling need the machine's.
@@ -169,7 +173,7 @@ fn prepare(
         Ok(confinement) => {
             let disk = spawn.disk.take().map(Arc::new);
             let memory_mib = spawn.memory_mib;
-            let made = RunningProcess {
+            let running = RunningProcess {
                 confinement,
                 disk,
                 verdict: None,
@@ -181,7 +185,7 @@ fn prepare(
                 visits: None,
                 reaped: Usage::default(),
             };
-            Ok((prepared, made, forked))
+            Ok((prepared, running, forked))
         }
         Err(error) => {
             shared.streams.close(written);
@@ -204,14 +208,14 @@ fn enter(
         key,
         number,
         spawned,
-        made,
+        running,
     } = tried;
     match spawned {
         Ok(spawned) => {
-            if made.memory_mib > 0 {
+            if running.memory_mib > 0 {
                 shared.to_watch.notify_one();
             }
-            table.made(key, spawned, made, now());
+            table.insert_process(key, spawned, running, now());
             if let Some(lent) = forked.filter(|lent| shared.listen_to(lent).is_ok()) {
                 table.servers.lend(lent);
             }
@@ -219,7 +223,7 @@ fn enter(
         }
         Err(error) => {
             drop(table);
-            shared.streams.close(made.written);
+            shared.streams.close(running.written);
             give_up(shared, key, number, cannot_make("process", error));
         }
     }
@@ -235,7 +239,7 @@ fn give_up(shared: &Shared, key: Key, number: u64, (end, detail): (End, String))
 }
 
 fn finish(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, number: u64) {
-    table.end_making(number);
+    table.end_spawn(number);
     drop(table);
     shared.entered.notify_all();
     shared.wake_soon();

@@ -8,7 +8,7 @@ use worker_core::{
     keeper::{Now, Signal},
 };
 
-use super::{Main, ProcessTable, RunningProcess};
+use super::{MainProcess, ProcessTable, RunningProcess};
 use crate::{
     fork_servers::TaskMessage,
     isolation::{
@@ -30,7 +30,7 @@ pub(crate) struct EndingTask {
     /// The usage of the main process and of the orphans that were reaped since.
     pub used: Reaped,
     failure: Option<(End, String)>,
-    made: RunningProcess,
+    running: RunningProcess,
     /// The task's process lives on, as a spare.
     has_returned: bool,
 }
@@ -49,12 +49,12 @@ pub(crate) struct EndedTask {
 impl EndingTask {
     /// The tag of the task's processes.
     pub fn tag(&self) -> Option<TaskTag> {
-        self.made.tag
+        self.running.tag
     }
 
     /// Whether a guest of the task is being made, or has not been reaped.
     pub fn has_guests(&self) -> bool {
-        self.made
+        self.running
             .visits
             .as_ref()
             .is_some_and(|visits| Arc::strong_count(visits) > 1)
@@ -62,36 +62,36 @@ impl EndingTask {
 
     /// The task's sandbox.
     pub fn sandbox(&self) -> Option<&Sandbox> {
-        self.made.confinement.sandbox.as_deref()
+        self.running.confinement.sandbox.as_deref()
     }
 
     /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
-    pub fn settle(self, streams: &Streams, sandboxes: &Sandboxes) -> EndedTask {
+    pub fn release(self, streams: &Streams, sandboxes: &Sandboxes) -> EndedTask {
         let EndingTask {
             key,
             mut used,
             failure,
-            made,
+            running,
             has_returned,
         } = self;
-        used.include(made.usage_of_others());
-        let Confinement { sandbox, slot } = made.confinement;
+        used.include(running.usage_of_others());
+        let Confinement { sandbox, slot } = running.confinement;
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
         let account = slot.as_deref().map(Slot::account).unwrap_or_default();
         if let Some(sandbox) = sandbox {
             used.include(sandbox.take_usage());
-            sandboxes.give_back(sandbox, made.spawn.overlay.as_ref());
+            sandboxes.give_back(sandbox, running.spawn.overlay.as_ref());
         }
-        let lost = streams.close(made.written);
-        let input_read = made.input.and_then(|input| input.bytes_read());
+        let lost = streams.close(running.written);
+        let input_read = running.input.and_then(|input| input.bytes_read());
         EndedTask {
             key,
             used,
             failure,
             account,
-            verdict: made.verdict,
+            verdict: running.verdict,
             lost,
             input_read,
         }
@@ -101,7 +101,7 @@ impl EndingTask {
 impl ProcessTable {
     /// A child has ended, and has not been reaped: reaps it. None when it was no task's main process.
     pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<EndingTask> {
-        let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid) else {
+        let Some(MainProcess { key, failure, .. }) = self.pids.get_mut(&pid) else {
             if !self.may_leave_daemons(pid) {
                 process::signal_group(pid, libc::SIGKILL);
             }
@@ -145,13 +145,17 @@ impl ProcessTable {
     pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<EndingTask> {
         let word = self.servers.hear(pid);
         // A process that was signalled may still die of that, so it takes no other task.
-        if let Some(Main { key, failure, made }) = self.pids.get_mut(&pid)
+        if let Some(MainProcess {
+            key,
+            failure,
+            running,
+        }) = self.pids.get_mut(&pid)
             && self.core.signal(key).is_none()
         {
             match word {
                 // The process knows nothing of what a guest has left.
                 TaskMessage::Over(used)
-                    if made.visits.is_none() && self.servers.take_back(pid, used, now_ms) =>
+                    if running.visits.is_none() && self.servers.take_back(pid, used, now_ms) =>
                 {
                     return self.leave(pid, used).map(|task| EndingTask {
                         has_returned: true,
@@ -179,27 +183,31 @@ impl ProcessTable {
 
     /// Adds the usage of an orphan to the running task that has this tag.
     pub fn count_orphan(&mut self, tag: TaskTag, usage: Usage) {
-        if let Some(Main { made, .. }) = self
+        if let Some(MainProcess { running, .. }) = self
             .pids
             .values_mut()
-            .find(|main| main.made.tag == Some(tag))
+            .find(|main| main.running.tag == Some(tag))
         {
-            made.reaped = made.reaped + usage;
+            running.reaped = running.reaped + usage;
         }
     }
 
     fn leave(&mut self, pid: i32, used: Reaped) -> Option<EndingTask> {
-        let Main { key, failure, made } = self.pids.remove(&pid)?;
-        made.tag.map(|tag| self.tags.remove(&tag));
+        let MainProcess {
+            key,
+            failure,
+            running,
+        } = self.pids.remove(&pid)?;
+        running.tag.map(|tag| self.tags.remove(&tag));
         self.core.leave(&key);
-        if made.visits.is_some() {
+        if running.visits.is_some() {
             self.dismiss_guests(key);
         }
         Some(EndingTask {
             key,
             used,
             failure,
-            made,
+            running,
             has_returned: false,
         })
     }

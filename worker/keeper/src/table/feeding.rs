@@ -1,6 +1,6 @@
 //! The standard input of tasks, on its way from the agent into their pipes.
 
-use super::{Main, ProcessTable};
+use super::{MainProcess, ProcessTable};
 use crate::{
     protocol::{Fed, Feed, from_keeper::Message as ToAgent},
     stdio::input::{Input, Ready},
@@ -29,10 +29,10 @@ impl ProcessTable {
     }
 
     pub(super) fn feed_one(&mut self, pid: i32, step: impl FnOnce(&mut Input) -> Ready) {
-        let Some(Main { key, made, .. }) = self.pids.get_mut(&pid) else {
+        let Some(MainProcess { key, running, .. }) = self.pids.get_mut(&pid) else {
             return;
         };
-        match made.input.as_mut().map_or(Ready::Never, step) {
+        match running.input.as_mut().map_or(Ready::Never, step) {
             Ready::For(offset) => {
                 let key = Some((*key).into());
                 self.send(ToAgent::Fed(Fed { key, offset }));
@@ -40,7 +40,7 @@ impl ProcessTable {
             Ready::Later => {}
             Ready::Never => {
                 self.reading.remove(&pid);
-                made.input.iter_mut().for_each(Input::close);
+                running.input.iter_mut().for_each(Input::close);
             }
         }
     }

@@ -44,13 +44,16 @@ pub(super) struct ExecProcess {
 impl ProcessTable {
     /// Begins a visit to a task; none unless its process runs.
     pub fn visit(&mut self, key: Key) -> Option<Visit> {
-        let made = &mut self.pids.get_mut(&(self.core.number(&key)? as i32))?.made;
-        let usage = Arc::clone(made.visits.get_or_insert_default());
+        let running = &mut self
+            .pids
+            .get_mut(&(self.core.number(&key)? as i32))?
+            .running;
+        let usage = Arc::clone(running.visits.get_or_insert_default());
         Some(Visit {
             key,
-            spawn: made.spawn.clone(),
-            confinement: made.confinement.clone(),
-            tag: made.tag,
+            spawn: running.spawn.clone(),
+            confinement: running.confinement.clone(),
+            tag: running.tag,
             usage,
         })
     }

@@ -7,7 +7,7 @@ use worker_core::{
     keeper::{Order, OrderProgress, Signal},
 };
 
-use super::{Main, ProcessTable, RunningProcess, order_of};
+use super::{MainProcess, ProcessTable, RunningProcess, order_of};
 use crate::{
     connection::convert,
     fork_servers::AssignedSpare,
@@ -26,7 +26,7 @@ impl ProcessTable {
         &self,
         passed: &mut InheritedDescriptors,
     ) -> Option<(Handover, Vec<PauseGuard<'_>>)> {
-        if !self.making.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
+        if !self.spawns_under_way.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
             return None;
         }
         let KeptSession {
@@ -64,7 +64,7 @@ impl ProcessTable {
             let (running, spawn) = match number.map(|pid| pid as i32) {
                 Some(pid) => (
                     Some(self.save_task(pid, &mut handover, &mut held, passed)?),
-                    &self.pids.get(&pid)?.made.spawn,
+                    &self.pids.get(&pid)?.running.spawn,
                 ),
                 None => (None, what),
             };
@@ -113,7 +113,7 @@ impl ProcessTable {
             spawn: _,
             visits: _,
             reaped: _,
-        } = &main.made;
+        } = &main.running;
         let Confinement { sandbox, slot } = confinement;
         handover.cells.extend(
             sandbox
@@ -124,7 +124,7 @@ impl ProcessTable {
         let Usage {
             cpu_us,
             max_memory_kib,
-        } = main.made.usage_of_others();
+        } = main.running.usage_of_others();
         Some(SavedTask {
             pid,
             cpu_us,
@@ -234,7 +234,7 @@ impl ProcessTable {
             shared.listen_to(&lent)?;
             self.servers.lend(lent);
         }
-        let made = RunningProcess {
+        let running = RunningProcess {
             confinement: Confinement {
                 sandbox,
                 slot: slot.transpose()?,
@@ -259,13 +259,13 @@ impl ProcessTable {
             },
         };
         self.tags.extend(tag);
-        self.reading.extend(made.input.as_ref().map(|_| pid));
+        self.reading.extend(running.input.as_ref().map(|_| pid));
         self.pids.insert(
             pid,
-            Main {
+            MainProcess {
                 key: order.key,
                 failure: None,
-                made,
+                running,
             },
         );
         Ok(())

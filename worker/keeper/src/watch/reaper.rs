@@ -82,7 +82,7 @@ struct Reaper<'a> {
 struct Orphan {
     tag: Option<TaskTag>,
     /// The number of the latest spawn when the orphan was found: its task may run but not be in the table yet.
-    newest: u64,
+    latest_spawn: u64,
     killed: bool,
 }
 
@@ -118,8 +118,8 @@ impl<'a> Reaper<'a> {
                 return self.take_orphan(pid);
             }
             // A child may exit before its spawning thread has entered it in the table.
-            let newest = table.newest_making();
-            while !table.knows(pid) && !table.has_made(newest) {
+            let latest_spawn = table.latest_spawn();
+            while !table.knows(pid) && !table.has_finished_spawns(latest_spawn) {
                 table = self
                     .shared
                     .entered
@@ -162,10 +162,10 @@ impl<'a> Reaper<'a> {
     fn settle(&mut self) {
         for pid in self.orphans.look() {
             self.known.entry(pid).or_insert_with(|| {
-                let newest = self.shared.lock().newest_making();
+                let latest_spawn = self.shared.lock().latest_spawn();
                 Orphan {
                     tag: TaskTag::of(pid),
-                    newest,
+                    latest_spawn,
                     killed: false,
                 }
             });
@@ -197,7 +197,8 @@ impl<'a> Reaper<'a> {
             }
         }
         if !left.is_empty() {
-            self.shared.tell(left, |_| spawner::dispatch(self.shared));
+            self.shared
+                .report_ends(left, |_| spawner::dispatch(self.shared));
         }
     }
 
@@ -241,7 +242,7 @@ impl<'a> Reaper<'a> {
         }
         let next = Instant::now() + STRAYS;
         let mut table = self.shared.lock();
-        if !table.has_made(self.suspected) {
+        if !table.has_finished_spawns(self.suspected) {
             // A spawn that was under way at the last search is not in the table yet.
             self.strays_due = Some(next);
             return;
@@ -251,7 +252,7 @@ impl<'a> Reaper<'a> {
             if !table.knows(pid) && TaskTag::of(pid) == tag {
                 self.known.entry(pid).or_insert(Orphan {
                     tag,
-                    newest: 0,
+                    latest_spawn: 0,
                     killed: false,
                 });
             }
@@ -266,7 +267,7 @@ impl<'a> Reaper<'a> {
                 table.suspects.insert(pid, tag);
             }
         }
-        self.suspected = table.newest_making();
+        self.suspected = table.latest_spawn();
         self.strays_due = (!table.suspects.is_empty()).then_some(next);
     }
 
@@ -283,7 +284,7 @@ impl<'a> Reaper<'a> {
                 .find(|(task, _)| task.tag() == Some(tag))
             {
                 Some((task, _)) => table.has_grace(&task.key),
-                None => table.is_tagged(&tag) || !table.has_made(orphan.newest),
+                None => table.is_tagged(&tag) || !table.has_finished_spawns(orphan.latest_spawn),
             }
         };
         let doomed: Vec<i32> = self
@@ -324,21 +325,21 @@ mod tests {
     fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let (mut child, pid, tag) = tagged(&shared);
-        let newest = shared.lock().begin_making();
+        let latest_spawn = shared.lock().begin_spawn();
         let mut reaper = Reaper::new(&shared);
         reaper.known.insert(
             pid,
             Orphan {
                 tag,
-                newest,
+                latest_spawn,
                 killed: false,
             },
         );
         reaper.end_orphans();
         assert!(!reaper.known[&pid].killed);
         // The orphan can't belong to a spawn that begins later.
-        shared.lock().begin_making();
-        shared.lock().end_making(newest);
+        shared.lock().begin_spawn();
+        shared.lock().end_spawn(latest_spawn);
         reaper.end_orphans();
         assert!(reaper.known[&pid].killed);
         child.wait().unwrap();
@@ -347,17 +348,17 @@ mod tests {
     #[test]
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
-        let mut making = shared.lock().begin_making();
+        let mut making = shared.lock().begin_spawn();
         let (mut child, pid, _) = tagged(&shared);
         let mut reaper = Reaper::new(&shared);
         for found in [false, true] {
             reaper.strays_due = Some(Instant::now());
             reaper.find_strays();
             assert_eq!(reaper.known.contains_key(&pid), found);
-            let next = shared.lock().begin_making();
+            let next = shared.lock().begin_spawn();
             shared
                 .lock()
-                .end_making(std::mem::replace(&mut making, next));
+                .end_spawn(std::mem::replace(&mut making, next));
         }
         child.kill().unwrap();
         child.wait().unwrap();
